@@ -181,6 +181,7 @@ impl Grid {
             clock: Arc::new(SystemClock),
             bytes_per_worker: 1,
             keep_every: KEEP_EVERY,
+            task_timeout: tidegate_cluster::remote::TASK_TIMEOUT_DEFAULT,
         };
         Arc::new(SharingWorkers {
             workers: RemoteWorkers::new(parts),
@@ -306,6 +307,11 @@ impl Placements for SetPlacements {
 
     fn known(&self) -> Placement {
         self.0.borrow().clone()
+    }
+
+    async fn exclude(&self, exclude: tidegate_cluster::metadata::Exclude) -> ChangeResult<()> {
+        self.0.send_modify(|placement| exclude.apply_to(placement));
+        Ok(())
     }
 
     async fn newer(&self, epoch: u64) -> Placement {

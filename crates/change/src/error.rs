@@ -233,6 +233,16 @@ impl Error {
         self
     }
 
+    /// A copy with the same code, message and hint, but without the cause.
+    #[must_use]
+    pub fn duplicate(&self) -> Self {
+        let copy = Self::new(self.code, self.message.clone());
+        match self.hint() {
+            Some(hint) => copy.with_hint(hint),
+            None => copy,
+        }
+    }
+
     /// A fault of Tidegate.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Code::Internal, message)

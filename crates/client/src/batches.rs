@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_rpc::batch::{Snapshot, result_from};
+use tidegate_rpc::job::WAIT_HEADER;
 use tidegate_rpc::status::error_from;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
+use tonic::metadata::MetadataValue;
 use tonic::{Status, Streaming};
 
 use crate::client::Client;
@@ -48,6 +50,14 @@ pub struct BatchPage {
     pub batches: Vec<v1::BatchSummary>,
     /// Where the next page begins; empty on the last.
     pub next_page_token: String,
+}
+
+/// What ends a wait for a batch that has not finished.
+#[derive(Clone, Copy, Debug)]
+struct WatchMode {
+    /// Consecutive broken streams that are opened again.
+    broken_max: u32,
+    waits_through_outages: bool,
 }
 
 impl Client {
@@ -196,8 +206,29 @@ impl Client {
         limit: Option<Duration>,
         told: impl FnMut(&v1::BatchProgress),
     ) -> Result<BatchResult> {
-        let batch = (table, batch_id);
-        self.wait(batch, limit, BROKEN_WATCHES_MAX, told).await
+        let mode = WatchMode {
+            broken_max: BROKEN_WATCHES_MAX,
+            waits_through_outages: true,
+        };
+        self.wait((table, batch_id), limit, mode, told).await
+    }
+
+    /// Like [`Self::wait_for_batch`], but returns when the batch's job has to wait for workers or for the store.
+    ///
+    /// # Errors
+    /// As [`Self::wait_for_batch`], or the error of the outage, such as `UNAVAILABLE`. The job then continues.
+    pub async fn wait_for_batch_or_outage(
+        &self,
+        table: &str,
+        batch_id: &str,
+        limit: Option<Duration>,
+        told: impl FnMut(&v1::BatchProgress),
+    ) -> Result<BatchResult> {
+        let mode = WatchMode {
+            broken_max: BROKEN_WATCHES_MAX,
+            waits_through_outages: false,
+        };
+        self.wait((table, batch_id), limit, mode, told).await
     }
 
     /// The same for whoever can submit the batch again: ends with `UNAVAILABLE` as soon as the connection to
@@ -212,17 +243,21 @@ impl Client {
         limit: Option<Duration>,
         told: impl FnMut(&v1::BatchProgress),
     ) -> Result<BatchResult> {
-        self.wait((table, batch_id), limit, 0, told).await
+        let mode = WatchMode {
+            broken_max: 0,
+            waits_through_outages: false,
+        };
+        self.wait((table, batch_id), limit, mode, told).await
     }
 
     async fn wait(
         &self,
         (table, batch_id): (&str, &str),
         limit: Option<Duration>,
-        broken_max: u32,
+        mode: WatchMode,
         mut told: impl FnMut(&v1::BatchProgress),
     ) -> Result<BatchResult> {
-        let watch = self.watch((table, batch_id), broken_max, &mut told);
+        let watch = self.watch((table, batch_id), mode, &mut told);
         let ended = within(limit, watch).await;
         let batch = ended.unwrap_or_else(|| {
             let message = format!("table {table}: batch {batch_id} is still running");
@@ -235,12 +270,12 @@ impl Client {
     async fn watch(
         &self,
         (table, batch_id): (&str, &str),
-        broken_max: u32,
+        mode: WatchMode,
         told: &mut impl FnMut(&v1::BatchProgress),
     ) -> Result<v1::Batch> {
         let mut broken_count = 0;
         loop {
-            let mut messages = self.open_watch(table, batch_id).await?;
+            let mut messages = self.open_watch(table, batch_id, mode).await?;
             let status = loop {
                 match messages.message().await {
                     Ok(Some(message)) => {
@@ -262,7 +297,7 @@ impl Client {
             };
             broken_count += 1;
             let is_broken = status.code() == tonic::Code::Unavailable || is_lost(&status);
-            if !is_broken || broken_count > broken_max {
+            if !is_broken || broken_count > mode.broken_max {
                 return Err(self.broken(&status));
             }
             pause(WATCH_PAUSE).await;
@@ -273,14 +308,19 @@ impl Client {
         &self,
         table: &str,
         batch_id: &str,
+        mode: WatchMode,
     ) -> Result<Streaming<v1::WatchBatchResponse>> {
         let answer = self.call(Repeat::Always, |channel| async move {
             let message = v1::WatchBatchRequest {
                 table: table.to_owned(),
                 batch_id: batch_id.to_owned(),
             };
-            let mut service = BatchServiceClient::new(channel);
-            service.watch_batch(self.request(message)).await
+            let mut request = self.request(message);
+            if mode.waits_through_outages {
+                let value = MetadataValue::from_static("1");
+                request.metadata_mut().insert(WAIT_HEADER, value);
+            }
+            BatchServiceClient::new(channel).watch_batch(request).await
         });
         Ok(answer.await?.into_inner())
     }

@@ -38,7 +38,7 @@ pub use tables::{TablePage, VersionPage};
 pub use tidegate_change::WarningCode;
 pub use tidegate_rpc::batch::{Snapshot, json_from, result_from, version_from};
 pub use tidegate_rpc::flight;
-pub use tidegate_rpc::job::state_word as job_state_word;
+pub use tidegate_rpc::job::{activity_json as job_activity_json, state_word as job_state_word};
 pub use tidegate_rpc::sql::SqlTicket;
 pub use tidegate_rpc::time::timestamp_ms;
 pub use tidegate_rpc::v1;

@@ -38,7 +38,15 @@ pub trait Consensus: Debug + Send + Sync {
     /// When this member cannot tell.
     async fn read(&self) -> Result<Arc<State>>;
 
-    /// A table of that state. Whoever holds a whole state makes the next entry copy it, so that this is the
+    /// The state as this member has it, which may lag behind the group's.
+    fn known_state(&self) -> Arc<State>;
+
+    /// Pauses a caller that polls the state. It returns when this member's state meets the condition, or earlier.
+    async fn pause_until(&self, _condition: &(dyn for<'s> Fn(&'s State) -> bool + Sync)) {
+        tokio::task::yield_now().await;
+    }
+
+    /// A table of the state of [`Self::read`]. Whoever holds a whole state makes the next entry copy it, so that this is the
     /// cheaper one where there are many tables.
     ///
     /// # Errors

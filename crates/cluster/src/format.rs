@@ -11,7 +11,7 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 ///
 /// A cluster has one active protocol, in its Raft state. A new entry, field of an entry, task or stored format needs a new
 /// protocol and a [`Feature`], because an older member would silently drop what it does not know.
-pub const PROTOCOL: u32 = 8;
+pub const PROTOCOL: u32 = 9;
 /// The oldest protocol that this build can run. It is also the active one of a directory that records none.
 pub const PROTOCOL_MIN: u32 = 5;
 /// The latest table format that this build writes to. Tables without [`TABLE_DOMAIN`] have format 1, and
@@ -154,6 +154,24 @@ impl Feature {
     pub const LATER_BATCH: Self = Self {
         name: "tables with `ties: later_batch`",
         protocol: 8,
+    };
+
+    /// Coordinators take turns to write a table.
+    pub const TURNS: Self = Self {
+        name: "turns to write a table",
+        protocol: 9,
+    };
+
+    /// A job waits through an outage, leaves a drained node, and keeps the ids of the submissions that joined it.
+    pub const WAITING_JOBS: Self = Self {
+        name: "jobs that wait",
+        protocol: 9,
+    };
+
+    /// The placement lists the workers whose tasks fail.
+    pub const EXCLUDED_WORKERS: Self = Self {
+        name: "excluded workers",
+        protocol: 9,
     };
 
     /// Checks that a cluster with this active protocol has all features that a spec uses.

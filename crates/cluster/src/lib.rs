@@ -30,7 +30,7 @@ pub use cancellation::Cancellation;
 pub use consensus::{Applied, Consensus};
 pub use coordinator::{
     BatchRequest, Compacted, CompactionJob, ConflictCounts, Coordinator, CoordinatorOptions,
-    CoordinatorParts, JobRun, Restored, VacuumReport,
+    CoordinatorParts, JobRun, MemoryShare, Restored, VacuumReport,
 };
 pub use remote::RemoteWorkers;
 pub use workers::{JobKind, JobSize, LocalWorkers, Stores, Workers, with_pool};

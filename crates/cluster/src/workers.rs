@@ -66,6 +66,11 @@ pub trait Workers: Debug + Send + Sync {
         1
     }
 
+    /// The tasks of this node's jobs that were repeated, because their worker failed or was lost.
+    fn retried_tasks(&self) -> u64 {
+        0
+    }
+
     /// Writes the files of an attempt, under its name, and says what its commit must hold.
     ///
     /// # Errors

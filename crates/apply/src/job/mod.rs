@@ -1,13 +1,15 @@
 //! Runs a job as phases of small tasks, in this process or on the workers of a [`Pool`].
 //!
 //! - `task`: what is asked and answered, as data; `pool`: how workers are reached;
-//! - `queue` decides which worker runs which task, and `scheduler` makes the calls;
+//! - `queue` decides which worker runs which task, `retries` what follows a failure, and `scheduler` makes the calls;
+//! - `activity` collects what operators see of a job;
 //! - `runner` executes tasks and holds their results, on a worker or in this process;
 //! - `batch`, `compact`, `reshape`, `erase`, `index`, `export`, `hash` and `copy` plan the tasks of each kind of job and combine their results.
 //!
-//! A task may run more than once, because its worker was lost or slow. Every try writes files with numbers of its own,
+//! A task may run more than once, because its worker failed, was lost or was slow. Every try writes files with numbers of its own,
 //! and only the first complete result counts. Without a pool a phase has one task, which uses all threads.
 
+mod activity;
 pub(crate) mod batch;
 mod board;
 mod compact;
@@ -19,10 +21,12 @@ mod index;
 mod pool;
 mod queue;
 mod reshape;
+mod retries;
 mod runner;
 mod scheduler;
 mod task;
 
+pub use activity::{Activity, ActivityReport, Retry};
 pub use compact::{CompactionWork, compact};
 pub use copy::{Copied, CopyTask, copy};
 pub use erase::erase;

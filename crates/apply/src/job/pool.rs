@@ -40,7 +40,7 @@ pub enum CallError {
     Lost(Error),
     /// It knows a later placement than the caller.
     Stale(Error),
-    /// The task failed, and so does the job.
+    /// The task failed. It is repeated elsewhere only if the worker may be the cause.
     Failed(Error),
 }
 
@@ -79,10 +79,11 @@ pub type Watcher = Option<Arc<dyn BatchObserver>>;
 /// The workers of one job. Dropping a call cancels it.
 #[async_trait]
 pub trait Pool: Debug + Send + Sync {
-    /// The workers that take tasks. The order is stable for a table, so that a worker meets the same keys again.
+    /// The workers that take tasks. The order is stable for a table, so that a worker meets the same keys again. There
+    /// are none while the job waits for one to return.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if all are lost.
+    /// `UNAVAILABLE` if all are lost, and the job may not wait any longer.
     fn workers(&self) -> Result<Vec<(Peer, Capacity)>>;
 
     /// Bytes of input that are worth one more worker.
@@ -97,13 +98,24 @@ pub trait Pool: Debug + Send + Sync {
     /// Fetches rows that a worker holds.
     async fn fetch(&self, worker: &Peer, what: Fetched) -> Called<Rows>;
 
-    /// Removes a worker from [`Self::workers`].
+    /// Removes a worker from [`Self::workers`] for a while, and gives up what it holds.
     ///
     /// # Errors
     /// `error`, if the job must not continue without it.
     fn lose(&self, worker: &Peer, error: Error) -> Result<()>;
 
-    /// Whether a worker was lost.
+    /// Gives a worker no tasks for a while, because one has failed there. What it holds is still fetched.
+    ///
+    /// # Errors
+    /// `error`, if no other worker can repeat the task.
+    fn avoid(&self, _worker: &Peer, error: Error) -> Result<()> {
+        Err(error)
+    }
+
+    /// Tells other jobs to avoid a worker too, because the task that failed there has succeeded elsewhere.
+    fn blame(&self, _worker: &Peer) {}
+
+    /// Whether a worker is lost.
     fn is_lost(&self, worker: &Peer) -> bool;
 
     /// A monotonic time, by which slow tasks are found.

@@ -9,9 +9,11 @@ use tidegate_change::{AttemptId, Code, Error, Result};
 use tidegate_delta::actions::{Action, to_bytes};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::activity::Activity;
 use super::board::Board;
-use super::pool::{CallError, Called, Peer, Pool, Watcher};
+use super::pool::{CallError, Called, Capacity, Peer, Pool, Watcher};
 use super::queue::Queue;
+use super::retries::FailedTries;
 use super::runner::Runner;
 use super::task::{Access, Fetched, Order, Outcome, TableAt, Task, TaskSource};
 use crate::resources::observer::BatchProgress;
@@ -39,6 +41,8 @@ pub(super) struct Job {
     table_at: Option<Arc<TableAt>>,
     /// Workers whose task finished first on a worker that started it later.
     overtaken: Mutex<BTreeSet<Peer>>,
+    /// The workers as the pool last named any, by which phases are planned while the job waits for one to return.
+    last_workers: Mutex<Vec<(Peer, Capacity)>>,
     next_number: AtomicU32,
     next_writer: AtomicU32,
 }
@@ -88,6 +92,7 @@ impl Job {
             table: None,
             table_at: None,
             overtaken: Mutex::default(),
+            last_workers: Mutex::default(),
             next_number: AtomicU32::new(0),
             next_writer: AtomicU32::new(COORDINATOR + 1),
         }
@@ -122,7 +127,7 @@ impl Job {
         let Some(pool) = &self.pool else {
             return Ok(None);
         };
-        let mut workers = pool.workers()?;
+        let mut workers = self.expected_workers(&**pool)?;
         workers.truncate(self.workers_max);
         let capacities = || workers.iter().map(|(_, capacity)| capacity);
         Ok(Some(Width {
@@ -140,7 +145,7 @@ impl Job {
         TaskSource::new(number, source, self.here.as_ref())
     }
 
-    /// Gives no more tasks to a worker.
+    /// Gives up a worker and what it holds.
     ///
     /// # Errors
     /// `error`, if the job must not continue without it.
@@ -148,6 +153,29 @@ impl Job {
         match &self.pool {
             Some(pool) => pool.lose(worker, error),
             None => Err(error),
+        }
+    }
+
+    /// Lets a task run on another worker after a failed try.
+    ///
+    /// # Errors
+    /// The error of the try, if the task must not be repeated.
+    pub(super) fn allow_retry(
+        &self,
+        tries: &mut FailedTries,
+        worker: &Peer,
+        failure: CallError,
+    ) -> Result<()> {
+        match &self.pool {
+            Some(pool) => tries.allow_retry(&**pool, worker, failure),
+            None => Err(failure.into_error()),
+        }
+    }
+
+    /// Notes that a task has succeeded after these tries.
+    pub(super) fn note_success(&self, tries: FailedTries, worker: &Peer) {
+        if let Some(pool) = &self.pool {
+            tries.succeed_on(&**pool, worker);
         }
     }
 
@@ -167,8 +195,9 @@ impl Job {
         if let Some(first) = tasks.first() {
             log_phase(first.name(), tasks.len());
         }
+        let expected = self.pool.as_deref().map(|pool| self.expected_workers(pool));
         let workers: Vec<Peer> = self
-            .slots()?
+            .slots(expected.transpose()?.unwrap_or_default())
             .into_iter()
             .map(|(worker, _)| worker)
             .collect();
@@ -189,6 +218,7 @@ impl Job {
             tasks,
             tries: JoinSet::new(),
             handles: BTreeMap::new(),
+            failed: BTreeMap::new(),
             is_halted: false,
         })
     }
@@ -216,6 +246,7 @@ impl Job {
             .pool
             .as_ref()
             .ok_or_else(|| Error::internal("a job has no workers"))?;
+        Activity::note_workers([&worker.endpoint].into_iter());
         try_at(
             &**pool,
             worker,
@@ -280,23 +311,36 @@ impl Job {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The pool's workers, or the last ones while it has none. Never empty.
+    fn expected_workers(&self, pool: &dyn Pool) -> Result<Vec<(Peer, Capacity)>> {
+        let workers = pool.workers()?;
+        let last = self.last_workers.lock();
+        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        if !workers.is_empty() {
+            *last = workers;
+        }
+        if last.is_empty() {
+            return Err(Error::new(Code::Unavailable, "the cluster has no worker"));
+        }
+        Ok(last.clone())
+    }
+
     /// The workers that get tasks, with their slots. Slow ones get none, as long as they are the exception.
-    fn slots(&self) -> Result<Vec<(Peer, usize)>> {
-        let workers = self.pool.as_ref().map(|pool| pool.workers()).transpose()?;
-        let mut workers = workers.unwrap_or_default();
+    fn slots(&self, mut workers: Vec<(Peer, Capacity)>) -> Vec<(Peer, usize)> {
         let overtaken = self.overtaken();
         if overtaken.len() * WORKERS_PER_SLOW <= workers.len() {
             workers.retain(|(worker, _)| !overtaken.contains(worker));
         }
         let workers = workers.into_iter().take(self.workers_max);
-        Ok(workers
+        workers
             .map(|(worker, capacity)| (worker, capacity.slots.max(1)))
-            .collect())
+            .collect()
     }
 }
 
-/// Logs the start of a phase, by which a benchmark tells work in sequence from work in parallel.
-pub(super) fn log_phase(phase: &str, tasks: usize) {
+/// Reports and logs the start of a phase, by which a benchmark tells work in sequence from work in parallel.
+pub(super) fn log_phase(phase: &'static str, tasks: usize) {
+    Activity::begin_phase(phase, tasks);
     tracing::debug!(target: "tidegate_apply::job", phase, tasks, "phase started");
 }
 
@@ -321,6 +365,8 @@ pub(super) struct Phase<'a> {
     tries: JoinSet<Ended>,
     /// The running tries, each with whether this node serves all its sources.
     handles: BTreeMap<(usize, Peer), (AbortHandle, bool)>,
+    /// By task.
+    failed: BTreeMap<usize, FailedTries>,
     is_halted: bool,
 }
 
@@ -334,19 +380,27 @@ impl Phase<'_> {
             let running = self
                 .job
                 .run_here(task, &self.tasks[task], self.watcher(task));
-            return running.await.map(Some);
+            let done = running.await?;
+            Activity::note_finished_task();
+            return Ok(Some(done));
         }
         let Some(pool) = &self.job.pool else {
             return Ok(None);
         };
         loop {
             self.dispatch(pool)?;
+            Activity::note_workers(self.handles.keys().map(|(_, worker)| &worker.endpoint));
             let ended = tokio::select! {
                 ended = self.tries.join_next() => ended,
                 () = pool.tick() => continue,
             };
             let (task, worker, result) = match ended {
-                None => return Ok(None),
+                None if self.is_halted || self.queue.is_empty() => return Ok(None),
+                // Tasks wait, and no worker is available.
+                None => {
+                    pool.tick().await;
+                    continue;
+                }
                 Some(Err(error)) if error.is_cancelled() => continue,
                 Some(ended) => ended.map_err(died)?,
             };
@@ -368,13 +422,19 @@ impl Phase<'_> {
                             .remove(&(task, other))
                             .inspect(|(handle, _)| handle.abort());
                     }
+                    if let Some(tries) = self.failed.remove(&task) {
+                        self.job.note_success(tries, &worker);
+                    }
+                    Activity::note_finished_task();
                     return Ok(Some(done));
                 }
-                Err(CallError::Lost(error) | CallError::Stale(error)) => {
-                    pool.lose(&worker, error)?;
+                Err(CallError::Failed(error)) if !was_served && is_unreachable_source(&error) => {
+                    self.serve_sources(task, &error);
                 }
-                Err(CallError::Failed(error)) if was_served => return Err(error),
-                Err(CallError::Failed(error)) => self.serve_sources(task, error)?,
+                Err(failure) => {
+                    let tries = self.failed.entry(task).or_default();
+                    self.job.allow_retry(tries, &worker, failure)?;
+                }
             }
             self.queue.fail(task, &worker);
         }
@@ -398,7 +458,8 @@ impl Phase<'_> {
         if self.is_halted || self.queue.is_empty() {
             return Ok(());
         }
-        for (task, worker) in self.queue.assign(&self.job.slots()?, pool.now_ms()) {
+        let slots = self.job.slots(pool.workers()?);
+        for (task, worker) in self.queue.assign(&slots, pool.now_ms()) {
             let (order, watcher) = (self.job.order(&self.tasks[task]), self.watcher(task));
             let rows = self.job.stage();
             let (pool, at) = (Arc::clone(pool), worker.clone());
@@ -412,21 +473,21 @@ impl Phase<'_> {
         Ok(())
     }
 
-    /// Lets a task fetch its sources from this node, if its worker does not reach them or finds other files there.
-    fn serve_sources(&mut self, task: usize, error: Error) -> Result<()> {
-        let is_unreachable = matches!(
-            error.code(),
-            Code::NotFound | Code::PermissionDenied | Code::BatchContentMismatch
-        );
-        if !is_unreachable {
-            return Err(error);
-        }
+    /// Lets a task fetch its sources from this node.
+    fn serve_sources(&mut self, task: usize, error: &Error) {
         tracing::info!(%error, "a worker cannot open sources; sending them from the coordinator");
         for source in self.tasks[task].sources_mut() {
             source.access = Access::Served(self.job.here.clone());
         }
-        Ok(())
     }
+}
+
+/// Whether a worker may not reach a task's sources, or finds other files there.
+fn is_unreachable_source(error: &Error) -> bool {
+    matches!(
+        error.code(),
+        Code::NotFound | Code::PermissionDenied | Code::BatchContentMismatch
+    )
 }
 
 /// Runs a task on a worker, and fetches all its rows.

@@ -231,7 +231,8 @@ impl Task {
     }
 
     /// Whether it may write files of the table, which takes one of a job's writer numbers.
-    pub(crate) fn writes_files(&self) -> bool {
+    #[must_use]
+    pub fn writes_files(&self) -> bool {
         self.needs_table() && !matches!(self, Self::Sample(_) | Self::Export(_))
     }
 

@@ -1,6 +1,7 @@
 //! `tidegate cluster …`
 
 use std::io::Write;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -8,6 +9,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_client::v1;
 use tidegate_query::output::{OutputFormat, align};
 
+use super::apply::span;
 use crate::context::Context;
 use crate::render;
 
@@ -21,7 +23,7 @@ pub(crate) enum Noun {
     /// Permanently remove a metadata node, or forget a dead worker.
     Remove(NodeArguments),
     /// Stop assigning work and pipelines to a node, so that it can be shut down.
-    Drain(NodeArguments),
+    Drain(DrainArguments),
     /// Finish a rolling upgrade: activate the latest cluster protocol. No node can go back afterwards.
     Upgrade,
 }
@@ -40,6 +42,19 @@ pub(crate) struct AddArguments {
 pub(crate) struct NodeArguments {
     /// The node's id.
     node_id: u64,
+}
+
+/// Arguments of `drain`.
+#[derive(Debug, Args)]
+pub(crate) struct DrainArguments {
+    /// The node's id.
+    node_id: u64,
+    /// Return when the jobs and tasks that are running on the node have finished.
+    #[arg(long)]
+    wait: bool,
+    /// Stop waiting after this time, such as 30s or 5m; the node stays drained.
+    #[arg(long, value_name = "DURATION", value_parser = span, requires = "wait")]
+    timeout: Option<Duration>,
 }
 
 /// What `status` prints.
@@ -66,6 +81,8 @@ struct Node {
     epoch: u64,
     program_version: String,
     protocol: u32,
+    jobs: Option<u32>,
+    fault: Option<String>,
 }
 
 /// What `upgrade` prints.
@@ -85,6 +102,8 @@ impl Status {
             epoch: node.epoch,
             program_version: node.program_version,
             protocol: node.protocol,
+            jobs: node.jobs_count,
+            fault: Some(node.fault).filter(|fault| !fault.is_empty()),
         };
         Self {
             cluster_id: answer.cluster_id,
@@ -131,6 +150,11 @@ impl Status {
             }
             _ => String::new(),
         };
+        let faults = self.nodes.iter().filter_map(|node| {
+            let fault = node.fault.as_ref()?;
+            Some(format!("tasks fail on node {}: {fault}\n", node.node_id))
+        });
+        let notes: String = faults.chain([upgrade]).collect();
         format!(
             "cluster {}: {health} (term {}, applied index {}, version {}, protocol {})\n{}\n{}",
             self.cluster_id,
@@ -138,7 +162,7 @@ impl Status {
             self.applied_index,
             self.program_version,
             self.protocol,
-            upgrade,
+            notes,
             align(&header, &rows, &[])
         )
     }
@@ -197,6 +221,11 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         }
         Noun::Drain(arguments) => {
             client.drain_node(arguments.node_id).await?;
+            if arguments.wait {
+                client
+                    .wait_until_idle(arguments.node_id, arguments.timeout)
+                    .await?;
+            }
             context.say(&format!("drained {}", arguments.node_id));
             Ok(())
         }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tidegate_change::{Error, Result};
 use tidegate_client::v1::job::Result as Done;
 use tidegate_client::v1::start_job_request::Work;
-use tidegate_client::{job_state_word, result_from, timestamp_ms, v1};
+use tidegate_client::{job_activity_json, job_state_word, result_from, timestamp_ms, v1};
 
 use super::apply::span;
 use crate::backend::{check_of, optimized_of, report_of};
@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::render;
 
 const PAGE_SIZE: u32 = 1_000;
-const LIST_COLUMNS: [&str; 9] = [
+const LIST_COLUMNS: [&str; 10] = [
     "job_id",
     "table",
     "kind",
@@ -27,6 +27,7 @@ const LIST_COLUMNS: [&str; 9] = [
     "takeovers",
     "submitted_at",
     "finished_at",
+    "waiting_for",
 ];
 
 /// The subcommands.
@@ -95,12 +96,17 @@ struct JobLine {
     takeovers: u32,
     submitted_at: Option<String>,
     finished_at: Option<String>,
+    waiting_for: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 struct JobDetails {
     #[serde(flatten)]
     line: JobLine,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deadline: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    activity: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -121,6 +127,7 @@ impl JobLine {
             takeovers: job.takeovers_count,
             submitted_at: job.submitted_at.as_ref().map(timestamp_ms).map(timestamp),
             finished_at: job.finished_at.as_ref().map(timestamp_ms).map(timestamp),
+            waiting_for: Some(job.waiting_for.clone()).filter(|text| !text.is_empty()),
         }
     }
 }
@@ -186,6 +193,8 @@ fn show(context: &Context, job: v1::Job) -> Result<()> {
         context,
         &JobDetails {
             line,
+            deadline: job.deadline.as_ref().map(timestamp_ms).map(timestamp),
+            activity: job.activity.as_ref().map(job_activity_json),
             progress,
             error,
             result: result.transpose()?,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidegate_apply::job::Activity;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
@@ -10,6 +11,7 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::Coordinator;
 use super::draft::{CommitDraft, Draft};
+use super::writer::{NO_SHARE, Stake, Writer};
 use crate::metadata::{
     Abort, CommitKind, Entry, LogProgress, OffsetRange, Outcome, Prepare, PreparePart, Refusal,
     TableId, TableState, Watermark,
@@ -68,7 +70,7 @@ impl OpenTry<'_> {
 }
 
 impl Coordinator {
-    /// Repeats a try under the table's lock while it conflicts, or returns None because another commit was first.
+    /// Repeats a try as the table's writer while it conflicts, or returns None because another commit was first.
     pub(super) async fn retry_locked<T, F>(
         &self,
         id: &TableId,
@@ -78,18 +80,40 @@ impl Coordinator {
     where
         F: Future<Output = Result<Option<T>>>,
     {
-        let lock = self.locks.of(id);
-        let _working = lock.lock().await;
+        self.retry_locked_if(id, name, |_| true, one_try).await
+    }
+
+    /// Like [`Self::retry_locked`], but a try that lost its epoch or a response is repeated only if `may_repeat` allows.
+    pub(super) async fn retry_locked_if<T, F>(
+        &self,
+        id: &TableId,
+        name: &str,
+        may_repeat: fn(&Error) -> bool,
+        one_try: impl Fn() -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<Option<T>>>,
+    {
+        let tables = BTreeSet::from([id.clone()]);
+        let mut writer = Writer::new(self, NO_SHARE);
+        writer.lock(id).await?;
+        let mut result = Err(contended(name));
         for _ in 0..TRIES_MAX {
-            match Box::pin(one_try()).await {
-                Ok(Some(done)) => return Ok(done),
-                Ok(None) => {}
-                Err(error) if error.kind() == Kind::Conflict => {}
-                Err(error) if self.may_go_on(id, &error).await => {}
-                Err(error) => return Err(error),
-            }
+            let tried = match writer.begin_try(&tables, Stake::High).await {
+                Ok(_) => Box::pin(one_try()).await,
+                Err(error) => Err(error),
+            };
+            result = match tried {
+                Ok(Some(done)) => Ok(done),
+                Ok(None) => continue,
+                Err(error) if error.kind() == Kind::Conflict => continue,
+                Err(error) if may_repeat(&error) && self.may_go_on(id, &error).await => continue,
+                Err(error) => Err(error),
+            };
+            break;
         }
-        Err(contended(name))
+        writer.finish().await;
+        result
     }
 
     /// An active table and its latest version, including the commits of other writers.
@@ -206,6 +230,7 @@ impl Coordinator {
             parts: vec![part],
             proposed_ms: self.parts.clock.now_ms(),
         };
+        Activity::begin_phase("commit", 0);
         self.snapshots.expect(open.id, version, draft);
         if is_on(Mutant::PublishesFirst) {
             let _ = open.log.create_commit(version, draft.bytes.clone()).await;
@@ -215,6 +240,7 @@ impl Coordinator {
             Outcome::Prepared(_) => Ok(true),
             Outcome::Refused(
                 Refusal::HeadMoved { .. }
+                | Refusal::Busy
                 | Refusal::PendingExists { .. }
                 | Refusal::BatchFinal { .. },
             ) => Ok(false),

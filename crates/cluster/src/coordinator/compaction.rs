@@ -23,6 +23,7 @@ use super::Coordinator;
 use super::attempt::OpenTry;
 use super::restore::Restores;
 use super::submit::resolved_spec;
+use super::writer::{NO_SHARE, Stake, Writer};
 use crate::cancellation::Cancellation;
 use crate::metadata::{CommitKind, Refusal, TableId, TableState};
 use crate::workers::{JobKind, JobSize, with_pool};
@@ -412,20 +413,28 @@ impl Coordinator {
     }
 
     async fn commit_compaction(&self, job: &mut CompactionJob) -> Result<Option<Compacted>> {
-        for _ in 0..TRIES_MAX {
-            job.turn.cancellation.check()?;
-            let lock = self.locks.of(&job.id);
-            let _working = lock.lock().await;
-            match self.try_compaction(job).await? {
-                Committed::Done(compacted) => return Ok(Some(compacted)),
-                Committed::Lost => {}
-                Committed::InVain => return Ok(None),
+        let tables = BTreeSet::from([job.id.clone()]);
+        let cancellation = job.turn.cancellation.clone();
+        let mut writer = Writer::new(self, NO_SHARE);
+        cancellation.guard(writer.lock(&job.id)).await?;
+        let committed = async {
+            let mut stake = Stake::Low;
+            for _ in 0..TRIES_MAX {
+                cancellation.guard(writer.begin_try(&tables, stake)).await?;
+                match self.try_compaction(job).await? {
+                    Committed::Done(compacted) => return Ok(Some(compacted)),
+                    Committed::Lost => stake = Stake::High,
+                    Committed::InVain => return Ok(None),
+                }
             }
-        }
-        Err(Error::new(
-            Code::CommitConflict,
-            "failed to commit a compaction because of concurrent writes",
-        ))
+            Err(Error::new(
+                Code::CommitConflict,
+                "failed to commit a compaction because of concurrent writes",
+            ))
+        };
+        let committed = committed.await;
+        writer.finish().await;
+        committed
     }
 
     async fn try_compaction(&self, job: &mut CompactionJob) -> Result<Committed> {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use tidegate_apply::job::Activity;
 use tidegate_change::{Code, Error, Result};
 
 use super::Coordinator;
-use super::right::LOSSES_MAX;
 use crate::Cancellation;
 use crate::format::Feature;
 use crate::metadata::{
-    Entry, Epoch, Job, JobChange, JobNumber, JobOutcome, JobRequest, Outcome, Refusal,
+    Entry, Epoch, Job, JobChange, JobNumber, JobOutage, JobOutcome, JobRequest, Outcome, Refusal,
 };
 
 tokio::task_local! {
@@ -26,12 +26,26 @@ pub struct JobRun {
     pub owner: Epoch,
     /// Stops the work early. Only the replicated state decides whether it commits.
     pub cancellation: Cancellation,
+    /// What it is doing.
+    pub activity: Arc<Activity>,
 }
 
 impl JobRun {
+    /// A run that has not started.
+    #[must_use]
+    pub fn new(job: JobNumber, owner: Epoch) -> Self {
+        Self {
+            job,
+            owner,
+            cancellation: Cancellation::default(),
+            activity: Arc::default(),
+        }
+    }
+
     /// Runs work whose attempts all belong to the job. A task that it spawns needs its own scope.
-    pub async fn scope<T>(self, work: impl Future<Output = T>) -> T {
-        RUN.scope(self, work).await
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        let activity = Arc::clone(&self.activity);
+        activity.scope(RUN.scope(self, work))
     }
 
     /// The run that the calling task works for.
@@ -95,11 +109,7 @@ impl Coordinator {
                 owner,
             };
             let is_own = job.owner == Some(owner) || self.change_job(claim).await? == Outcome::Done;
-            Ok(is_own.then(|| JobRun {
-                job: job.number,
-                owner,
-                cancellation: Cancellation::default(),
-            }))
+            Ok(is_own.then(|| JobRun::new(job.number, owner)))
         })
     }
 
@@ -140,6 +150,35 @@ impl Coordinator {
                 None => Ok(()),
             }
         })
+    }
+
+    /// Gives up one job that is not running, so that another coordinator takes it.
+    ///
+    /// # Errors
+    /// A failure of the log.
+    pub fn hand_over_job<'a>(&'a self, run: &'a JobRun) -> BoxFuture<'a, Result<()>> {
+        let change = JobChange::HandOver {
+            job: run.job,
+            owner: run.owner,
+        };
+        Box::pin(async move { self.change_job(change).await.map(drop) })
+    }
+
+    /// Records what a job waits for, or None if it runs again. A job that has finished or moved is left as it is.
+    ///
+    /// # Errors
+    /// A failure of the log.
+    pub fn record_outage<'a>(
+        &'a self,
+        run: &'a JobRun,
+        outage: Option<JobOutage>,
+    ) -> BoxFuture<'a, Result<()>> {
+        let change = JobChange::Outage {
+            job: run.job,
+            owner: run.owner,
+            outage: outage.map(Box::new),
+        };
+        Box::pin(async move { self.change_job(change).await.map(drop) })
     }
 
     /// Makes a job uncancellable before its last step.
@@ -197,17 +236,8 @@ impl Coordinator {
         })
     }
 
-    /// Every change is idempotent, so it is repeated after a lost response.
     async fn change_job(&self, change: JobChange) -> Result<Outcome> {
-        let mut losses = 0;
-        loop {
-            match self.propose(Entry::Job(change.clone())).await {
-                Err(error) if error.code() == Code::OutcomeUnknown && losses < LOSSES_MAX => {
-                    losses += 1;
-                }
-                applied => return applied.map(|applied| applied.outcome),
-            }
-        }
+        self.propose_idempotent(Entry::Job(change)).await
     }
 }
 

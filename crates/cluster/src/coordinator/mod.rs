@@ -10,6 +10,7 @@
 //! - `right`: the epoch under which it works, and proposals whose answer was lost.
 //! - `recover`, `take_over`, `clean_up`: what dead coordinators left; `removal`: the files of a dropped table;
 //!   `hold`: whether a place is still the table's.
+//! - `writer`: the locks and the turn by which one coordinator at a time writes a table.
 //! - `jobs`: long work that another coordinator can take over.
 //! - `vacuum`: what no version inside retention needs; `erasure`: the commits that erase keys.
 //! - `adopt`: the state of a table from its log alone; `catch_up`: the same for stale metadata.
@@ -62,6 +63,7 @@ mod vacuum;
 mod view_counts;
 mod warnings;
 mod watermark;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -90,6 +92,7 @@ pub use submit::BatchRequest;
 pub use take_over::Watch;
 pub use vacuum::VacuumReport;
 pub use view_counts::ViewCounts;
+pub use writer::MemoryShare;
 
 /// What a coordinator works with.
 #[derive(Clone, Debug)]
@@ -144,6 +147,7 @@ pub struct Coordinator {
     conflicts: integration::Conflicts,
     background: compaction::Background,
     locks: TableLocks,
+    tickets: writer::Tickets,
 }
 
 /// A lock for each table.
@@ -188,6 +192,7 @@ impl Coordinator {
             conflicts: integration::Conflicts::default(),
             background: compaction::Background::default(),
             locks: TableLocks::default(),
+            tickets: writer::Tickets::default(),
         }
     }
 

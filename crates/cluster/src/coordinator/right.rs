@@ -102,6 +102,19 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Proposes an entry that may be applied twice, again after a lost response.
+    pub(super) async fn propose_idempotent(&self, entry: Entry) -> Result<Outcome> {
+        let mut losses = 0;
+        loop {
+            match self.propose(entry.clone()).await {
+                Err(error) if error.code() == Code::OutcomeUnknown && losses < LOSSES_MAX => {
+                    losses += 1;
+                }
+                applied => return applied.map(|applied| applied.outcome),
+            }
+        }
+    }
+
     /// Proposes an entry until it is known to have taken effect; its refusal is an error.
     pub(super) async fn insist(
         &self,

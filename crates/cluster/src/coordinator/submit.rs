@@ -1,22 +1,28 @@
 //! One batch, from its key to its answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
+use tidegate_apply::job::Activity;
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, is_index_damage};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchResult, Error, Kind, Result, TableSpec, Warning};
+use tidegate_change::{BatchResult, Code, Error, Kind, Result, TableSpec, Warning};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
 
 use super::attempt::{TRIES_MAX, contended};
 use super::execution::Executed;
 use super::right::LOSSES_MAX;
+use super::writer::{MemoryShare, Stake, Writer};
 use super::{Coordinator, ViewCounts};
 use crate::cancellation::Cancellation;
+use crate::metadata::limits::ATTEMPT_AGE_MS_MAX;
 use crate::metadata::{BatchKey, OffsetRange, Refusal, TableId};
+
+/// The most input of a batch that starts without a turn.
+const SHORT_BATCH_BYTES: u64 = 1 << 20;
 
 /// A batch as it is submitted.
 #[derive(Clone, Debug)]
@@ -66,6 +72,32 @@ pub(super) struct Submitted<'a> {
     pub(super) rebuild_index: bool,
     pub(super) tries_count: u32,
     losses_count: u32,
+    /// When the current try started, on the monotonic clock.
+    started_ns: Option<u64>,
+}
+
+impl Submitted<'_> {
+    /// What it would cost the next try to lose a race.
+    pub(super) fn stake(&self) -> Stake {
+        let request = self.request;
+        let sizes = request.sources.iter().filter_map(|file| file.input.bytes());
+        let scans_table = self.rebuild_index
+            || request.snapshot.is_some()
+            || request.editor.is_some()
+            || request.replacement.is_some();
+        if request.dry_run {
+            Stake::None
+        } else if self.tries_count > 0 || scans_table || sizes.sum::<u64>() > SHORT_BATCH_BYTES {
+            Stake::High
+        } else {
+            Stake::Low
+        }
+    }
+
+    pub(super) fn start_try(&mut self, memory_bytes: u64, now_ns: u64) {
+        self.memory_bytes = memory_bytes;
+        self.started_ns = Some(now_ns);
+    }
 }
 
 impl Coordinator {
@@ -75,10 +107,7 @@ impl Coordinator {
     /// `BATCH_CONTENT_MISMATCH` for an id that was used with other content, what refuses the batch, or what
     /// keeps its outcome from being known; then the same batch may be submitted again.
     pub fn submit<'a>(&'a self, request: &'a BatchRequest) -> BoxFuture<'a, Result<BatchResult>> {
-        Box::pin(async move {
-            self.submit_within(request, self.options.limits.memory_bytes)
-                .await
-        })
+        self.submit_within(request, &self.options.limits.memory_bytes)
     }
 
     /// Like [`Self::submit`], with a share of memory other than the configured one.
@@ -88,20 +117,28 @@ impl Coordinator {
     pub fn submit_within<'a>(
         &'a self,
         request: &'a BatchRequest,
-        memory_bytes: u64,
+        memory: &'a dyn MemoryShare,
     ) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
             let mut batch = self.accept(request).await?;
-            batch.memory_bytes = memory_bytes;
-            let lock = self.locks.of(&batch.id);
-            let waiting = async { Ok(lock.lock().await) };
-            let _working = request.cancellation.guard(waiting).await?;
-            loop {
-                let tried = self.try_batch(&batch).await;
+            let tables = BTreeSet::from([batch.id.clone()]);
+            let mut writer = Writer::new(self, memory);
+            request.cancellation.guard(writer.lock(&batch.id)).await?;
+            let result = loop {
+                let begun = writer.begin_try(&tables, batch.stake());
+                let tried = match request.cancellation.guard(begun).await {
+                    Ok(memory_bytes) => {
+                        batch.start_try(memory_bytes, self.parts.clock.monotonic_ns());
+                        self.try_batch(&batch).await
+                    }
+                    Err(error) => Err(error),
+                };
                 if let Some(result) = self.conclude(&mut batch, tried).await {
-                    return result;
+                    break result;
                 }
-            }
+            };
+            writer.finish().await;
+            result
         })
     }
 
@@ -121,6 +158,7 @@ impl Coordinator {
             column_warnings: OnceLock::new(),
             tries_count: 0,
             losses_count: 0,
+            started_ns: None,
         })
     }
 
@@ -131,11 +169,28 @@ impl Coordinator {
         tried: Result<Try>,
     ) -> Option<Result<BatchResult>> {
         let table = &batch.request.table;
+        let now_ns = self.parts.clock.monotonic_ns();
+        let started_ns = batch.started_ns.take().unwrap_or(now_ns);
+        let elapsed_ms = now_ns.saturating_sub(started_ns) / 1_000_000;
+        match &tried {
+            Ok(Try::Answered(_)) => {}
+            Ok(Try::Lost) => tracing::debug!(table, "retrying a batch on a later version"),
+            Err(error) => tracing::debug!(table, %error, "a try of a batch failed"),
+        }
         match tried {
             Ok(Try::Answered(result)) => return Some(Ok(*result)),
-            Ok(Try::Lost) => {}
-            Err(error) if error.kind() == Kind::Conflict => {
-                tracing::debug!(table, %error, "retrying a batch after a conflict");
+            Ok(Try::Lost) => {
+                let message = "another commit changed the table first";
+                Activity::note_retry(None, &Error::new(Code::CommitConflict, message));
+            }
+            Err(error) if error.kind() == Kind::Conflict => Activity::note_retry(None, &error),
+            // Another try would take as long, and be refused for its age again.
+            Err(error)
+                if error.code() == Code::Fenced
+                    && elapsed_ms > ATTEMPT_AGE_MS_MAX.unsigned_abs() =>
+            {
+                let hint = "a batch must commit within 24 hours; split it, or add workers";
+                return Some(Err(error.with_hint(hint)));
             }
             // A new attempt, so that what this one wrote is collected as any other's.
             Err(error) if !batch.rebuild_index && is_index_damage(&error) => {
@@ -145,6 +200,7 @@ impl Coordinator {
                         "table {table}: the key index is rebuilt from the table: {error}"
                     ));
                 }
+                Activity::note_retry(None, &error);
                 batch.rebuild_index = true;
             }
             Err(error) => {
@@ -152,7 +208,7 @@ impl Coordinator {
                 if batch.losses_count > LOSSES_MAX || !self.may_go_on(&batch.id, &error).await {
                     return Some(Err(error));
                 }
-                tracing::debug!(table, %error, "retrying a batch");
+                Activity::note_retry(None, &error);
             }
         }
         batch.tries_count += 1;

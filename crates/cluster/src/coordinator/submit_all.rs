@@ -1,6 +1,6 @@
 //! Batches of several tables, decided by one entry of the metadata log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
@@ -8,6 +8,7 @@ use tidegate_change::{BatchResult, Code, Error, Result};
 
 use super::execution::{Executed, ReadyBatch};
 use super::submit::{Submitted, Try};
+use super::writer::{MemoryShare, Stake, Writer};
 use super::{BatchRequest, Coordinator};
 use crate::metadata::{CommitBytes, Entry, Outcome, Prepare};
 
@@ -28,17 +29,14 @@ impl Coordinator {
         &'a self,
         requests: &'a [BatchRequest],
     ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
-        Box::pin(async move {
-            self.submit_all_within(requests, self.options.limits.memory_bytes)
-                .await
-        })
+        self.submit_all_within(requests, &self.options.limits.memory_bytes)
     }
 
     /// Like [`Self::submit_all`], with a share of memory other than the configured one.
     pub fn submit_all_within<'a>(
         &'a self,
         requests: &'a [BatchRequest],
-        memory_bytes: u64,
+        memory: &'a dyn MemoryShare,
     ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
         Box::pin(async move {
             let mut results = BTreeMap::new();
@@ -58,19 +56,22 @@ impl Coordinator {
                     }
                 }
             }
-            let concurrency = tables.len().clamp(1, CONCURRENT_EXECUTIONS) as u64;
-            let (mut locks, mut waiting) = (Vec::new(), Vec::new());
+            let mut writer = Writer::new(self, memory);
+            let mut waiting = Vec::new();
             // ORDER: tables are locked by ascending id, so concurrent calls cannot deadlock.
-            for (id, (position, mut batch)) in tables {
-                locks.push(self.locks.of(&id).lock_owned().await);
-                batch.memory_bytes = memory_bytes / concurrency;
+            for (id, (position, batch)) in tables {
+                if let Err(error) = writer.lock(&id).await {
+                    // An interruption must not commit only the tables that happened to be free.
+                    let remaining = (0..requests.len()).map(|position| {
+                        let known = results.remove(&position);
+                        known.unwrap_or_else(|| Err(error.duplicate()))
+                    });
+                    return remaining.collect();
+                }
                 waiting.push((position, batch));
             }
             while !waiting.is_empty() {
-                let tries = self
-                    .try_all(waiting.iter().map(|(_, batch)| batch).collect())
-                    .boxed()
-                    .await;
+                let tries = self.try_in_turn(&mut writer, &mut waiting).boxed().await;
                 for ((position, mut batch), tried) in
                     std::mem::take(&mut waiting).into_iter().zip(tries)
                 {
@@ -82,9 +83,31 @@ impl Coordinator {
                     }
                 }
             }
-            drop(locks);
+            writer.finish().await;
             results.into_values().collect()
         })
+    }
+
+    /// Waits until all tables may be written, and then tries every batch once.
+    async fn try_in_turn(
+        &self,
+        writer: &mut Writer<'_>,
+        waiting: &mut [(usize, Submitted<'_>)],
+    ) -> Vec<Result<Try>> {
+        let tables: BTreeSet<_> = waiting.iter().map(|(_, batch)| batch.id.clone()).collect();
+        let stake = waiting.iter().map(|(_, batch)| batch.stake()).max();
+        let begun = writer.begin_try(&tables, stake.unwrap_or(Stake::None));
+        let memory_bytes = match begun.await {
+            Ok(bytes) => bytes,
+            Err(error) => return waiting.iter().map(|_| Err(error.duplicate())).collect(),
+        };
+        let concurrency = waiting.len().clamp(1, CONCURRENT_EXECUTIONS) as u64;
+        let now_ns = self.parts.clock.monotonic_ns();
+        for (_, batch) in waiting.iter_mut() {
+            batch.start_try(memory_bytes / concurrency, now_ns);
+        }
+        let batches = waiting.iter().map(|(_, batch)| batch).collect();
+        self.try_all(batches).boxed().await
     }
 
     /// One try of every batch.

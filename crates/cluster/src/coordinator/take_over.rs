@@ -4,7 +4,7 @@
 //! - A coordinator works under the epoch that it was granted. A newer grant of the same node kills it: the
 //!   node's own, when it starts again; or the leader's in its name, when the node is gone and left work.
 //! - What is open under a dead epoch is aborted: `Prepare` refuses it for ever, so its files may go.
-//! - A job whose owner is dead is claimed by any coordinator.
+//! - A job whose owner is dead is claimed by any coordinator, and a turn ends with its epoch.
 //! - What is prepared is published, whoever prepared it: only the slot decides. Its own coordinator does so
 //!   at once; the leader where that one is gone, or where it stands still.
 //! - A drop, and a table without a version, belong to the coordinator that stands as their owner, until its
@@ -51,6 +51,7 @@ impl Watch {
         let mut duties = Duties::default();
         self.seen.retain(|id, _| state.tables.contains_key(id));
         let owners = state.jobs.unfinished().filter_map(|job| job.owner);
+        let owners = owners.chain(state.live_turns().map(|turn| turn.ticket.epoch));
         let lost_owners = owners.filter(|epoch| state.is_current(epoch) && gone(epoch.node));
         duties.revoked.extend(lost_owners.map(|epoch| epoch.node));
         for (id, table) in &state.tables {
@@ -161,7 +162,8 @@ impl Coordinator {
     pub fn replace_earlier(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let state = self.state().await?;
-            let mut epochs = state.tables.values().flat_map(|table| epochs_of(table));
+            let epochs = state.tables.values().flat_map(|table| epochs_of(table));
+            let mut epochs = epochs.chain(state.live_turns().map(|turn| turn.ticket.epoch));
             if epochs.any(|epoch| epoch.node == self.parts.node && state.is_current(&epoch)) {
                 self.epoch().await?;
             }

@@ -13,3 +13,4 @@ mod races;
 mod several_tables;
 mod support;
 mod take_over;
+mod turns;

@@ -10,6 +10,8 @@ pub const OFFSETS_MAX: usize = 4_096;
 pub const OPEN_ATTEMPTS_MAX: usize = 8;
 /// Aborted attempts of a table whose files may still lie about; older ones are left to vacuum.
 pub const UNCOLLECTED_MAX: usize = 256;
+/// Turns of a cluster, granted or waiting.
+pub const TURNS_MAX: usize = 65_536;
 /// Nodes of a cluster.
 pub const NODES_MAX: usize = 1_000;
 /// Bytes of a node's endpoint.

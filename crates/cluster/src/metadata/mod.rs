@@ -37,6 +37,7 @@ mod scrub;
 mod standing;
 mod state;
 mod sync_foreign;
+mod turns;
 mod upgrade;
 mod weight;
 
@@ -58,14 +59,15 @@ pub use found::Found;
 pub use gc_floor::{GcFloor, Vacuumed};
 pub use grant::Grant;
 pub use jobs::{
-    Job, JobChange, JobFailure, JobNumber, JobOutcome, JobRequest, JobType, Jobs, WORK_BYTES_MAX,
+    Job, JobChange, JobFailure, JobNumber, JobOutage, JobOutcome, JobRequest, JobType, Jobs,
+    WORK_BYTES_MAX,
 };
 pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;
 pub use pipeline::{ChangePipeline, PIPELINE_PREFIX, PipelineChange, PipelineRecord};
 pub use pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
 pub use pipeline_parts::{PartChanges, PipelineParts};
-pub use place::{Drain, Place};
+pub use place::{Drain, Exclude, Place};
 pub use prepare::{OffsetRange, Prepare, PreparePart};
 pub use presence::{Absence, Presence, SetPresence};
 pub use quarantine::{Quarantine, Release};
@@ -80,6 +82,7 @@ pub use state::{
     Watermark,
 };
 pub use sync_foreign::SyncForeign;
+pub use turns::{Ticket, Turn, TurnChange};
 pub use upgrade::Upgrade;
 
 /// One change of the replicated state.
@@ -134,6 +137,11 @@ pub enum Entry {
     Job(JobChange),
     /// The nodes clean their disks after an erasure.
     Scrub(Scrub),
+    /// A coordinator requests or releases a turn. Needs [`Feature::TURNS`](crate::format::Feature::TURNS).
+    Turn(TurnChange),
+    /// A worker failed a task, or has recovered. Needs
+    /// [`Feature::EXCLUDED_WORKERS`](crate::format::Feature::EXCLUDED_WORKERS).
+    Exclude(Exclude),
 }
 
 impl Entry {
@@ -176,6 +184,8 @@ impl fmt::Display for Entry {
             Self::Upgrade(_) => ("upgrade", None),
             Self::Job(_) => ("job", None),
             Self::Scrub(_) => ("scrub", None),
+            Self::Turn(_) => ("turn", None),
+            Self::Exclude(_) => ("exclude", None),
             Self::SetPresence(_) => ("set_presence", None),
         };
         match table {
@@ -234,6 +244,8 @@ pub fn apply(state: &mut State, index: u64, entry: &Entry) -> Outcome {
         Entry::Drain(command) => command.apply(state),
         Entry::Upgrade(command) => Ok(command.apply(state)),
         Entry::Scrub(command) => Ok(command.apply(state, index)),
+        Entry::Turn(command) => command.apply(state),
+        Entry::Exclude(command) => Ok(command.apply(state)),
         Entry::Job(command) => command.apply(state, index),
         Entry::SetPresence(command) => command.apply(state),
     };

@@ -1,4 +1,4 @@
-//! `Place` and `Drain`: who works, and with which epoch.
+//! `Place`, `Drain` and `Exclude`: who works, and with which epoch.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{ENDPOINT_BYTES_MAX, NODES_MAX};
 use super::{NodeId, Outcome, Refusal, State};
-use crate::placement::PlacedWorker;
+use crate::placement::{Exclusion, PlacedWorker, Placement};
+
+/// How long a worker is left out the first time, and at most.
+const EXCLUSION_MS_MIN: i64 = 30_000;
+const EXCLUSION_MS_MAX: i64 = 16 * 60_000;
+const REASON_CHARS_MAX: usize = 512;
 
 /// Replaces the workers of the cluster; the epoch rises where they differ.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +44,10 @@ impl Place {
         if placement.workers != self.workers {
             placement.note_deaths(&self.workers, &(&state.members | &state.removed));
             placement.workers.clone_from(&self.workers);
+            placement.excluded.retain(|node, exclusion| {
+                let worker = self.workers.get(node);
+                worker.is_some_and(|worker| worker.incarnation == exclusion.incarnation)
+            });
             placement.epoch += 1;
         }
         Ok(Outcome::Done)
@@ -66,5 +75,101 @@ impl Drain {
             placement.epoch += 1;
         }
         Ok(Outcome::Done)
+    }
+}
+
+/// Leaves a worker's process out for a while, or records that it works again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exclude {
+    /// The worker.
+    pub node: NodeId,
+    /// Its process.
+    pub incarnation: u64,
+    /// The error of its task; None ends the exclusion.
+    pub reason: Option<String>,
+    /// The proposer's time, milliseconds.
+    pub now_ms: i64,
+}
+
+impl Exclude {
+    pub(super) fn apply(&self, state: &mut State) -> Outcome {
+        self.apply_to(&mut state.placement);
+        Outcome::Done
+    }
+
+    /// Changes a placement, unless the process has left it.
+    pub fn apply_to(&self, placement: &mut Placement) {
+        let worker = placement.workers.get(&self.node);
+        if worker.is_none_or(|worker| worker.incarnation != self.incarnation) {
+            return;
+        }
+        let Some(reason) = &self.reason else {
+            placement.excluded.remove(&self.node);
+            return;
+        };
+        let earlier = placement.excluded.get(&self.node);
+        // Concurrent tasks report the same fault.
+        if earlier.is_some_and(|earlier| self.now_ms < earlier.until_ms) {
+            return;
+        }
+        let count = earlier.map_or(0, |earlier| earlier.count);
+        let duration_ms = EXCLUSION_MS_MIN.saturating_mul(2_i64.saturating_pow(count));
+        let exclusion = Exclusion {
+            incarnation: self.incarnation,
+            reason: reason.chars().take(REASON_CHARS_MAX).collect(),
+            count: count.saturating_add(1),
+            until_ms: self
+                .now_ms
+                .saturating_add(duration_ms.min(EXCLUSION_MS_MAX)),
+        };
+        placement.excluded.insert(self.node, exclusion);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_change::WriterId;
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn place(state: &mut State, incarnation: u64) {
+        let worker = PlacedWorker {
+            endpoint: "http://a:1".into(),
+            incarnation,
+            is_draining: false,
+        };
+        let place = Place {
+            expected: state.placement.epoch,
+            workers: BTreeMap::from([(NODE, worker)]),
+        };
+        place.apply(state).unwrap();
+    }
+
+    /// Returns the end of the exclusion afterwards.
+    fn exclude(state: &mut State, reason: Option<&str>, now_ms: i64) -> Option<i64> {
+        let exclude = Exclude {
+            node: NODE,
+            incarnation: 7,
+            reason: reason.map(str::to_owned),
+            now_ms,
+        };
+        exclude.apply(state);
+        let exclusion = state.placement.excluded.get(&NODE);
+        exclusion.map(|exclusion| exclusion.until_ms)
+    }
+
+    #[test]
+    fn an_exclusion_doubles_until_the_worker_recovers_or_restarts() {
+        let mut state = State::new(WriterId(1));
+        place(&mut state, 7);
+        assert_eq!(exclude(&mut state, Some("full"), 0), Some(30_000));
+        assert_eq!(exclude(&mut state, Some("full"), 29_999), Some(30_000));
+        assert_eq!(exclude(&mut state, Some("full"), 30_000), Some(90_000));
+        assert_eq!(exclude(&mut state, None, 90_000), None);
+        assert_eq!(exclude(&mut state, Some("full"), 90_000), Some(120_000));
+        place(&mut state, 8);
+        assert_eq!(exclude(&mut state, Some("full"), 200_000), None);
     }
 }

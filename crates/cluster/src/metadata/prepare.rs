@@ -104,6 +104,10 @@ impl PreparePart {
         if table.head != self.expected {
             return Err(Refusal::HeadMoved { head: table.head });
         }
+        let first_turn = state.first_turn(&self.table);
+        if first_turn.is_some_and(|turn| turn.ticket.epoch != attempt.epoch) {
+            return Err(Refusal::Busy);
+        }
         if table.head.is_some() && self.time_ms <= table.head_time_ms {
             return Err(Refusal::TimeNotRising);
         }

@@ -419,6 +419,9 @@ pub struct State {
     /// How far the nodes have cleaned up after the last erasure.
     #[serde(default, skip_serializing_if = "super::Scrubbing::is_unused")]
     pub scrubbing: super::Scrubbing,
+    /// The queue of writers, oldest first. It may hold turns of dead epochs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) turns: Vec<Arc<super::Turn>>,
 }
 
 impl State {
@@ -442,6 +445,7 @@ impl State {
             locations: SharedMap::new(),
             jobs: Arc::default(),
             scrubbing: super::Scrubbing::default(),
+            turns: Vec::new(),
         }
     }
 

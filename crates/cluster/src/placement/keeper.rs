@@ -52,6 +52,8 @@ pub struct PlacementKeeper {
     registry: Mutex<Registry>,
     /// What the workers run, as their heartbeats report.
     releases: Mutex<BTreeMap<NodeId, Release>>,
+    /// How many jobs each worker holds, as its heartbeats report.
+    jobs: Mutex<BTreeMap<NodeId, u32>>,
 }
 
 impl PlacementKeeper {
@@ -68,6 +70,7 @@ impl PlacementKeeper {
             view,
             clock,
             releases: Mutex::default(),
+            jobs: Mutex::default(),
             registry: Mutex::new(Registry::new(dead_after_ns)),
         }
     }
@@ -119,6 +122,21 @@ impl PlacementKeeper {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records how many jobs a worker holds.
+    pub fn note_jobs(&self, node: NodeId, count: u32) {
+        self.jobs().insert(node, count);
+    }
+
+    /// How many jobs a worker holds; None unless it has reported to this leader.
+    #[must_use]
+    pub fn jobs_of(&self, node: NodeId) -> Option<u32> {
+        self.jobs().get(&node).copied()
+    }
+
+    fn jobs(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, u32>> {
+        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Hears a worker; returns the placement's epoch, which the worker must know before it works.
     ///
     /// # Errors
@@ -139,6 +157,7 @@ impl PlacementKeeper {
         if self.view.leader() != LeaderAt::Here {
             self.with_registry(|registry, _| registry.step_down());
             self.releases().clear();
+            self.jobs().clear();
             return Ok(self.view.placement().epoch);
         }
         let current = self.view.placement();
@@ -147,6 +166,7 @@ impl PlacementKeeper {
             None => Ok(current.epoch),
             Some(workers) => {
                 self.releases().retain(|node, _| workers.contains_key(node));
+                self.jobs().retain(|node, _| workers.contains_key(node));
                 self.propose(current.epoch, workers).await
             }
         }

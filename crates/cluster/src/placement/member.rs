@@ -4,8 +4,10 @@ use async_trait::async_trait;
 use tidegate_change::Result;
 
 use super::{LeaderAt, MetadataView, Placement, Placements};
-use crate::metadata::ClusterId;
+use crate::consensus::Consensus;
+use crate::format::Feature;
 use crate::metadata::replicated::Member;
+use crate::metadata::{ClusterId, Entry, Exclude};
 
 impl MetadataView for Member {
     fn leader(&self) -> LeaderAt {
@@ -56,5 +58,12 @@ impl Placements for Member {
             is_newer.then(|| state.placement.clone())
         })
         .await
+    }
+
+    async fn exclude(&self, exclude: Exclude) -> Result<()> {
+        if Feature::EXCLUDED_WORKERS.is_in(Self::protocol(self)) {
+            self.propose(Entry::Exclude(exclude)).await?;
+        }
+        Ok(())
     }
 }

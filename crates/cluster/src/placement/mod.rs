@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_apply::job::Peer;
 use tidegate_change::{Digest, Result};
 
-use crate::metadata::NodeId;
+use crate::metadata::{Exclude, NodeId};
 
 pub use keeper::{LeaderAt, MetadataView, PlacementKeeper};
 pub use pipelines::{Availability, PipelineDemand, pipeline_moves};
@@ -41,6 +41,22 @@ pub struct Placement {
     /// Endpoints of dead workers. Only reported; no decision reads them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dead: BTreeMap<NodeId, String>,
+    /// Workers on which tasks failed that succeeded elsewhere. A change to them does not raise the epoch.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub excluded: BTreeMap<NodeId, Exclusion>,
+}
+
+/// Why a worker's process is left out. It remains until a task succeeds there, or the process ends.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Exclusion {
+    /// The process.
+    pub incarnation: u64,
+    /// The latest error.
+    pub reason: String,
+    /// Consecutive exclusions. Each lasts twice as long as the one before.
+    pub count: u32,
+    /// When the worker is tried again, in milliseconds.
+    pub until_ms: i64,
 }
 
 /// A worker of the cluster.
@@ -80,6 +96,12 @@ pub trait Placements: Debug + Send + Sync {
 
     /// Waits until the placement is newer than that epoch. May be cancelled.
     async fn newer(&self, epoch: u64) -> Placement;
+
+    /// Records or ends an exclusion, unless the cluster's protocol has none.
+    ///
+    /// # Errors
+    /// What keeps the entry from being decided.
+    async fn exclude(&self, exclude: Exclude) -> Result<()>;
 }
 
 impl Placement {

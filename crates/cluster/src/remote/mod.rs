@@ -3,14 +3,16 @@
 //! A worker that was wrongly presumed dead writes files that no commit names, because a result counts only as the
 //! response to a pending call (commit protocol K17).
 
+mod backoff;
 mod pool;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidegate_apply::job::{Capacity, Pool};
+use tidegate_apply::job::{Activity, Capacity, Pool};
 use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{Code, Error, Result};
 
@@ -22,6 +24,8 @@ use crate::workers::{JobKind, JobSize, Workers};
 
 /// Bytes of input that are worth one more worker, by default.
 pub const BYTES_PER_WORKER_DEFAULT: u64 = 8 << 20;
+/// How long a task may run before another worker takes it, by default.
+pub const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30 * 60);
 /// The part of those bytes below which a batch costs less than the calls to a worker.
 const TINY_PART: u64 = 16;
 /// How long a batch waits for a first worker, because those of a starting cluster register a moment later.
@@ -46,6 +50,8 @@ pub struct RemoteParts {
     pub bytes_per_worker: u64,
     /// How often workers are told to keep what they hold for a running job.
     pub keep_every: Duration,
+    /// How long a task may run before another worker takes it. It doubles with every timeout of a job.
+    pub task_timeout: Duration,
 }
 
 /// Runs jobs on the workers of the cluster.
@@ -54,6 +60,7 @@ pub struct RemoteWorkers {
     parts: Arc<RemoteParts>,
     /// What each worker reported with its last result.
     capacities: Arc<Mutex<BTreeMap<NodeId, Capacity>>>,
+    retried_tasks: Arc<AtomicU64>,
 }
 
 impl RemoteWorkers {
@@ -63,6 +70,7 @@ impl RemoteWorkers {
         Self {
             parts: Arc::new(parts),
             capacities: Arc::default(),
+            retried_tasks: Arc::default(),
         }
     }
 
@@ -101,6 +109,7 @@ async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> 
 #[async_trait]
 impl Workers for RemoteWorkers {
     async fn pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+        Activity::note_input(job.bytes);
         let placement = match job.kind {
             JobKind::Batch => self.placement().await?,
             JobKind::Foreground | JobKind::Background => self.parts.placements.known(),
@@ -121,5 +130,9 @@ impl Workers for RemoteWorkers {
 
     fn count(&self) -> usize {
         self.parts.placements.known().seats().len().max(1)
+    }
+
+    fn retried_tasks(&self) -> u64 {
+        self.retried_tasks.load(Ordering::Relaxed)
     }
 }

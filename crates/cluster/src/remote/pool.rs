@@ -1,6 +1,7 @@
-//! The workers of one job: which are lost, and how calls follow the placement.
+//! The workers of one job: which are lost or failing, and how calls follow the placement.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -9,18 +10,23 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use tidegate_apply::SourceFile;
 use tidegate_apply::job::{
-    CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Watcher,
+    Activity, CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Watcher,
 };
 use tidegate_change::{Code, Error, Result};
 use tokio::runtime::Handle;
 
+use super::backoff::Backoff;
 use super::{RemoteWorkers, pause, within};
-use crate::placement::{Placement, Placements, Seat};
+use crate::metadata::{Exclude, NodeId};
+use crate::placement::{Exclusion, Placement, Placements, Seat};
 use crate::worker::{Fetch, WorkToken, WorkerLink};
 use crate::workers::{JobKind, JobSize};
 
-/// Workers that a job may lose before it fails.
-const LOSSES_MAX: usize = 64;
+/// How long a worker is first left out after it did not respond, and after a task failed there.
+const LOST_MS: u64 = 2_000;
+const FAILING_MS: u64 = 30_000;
+/// How long a durable job keeps its finished tasks, and its table, while it has no worker.
+const RETURN_TIMEOUT_MS: u64 = 30_000;
 /// How often running tasks are checked for slow ones.
 const TICK: Duration = Duration::from_millis(100);
 /// How long the end of a job waits for a worker. One that misses it drops the job's data when that expires.
@@ -33,6 +39,8 @@ pub(super) struct JobPool {
     table: String,
     is_background: bool,
     secret: u64,
+    /// Set for a durable job.
+    activity: Option<Arc<Activity>>,
     state: Mutex<State>,
 }
 
@@ -41,10 +49,46 @@ struct State {
     /// The latest placement that the job has seen, and its workers in the table's order.
     epoch: u64,
     seats: Vec<Seat>,
-    /// None of these is called again.
-    lost: BTreeSet<Seat>,
+    /// What all jobs know of failing workers.
+    excluded: BTreeMap<NodeId, Exclusion>,
+    /// Workers that did not respond.
+    lost: Backoff,
+    /// Workers on which a task failed, and the latest error of each until it is blamed.
+    failing: Backoff,
+    errors: BTreeMap<Seat, String>,
+    /// Since when no worker is available.
+    waits_since_ms: Option<u64>,
+    task_timeout: Duration,
     /// Workers that may hold something.
     asked: BTreeSet<Seat>,
+}
+
+impl State {
+    /// The workers that are not lost.
+    fn reachable(&self, now_ms: u64) -> impl Iterator<Item = &Seat> {
+        let seats = self.seats.iter();
+        seats.filter(move |seat| !self.lost.contains(seat, now_ms))
+    }
+
+    /// Whether another worker could take a task from this one.
+    fn has_substitute(&self, seat: &Seat, now_ms: u64) -> bool {
+        self.reachable(now_ms)
+            .any(|other| other != seat && !self.failing.contains(other, now_ms))
+    }
+
+    /// The workers that get tasks. Those that have failed get some only if there are no better ones.
+    fn available(&self, now_ms: u64, wall_ms: i64) -> Vec<Seat> {
+        let rank = |seat: &Seat| {
+            let exclusion = self.excluded.get(&seat.node);
+            let is_excluded = exclusion.is_some_and(|exclusion| wall_ms < exclusion.until_ms);
+            (self.failing.contains(seat, now_ms), is_excluded)
+        };
+        let best = self.reachable(now_ms).map(rank).min();
+        self.reachable(now_ms)
+            .filter(|seat| Some(rank(seat)) == best)
+            .cloned()
+            .collect()
+    }
 }
 
 impl JobPool {
@@ -60,13 +104,19 @@ impl JobPool {
         let state = State {
             epoch: placement.epoch,
             seats: placement.seats_for(job.table),
-            lost: BTreeSet::new(),
+            excluded: placement.excluded,
+            lost: Backoff::new(LOST_MS),
+            failing: Backoff::new(FAILING_MS),
+            errors: BTreeMap::new(),
+            waits_since_ms: None,
+            task_timeout: cluster.parts.task_timeout,
             asked: BTreeSet::new(),
         };
         let pool = Arc::new(Self {
             table: job.table.to_owned(),
             is_background: job.kind == JobKind::Background,
             secret: cluster.parts.random.next_u64(),
+            activity: Activity::current(),
             state: Mutex::new(state),
             cluster,
         });
@@ -103,8 +153,13 @@ impl JobPool {
 
     /// The workers that may hold something and are not lost. With `forgets`, they are returned only once.
     fn asked(&self, forgets: bool) -> Vec<Arc<dyn WorkerLink>> {
+        let placement = self.cluster.parts.placements.known();
+        let now_ms = self.now_ms();
         let mut state = self.state();
-        let seats = state.asked.difference(&state.lost);
+        let seats = state.asked.iter().filter(|seat| {
+            let is_placed = placement.holds(seat) || self.is_here(seat);
+            is_placed && !state.lost.contains(seat, now_ms)
+        });
         let links = seats.filter_map(|seat| self.link(seat).ok()).collect();
         if forgets {
             state.asked.clear();
@@ -158,7 +213,75 @@ impl JobPool {
         let mut state = self.state();
         if placement.epoch > state.epoch {
             (state.epoch, state.seats) = (placement.epoch, placement.seats_for(&self.table));
+            // A worker that has left starts afresh when it returns, because its heartbeats show that it has recovered.
+            state.lost.retain(|seat| placement.holds(seat));
         }
+        state.excluded.clone_from(&placement.excluded);
+    }
+
+    /// Lets a durable job wait for a while when it has no worker, and reports that as an outage.
+    fn allow_wait(&self, state: &mut State, has_workers: bool) -> Result<()> {
+        if has_workers {
+            if let (Some(_), Some(activity)) = (state.waits_since_ms.take(), &self.activity) {
+                activity.set_outage(None);
+            }
+            return Ok(());
+        }
+        let unreachable = || {
+            Error::new(Code::Unavailable, "all workers are unreachable")
+                .with_hint("retry when workers are available")
+        };
+        let activity = self.activity.as_ref().ok_or_else(unreachable)?;
+        let now_ms = self.now_ms();
+        let since_ms = *state.waits_since_ms.get_or_insert_with(|| {
+            activity.set_outage(Some(unreachable()));
+            now_ms
+        });
+        if now_ms.saturating_sub(since_ms) > RETURN_TIMEOUT_MS {
+            return Err(unreachable());
+        }
+        Ok(())
+    }
+
+    /// Completes when a task has run for too long, and another worker can take it.
+    async fn overdue(&self, seat: &Seat) -> CallError {
+        let timeout = self.state().task_timeout;
+        loop {
+            pause(timeout).await;
+            let mut state = self.state();
+            if state.has_substitute(seat, self.now_ms()) {
+                // The task may simply be long, and must finish some time.
+                state.task_timeout = state.task_timeout.max(timeout.saturating_mul(2));
+                let message = format!("a task did not finish within {timeout:?}");
+                let error = Error::new(Code::TimedOut, message);
+                return CallError::Failed(error.with_hint("raise cluster.task_timeout"));
+            }
+        }
+    }
+
+    /// Ends the exclusion of a worker that was tried again, and has written files.
+    fn note_written(&self, seat: &Seat) {
+        let wall_ms = self.cluster.parts.clock.now_ms();
+        let exclusion = self.state().excluded.get(&seat.node).cloned();
+        if exclusion.is_some_and(|exclusion| exclusion.until_ms <= wall_ms) {
+            self.exclude(seat, None);
+        }
+    }
+
+    /// Tells the cluster in the background. If that fails, the next job finds the same about the worker.
+    fn exclude(&self, seat: &Seat, reason: Option<String>) {
+        let placements = Arc::clone(&self.cluster.parts.placements);
+        let exclude = Exclude {
+            node: seat.node,
+            incarnation: seat.incarnation,
+            reason,
+            now_ms: self.cluster.parts.clock.now_ms(),
+        };
+        tokio::spawn(async move {
+            if let Err(error) = placements.exclude(exclude).await {
+                tracing::warn!(%error, "failed to record the health of a worker");
+            }
+        });
     }
 
     /// Adopts a placement that is later than `known`, and returns whether it has the worker.
@@ -199,14 +322,10 @@ impl Pool for JobPool {
                 capacities.get(&seat.node).copied().unwrap_or(assumed),
             )
         };
-        let state = self.state();
-        let seats = state.seats.iter().filter(|seat| !state.lost.contains(seat));
-        let workers: Vec<_> = seats.map(worker).collect();
-        if workers.is_empty() {
-            return Err(Error::new(Code::Unavailable, "all workers are unreachable")
-                .with_hint("retry when workers are available"));
-        }
-        Ok(workers)
+        let mut state = self.state();
+        let seats = state.available(self.now_ms(), self.cluster.parts.clock.now_ms());
+        self.allow_wait(&mut state, !seats.is_empty())?;
+        Ok(seats.iter().map(worker).collect())
     }
 
     fn bytes_per_worker(&self) -> u64 {
@@ -233,9 +352,13 @@ impl Pool for JobPool {
             let response = tokio::select! {
                 response = link.run(token, order, self.is_background, watcher.clone()) => response,
                 left = self.left(&seat) => Err(left),
+                overdue = self.overdue(&seat) => Err(overdue),
             };
             match response {
                 Ok((reply, capacity)) => {
+                    if order.task.writes_files() {
+                        self.note_written(&seat);
+                    }
                     let capacities = self.cluster.capacities.lock();
                     capacities
                         .unwrap_or_else(PoisonError::into_inner)
@@ -273,20 +396,41 @@ impl Pool for JobPool {
         if self.is_here(&seat) {
             return Err(error);
         }
-        let mut state = self.state();
-        if state.lost.insert(seat.clone()) {
+        if self.state().lost.add(&seat, self.now_ms()) {
             tracing::warn!(table = self.table, node = %seat.node, %error, "lost a worker during a job");
         }
-        match state.lost.len() > LOSSES_MAX {
-            true => Err(error.context("too many workers of the job were lost")),
-            false => Ok(()),
+        self.cluster.retried_tasks.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn avoid(&self, worker: &Peer, error: Error) -> Result<()> {
+        let seat = Seat::from(worker);
+        let now_ms = self.now_ms();
+        let mut state = self.state();
+        if !state.has_substitute(&seat, now_ms) {
+            return Err(error);
+        }
+        if state.failing.add(&seat, now_ms) {
+            tracing::warn!(table = self.table, node = %seat.node, %error, "a task failed; retrying on another worker");
+        }
+        let reason = format!("{}: {error}", error.code());
+        state.errors.insert(seat, reason);
+        self.cluster.retried_tasks.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn blame(&self, worker: &Peer) {
+        let seat = Seat::from(worker);
+        let reason = self.state().errors.remove(&seat);
+        if reason.is_some() {
+            self.exclude(&seat, reason);
         }
     }
 
     fn is_lost(&self, worker: &Peer) -> bool {
         let seat = Seat::from(worker);
         let has_left = !self.is_here(&seat) && !self.cluster.parts.placements.known().holds(&seat);
-        has_left || self.state().lost.contains(&seat)
+        has_left || self.state().lost.contains(&seat, self.now_ms())
     }
 
     fn now_ms(&self) -> u64 {
@@ -305,6 +449,9 @@ impl Pool for JobPool {
 impl Drop for JobPool {
     /// A cancelled job tells its workers too.
     fn drop(&mut self) {
+        if let (Some(_), Some(activity)) = (self.state().waits_since_ms, &self.activity) {
+            activity.set_outage(None);
+        }
         let ending = self.ending();
         if let Ok(threads) = Handle::try_current() {
             threads.spawn(ending);

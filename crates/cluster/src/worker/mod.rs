@@ -1,7 +1,7 @@
 //! A worker: runs the tasks that coordinators send, and holds their results until they are fetched.
 //!
 //! - `link`: how others reach it; [`Worker`] is a link itself, for its own process. [`grpc`] is one over the network.
-//! - `jobs`: what it holds; `host`: what it provides to their tasks.
+//! - `jobs`: what it holds; `slots`: which task runs next; `host`: what it provides to their tasks.
 //!
 //! Half of its memory is for the running tasks of batches, a quarter for background tasks, and a quarter for results.
 //! Nothing here decides what is in a table. A worker rejects the tasks of an older placement than it knows.
@@ -10,6 +10,7 @@ pub mod grpc;
 mod host;
 mod jobs;
 mod link;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -29,10 +30,10 @@ use tidegate_apply::{JobTable, Limits, OpenIndexes, SourceFile};
 use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::DeltaLog;
-use tokio::sync::Semaphore;
 
 use self::host::JobHost;
 use self::jobs::Jobs;
+use self::slots::{Priority, Slots};
 use crate::coordinator::SnapshotCache;
 use crate::metadata::{NodeId, TableId};
 use crate::placement::Seat;
@@ -74,8 +75,7 @@ pub struct Worker {
     this: Weak<Self>,
     parts: WorkerParts,
     capacity: Capacity,
-    /// The free slots for batches, and for background tasks.
-    slots: [Semaphore; 2],
+    slots: Slots,
     held: HeldBudget,
     /// The latest epoch of the placement that it has heard of.
     known_epoch: AtomicU64,
@@ -101,7 +101,7 @@ impl Worker {
                 slots,
                 task_bytes: memory / 2 / slots as u64,
             },
-            slots: [slots; 2].map(Semaphore::new),
+            slots: Slots::new(slots),
             held: HeldBudget::new(memory / 4),
             known_epoch: AtomicU64::new(0),
             jobs: Jobs::default(),
@@ -226,14 +226,20 @@ impl WorkerLink for Worker {
         watcher: Watcher,
     ) -> Called<(Reply, Capacity)> {
         let runner = self.enter(token)?;
-        let slot = self.slots[usize::from(is_background)].acquire().await;
-        let _slot = slot.map_err(|e| Error::internal("a worker has no slots").with_source(e))?;
+        let priority = if is_background {
+            Priority::Background
+        } else if order.task.is_alone() {
+            Priority::Small
+        } else {
+            Priority::Large
+        };
+        let slot = self.slots.take(priority).await?;
         let table = match &order.table {
             Some(table) => Some(self.table(&runner, table).await?),
             None => None,
         };
         let limits = Limits {
-            memory_bytes: self.capacity.task_bytes >> u32::from(is_background),
+            memory_bytes: self.capacity.task_bytes >> u32::from(slot.is_background),
             spill_directory: self.parts.limits.spill_directory.clone(),
             threads: match order.task.is_alone() {
                 true => self.parts.limits.threads,

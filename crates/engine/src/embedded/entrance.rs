@@ -1,14 +1,15 @@
 //! The one way by which batches reach the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::future::pending;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::metadata::TableId;
-use tidegate_cluster::{BatchRequest, Cancellation};
+use tidegate_cluster::{BatchRequest, Cancellation, MemoryShare};
 use tokio::sync::OwnedMutexGuard;
 
 use super::Embedded;
@@ -59,14 +60,61 @@ impl Entrance {
     }
 
     /// Completes when a batch must stop waiting.
-    async fn interruption<T>(&self, origin: Origin<'_>) -> Result<T> {
+    async fn interruption(&self, origin: Origin<'_>) -> Error {
         match origin {
-            Origin::Pipeline { stop } => stop.guard(pending()).await,
+            Origin::Pipeline { stop } => {
+                let Err(error) = stop.guard(pending::<Result<Infallible>>()).await;
+                error
+            }
             Origin::Caller => {
-                let closed = self.closed.guard(pending()).await;
-                closed.map_err(|_| shutting_down())
+                self.closed().await;
+                shutting_down()
             }
         }
+    }
+}
+
+/// The share of memory of one batch, which it returns while it waits for another writer.
+struct Share<'a> {
+    embedded: &'a Embedded,
+    origin: Origin<'a>,
+    demand: Demand,
+    grant: Mutex<Option<Grant>>,
+}
+
+impl Share<'_> {
+    fn grant(&self) -> MutexGuard<'_, Option<Grant>> {
+        self.grant.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn unless_interrupted<T>(&self, wait: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            biased;
+            waited = wait => waited,
+            error = self.interrupted() => Err(error),
+        }
+    }
+}
+
+impl MemoryShare for Share<'_> {
+    fn acquire(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let held_bytes = self.grant().as_ref().map(|grant| grant.memory_bytes);
+            if let Some(bytes) = held_bytes {
+                return Ok(bytes);
+            }
+            let admitted = self.embedded.memory.admit(self.demand);
+            let grant = self.unless_interrupted(admitted).await?;
+            Ok(self.grant().insert(grant).memory_bytes)
+        })
+    }
+
+    fn release(&self) {
+        *self.grant() = None;
+    }
+
+    fn interrupted(&self) -> BoxFuture<'_, Error> {
+        Box::pin(self.embedded.entrance.interruption(self.origin))
     }
 }
 
@@ -81,13 +129,21 @@ impl Embedded {
         Box::pin(async move {
             let track = |request| Tracked::new(self, request);
             let tracked: Vec<_> = requests.iter_mut().map(track).collect();
-            let admitted = self.admit(&requests, origin).await;
+            let share = Share {
+                embedded: self,
+                origin,
+                demand: demand(&requests, origin),
+                grant: Mutex::default(),
+            };
+            let admitted = self.admit(&requests, &share).await;
             let time = |request| BatchTimer::attach(request, &self.options.clock);
             let timers: Vec<_> = requests.iter_mut().map(time).collect();
             let results = match admitted {
-                Ok((_tables, grant)) => {
+                Ok(_tables) => {
                     tracked.iter().for_each(Tracked::start);
-                    self.execute(&requests, grant.memory_bytes).await
+                    let results = self.execute(&requests, &share).await;
+                    share.release();
+                    results
                 }
                 Err(error) => {
                     let refused = |_| Err(Error::new(error.code(), error.to_string()));
@@ -117,31 +173,29 @@ impl Embedded {
     async fn admit(
         &self,
         requests: &[BatchRequest],
-        origin: Origin<'_>,
-    ) -> Result<(Vec<OwnedMutexGuard<()>>, Grant)> {
-        let admitted = async {
+        share: &Share<'_>,
+    ) -> Result<Vec<OwnedMutexGuard<()>>> {
+        let waiting = share.unless_interrupted(async {
             // ORDER: tables are taken by ascending id and before memory, so batches cannot deadlock.
             let ids: BTreeSet<_> = requests.iter().flat_map(|r| &r.table_id).collect();
             let mut tables = Vec::new();
             for id in ids {
                 tables.push(self.entrance.queue_of(id).lock_owned().await);
             }
-            Ok((tables, self.memory.admit(demand(requests, origin)).await?))
-        };
-        let waiting = async {
-            tokio::select! {
-                biased;
-                admitted = admitted => admitted,
-                interrupted = self.entrance.interruption(origin) => interrupted,
-            }
-        };
+            share.acquire().await?;
+            Ok(tables)
+        });
         match requests.first() {
             Some(first) => first.cancellation.guard(waiting).await,
             None => waiting.await,
         }
     }
 
-    async fn execute(&self, requests: &[BatchRequest], memory: u64) -> Vec<Result<BatchResult>> {
+    async fn execute(
+        &self,
+        requests: &[BatchRequest],
+        memory: &Share<'_>,
+    ) -> Vec<Result<BatchResult>> {
         match requests {
             [one] => vec![self.coordinator.submit_within(one, memory).await],
             all => self.coordinator.submit_all_within(all, memory).await,

@@ -30,6 +30,7 @@ pub struct Metrics {
     rpcs: Family<Labels<2>, Counter>,
     store_requests: Family<FixedLabel, Counter>,
     store_errors: Counter,
+    job_retries: Family<FixedLabel, Counter>,
     reload_failed: Family<FixedLabel, Gauge>,
 }
 
@@ -47,6 +48,7 @@ impl Metrics {
             rpcs: Family::default(),
             store_requests: Family::default(),
             store_errors: Counter::default(),
+            job_retries: Family::default(),
             reload_failed: Family::default(),
         }
     }
@@ -84,6 +86,11 @@ impl Metrics {
             "store_errors",
             "Store requests that failed after retries",
             self.store_errors.clone(),
+        );
+        registry.register(
+            "job_retries",
+            "Jobs that started again after an error",
+            self.job_retries.clone(),
         );
         registry.register(
             "reload_failed",
@@ -145,6 +152,10 @@ impl Metrics {
         self.phases
             .get_or_create(&[("phase", phase)])
             .observe(duration.as_secs_f64());
+    }
+
+    pub fn count_job_retry(&self, code: &'static str) {
+        self.job_retries.get_or_create(&[("code", code)]).inc();
     }
 
     pub fn count_rpc(&self, method: &str, code: &str) {

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::remote::BYTES_PER_WORKER_DEFAULT;
+use tidegate_cluster::remote::{BYTES_PER_WORKER_DEFAULT, TASK_TIMEOUT_DEFAULT};
 
 use super::{Config, NodeRole, invalid};
 use crate::config::{Bytes, Span};
@@ -26,6 +26,10 @@ pub struct Cluster {
     pub gone_after: Span,
     /// A batch, a compaction or an export uses one worker for each such amount of input.
     pub bytes_per_worker: Bytes,
+    /// Time before another worker takes a task that has not finished. It doubles with every timeout of a job.
+    pub task_timeout: Span,
+    /// How long a job waits for workers or for the store before it fails, also on a single node. 0s fails it at once.
+    pub job_wait_timeout: Span,
 }
 
 impl Default for Cluster {
@@ -36,6 +40,8 @@ impl Default for Cluster {
             election: Span::from_ms(900),
             gone_after: Span::from_ms(3_000),
             bytes_per_worker: Bytes(BYTES_PER_WORKER_DEFAULT),
+            task_timeout: Span::from_ms(TASK_TIMEOUT_DEFAULT.as_secs() * 1_000),
+            job_wait_timeout: Span::from_ms(3_600_000),
         }
     }
 }
@@ -97,6 +103,9 @@ impl Config {
                 "cluster.node_timeout",
                 "must be at least twice cluster.election",
             ));
+        }
+        if cluster.task_timeout.ms() == 0 {
+            return Err(invalid("cluster.task_timeout", "must be positive"));
         }
         if !self.is_clustered() {
             return Ok(());

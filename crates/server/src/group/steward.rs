@@ -80,6 +80,22 @@ impl Steward {
         if let Err(error) = self.parts.embedded.coordinator.replace_earlier().await {
             tracing::warn!(%error, "failed to fence this node's previous process");
         }
+        let embedded = Arc::clone(&self.parts.embedded);
+        // A loop of its own, because the leader's work can wait for the store.
+        let release_turns = async {
+            loop {
+                pause(WATCH_PAUSE).await;
+                embedded.coordinator.release_abandoned_turns().await;
+            }
+        };
+        tokio::select! {
+            error = Box::pin(self.watch()) => error,
+            error = release_turns => error,
+        }
+    }
+
+    /// Returns why the node must stop.
+    async fn watch(&mut self) -> Error {
         let (mut looks, mut leading_looks) = (0_u32, 0);
         loop {
             pause(WATCH_PAUSE).await;

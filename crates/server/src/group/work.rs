@@ -55,6 +55,7 @@ pub(crate) struct NodeWork {
     endpoint: String,
     random: Arc<dyn Random>,
     bytes_per_worker: u64,
+    task_timeout: Duration,
     lake_check: LakeCheck,
     /// None on a node with the log, which cleans up by itself.
     cache: Option<WorkerCache>,
@@ -124,6 +125,7 @@ impl NodeWork {
             endpoint,
             random: Arc::clone(&options.random),
             bytes_per_worker: config.cluster.bytes_per_worker.0,
+            task_timeout: config.cluster.task_timeout.duration(),
             lake_check,
             cache,
         })
@@ -154,6 +156,7 @@ impl NodeWork {
             clock: Arc::clone(&self.clock),
             bytes_per_worker: self.bytes_per_worker,
             keep_every: KEEP_EVERY,
+            task_timeout: self.task_timeout,
         })
     }
 
@@ -199,6 +202,7 @@ impl NodeWork {
             let mut is_told = false;
             // Silence would be taken for death, and what still runs here would be done again elsewhere.
             loop {
+                client.jobs_count = self.worker.jobs_count();
                 match within(every, client.beat(true)).await {
                     Some(told) => is_told |= told.is_ok(),
                     None => client.give_up(),
@@ -244,6 +248,7 @@ impl Beats {
     /// Returns why the cluster wants nothing of this process, which a new one may find otherwise.
     async fn run(mut self) -> Error {
         loop {
+            self.client.jobs_count = self.worker.jobs_count();
             match within(self.pause, self.client.beat(false)).await {
                 Some(Ok(epoch)) => match self.scrub() {
                     Ok(()) => self.worker.learn_epoch(epoch),
@@ -349,6 +354,10 @@ impl Workers for LateWorkers {
 
     fn count(&self) -> usize {
         self.0.get().map_or(1, Workers::count)
+    }
+
+    fn retried_tasks(&self) -> u64 {
+        self.0.get().map_or(0, Workers::retried_tasks)
     }
 }
 

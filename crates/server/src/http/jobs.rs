@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tidegate_cluster::metadata::Job;
 use tidegate_engine::access::{Caller, Permission};
-use tidegate_rpc::v1;
+use tidegate_rpc::job::activity_json;
+use tidegate_rpc::time::timestamp_ms;
 use tonic::metadata::MetadataMap;
 
 use super::Site;
@@ -66,14 +67,11 @@ pub(super) async fn cancel(
 }
 
 async fn view(serving: &Serving, caller: &Caller, job: &Job) -> Value {
-    let summary = serving
+    let mut summary = serving
         .embedded
         .member()
         .with_state(|state| status::summary(state, job));
-    let progress = match summary.state() {
-        v1::JobState::Running => status::progress(serving, job, &MetadataMap::new()).await,
-        _ => None,
-    };
+    status::add_progress(serving, job, &mut summary, &MetadataMap::new()).await;
     json!({
         "job_id": summary.job_id,
         "table": summary.table,
@@ -84,7 +82,10 @@ async fn view(serving: &Serving, caller: &Caller, job: &Job) -> Value {
         "takeovers": job.takeovers,
         "submitted_ms": job.request.submitted_ms,
         "finished_ms": job.end.as_ref().map(|(_, ms)| ms),
-        "progress": progress.map(|progress| json!({
+        "waiting_for": Some(&summary.waiting_for).filter(|text| !text.is_empty()),
+        "deadline_ms": summary.deadline.as_ref().map(timestamp_ms),
+        "activity": summary.activity.as_ref().map(activity_json),
+        "progress": summary.progress.as_ref().map(|progress| json!({
             "phase": progress.phase,
             "events_read": progress.events_read_count,
             "bytes_read": progress.source_bytes_read,

@@ -1,5 +1,7 @@
 //! One Prometheus scrape: the counters, and gauges computed from the current state.
 
+mod jobs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -45,7 +47,9 @@ pub(crate) async fn scrape(
         scrape.node(serving, readiness);
         scrape.memory(&serving.embedded.memory().usage());
         scrape.tables(&member.state());
+        scrape.own_jobs(serving);
         if member.status().leads() && readiness.has_quorum {
+            scrape.all_jobs(&member.state(), serving.embedded.options.clock.now_ms());
             scrape.cluster(serving, pipelines).await;
         }
     }
@@ -230,6 +234,10 @@ impl Scrape {
                 labels,
                 is_up,
             );
+            if node.roles.iter().any(|role| role == "worker") {
+                let help = "Whether tasks fail on the worker that succeed on others";
+                self.gauge("worker_failing", help, labels, !node.fault.is_empty());
+            }
         }
         let mut is_complete =
             within(COLLECT_TIMEOUT, self.table_sizes(serving)).await == Some(true);

@@ -1,5 +1,6 @@
 //! The progress and results of jobs, as gRPC messages.
 
+use tidegate_apply::job::{ActivityReport, Retry};
 use tidegate_apply::{BatchProgress, TableCheck};
 use tidegate_cluster::VacuumReport;
 use tidegate_engine::Optimized;
@@ -15,6 +16,26 @@ pub(crate) fn progress_message(progress: &BatchProgress) -> v1::BatchProgress {
         source_bytes_total: progress.bytes_total.unwrap_or_default(),
         buckets_merged_count: progress.buckets_merged,
         buckets_total: progress.buckets_total,
+    }
+}
+
+/// `coordinator` is the endpoint of the node that runs the job.
+pub(super) fn activity_message(report: ActivityReport, coordinator: &str) -> v1::JobActivity {
+    let count = |tasks: usize| u32::try_from(tasks).unwrap_or(u32::MAX);
+    let retry = |retry: Retry| v1::JobRetry {
+        is_restart: retry.worker.is_none(),
+        node: retry.worker.unwrap_or_else(|| coordinator.to_owned()),
+        code: retry.error.code().as_str().to_owned(),
+        message: retry.error.to_string(),
+    };
+    v1::JobActivity {
+        phase: report.phase.to_owned(),
+        tasks_count: count(report.tasks),
+        finished_tasks_count: count(report.finished_tasks),
+        workers: report.workers.into_iter().collect(),
+        restarts_count: report.restarts,
+        retried_tasks_count: report.retried_tasks,
+        retries: report.recent_retries.into_iter().map(retry).collect(),
     }
 }
 

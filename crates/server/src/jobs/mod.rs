@@ -3,16 +3,19 @@
 //!
 //! - `batch`, `maintenance`: what is checked at submission, and what a run does.
 //! - `run`: one job from its turn to its outcome.
-//! - `status`: report, wait and cancel, on any node.
+//! - `outage`: a job that waits for workers or the store.
+//! - `status`: report, wait and cancel, on any node; `waiting`: what a job waits for.
 //! - `audit` records the results in the audit log, and `messages` converts them for clients.
 
 pub(crate) mod audit;
 pub(crate) mod batch;
 pub(crate) mod maintenance;
 pub(crate) mod messages;
+pub(crate) mod outage;
 mod run;
 pub(crate) mod status;
 mod stored;
+pub(crate) mod waiting;
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -88,15 +91,7 @@ async fn submit(
         && owner.node == serving.embedded.member().node()
         && job.request.kind == JobType::Batch
     {
-        start(
-            serving,
-            Arc::clone(job),
-            JobRun {
-                job: job.number,
-                owner,
-                cancellation: Default::default(),
-            },
-        );
+        start(serving, Arc::clone(job), JobRun::new(job.number, owner));
     }
     locked(&serving.jobs.listed).remove(&id);
     submitted
@@ -132,14 +127,14 @@ fn start(serving: &Serving, job: Arc<Job>, claim: JobRun) {
 fn is_for(state: &State, job: &Job, node: NodeId) -> bool {
     match job.owner.filter(|owner| state.is_current(owner)) {
         Some(owner) => owner.node == node,
-        None => {
-            !state.absent.contains_key(&node)
-                || state
-                    .members
-                    .iter()
-                    .all(|member| state.absent.contains_key(member))
-        }
+        None => !leaves_jobs_to_others(state, node),
     }
+}
+
+/// Whether a node is drained or otherwise absent, and another is not.
+fn leaves_jobs_to_others(state: &State, node: NodeId) -> bool {
+    let is_absent = |node: &NodeId| state.absent.contains_key(node);
+    is_absent(&node) && !state.members.iter().all(is_absent)
 }
 
 /// Starts this node's jobs and claims orphans, until the node stops.

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use tidegate_apply::job::Activity;
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{JobFailure, JobOutcome, JobType, State};
+use tidegate_engine::monitoring::metrics;
 use tidegate_engine::runtime::pause;
 
-use super::{batch, maintenance};
+use super::{batch, leaves_jobs_to_others, maintenance, outage};
 use crate::serving::Serving;
 use crate::serving::runs::{Listed, Run, locked};
 
@@ -18,7 +21,7 @@ use crate::serving::runs::{Listed, Run, locked};
 const TAKEOVERS_MAX: u32 = 5;
 /// The pause before another try; it doubles.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Works on a job until it has finished, has another owner, or the node stops.
 pub(super) async fn drive(serving: &Serving, run: &Run, listed: Option<Listed>) {
@@ -43,7 +46,8 @@ pub(super) async fn drive(serving: &Serving, run: &Run, listed: Option<Listed>) 
     tokio::select! {
         biased;
         () = stop_when_lost => {}
-        () = Box::pin(retry(serving, run, listed)) => {}
+        () = Box::pin(Arc::clone(&run.claim.activity).scope(retry(serving, run, listed))) => {}
+        () = Box::pin(outage::follow(serving, run)) => {}
     }
 }
 
@@ -55,18 +59,20 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
             .member()
             .with_state(|state| state.jobs.is_queued(&run.job))
     });
-    if !unless_stopped(serving, run, turn(serving, run)).await {
+    if !wait_here(serving, run, turn(serving, run)).await {
         return;
     }
-    let (coordinator, mut delay) = (&serving.embedded.coordinator, PAUSE_MIN);
+    let mut delay = PAUSE_MIN;
     loop {
+        run.claim.activity.set_outage(None);
+        Activity::begin_phase(run.job.request.kind.as_str(), 0);
         let work = run
             .claim
             .clone()
             .scope(Box::pin(execute(serving, run, listed.take())));
         let result = AssertUnwindSafe(work).catch_unwind().await;
         let error = match result.unwrap_or_else(|_| Err(Error::internal("the job panicked"))) {
-            Ok(outcome) => return record_success(serving, run, outcome).await,
+            Ok(outcome) => return record_outcome(serving, run, outcome).await,
             Err(error) => error,
         };
         if !is_unfinished(serving, run)
@@ -75,38 +81,87 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
         {
             return;
         }
+        let is_outage = outage::is_outage(error.code()) && outage::is_enabled(serving);
         // An earlier owner that is paused, not dead, still holds the lock of its export.
         let awaits_lock =
             error.code() == Code::DirectoryHeld && run.job.owner != Some(run.claim.owner);
         // These say nothing about the job. A cancellation that the job does not record was another's, or a dropped table's.
-        if !awaits_lock
-            && !matches!(
-                error.code(),
-                Code::NotLeader | Code::OutcomeUnknown | Code::Cancelled
-            )
+        let is_interruption = matches!(
+            error.code(),
+            Code::NotLeader | Code::OutcomeUnknown | Code::Cancelled
+        );
+        if !(is_outage || awaits_lock || is_interruption)
+            && record_failure(serving, run, &error).await
         {
-            match coordinator
-                .finish_job(&run.claim, JobOutcome::Failed(JobFailure::of(&error)))
-                .await
-            {
-                Ok(true) => {
-                    return tracing::info!(job = run.job.request.id, code = %error.code(), "a job failed");
-                }
-                Ok(false) => {}
-                Err(error) => {
-                    tracing::warn!(job = run.job.request.id, %error, "failed to record the failure of a job");
-                }
-            }
+            return;
         }
         tracing::warn!(job = run.job.request.id, %error, "a job was interrupted; retrying");
-        if !awaits_lock && !matches!(error.code(), Code::Fenced | Code::Cancelled) {
+        Activity::note_retry(None, &error);
+        metrics().count_job_retry(error.code().as_str());
+        if is_outage {
+            run.claim.activity.set_outage(Some(error));
+        } else if !awaits_lock && !matches!(error.code(), Code::Fenced | Code::Cancelled) {
             run.stalled.send_replace(Some(Arc::new(error)));
         }
-        if !unless_stopped(serving, run, pause(delay)).await {
+        if !wait_here(serving, run, before_next_try(serving, run, delay)).await {
             return;
         }
         delay = PAUSE_MAX.min(2 * delay);
     }
+}
+
+/// Fails the job. Returns false if it continues, for example because it has a prepared commit.
+async fn record_failure(serving: &Serving, run: &Run, error: &Error) -> bool {
+    let outcome = JobOutcome::Failed(JobFailure::of(error));
+    let coordinator = &serving.embedded.coordinator;
+    match coordinator.finish_job(&run.claim, outcome).await {
+        Ok(true) => {
+            tracing::info!(job = run.job.request.id, code = %error.code(), "a job failed");
+            true
+        }
+        Ok(false) => false,
+        Err(error) => {
+            tracing::warn!(job = run.job.request.id, %error, "failed to record the failure of a job");
+            false
+        }
+    }
+}
+
+/// Pauses after a failed try. A batch in a cluster without workers waits for one here, where it does not hold its table.
+async fn before_next_try(serving: &Serving, run: &Run, delay: Duration) {
+    pause(delay).await;
+    let is_waiting = run.claim.activity.outages().borrow().is_some();
+    if is_waiting && run.job.request.kind == JobType::Batch && serving.config.is_clustered() {
+        let has_worker = |state: &State| {
+            let mut workers = state.placement.workers.values();
+            workers.any(|worker| !worker.is_draining).then_some(())
+        };
+        serving.embedded.member().when(has_worker).await;
+    }
+}
+
+/// Waits while the job is not running. Returns false if the run ends first, or hands the job over because this node is drained.
+async fn wait_here(serving: &Serving, run: &Run, wait: impl Future<Output = ()>) -> bool {
+    let member = serving.embedded.member();
+    // A new owner rejects a whole spec if an earlier job of the queue has changed the table's.
+    let may_move = run.job.request.kind != JobType::Alter;
+    let is_drained = |state: &State| {
+        let hands_over = may_move
+            && Feature::WAITING_JOBS.is_in(state.protocol)
+            && leaves_jobs_to_others(state, member.node());
+        hands_over.then_some(())
+    };
+    tokio::select! {
+        biased;
+        () = member.when(is_drained) => {}
+        has_waited = unless_stopped(serving, run, wait) => return has_waited,
+    }
+    if let Err(error) = serving.embedded.coordinator.hand_over_job(&run.claim).await {
+        tracing::warn!(job = run.job.request.id, %error, "failed to hand over a job; retrying");
+        // The supervisor starts another run as soon as this one ends.
+        unless_stopped(serving, run, pause(PAUSE_MIN)).await;
+    }
+    false
 }
 
 /// Waits for earlier jobs of the same queue, including cancelled ones that are still stopping here.
@@ -145,8 +200,10 @@ async fn execute(serving: &Serving, run: &Run, listed: Option<Listed>) -> Result
             "table {}: the job lost its coordinator {takeovers} times",
             job.request.table_name
         );
-        return Err(Error::new(Code::Unavailable, message)
-            .with_hint("check why the nodes stopped, and then submit it again"));
+        let error = Error::new(Code::Unavailable, message)
+            .with_hint("check why the nodes stopped, and then submit it again");
+        // An outcome, because an error of this code would be taken for an outage.
+        return Ok(JobOutcome::Failed(JobFailure::of(&error)));
     }
     match job.request.kind {
         JobType::Batch => Box::pin(batch::run(serving, run, listed)).await,
@@ -155,7 +212,7 @@ async fn execute(serving: &Serving, run: &Run, listed: Option<Listed>) -> Result
 }
 
 /// Retries until the outcome is recorded, because the alternative is to do the work twice.
-async fn record_success(serving: &Serving, run: &Run, outcome: JobOutcome) {
+async fn record_outcome(serving: &Serving, run: &Run, outcome: JobOutcome) {
     while is_unfinished(serving, run) {
         match serving
             .embedded

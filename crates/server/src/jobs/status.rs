@@ -1,4 +1,4 @@
-//! Reports, awaits and cancels a job on any node. Only a batch's progress needs the node that runs it.
+//! Reports, awaits and cancels a job on any node. Only its progress needs the node that runs it.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -17,14 +17,17 @@ use tidegate_rpc::v1::job::Result as Done;
 use tidegate_rpc::v1::job_service_client::JobServiceClient;
 use tonic::metadata::MetadataMap;
 
-use super::stored;
+use super::waiting::Wait;
+use super::{outage, stored};
 use crate::group::{Elsewhere, is_forwarded};
-use crate::jobs::messages::progress_message;
+use crate::jobs::messages::{activity_message, progress_message};
 use crate::serving::Serving;
-use crate::serving::runs::locked;
+use crate::serving::runs::{Run, locked};
 
 /// How long the owner may take to report progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a call that joins a job during an outage waits for its end: as long as a batch waits for a first worker.
+const JOINED_OUTAGE_WAIT: Duration = Duration::from_secs(10);
 /// The pause between tries to cancel a job that is committing, and their number.
 const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 const CANCEL_TRIES_MAX: u32 = 20;
@@ -62,8 +65,15 @@ pub(crate) fn summary(state: &State, job: &Job) -> v1::Job {
         finished_at: job.end.as_ref().map(|(_, ms)| timestamp(*ms)),
         ..v1::Job::default()
     };
+    let wait = Wait::of(state, job.number).filter(|_| job.end.is_none());
+    message.waiting_for = wait.as_ref().map(Wait::describe).unwrap_or_default();
+    if let Some(Wait::Outage(outage)) = &wait {
+        message.deadline = Some(timestamp(outage.deadline_ms));
+    }
     let status = match job.outcome() {
-        None if owner.is_none() || state.jobs.is_queued(job) => v1::JobState::Queued,
+        None if owner.is_none() || !matches!(wait, None | Some(Wait::Table(..))) => {
+            v1::JobState::Queued
+        }
         None => v1::JobState::Running,
         Some(JobOutcome::Committed { batch_id, .. }) => {
             message.batch_id = batch_id.clone().map(|id| id.0).unwrap_or_default();
@@ -102,9 +112,7 @@ pub(crate) async fn describe(
         .member()
         .with_state(|state| summary(state, job));
     message.result = result(serving, job).await?;
-    if message.state() == v1::JobState::Running {
-        message.progress = progress(serving, job, metadata).await;
-    }
+    add_progress(serving, job, &mut message, metadata).await;
     Ok(message)
 }
 
@@ -152,34 +160,50 @@ pub(crate) async fn batch_result(serving: &Serving, job: &Job) -> Result<Option<
     Ok(result.filter(|result| result.version == *version))
 }
 
-/// The progress of a running batch; None if its owner does not respond.
-pub(crate) async fn progress(
+/// Adds what only its owner knows to the summary of a job that has started, unless the owner does not respond.
+pub(crate) async fn add_progress(
     serving: &Serving,
     job: &Job,
+    summary: &mut v1::Job,
     metadata: &MetadataMap,
-) -> Option<v1::BatchProgress> {
-    if job.request.kind != JobType::Batch {
-        return None;
+) {
+    let is_running = summary.state() == v1::JobState::Running;
+    if !is_running && summary.deadline.is_none() {
+        return;
     }
     if let Some(run) = serving.jobs.get(job.number) {
-        let record = locked(&run.record).clone();
-        let unread = BatchProgress {
-            bytes_total: run.source_bytes.get().copied(),
-            ..BatchProgress::default()
-        };
-        return match record.map(|record| record.status()) {
-            None => Some(progress_message(&unread)),
-            Some(BatchStatus::Queued) => Some(v1::BatchProgress {
-                phase: "queue".into(),
-                ..progress_message(&unread)
-            }),
-            Some(BatchStatus::Running(progress)) => Some(progress_message(&BatchProgress {
-                bytes_total: unread.bytes_total,
-                ..progress
-            })),
-            Some(_) => None,
-        };
+        let report = run.claim.activity.report();
+        summary.activity = Some(activity_message(report, &serving.endpoint));
+        if is_running && job.request.kind == JobType::Batch {
+            summary.progress = batch_progress(&run);
+        }
+    } else if let Some(reported) = ask_owner(serving, job, metadata).await {
+        summary.activity = reported.activity;
+        summary.progress = reported.progress;
     }
+}
+
+fn batch_progress(run: &Run) -> Option<v1::BatchProgress> {
+    let record = locked(&run.record).clone();
+    let unread = BatchProgress {
+        bytes_total: run.source_bytes.get().copied(),
+        ..BatchProgress::default()
+    };
+    match record.map(|record| record.status()) {
+        None => Some(progress_message(&unread)),
+        Some(BatchStatus::Queued) => Some(v1::BatchProgress {
+            phase: "queue".into(),
+            ..progress_message(&unread)
+        }),
+        Some(BatchStatus::Running(progress)) => Some(progress_message(&BatchProgress {
+            bytes_total: unread.bytes_total,
+            ..progress
+        })),
+        Some(_) => None,
+    }
+}
+
+async fn ask_owner(serving: &Serving, job: &Job, metadata: &MetadataMap) -> Option<v1::Job> {
     let owner = job.owner.filter(|_| !is_forwarded(metadata))?;
     let mut client = JobServiceClient::new(serving.elsewhere.node(owner.node).ok()??);
     let asked = v1::GetJobRequest {
@@ -191,7 +215,25 @@ pub(crate) async fn progress(
         client.get_job(Elsewhere::passed_on(metadata, asked)),
     )
     .await?;
-    response.ok()?.into_inner().job?.progress
+    response.ok()?.into_inner().job
+}
+
+/// Completes with the error of an outage that holds up a job, on any node.
+pub(crate) async fn outage_error(serving: &Serving, job: &Job) -> Error {
+    let member = serving.embedded.member();
+    let current = |state: &State| outage::of_queue(state, job).cloned();
+    // An error from before the call may be over by now, for example because a worker has just started.
+    let earlier = member.with_state(current);
+    let later = |state: &State| current(state).filter(|outage| Some(outage) != earlier.as_ref());
+    let outage = match within(JOINED_OUTAGE_WAIT, member.when(later)).await {
+        Some(outage) => outage,
+        None => member.when(current).await,
+    };
+    let id = &job.request.id;
+    let hint = format!(
+        "the job waits and then continues; repeat the call, or use `tidegate job wait {id}` or `tidegate job cancel {id}`"
+    );
+    outage.failure.to_error().with_hint(hint)
 }
 
 /// Waits until a job has finished, or until this node stops and is not running it.
@@ -220,7 +262,7 @@ pub(crate) async fn finished(serving: &Serving, job: &Arc<Job>) -> Arc<Job> {
 /// Like [`finished`], for a caller that must hear of an outage.
 ///
 /// # Errors
-/// The error that interrupted this node's run. The job continues.
+/// That of an outage, or the error that interrupted this node's run. The job continues.
 pub(crate) async fn wait(serving: &Serving, job: &Arc<Job>) -> Result<Arc<Job>> {
     let stalled = async {
         let run = loop {
@@ -244,6 +286,7 @@ pub(crate) async fn wait(serving: &Serving, job: &Arc<Job>) -> Result<Arc<Job>> 
         biased;
         job = finished(serving, job) => Ok(job),
         error = stalled => Err(error),
+        error = Box::pin(outage_error(serving, job)) => Err(error),
     }
 }
 

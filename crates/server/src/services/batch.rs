@@ -12,6 +12,7 @@ use tidegate_engine::access::Caller;
 use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner, unknown};
 use tidegate_engine::monitoring::phase_word;
 use tidegate_rpc::batch::{error_message, result_message};
+use tidegate_rpc::job::WAIT_HEADER;
 use tidegate_rpc::status::{status_of, status_of_field};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
@@ -28,6 +29,7 @@ use crate::jobs::audit::{conclude_with_batch, conclude_with_job};
 use crate::jobs::batch::Accepted;
 use crate::jobs::messages::progress_message;
 use crate::jobs::{self, status};
+use crate::services::batch_jobs::interrupted;
 use crate::serving::Serving;
 use crate::transport::deadline;
 
@@ -217,12 +219,8 @@ impl BatchApi {
                 .await?;
         Ok(match waited {
             Ok(_) => batch,
-            Err(error) => v1::Batch {
-                state: v1::BatchState::Failed.into(),
-                error: Some(error_message(&Arc::new(unknown(error)))),
-                progress: None,
-                ..batch
-            },
+            Err(error) if jobs::outage::is_outage(error.code()) => interrupted(batch, error),
+            Err(error) => interrupted(batch, unknown(error)),
         })
     }
 
@@ -403,7 +401,11 @@ impl BatchApi {
         let found = self.find(&asked.table, &asked.batch_id, metadata).await;
         match found.map_err(|e| status_of(&e))? {
             Found::Record(record) => Ok(Response::new(watched(self.serving.clone(), record))),
-            Found::Job(job) => Ok(Response::new(batch_jobs::watch(self.serving.clone(), job))),
+            Found::Job(job) => {
+                let ends_at_outage = !metadata.contains_key(WAIT_HEADER);
+                let batches = batch_jobs::watch(self.serving.clone(), job, ends_at_outage);
+                Ok(Response::new(batches))
+            }
             Found::Open(open, channel) => {
                 if let Some(channel) = channel {
                     let request = Elsewhere::passed_on(metadata, asked.clone());

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use tidegate_change::Result;
+use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::Job;
 use tidegate_engine::runtime::within;
+use tidegate_rpc::batch::error_message;
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
 use tonic::metadata::MetadataMap;
@@ -56,8 +57,46 @@ pub(super) async fn describe(
     status::describe(serving, job, metadata).await.map(batch_of)
 }
 
-/// The batch at once and whenever it changes, until it finishes or the node stops.
-pub(super) fn watch(serving: Serving, job: Arc<Job>) -> Answers<v1::WatchBatchResponse> {
+/// A batch as it is reported to a caller that stops waiting for it. Its job continues.
+pub(super) fn interrupted(batch: v1::Batch, error: Error) -> v1::Batch {
+    v1::Batch {
+        state: v1::BatchState::Failed.into(),
+        error: Some(error_message(&Arc::new(error))),
+        progress: None,
+        ..batch
+    }
+}
+
+/// The batch at once and whenever it changes, until it finishes or the node stops. With `ends_at_outage`, the last message
+/// has the error of an outage that holds it up.
+pub(super) fn watch(
+    serving: Serving,
+    job: Arc<Job>,
+    ends_at_outage: bool,
+) -> Answers<v1::WatchBatchResponse> {
+    let changes = changes(serving.clone(), Arc::clone(&job));
+    if !ends_at_outage {
+        return changes;
+    }
+    let outage = async move {
+        let error = status::outage_error(&serving, &job).await;
+        let member = serving.embedded.member();
+        let summary = member.with_state(|state| status::summary(state, &job));
+        interrupted(batch_of(summary), error)
+    };
+    let waiting = Some((changes, Box::pin(outage)));
+    let messages = futures::stream::unfold(waiting, |waiting| async move {
+        let (mut changes, mut outage) = waiting?;
+        tokio::select! {
+            biased;
+            change = changes.next() => Some((change?, Some((changes, outage)))),
+            batch = &mut outage => Some((Ok(v1::WatchBatchResponse { batch: Some(batch) }), None)),
+        }
+    });
+    messages.boxed()
+}
+
+fn changes(serving: Serving, job: Arc<Job>) -> Answers<v1::WatchBatchResponse> {
     let next = move |state: Option<(Arc<Job>, Option<v1::Batch>)>| {
         let serving = serving.clone();
         async move {

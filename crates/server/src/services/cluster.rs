@@ -55,6 +55,13 @@ impl ClusterApi {
             }
             node
         });
+        let mut nodes = with_workers(nodes.collect(), &state.placement);
+        for node in &mut nodes {
+            let id = NodeId(node.node_id);
+            node.jobs_count = self.jobs_count(&state, id).filter(|_| status.leads());
+            let exclusion = state.placement.excluded.get(&id);
+            node.fault = exclusion.map_or_else(String::new, |exclusion| exclusion.reason.clone());
+        }
         v1::GetClusterStatusResponse {
             cluster_id: member
                 .cluster()
@@ -63,13 +70,26 @@ impl ClusterApi {
             leader_node_id: status.leader.map(|leader| leader.0),
             term: status.term,
             applied_index: status.applied_index,
-            nodes: with_workers(nodes.collect(), &state.placement),
+            nodes,
             placement_epoch: state.placement.epoch,
             node_id: status.node.0,
             program_version: env!("CARGO_PKG_VERSION").to_owned(),
             problems: Vec::new(),
             protocol: state.protocol,
         }
+    }
+
+    /// The jobs that a node coordinates or works for; None for a worker that has not reported to this node.
+    fn jobs_count(&self, state: &State, node: NodeId) -> Option<u32> {
+        let owners = state.jobs.unfinished().filter_map(|job| job.owner);
+        let coordinated = owners.filter(|owner| owner.node == node).count();
+        let held = match &self.serving.work {
+            Some(work) if state.placement.workers.contains_key(&node) => {
+                work.keeper.jobs_of(node)?
+            }
+            _ => 0,
+        };
+        Some(held.saturating_add(u32::try_from(coordinated).unwrap_or(u32::MAX)))
     }
 
     /// The status with the leader's view of the nodes, and the reasons why this node is not ready.

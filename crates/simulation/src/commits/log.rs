@@ -400,6 +400,10 @@ impl Consensus for SimulatedLog {
         Ok(self.state())
     }
 
+    fn known_state(&self) -> Arc<State> {
+        self.known()
+    }
+
     async fn known_table(&self, id: &TableId) -> Result<Option<Arc<TableState>>> {
         Ok(self.known().tables.get(id).map(Arc::clone))
     }

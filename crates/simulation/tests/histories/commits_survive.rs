@@ -11,7 +11,7 @@ use tidegate_simulation::commits::{JOB_SEEDS_FROM, Report, run};
 const SEEDS: u64 = tidegate_simulation::tier::COMMIT_SEEDS;
 
 /// Faults without which the run shows nothing.
-const MUST_STRIKE: [&str; 27] = [
+const MUST_STRIKE: [&str; 29] = [
     "store: Fails",
     "store: AnswerLost",
     "store: Late",
@@ -39,6 +39,8 @@ const MUST_STRIKE: [&str; 27] = [
     "client: one batch by two at once",
     "client: other content refused",
     "adopted",
+    "turn: a writer waits",
+    "turn: its node died",
 ];
 
 /// Seeds beyond those, whose histories a longer run found to break.

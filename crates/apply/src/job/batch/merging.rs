@@ -14,6 +14,7 @@ use crate::compose::Composer;
 use crate::events::ranges::key::{Key, KeyRange};
 use crate::job::index;
 use crate::job::pool::{CallError, Peer};
+use crate::job::retries::FailedTries;
 use crate::job::scheduler::{Done, Job, Width, log_phase, unexpected};
 use crate::job::task::{LinkTask, Linked, MergeInput, MergeTask, Outcome, Step, Task};
 use crate::maintenance::key_map::FileRows;
@@ -110,9 +111,8 @@ impl<'a> Merging<'a> {
             match result.map(|done| done.outcome) {
                 Ok(Outcome::WriteFeed(files)) => take_files(composer, *files)?,
                 Ok(_) => return Err(unexpected()),
-                Err(CallError::Failed(error)) => return Err(error),
-                Err(CallError::Lost(error) | CallError::Stale(error)) => {
-                    job.lose(&worker, error)?;
+                Err(failure) => {
+                    job.allow_retry(&mut FailedTries::default(), &worker, failure)?;
                     lost.push(MergeTask {
                         is_for_feed: true,
                         may_write_run: false,
@@ -278,10 +278,11 @@ impl<'a> Merging<'a> {
         Ok(())
     }
 
-    /// Runs the only task where its events are. They are read again if that worker is lost.
+    /// Runs the only task where its events are. They are read again if it fails there.
     async fn run_only(&mut self, mut task: MergeTask, composer: &mut Composer) -> Result<()> {
         let watcher = || self.job.means.observer.clone();
         let mut is_taken = task.is_for_feed;
+        let mut failed_tries = FailedTries::default();
         let done = loop {
             if std::mem::replace(&mut is_taken, true) {
                 self.reads.repeat_only(self.job).await?;
@@ -303,11 +304,11 @@ impl<'a> Merging<'a> {
                 .run_at(worker, &Task::Merge(task.clone()), watcher())
                 .await
             {
-                Ok(done) => break done,
-                Err(CallError::Failed(error)) => return Err(error),
-                Err(CallError::Lost(error) | CallError::Stale(error)) => {
-                    self.job.lose(worker, error)?;
+                Ok(done) => {
+                    self.job.note_success(failed_tries, worker);
+                    break done;
                 }
+                Err(failure) => self.job.allow_retry(&mut failed_tries, worker, failure)?,
             }
         };
         self.accept(task, done, composer).await.map(drop)

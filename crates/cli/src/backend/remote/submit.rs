@@ -97,7 +97,11 @@ async fn one_try(
     let told = |progress: &v1::BatchProgress| bars.show(progress);
     let (table, limit) = (&request.table, request.timeout);
     let result = match tries.tries_left {
-        0 => client.wait_for_batch(table, &batch_id, limit, told).await,
+        0 => {
+            client
+                .wait_for_batch_or_outage(table, &batch_id, limit, told)
+                .await
+        }
         _ => client.follow_batch(table, &batch_id, limit, told).await,
     };
     Ok(BatchStatus::Done(Box::new(result?)))

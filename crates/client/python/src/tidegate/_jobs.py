@@ -48,6 +48,7 @@ class Job(Generic[R]):
     takeovers: int
     submitted_at: datetime
     finished_at: datetime | None
+    waiting_for: str | None
     progress: BatchProgress | None
     result: R | None
     error: TidegateError | None
@@ -114,6 +115,8 @@ class Job(Generic[R]):
         self.takeovers = job.takeovers_count
         self.submitted_at = job.submitted_at.ToDatetime(timezone.utc)
         self.finished_at = job.finished_at.ToDatetime(timezone.utc) if job.HasField("finished_at") else None
+        # The messages of an older node lack this field.
+        self.waiting_for = getattr(job, "waiting_for", "") or None
         self.progress = progress_of(job)
         self.result = cast(R | None, result_of(job))
         if self.state == "cancelled":

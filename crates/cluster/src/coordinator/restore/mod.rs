@@ -10,13 +10,13 @@ mod target;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tidegate_change::spec::FeedMode;
-use tidegate_change::{Code, Error, Kind, Result, TableVersion};
+use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::TableDefinition;
 use tidegate_delta::actions::Action;
 use tidegate_delta::feed::record_changes;
 
 use super::Coordinator;
-use super::attempt::{OpenTry, Progress, TRIES_MAX, contended};
+use super::attempt::{OpenTry, Progress};
 use super::submit::resolved_spec;
 use crate::metadata::{CommitKind, TableId, TableState};
 pub(super) use history::{DOMAIN as RESTORES_DOMAIN, Restores, target_of};
@@ -55,20 +55,10 @@ impl Coordinator {
     ) -> BoxFuture<'a, Result<Restored>> {
         Box::pin(async move {
             let (id, _) = self.table_named(name).await?;
-            let lock = self.locks.of(&id);
-            let _working = lock.lock().await;
-            for _ in 0..TRIES_MAX {
-                match Box::pin(self.try_restore(&id, version)).await {
-                    Ok(Some(restored)) => return Ok(restored),
-                    Ok(None) => {}
-                    Err(error) if error.kind() == Kind::Conflict => {}
-                    // An unknown outcome is not retried: a second restore would undo batches that followed the first.
-                    Err(error)
-                        if error.code() == Code::Fenced && self.may_go_on(&id, &error).await => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            Err(contended(name))
+            // An unknown outcome is not retried: a second restore would undo batches that followed the first.
+            let may_repeat = |error: &Error| error.code() == Code::Fenced;
+            self.retry_locked_if(&id, name, may_repeat, || self.try_restore(&id, version))
+                .await
         })
     }
 

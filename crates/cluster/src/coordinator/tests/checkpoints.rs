@@ -20,6 +20,10 @@ struct Paused {
 
 #[async_trait]
 impl Consensus for Paused {
+    fn known_state(&self) -> Arc<State> {
+        self.other.parts.consensus.known_state()
+    }
+
     fn writer(&self) -> WriterId {
         self.other.parts.consensus.writer()
     }

@@ -28,6 +28,10 @@ struct CutOff {
 
 #[async_trait]
 impl Consensus for CutOff {
+    fn known_state(&self) -> Arc<State> {
+        self.member.state()
+    }
+
     fn writer(&self) -> WriterId {
         self.member.writer()
     }

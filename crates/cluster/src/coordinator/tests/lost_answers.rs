@@ -25,6 +25,10 @@ struct Lossy {
 
 #[async_trait]
 impl Consensus for Lossy {
+    fn known_state(&self) -> Arc<State> {
+        self.member.state()
+    }
+
     fn writer(&self) -> WriterId {
         self.member.writer()
     }
@@ -113,6 +117,10 @@ impl Silent {
 
 #[async_trait]
 impl Consensus for Silent {
+    fn known_state(&self) -> Arc<State> {
+        self.member.state()
+    }
+
     fn writer(&self) -> WriterId {
         self.member.writer()
     }
@@ -167,6 +175,10 @@ struct Overtaken {
 
 #[async_trait]
 impl Consensus for Overtaken {
+    fn known_state(&self) -> Arc<State> {
+        self.member.state()
+    }
+
     fn writer(&self) -> WriterId {
         self.member.writer()
     }

@@ -21,6 +21,10 @@ struct Recording {
 
 #[async_trait]
 impl Consensus for Recording {
+    fn known_state(&self) -> Arc<State> {
+        self.member.state()
+    }
+
     fn writer(&self) -> WriterId {
         self.member.writer()
     }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Job, JobNumber, JobOutcome, JobRequest, JobType, UNFINISHED_BYTES_MAX, UNFINISHED_MAX,
+    ALIASES_MAX, Job, JobNumber, JobOutage, JobOutcome, JobRequest, JobType, UNFINISHED_BYTES_MAX,
+    UNFINISHED_MAX,
 };
+use crate::format::Feature;
 use crate::metadata::{Epoch, Outcome, Refusal, State};
 
 /// A change to the jobs.
@@ -29,6 +31,22 @@ pub enum JobChange {
     },
     /// Gives up all jobs of an owner that stops.
     Release(Epoch),
+    /// Gives up one job, so that another coordinator takes it. Needs [`Feature::WAITING_JOBS`].
+    HandOver {
+        /// The job.
+        job: JobNumber,
+        /// Its owner.
+        owner: Epoch,
+    },
+    /// Records an outage, or its end. Needs [`Feature::WAITING_JOBS`].
+    Outage {
+        /// The job.
+        job: JobNumber,
+        /// Its owner.
+        owner: Epoch,
+        /// None if the job runs again.
+        outage: Option<Box<JobOutage>>,
+    },
     /// Begins a last step outside the table's log, after which the job cannot be cancelled.
     Seal {
         /// The job.
@@ -73,6 +91,14 @@ impl JobChange {
                     Arc::make_mut(job).owner = None;
                 }
             }
+            Self::HandOver { job, owner } => {
+                require_owner(state, *job, owner)?;
+                job_mut(state, *job)?.owner = None;
+            }
+            Self::Outage { job, owner, outage } => {
+                require_owner(state, *job, owner)?;
+                job_mut(state, *job)?.outage.clone_from(outage);
+            }
             Self::Seal { job, owner } => {
                 require_owner(state, *job, owner)?;
                 job_mut(state, *job)?.is_sealed = true;
@@ -108,13 +134,24 @@ fn submit(
     if let Some(known) = state.jobs.named(&request.id) {
         return Ok(known.number);
     }
-    let batches_before = state.table(&request.table)?.batches_count;
+    let table = state.table(&request.table)?;
+    let batches_before = table.batches_count;
+    // Every member must decide alike, so the later rules apply only once all of them have these.
+    let has_later_rules = Feature::WAITING_JOBS.is_in(state.protocol);
+    let version_before = table.head.filter(|_| has_later_rules);
+    // Clients find a batch by its batch id.
+    let keeps_id = has_later_rules && request.kind != JobType::Batch;
     let is_same = |job: &&Arc<Job>| {
         let known = &job.request;
         let is_same_work = known.fingerprint == request.fingerprint;
         match request.kind {
             JobType::Batch => {
                 is_same_work || (known.batch_id.is_some() && known.batch_id == request.batch_id)
+            }
+            _ if keeps_id && job.aliases.len() >= ALIASES_MAX => false,
+            // Their result describes one version.
+            JobType::Export | JobType::Verify if has_later_rules => {
+                is_same_work && job.version_before == version_before
             }
             // Maintenance that began earlier may not cover later batches.
             _ => is_same_work && job.batches_before == batches_before,
@@ -130,10 +167,14 @@ fn submit(
         JobType::Alter => queue.next().filter(is_same),
         _ => queue.find(is_same),
     };
-    if let Some(same) = same {
-        return Ok(same.number);
-    }
+    let same = same.map(|job| job.number);
     drop(queue);
+    if let Some(same) = same {
+        if keeps_id {
+            job_mut(state, same)?.aliases.push(request.id.clone());
+        }
+        return Ok(same);
+    }
     if !state.is_current(&owner) {
         return Err(Refusal::EpochDead);
     }
@@ -145,6 +186,9 @@ fn submit(
         takeovers: 0,
         is_sealed: false,
         end: None,
+        version_before,
+        aliases: Vec::new(),
+        outage: None,
     };
     let bytes: usize = state.jobs.unfinished().map(|job| job.bytes()).sum();
     if state.jobs.unfinished.len() >= UNFINISHED_MAX || bytes + job.bytes() > UNFINISHED_BYTES_MAX {
@@ -168,7 +212,7 @@ fn claim(state: &mut State, number: JobNumber, owner: Epoch) -> Result<(), Refus
         Some(known) if state.is_current(&known) => return Err(Refusal::JobMoved),
         _ => {}
     }
-    let was_running = job.owner.is_some() && !state.jobs.is_queued(job);
+    let was_running = job.owner.is_some() && job.outage.is_none() && !state.jobs.is_queued(job);
     let job = job_mut(state, number)?;
     job.takeovers += u32::from(was_running);
     job.owner = Some(owner);

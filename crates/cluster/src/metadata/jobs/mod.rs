@@ -26,6 +26,8 @@ const FINISHED_BYTES_MAX: usize = 1 << 20;
 const RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 /// What a job takes besides its texts, roughly.
 const JOB_BYTES: usize = 384;
+/// The ids of joined submissions that one job keeps.
+const ALIASES_MAX: usize = 16;
 /// Size of one job's description of its work.
 pub const WORK_BYTES_MAX: usize = 1 << 20;
 
@@ -116,6 +118,26 @@ pub struct Job {
     pub is_sealed: bool,
     /// How and when it finished, in milliseconds.
     pub end: Option<(JobOutcome, i64)>,
+    /// The version of its table at submission; None if the protocol did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version_before: Option<TableVersion>,
+    /// The ids of the submissions that joined it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
+    /// The outage whose end it waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Box<JobOutage>>,
+}
+
+/// A temporary condition that keeps a job from running, such as the loss of all workers or of the store.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JobOutage {
+    /// The latest error.
+    pub failure: JobFailure,
+    /// When that occurred, in milliseconds.
+    pub failed_ms: i64,
+    /// When the job fails unless the outage has ended, in milliseconds.
+    pub deadline_ms: i64,
 }
 
 /// How a job finished.
@@ -200,6 +222,7 @@ impl Job {
             + request.table_name.len()
             + batch_id
             + request.work.len()
+            + self.aliases.iter().map(String::len).sum::<usize>()
             + outcome
     }
 }
@@ -245,10 +268,11 @@ impl Jobs {
             .or_else(|| self.finished.iter().rev().find(|job| job.number == number))
     }
 
-    /// A job by its id.
+    /// A job by its id, or by that of a submission that joined it.
     #[must_use]
     pub fn named(&self, id: &str) -> Option<&Arc<Job>> {
-        self.all().find(|job| job.request.id == id)
+        self.all()
+            .find(|job| job.request.id == id || job.aliases.iter().any(|alias| alias == id))
     }
 
     /// The latest submission of a batch.
@@ -261,9 +285,14 @@ impl Jobs {
     /// Whether an earlier job must finish before this one starts.
     #[must_use]
     pub fn is_queued(&self, job: &Job) -> bool {
-        self.unfinished
-            .range(..job.number)
-            .any(|(_, earlier)| earlier.shares_queue(job))
+        self.first_before(job).is_some()
+    }
+
+    /// The job at the head of this one's queue, unless that is this one.
+    #[must_use]
+    pub fn first_before(&self, job: &Job) -> Option<&Arc<Job>> {
+        let mut earlier = self.unfinished.range(..job.number).map(|(_, job)| job);
+        earlier.find(|earlier| earlier.shares_queue(job))
     }
 
     /// Rejects an attempt of a job that has finished or has another owner.
@@ -282,6 +311,7 @@ impl Jobs {
         };
         let mut job = Arc::unwrap_or_clone(job);
         (job.end, job.request.work) = (Some((outcome, now_ms)), String::new());
+        job.outage = None;
         let is_recent = |job: &Arc<Job>| {
             job.end
                 .as_ref()

@@ -107,6 +107,50 @@ fn the_same_work_joins_until_the_table_takes_a_batch() {
 }
 
 #[test]
+fn every_accepted_id_resolves_once_the_protocol_allows_it() {
+    let mut log = Log::new();
+    let first = log.submit("mon", JobType::Optimize, "full");
+    log.submit("before", JobType::Optimize, "full");
+    assert!(log.state.jobs.named("before").is_none());
+
+    log.state.protocol = crate::format::PROTOCOL;
+    let ids: Vec<_> = (0..=ALIASES_MAX).map(|day| format!("day-{day}")).collect();
+    let numbers: Vec<_> = ids
+        .iter()
+        .map(|id| log.submit(id, JobType::Optimize, "full"))
+        .collect();
+    assert_eq!(numbers[..ALIASES_MAX], [first; ALIASES_MAX]);
+    assert!(numbers[ALIASES_MAX] > first);
+    log.finish(first, JobOutcome::Succeeded(String::new()), 0);
+    for (id, number) in ids.iter().zip(numbers) {
+        assert_eq!(log.state.jobs.named(id).unwrap().number, number);
+    }
+}
+
+#[test]
+fn an_export_joins_another_only_at_the_same_version() {
+    let mut log = Log::new();
+    log.state.protocol = crate::format::PROTOCOL;
+    let first = log.submit("a", JobType::Export, "there");
+    assert_eq!(log.submit("b", JobType::Export, "there"), first);
+    let table = log.state.tables.get_mut(&TableId("t".into())).unwrap();
+    Arc::make_mut(table).head = Some(TableVersion(3));
+    assert!(log.submit("c", JobType::Export, "there") > first);
+}
+
+#[test]
+fn a_handover_is_not_a_takeover() {
+    let mut log = Log::new();
+    let job = log.submit("a", JobType::Optimize, "full");
+    let owner = log.owner;
+    log.propose(&Entry::Job(JobChange::HandOver { job, owner }));
+    let owner = log.grant(2);
+    log.propose(&Entry::Job(JobChange::Claim { job, owner }));
+    let job = log.state.jobs.active(job).unwrap();
+    assert_eq!((job.owner, job.takeovers), (Some(owner), 0));
+}
+
+#[test]
 fn a_spec_that_returns_is_applied_again() {
     let mut log = Log::new();
     let numbers = [("a", "x"), ("b", "y"), ("c", "x"), ("d", "x")]

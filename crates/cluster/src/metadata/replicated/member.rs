@@ -27,6 +27,8 @@ use crate::metadata::{ClusterId, Entry, Found, NodeId, State, TableId, TableStat
 const LEADER_WAIT: Duration = Duration::from_millis(20);
 /// How long a read waits for a leader: several elections.
 const LEADER_PATIENCE: Duration = Duration::from_secs(4);
+/// The longest pause of a caller that polls the state.
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Bytes of an entry beyond which it is refused.
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 
@@ -526,6 +528,16 @@ impl Consensus for Member {
     async fn read(&self) -> Result<Arc<State>> {
         self.barrier().await?;
         Ok(self.state())
+    }
+
+    fn known_state(&self) -> Arc<State> {
+        self.state()
+    }
+
+    async fn pause_until(&self, condition: &(dyn for<'s> Fn(&'s State) -> bool + Sync)) {
+        let is_met = self.when(|state| condition(state).then_some(()));
+        // A member that is cut off sees no change, and learns of that only from its caller's next read.
+        select(Box::pin(is_met), Box::pin(Types::sleep(POLL_PAUSE_MAX))).await;
     }
 
     async fn table(&self, id: &TableId) -> Result<Option<Arc<TableState>>> {

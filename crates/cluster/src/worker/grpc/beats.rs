@@ -78,6 +78,7 @@ impl PlacementEndpoint {
                 protocol: request.protocol,
             },
         );
+        self.keeper.note_jobs(seat.node, request.jobs_count);
         let scrub_index = self
             .keeper
             .note_scrubbed(seat.node, request.scrubbed_index)
@@ -121,6 +122,8 @@ pub struct BeatClient {
     pub scrubbed: u64,
     /// The last such request that the leader has named.
     pub scrub_requested: u64,
+    /// The jobs that the next heartbeat reports.
+    pub jobs_count: usize,
 }
 
 impl BeatClient {
@@ -136,6 +139,7 @@ impl BeatClient {
             next: 0,
             scrubbed: 0,
             scrub_requested: 0,
+            jobs_count: 0,
         }
     }
 
@@ -165,6 +169,7 @@ impl BeatClient {
             seat: Some(seat_to(&self.seat)),
             is_draining,
             scrubbed_index: self.scrubbed,
+            jobs_count: u32::try_from(self.jobs_count).unwrap_or(u32::MAX),
         };
         match PlacementServiceClient::new(channel)
             .heartbeat(request)

@@ -14,11 +14,28 @@ function progressOf({ phase, events_read, bytes_read, bytes_total, buckets_merge
   return [phase, plural(events_read, "event"), read, merged].filter(Boolean).join(" · ");
 }
 
-function details({ job_id, batch_id, error, progress }) {
+function activityOf({ phase, tasks, finished_tasks, workers, restarts, retried_tasks, retries }) {
+  const parts = [
+    tasks > 0 ? `${phase}: ${count(finished_tasks)} of ${plural(tasks, "task")}` : phase,
+    workers.length > 0 && plural(workers.length, "worker"),
+    restarts > 0 && plural(restarts, "restart"),
+    retried_tasks > 0 && plural(retried_tasks, "retried task"),
+  ];
+  const last = retries.at(-1);
+  return [
+    note(parts.filter(Boolean).join(" · ")),
+    last && note(`Last retry: ${last.code} on ${last.node}: ${last.message}`),
+  ];
+}
+
+function details({ job_id, batch_id, error, progress, activity, waiting_for, deadline_ms }) {
   return [
     code(job_id),
     batch_id && note(["batch ", code(batch_id)]),
     progress && html("div", {}, progressOf(progress)),
+    waiting_for && html("div", {}, `Waiting for ${waiting_for}`),
+    deadline_ms && note(["Fails at ", timestamp(deadline_ms), " UTC"]),
+    ...(activity ? activityOf(activity) : []),
     error && html("div", {}, html("strong", {}, `${error.code}: `), error.message),
     error?.hint && note(`Hint: ${error.hint}`),
   ];

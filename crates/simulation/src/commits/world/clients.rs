@@ -31,6 +31,8 @@ pub(crate) enum What {
     Alter { client: usize },
     /// A job is submitted, run or cancelled.
     Schedule,
+    /// A node releases the turns that it has abandoned.
+    ReleaseTurns,
 }
 
 /// A batch on its way.
@@ -50,6 +52,7 @@ pub(crate) enum Done {
     Read(Told<Reading>),
     Altered(Told<TableVersion>),
     Scheduled(super::scheduler::Reported),
+    ReleasedTurns,
 }
 
 /// What is known of a batch.
@@ -94,7 +97,7 @@ impl What {
 
     fn client(&self) -> Option<usize> {
         match self {
-            Self::Start | Self::Schedule => None,
+            Self::Start | Self::Schedule | Self::ReleaseTurns => None,
             Self::Submit(submission) => Some(submission.client),
             Self::Read { client, .. } | Self::Alter { client } => Some(*client),
         }
@@ -270,6 +273,7 @@ impl Clients {
                 Code::InvalidAlter => Ok(()),
                 _ => self.judge(error, appended),
             },
+            (What::ReleaseTurns, Done::ReleasedTurns) => Ok(()),
             _ => Err("a task ended as another".into()),
         }
     }

@@ -8,7 +8,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use tidegate_change::TableVersion;
 use tidegate_delta::{DeltaLog, TableRoot, names};
 
-use super::clients::What;
+use super::clients::{Done, What};
 use super::{World, ZOMBIE, drive, told};
 use crate::commits::ledger::TABLE;
 
@@ -57,6 +57,7 @@ impl World {
             self.log.restore_replica().map_err(told)?;
         }
         self.strangers()?;
+        self.watch_turns();
         for node in 0..self.nodes.len() {
             let is_down = self
                 .nodes
@@ -67,6 +68,31 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Lets the node of the oldest turn look for abandoned ones, as a real node does regularly.
+    fn watch_turns(&mut self) {
+        let state = self.log.state();
+        let Some(oldest) = state.live_turns().next() else {
+            return;
+        };
+        if !self.dice.percent(5) {
+            return;
+        }
+        if state.live_turns().count() > 1 {
+            self.hit("turn: a writer waits");
+        }
+        let node = usize::try_from(oldest.ticket.epoch.node.0 - 1).unwrap_or(usize::MAX);
+        match self.coordinator(node) {
+            Ok(coordinator) => {
+                let task = async move {
+                    coordinator.release_abandoned_turns().await;
+                    Done::ReleasedTurns
+                };
+                self.spawn(node, What::ReleaseTurns, Box::pin(task));
+            }
+            Err(_) => self.hit("turn: its node died"),
+        }
     }
 
     fn strangers(&mut self) -> Result<(), String> {

@@ -107,6 +107,8 @@ pub(crate) struct StateHead {
     jobs: Arc<crate::metadata::Jobs>,
     #[serde(default, skip_serializing_if = "crate::metadata::Scrubbing::is_unused")]
     scrubbing: crate::metadata::Scrubbing,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    turns: Vec<Arc<crate::metadata::Turn>>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     /// Number of tables.
@@ -132,6 +134,7 @@ impl StateHead {
             absent: state.absent.clone(),
             jobs: Arc::clone(&state.jobs),
             scrubbing: state.scrubbing.clone(),
+            turns: state.turns.clone(),
             pipelines: without_parts(&state.pipelines),
             applied: from.applied,
             membership: from.membership.clone(),
@@ -175,6 +178,7 @@ impl StateHead {
             absent: self.absent,
             jobs: self.jobs,
             scrubbing: self.scrubbing,
+            turns: self.turns,
             pipelines: items.with_parts(self.pipelines),
             tables,
             names,

@@ -1,0 +1,252 @@
+//! The right to write tables: their locks in this process, and a [turn](crate::metadata::Turn) in the cluster.
+//!
+//! Long work takes a turn before it starts, so that no other commit can make it start again. Short work tries without
+//! one, and takes a turn if it loses the race or finds one ahead of it.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures::future::{BoxFuture, pending, ready};
+use tidegate_change::{Error, Result};
+use tokio::sync::OwnedMutexGuard;
+
+use super::{Coordinator, JobRun};
+use crate::format::Feature;
+use crate::metadata::{
+    Entry, NodeId, Outcome, Refusal, Role, State, TableId, Ticket, Turn, TurnChange,
+};
+
+/// A batch's share of its node's memory.
+///
+/// A batch returns its share before it waits for a table. Otherwise the batches that wait for long jobs would keep other
+/// tables from running, and two nodes could each hold the memory that the other's writer needs.
+pub trait MemoryShare: Send + Sync {
+    /// Waits for the share unless it is held, and returns its size in bytes.
+    fn acquire(&self) -> BoxFuture<'_, Result<u64>>;
+
+    /// Returns the share until the next [`Self::acquire`].
+    fn release(&self) {}
+
+    /// Completes when the batch must stop waiting, for example because its node shuts down.
+    fn interrupted(&self) -> BoxFuture<'_, Error> {
+        Box::pin(pending())
+    }
+}
+
+/// A share of so many bytes that nobody else needs.
+impl MemoryShare for u64 {
+    fn acquire(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(ready(Ok(*self)))
+    }
+}
+
+/// The share of work that is not admitted as a batch.
+pub(super) const NO_SHARE: &dyn MemoryShare = &0_u64;
+
+/// What it would cost to lose a race.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stake {
+    /// Nothing, because the work does not commit.
+    None,
+    /// A short execution.
+    Low,
+    /// A long execution, or a second lost race.
+    High,
+}
+
+/// The numbers of the turns that this coordinator's writers hold or wait for.
+#[derive(Debug, Default)]
+pub(super) struct Tickets {
+    next: AtomicU64,
+    in_use: Mutex<BTreeSet<u64>>,
+}
+
+impl Tickets {
+    fn in_use(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One piece of work that writes tables. If it is dropped without [`Self::finish`], its turn remains until
+/// [`Coordinator::release_abandoned_turns`].
+pub(super) struct Writer<'a> {
+    coordinator: &'a Coordinator,
+    memory: &'a dyn MemoryShare,
+    locks: Vec<OwnedMutexGuard<()>>,
+    ticket: Option<Ticket>,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(coordinator: &'a Coordinator, memory: &'a dyn MemoryShare) -> Self {
+        Self {
+            coordinator,
+            memory,
+            locks: Vec::new(),
+            ticket: None,
+        }
+    }
+
+    /// Takes the lock of a table. Callers lock tables by ascending id, and before the first turn.
+    pub(super) async fn lock(&mut self, table: &TableId) -> Result<()> {
+        let locks = &self.coordinator.locks;
+        let guard = match locks.of(table).try_lock_owned() {
+            Ok(guard) => guard,
+            Err(_) => {
+                self.without_memory(async { Ok(locks.of(table).lock_owned().await) })
+                    .await?
+            }
+        };
+        self.locks.push(guard);
+        Ok(())
+    }
+
+    /// Waits until a try on these locked tables may start, and returns its memory in bytes.
+    pub(super) fn begin_try<'b>(
+        &'b mut self,
+        tables: &'b BTreeSet<TableId>,
+        stake: Stake,
+    ) -> BoxFuture<'b, Result<u64>> {
+        Box::pin(async move {
+            if self.lacks_turn(tables, stake) {
+                self.take_turn(tables).await?;
+            }
+            self.memory.acquire().await
+        })
+    }
+
+    /// Ends the work, so that the next writer can start.
+    pub(super) async fn finish(mut self) {
+        if let Some(ticket) = self.forget_turn() {
+            self.coordinator.release_turn(ticket).await;
+        }
+    }
+
+    fn lacks_turn(&self, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
+        let state = self.coordinator.parts.consensus.known_state();
+        match self.ticket.and_then(|ticket| state.turn(ticket)) {
+            Some(turn) => state.turn_before(turn).is_some(),
+            None => needs_turn(&state, self.coordinator.parts.node, tables, stake),
+        }
+    }
+
+    async fn take_turn(&mut self, tables: &BTreeSet<TableId>) -> Result<()> {
+        let coordinator = self.coordinator;
+        self.forget_turn();
+        let ticket = Ticket {
+            epoch: coordinator.live_epoch().await?,
+            number: coordinator.tickets.next.fetch_add(1, Ordering::Relaxed),
+        };
+        coordinator.tickets.in_use().insert(ticket.number);
+        self.ticket = Some(ticket);
+        let request = TurnChange::Request(Turn {
+            ticket,
+            tables: tables.clone(),
+            job: JobRun::current().map(|run| run.job),
+        });
+        let outcome = coordinator.propose_idempotent(Entry::Turn(request)).await?;
+        if let Outcome::Refused(refusal) = outcome {
+            return Err(turn_refused(&refusal));
+        }
+        let consensus = &coordinator.parts.consensus;
+        if is_waiting(&consensus.known_state(), ticket) {
+            tracing::debug!(turn = ticket.number, "waiting for another writer");
+            let granted = async {
+                while is_waiting(&*coordinator.state().await?, ticket) {
+                    let has_ended = |state: &State| !is_waiting(state, ticket);
+                    consensus.pause_until(&has_ended).await;
+                }
+                Ok(())
+            };
+            self.without_memory(granted).await?;
+        }
+        if consensus.known_state().turn(ticket).is_none() {
+            return Err(turn_refused(&Refusal::EpochDead));
+        }
+        Ok(())
+    }
+
+    async fn without_memory<T>(&self, wait: impl Future<Output = Result<T>>) -> Result<T> {
+        self.memory.release();
+        tokio::select! {
+            biased;
+            waited = JobRun::guard(wait) => waited,
+            error = self.memory.interrupted() => Err(error),
+        }
+    }
+
+    fn forget_turn(&mut self) -> Option<Ticket> {
+        let ticket = self.ticket.take()?;
+        self.coordinator.tickets.in_use().remove(&ticket.number);
+        Some(ticket)
+    }
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        self.forget_turn();
+    }
+}
+
+impl Coordinator {
+    /// Releases this coordinator's turns that no writer uses: their work was dropped, or their release was lost. Other
+    /// coordinators wait until then, so a node of a cluster calls this regularly.
+    pub fn release_abandoned_turns(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let epoch = *self.right.0.lock().await;
+            // The state is read first, because a writer marks its ticket as used before it requests the turn.
+            let abandoned: Vec<Ticket> = {
+                let state = self.parts.consensus.known_state();
+                let in_use = self.tickets.in_use();
+                let tickets = state.live_turns().map(|turn| turn.ticket);
+                tickets
+                    .filter(|ticket| Some(ticket.epoch) == epoch)
+                    .filter(|ticket| !in_use.contains(&ticket.number))
+                    .collect()
+            };
+            for ticket in abandoned {
+                self.release_turn(ticket).await;
+            }
+        })
+    }
+
+    /// A failure does not fail the work, which may have committed: the turn is released later as an abandoned one.
+    async fn release_turn(&self, ticket: Ticket) {
+        let release = Entry::Turn(TurnChange::Release(ticket));
+        if let Err(error) = self.propose(release).await {
+            tracing::debug!(turn = ticket.number, %error, "failed to release a turn");
+        }
+    }
+}
+
+/// Whether work on `node` must take a turn before it starts.
+fn needs_turn(state: &State, node: NodeId, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
+    if !Feature::TURNS.is_in(state.protocol) {
+        return false;
+    }
+    match stake {
+        Stake::None => false,
+        Stake::Low => state
+            .live_turns()
+            .any(|turn| turn.ticket.epoch.node != node && !turn.tables.is_disjoint(tables)),
+        Stake::High => {
+            let coordinators = state
+                .epochs
+                .iter()
+                .filter(|(_, roles)| roles.contains_key(&Role::Coordinator))
+                .map(|(node, _)| node);
+            coordinators
+                .chain(&state.members)
+                .any(|other| *other != node)
+        }
+    }
+}
+
+fn is_waiting(state: &State, ticket: Ticket) -> bool {
+    let turn = state.turn(ticket);
+    turn.is_some_and(|turn| state.turn_before(turn).is_some())
+}
+
+fn turn_refused(refusal: &Refusal) -> Error {
+    Error::new(refusal.code(), refusal.sentence()).context("failed to get a turn to write")
+}
