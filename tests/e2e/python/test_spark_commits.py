@@ -136,6 +136,18 @@ def test_files_stay_while_the_outcome_is_unknown(sink, free_port):
     assert sink.state() == (0, [], [name])
 
 
+def test_a_write_that_fails_in_an_outage_does_not_commit_later(cli, start_cluster):
+    (directory := cli.cwd / "staging").mkdir()
+    settings = {"TIDEGATE_SOURCES_DIRECTORIES": str(directory)}
+    [node] = start_cluster(voters=1, roles={0: "meta,coordinator"}, env=settings).nodes
+    node.create({"name": "t", "mode": "append", "schema": [{"name": "id", "type": "long"}]})
+    sink = Sink(node, directory)
+    sink.options = replace(sink.options, retry_timeout=0)
+    with pytest.raises(tidegate.TidegateError, match="the cluster has no worker"):
+        sink.write(WriteId("write"), 1)
+    assert [job["state"] for job in node.json("job", "list")] == ["cancelled"]
+
+
 def test_a_failed_task_removes_its_file(tmp_path):
     def batches():
         yield pa.record_batch({"id": pa.repeat(1, 5_000_000)})

@@ -18,6 +18,8 @@ _log = logging.getLogger("tidegate.spark")
 
 _POLL_SECONDS = 0.5
 _SUBMISSIONS_MAX = 5
+# After these errors, the batch's job waits and then continues.
+_OUTAGE_CODES = ("UNAVAILABLE", "IO", "STORAGE_FULL")
 
 
 @dataclass(frozen=True)
@@ -52,6 +54,10 @@ def commit(options: Options, write: WriteId, names: Sequence[str]) -> None:
             if names:
                 _apply(lake, options.table, write, [staging.url(name) for name in names])
         except TidegateError as error:
+            # A failed write that commits later would add its rows twice when the application repeats it. A micro-batch
+            # may continue, because its replay has the same id.
+            if write.number is None and error.code in _OUTAGE_CODES and not error.connection_lost:
+                _cancel(lake, options.table, write.batch_id)
             # After a transient error, a node may have accepted the batch without listing it yet.
             if not error.retryable and error.code != "TIMED_OUT":
                 with _cleanup(options):
@@ -66,6 +72,14 @@ def discard(options: Options, names: Sequence[str]) -> None:
     """Removes files that were never submitted."""
     with _cleanup(options):
         Staging(options.staging, options.table).remove(names)
+
+
+def _cancel(lake: Connection, table: str, batch_id: str) -> None:
+    try:
+        lake.cancel_batch(table, batch_id)
+    except TidegateError as error:
+        if error.code != "NOT_FOUND":
+            _log.warning("table %s: failed to cancel batch %s, which may still commit: %s", table, batch_id, error)
 
 
 def _apply(lake: Connection, table: str, write: WriteId, urls: list[str]) -> None:
