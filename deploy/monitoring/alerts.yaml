@@ -59,6 +59,22 @@ groups:
           summary: "The leader gets no heartbeats from {{ $labels.address }}."
           description: Restart the node, or run `tidegate cluster remove {{ $labels.node }}`.
 
+      - alert: TidegateWorkerFailing
+        expr: max by (job, node, address) (max_over_time(tidegate_worker_failing[1m])) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tasks fail on {{ $labels.address }} that succeed on other workers."
+          description: Run `tidegate cluster status` for the error. Check the worker's disk, mounts and credentials.
+
+      - alert: TidegateJobsBlocked
+        expr: max by (job, reason) (max_over_time(tidegate_jobs_waiting{reason=~"outage|coordinator"}[1m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of {{ $labels.job }} cannot run ({{ $labels.reason }})."
+          description: Run `tidegate job list` for the cause. A job fails after cluster.job_wait_timeout.
+
       - alert: TidegateFrequentElections
         expr: max by (job) (changes(tidegate_raft_term[15m])) > 5
         for: 5m
