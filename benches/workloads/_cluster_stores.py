@@ -99,7 +99,9 @@ class SeaweedStore(Store):
     def is_ready(self) -> bool:
         with suppress(BotoCoreError, ClientError):
             self.client.list_buckets()
-            return True
+            # The volume server registers with the master some time after the S3 server responds.
+            with urllib.request.urlopen(f"{self.master}/dir/status") as status:
+                return bool(json.load(status)["Topology"]["Free"])
         return False
 
     def create(self, name: str) -> str:

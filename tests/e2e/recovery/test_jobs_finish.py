@@ -72,7 +72,8 @@ def test_jobs_wait_for_a_first_worker(start_cluster, cli, free_port, eventually)
     assert submit(node, first_url, "first") == first["job_id"]
     shown = node.json("job", "show", first["job_id"])
     assert shown["deadline"] > shown["submitted_at"]
-    assert [(retry["node"], retry["code"]) for retry in shown["activity"]["retries"]] == [(node.endpoint, "UNAVAILABLE")]
+    [retry] = shown["activity"]["retries"]
+    assert (retry["node"], retry["code"]) == (node.endpoint, "UNAVAILABLE")
     second = submit(node, second_url, "second")
     assert node.json("job", "show", second)["waiting_for"] == f"the earlier job {first['job_id']}"
 

@@ -1,0 +1,146 @@
+"""The tables of `production`. Each knows its right contents without asking Tidegate."""
+
+import itertools
+import json
+import random
+import threading
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import pyarrow
+
+# By SCD type: the columns to compare, and the rows that the table `events` must give.
+ORACLES = {
+    1: (
+        "id, v",
+        "SELECT id, v FROM events WHERE seq >= {snapshot}"
+        " QUALIFY row_number() OVER (PARTITION BY id ORDER BY seq DESC) = 1 AND op <> 'D'",
+    ),
+    2: (
+        "id, v, __START_AT, __END_AT",
+        "SELECT id, v, seq, lead(seq) OVER (PARTITION BY id ORDER BY seq) FROM events QUALIFY op <> 'D'",
+    ),
+}
+
+
+def count_differences(reader: duckdb.DuckDBPyConnection, expected: str, found: str) -> tuple[int, int, int]:
+    """The expected rows, those of them that are missing, and those that are extra."""
+    reader.execute(f"CREATE OR REPLACE TEMP TABLE expected AS {expected}")
+    reader.execute(f"CREATE OR REPLACE TEMP TABLE found AS {found}")
+    queries = ["FROM expected", "FROM expected EXCEPT ALL FROM found", "FROM found EXCEPT ALL FROM expected"]
+    rows, missing, extra = (reader.execute(f"SELECT count(*) FROM ({query})").fetchall()[0][0] for query in queries)
+    return rows, missing, extra
+
+
+class EventTable:
+    """A table of change events. Every file has a sequence of its own, and each key at most once, so no events tie."""
+
+    def __init__(self, name: str, scd_type: int, keys: int, directory: Path) -> None:
+        self.name = name
+        self.scd_type = scd_type
+        self.keys = keys
+        self.directory = directory / name
+        self.directory.mkdir()
+        self.sequences = itertools.count(1)
+        self.snapshot_position = 0
+        self.erased: set[int] = set()
+
+    def spec(self) -> dict[str, object]:
+        columns = {"id": "long", "seq": "long", "op": "string", "v": "string"}
+        return {
+            "name": self.name,
+            "schema": [{"name": name, "type": kind} for name, kind in columns.items()],
+            "keys": ["id"],
+            "sequence_by": "seq",
+            "apply_as_deletes": "op = 'D'",
+            "except_column_list": ["op"],
+            "stored_as_scd_type": self.scd_type,
+        }
+
+    def write(self, dice: random.Random, count: int, delete_share: float) -> tuple[int, Path]:
+        """Writes events into a directory of their own, and returns their sequence and file. They must be applied."""
+        seq = next(self.sequences)
+        path = self.directory / f"{self.name}-{seq}" / "events.jsonl"
+        path.parent.mkdir()
+        with path.open("w") as file:
+            for key in dice.sample(range(self.keys), count):
+                op = "D" if dice.random() < delete_share else "U"
+                print(json.dumps({"id": key, "seq": seq, "op": op, "v": f"{dice.getrandbits(128):x}"}), file=file)
+        return seq, path
+
+    def differences(self, reader: duckdb.DuckDBPyConnection, lake: str) -> tuple[int, int, int]:
+        erased = ", ".join(map(str, [-1, *self.erased]))
+        files = f"read_json('{self.directory}/*/events.jsonl')"
+        reader.execute(f"CREATE OR REPLACE TEMP VIEW events AS FROM {files} WHERE id NOT IN ({erased})")
+        columns, oracle = ORACLES[self.scd_type]
+        found = f"SELECT {columns} FROM delta_scan('{lake}/{self.name}')"
+        return count_differences(reader, oracle.format(snapshot=self.snapshot_position), found)
+
+
+class MirroredTable:
+    """A PostgreSQL table under writes and migrations. `clock` has one row, whose age in the mirror is the lag."""
+
+    name = "shop.people"
+
+    def __init__(self, server: Any, keys: int) -> None:
+        self.server = server
+        self.keys = keys
+        self.erased: set[int] = set()
+        self.added_columns: list[str] = []
+        self.migrations = itertools.count()
+        self.lock = threading.Lock()
+        server.sql("CREATE DATABASE shop")
+        self.sql(f"""
+            CREATE TABLE people (id bigint PRIMARY KEY, v text);
+            INSERT INTO people SELECT n, md5(n::text) FROM generate_series(0, {keys - 1}) n;
+            CREATE TABLE clock (id int PRIMARY KEY, seconds float8);
+            INSERT INTO clock VALUES (1, extract(epoch FROM now()));
+        """)
+
+    def sql(self, text: str) -> str:
+        return str(self.server.sql(text, "shop"))
+
+    def pipeline(self) -> dict[str, object]:
+        return {
+            "name": "shop",
+            "source": {"postgres": {"url": self.server.url("shop")}},
+            "trigger": {"interval": "500ms"},
+            "tables": [{"match": "public.*", "name": "shop.{table}"}],
+        }
+
+    def change_rows(self, dice: random.Random) -> None:
+        first, *others = dice.sample(range(self.keys), 10)
+        rows = ", ".join(f"({key}, '{dice.getrandbits(64):x}')" for key in others)
+        with self.lock:
+            assignments = ", ".join(f"{column} = excluded.v" for column in ["v", *self.added_columns])
+            self.sql(f"""
+                BEGIN;
+                DELETE FROM people WHERE id = {first};
+                INSERT INTO people (id, v) VALUES {rows} ON CONFLICT (id) DO UPDATE SET {assignments};
+                UPDATE clock SET seconds = extract(epoch FROM now());
+                COMMIT;
+            """)
+
+    def migrate(self) -> str:
+        """Adds a column, and renames it the next time."""
+        number = next(self.migrations)
+        column = f"c{number}"
+        with self.lock:
+            if number % 2:
+                statement = f"RENAME {self.added_columns.pop()} TO {column}"
+            else:
+                statement = f"ADD {column} text DEFAULT 'default'"
+            self.sql(f"ALTER TABLE people {statement}")
+            self.added_columns.append(column)
+        return f"ALTER TABLE people {statement}"
+
+    def differences(self, reader: duckdb.DuckDBPyConnection, location: str) -> tuple[int, int, int]:
+        columns = ["id", "v", *self.added_columns]
+        lines = self.sql(f"SELECT {', '.join(columns)} FROM people").splitlines()
+        rows: Iterable[list[str]] = (line.split("|") for line in lines)
+        source = [dict(zip(columns, row, strict=True)) for row in rows if int(row[0]) not in self.erased]
+        reader.register("source", pyarrow.Table.from_pylist(source))
+        found = f"SELECT {', '.join(f'{column}::text' for column in columns)} FROM delta_scan('{location}')"
+        return count_differences(reader, "FROM source", found)
