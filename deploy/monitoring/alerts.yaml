@@ -68,8 +68,8 @@ groups:
           description: Run `tidegate cluster status` for the error. Check the worker's disk, mounts and credentials.
 
       - alert: TidegateJobsBlocked
-        expr: max by (job, reason) (max_over_time(tidegate_jobs_waiting{reason=~"outage|coordinator"}[1m])) > 0
-        for: 10m
+        expr: max by (job, reason) (max_over_time(tidegate_jobs_waiting{reason=~"outage|coordinator"}[5m])) > 0
+        for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Jobs of {{ $labels.job }} cannot run ({{ $labels.reason }})."

@@ -17,6 +17,9 @@ const WAIT_DEADLINE: Duration = Duration::from_secs(10);
 /// The pause between two waits. A node that stops answers each at once.
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The pause between two checks for an outage.
+const OUTAGE_POLL_PAUSE: Duration = Duration::from_secs(1);
+
 impl Client {
     /// Starts a job and returns at once. Repeating an id returns the job that has it.
     ///
@@ -104,6 +107,29 @@ impl Client {
                 error.causes.clone(),
             )),
             _ => Ok(job),
+        }
+    }
+
+    /// Like [`Self::wait_for_job`], but returns when the job has to wait for workers or for the store.
+    ///
+    /// # Errors
+    /// As [`Self::wait_for_job`], or the error of the outage, such as `IO`. The job then continues.
+    pub async fn wait_for_job_or_outage(&self, job_id: &str) -> Result<v1::Job> {
+        let outage = async {
+            loop {
+                pause(OUTAGE_POLL_PAUSE).await;
+                // The wait for the job reports a node that does not respond.
+                if let Ok(job) = self.job(job_id).await
+                    && let Some(error) = job.outage
+                {
+                    return error_from(&error.code, &error.message, &error.hint, error.causes);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            finished = self.wait_for_job(job_id, None) => finished,
+            error = outage => Err(error),
         }
     }
 

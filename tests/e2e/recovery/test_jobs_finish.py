@@ -165,15 +165,62 @@ def test_a_drained_node_finishes_its_running_job_and_hands_over_the_rest(start_c
     assert finished["node_id"] != node_id and finished["takeovers"] == 0
 
 
-def test_the_id_of_a_submission_that_joins_a_job_resolves(serve, cli):
+def test_the_id_of_a_submission_that_joins_a_job_resolves(serve, aws):
+    node = serve(env={"TIDEGATE_EXPORTS_PREFIXES": "s3://lake"})
+    node.create(spec())
+    node.apply("t", [up(1, 1, "a")])
+    is_released = threading.Event()
+    aws.intercept = lambda request, forward: is_released.wait(60) and forward()
+
+    def export(job_id):
+        return node.json("export", "t", "s3://lake/t", "--no-wait", "--job-id", job_id)["job_id"]
+
+    assert [export("mon"), export("tue")] == ["mon", "mon"]
+    node.run("table", "alter", "t", "--add-column", "n", "long")
+    assert export("wed") == "wed"
+    is_released.set()
+    assert [node.json("job", "wait", day)["result"]["version"] for day in ("mon", "tue", "wed")] == [1, 1, 2]
+
+
+def test_a_path_that_cannot_exist_is_not_an_outage(serve, cli):
     node = serve(env={"TIDEGATE_EXPORTS_DIRECTORIES": str(cli.cwd)})
     node.create(spec())
-    # An export to a path below a file waits for the end of that outage.
-    blocker = cli.write("blocked", "")
-    url = (blocker / "t").as_uri()
-    monday, tuesday = (node.json("export", "t", url, "--no-wait", "--job-id", day) for day in ("mon", "tue"))
-    assert monday["job_id"] == tuesday["job_id"] == "mon"
-    node.run("table", "alter", "t", "--add-column", "n", "long")
-    assert node.json("export", "t", url, "--no-wait", "--job-id", "wed")["job_id"] == "wed"
-    blocker.unlink()
-    assert [node.json("job", "wait", day)["result"]["version"] for day in ("mon", "tue", "wed")] == [0, 0, 1]
+    for path in (cli.write("file", "") / "t", cli.cwd / ("n" * 300)):
+        job = node.json("export", "t", path.as_uri(), "--no-wait")["job_id"]
+        assert "error[IO]" in node.run("job", "wait", job, "--timeout", "60s", code=None).stderr
+
+
+def test_a_long_task_finishes_although_it_exceeds_the_timeout(start_cluster, cli):
+    cluster = start_cluster(voters=1, roles={0: METADATA}, env=settings(cli, TIDEGATE_CLUSTER_TASK_TIMEOUT="1ms"))
+    for name in "abc":
+        cluster.start_worker(name)
+    cluster.wait(workers=3)
+    node = cluster.nodes[0]
+    node.create(spec())
+    node.run("apply", "t", load(cli, "large"))
+    node.run("apply", "t", load(cli, "small", seq=2, rows=300))
+    assert values(node) == loaded("large") | loaded("small", 300)
+    assert [member["fault"] for member in cluster.status()["nodes"]] == [None] * 4
+
+
+def test_changes_of_the_spec_that_wait_for_a_job_keep_each_other(start_cluster, cli, eventually):
+    env = {"TIDEGATE_SOURCES_DIRECTORIES": str(cli.cwd), "TIDEGATE_CLUSTER_NODE_TIMEOUT": "30s"}
+    cluster = start_cluster(roles=dict.fromkeys(range(3), METADATA), env=env)
+    worker = cluster.start_worker("worker")
+    cluster.wait(workers=1)
+    nodes = cluster.nodes
+    nodes[0].create(spec())
+    worker.process.send_signal(signal.SIGSTOP)
+    job = submit(nodes[0], cli.write("wide.jsonl", [up(1, 1, "x" * 2**21)]).as_uri(), "wide")
+    eventually(lambda: nodes[1].json("job", "show", job).get("activity", {}).get("workers") == [worker.endpoint])
+    with ThreadPoolExecutor() as threads:
+        statement = threads.submit(nodes[1].run, "sql", "ALTER TABLE t ADD COLUMN a BIGINT")
+        alter = nodes[2].json("table", "alter", "t", "--add-column", "b", "long", "--no-wait")["job_id"]
+        vacuum = nodes[0].json("vacuum", "t", "--no-wait")["job_id"]
+        for waiting in (alter, vacuum):
+            reason = eventually(lambda waiting=waiting: nodes[1].json("job", "show", waiting)["waiting_for"])
+            assert reason == f"its table, which the batch job {job} is writing"
+        worker.process.send_signal(signal.SIGCONT)
+        statement.result()
+    nodes[0].run("job", "wait", alter)
+    assert {"a", "b"} <= nodes[0].rows("t")[0].keys()

@@ -34,6 +34,8 @@ pub struct ActivityReport {
     pub finished_tasks: usize,
     /// The endpoints of the workers that are running its tasks.
     pub workers: BTreeSet<String>,
+    /// Whether it waits for another writer of its table.
+    pub waits_for_table: bool,
     /// The largest input of any step so far.
     pub input_bytes: u64,
     /// Times that the work started again.
@@ -94,6 +96,21 @@ impl Activity {
             report.finished_tasks = 0;
             report.workers.clear();
         });
+    }
+
+    /// Reports that the calling task's job waits for another writer, until `wait` completes or is dropped.
+    pub async fn wait_for_table<T>(wait: impl Future<Output = T>) -> T {
+        struct Waiting(Arc<Activity>);
+
+        impl Drop for Waiting {
+            fn drop(&mut self) {
+                self.0.locked().waits_for_table = false;
+            }
+        }
+
+        Self::update(|report| report.waits_for_table = true);
+        let _waiting = Self::current().map(Waiting);
+        wait.await
     }
 
     /// Reports the size of a step's input.

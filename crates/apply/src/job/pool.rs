@@ -118,6 +118,11 @@ pub trait Pool: Debug + Send + Sync {
     /// Whether a worker is lost.
     fn is_lost(&self, worker: &Peer) -> bool;
 
+    /// How long a task may run before it is repeated on another worker.
+    fn task_timeout_ms(&self) -> u64 {
+        u64::MAX
+    }
+
     /// A monotonic time, by which slow tasks are found.
     fn now_ms(&self) -> u64;
 

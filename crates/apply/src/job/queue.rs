@@ -1,7 +1,8 @@
 //! Which worker runs which task of a phase. Pure.
 //!
 //! Each worker has a consecutive share of the tasks, so that it meets the same keys in every batch. An idle worker takes
-//! the last task of the longest share. When none is left, it repeats a task that has taken much longer than the others.
+//! the last task of the longest share. When none is left, it repeats a task that has taken much longer than the others, or
+//! longer than the timeout. The first try continues, so a task that is merely long loses nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,6 +21,7 @@ pub(super) struct Queue<W> {
     running: BTreeMap<(usize, W), u64>,
     /// The duration and the weight of each finished task, fastest first for its weight.
     finished: Vec<(u64, u64)>,
+    timeout_ms: u64,
 }
 
 impl<W: Clone + Ord> Queue<W> {
@@ -37,7 +39,36 @@ impl<W: Clone + Ord> Queue<W> {
             shares,
             running: BTreeMap::new(),
             finished: Vec::new(),
+            timeout_ms: u64::MAX,
         }
+    }
+
+    /// The same queue, which repeats a task when all its tries have run for this long.
+    #[must_use]
+    pub(super) fn with_timeout(mut self, timeout_ms: u64) -> Self {
+        self.timeout_ms = timeout_ms;
+        self
+    }
+
+    /// Whether a try has exceeded the timeout.
+    #[must_use]
+    pub(super) fn has_overdue(&self, now_ms: u64) -> bool {
+        let mut starts = self.running.values();
+        starts.any(|started| self.is_overdue(*started, now_ms))
+    }
+
+    /// The workers that have exceeded the timeout with a task that this worker has finished in less than half of it.
+    #[must_use]
+    pub(super) fn hanging(&self, task: usize, worker: &W, now_ms: u64) -> Vec<W> {
+        let started = |worker: &W| self.running.get(&(task, worker.clone())).copied();
+        let is_quick = |started: u64| now_ms.saturating_sub(started) < self.timeout_ms / 2;
+        if !started(worker).is_some_and(is_quick) {
+            return Vec::new();
+        }
+        self.workers_of(task)
+            .filter(|other| started(other).is_some_and(|at| self.is_overdue(at, now_ms)))
+            .cloned()
+            .collect()
     }
 
     /// Starts tasks on the free slots of these workers, and returns them.
@@ -62,7 +93,10 @@ impl<W: Clone + Ord> Queue<W> {
                     }
                     let task = match is_own {
                         true => self.shares.get_mut(worker).and_then(VecDeque::pop_front),
-                        false => self.steal().or_else(|| self.slowest(worker, now_ms)),
+                        false => self
+                            .steal()
+                            .or_else(|| self.slowest(worker, now_ms))
+                            .or_else(|| self.overdue(worker, now_ms)),
                     };
                     if let Some(task) = task {
                         *busy += 1;
@@ -142,6 +176,24 @@ impl<W: Clone + Ord> Queue<W> {
             .pop_back()
     }
 
+    fn is_overdue(&self, started_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(started_ms) > self.timeout_ms
+    }
+
+    /// A task whose tries have all exceeded the timeout, on other workers.
+    fn overdue(&self, idle: &W, now_ms: u64) -> Option<usize> {
+        let is_late = |worker: &W, started: u64| worker != idle && self.is_overdue(started, now_ms);
+        let has_only_late_tries = |task: &usize| {
+            let mut tries = self.running.iter().filter(|((other, _), _)| other == task);
+            tries.all(|((_, worker), started)| is_late(worker, *started))
+        };
+        self.running
+            .iter()
+            .filter(|((_, worker), started)| is_late(worker, **started))
+            .map(|((task, _), _)| *task)
+            .find(has_only_late_tries)
+    }
+
     /// The slow task that has run longest, among those that only one other worker runs.
     fn slowest(&self, idle: &W, now_ms: u64) -> Option<usize> {
         let (median_ms, median_weight) = *self.finished.get(self.finished.len() / 2)?;
@@ -193,6 +245,19 @@ mod tests {
         assert_eq!(queue.finish(1, &'b', 9_001), None);
         queue.fail(1, &'b');
         assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn an_overdue_task_is_repeated_and_only_a_quick_second_try_shows_a_hang() {
+        let mut queue = Queue::new(vec![1], &['a']).with_timeout(100);
+        let three = [('a', 2), ('b', 1), ('c', 1)];
+        assert_eq!(queue.assign(&three, 0), [(0, 'a')]);
+        assert_eq!(queue.assign(&three, 100), []);
+        assert_eq!(queue.assign(&three, 101), [(0, 'b')]);
+        assert_eq!(queue.hanging(0, &'b', 150), ['a']);
+        assert_eq!(queue.hanging(0, &'b', 200), []);
+        assert_eq!(queue.assign(&three, 202), [(0, 'c')]);
+        assert_eq!(queue.finish(0, &'a', 300), Some(vec!['b', 'c']));
     }
 
     #[test]

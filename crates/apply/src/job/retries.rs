@@ -62,6 +62,17 @@ impl FailedTries {
     }
 }
 
+/// Leaves out a worker whose task was overdue, and then finished quickly on another.
+pub(super) fn report_hang(pool: &dyn Pool, worker: &Peer) {
+    let cause = Error::new(Code::TimedOut, "a task exceeded cluster.task_timeout");
+    Activity::note_retry(Some(&worker.endpoint), &cause);
+    // If no other worker is left, this one must continue to get tasks.
+    let error = cause.context(format!("worker {}", worker.endpoint));
+    if pool.avoid(worker, error).is_ok() {
+        pool.blame(worker);
+    }
+}
+
 /// Whether a worker's disk, mounts, credentials or memory can cause an error. The others come from the input or the table.
 fn may_come_from_worker(error: &Error) -> bool {
     matches!(

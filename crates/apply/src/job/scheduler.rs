@@ -13,7 +13,7 @@ use super::activity::Activity;
 use super::board::Board;
 use super::pool::{CallError, Called, Capacity, Peer, Pool, Watcher};
 use super::queue::Queue;
-use super::retries::FailedTries;
+use super::retries::{FailedTries, report_hang};
 use super::runner::Runner;
 use super::task::{Access, Fetched, Order, Outcome, TableAt, Task, TaskSource};
 use crate::resources::observer::BatchProgress;
@@ -197,11 +197,15 @@ impl Job {
         }
         let expected = self.pool.as_deref().map(|pool| self.expected_workers(pool));
         let workers: Vec<Peer> = self
-            .slots(expected.transpose()?.unwrap_or_default())
+            .slots(expected.transpose()?.unwrap_or_default(), self.workers_max)
             .into_iter()
             .map(|(worker, _)| worker)
             .collect();
         let is_local = self.pool.is_none() || tasks.iter().any(Task::is_oversized);
+        let timeout_ms = self
+            .pool
+            .as_ref()
+            .map_or(u64::MAX, |pool| pool.task_timeout_ms());
         let observed = self.means.observer.clone().zip(progress);
         Ok(Phase {
             job: self,
@@ -212,7 +216,8 @@ impl Job {
                     .map(Task::weight)
                     .collect(),
                 &workers,
-            ),
+            )
+            .with_timeout(timeout_ms),
             board: observed.map(|(observer, whole)| Board::new(observer, whole, tasks.len())),
             local: (0..tasks.len()).filter(|_| is_local).collect(),
             tasks,
@@ -326,12 +331,12 @@ impl Job {
     }
 
     /// The workers that get tasks, with their slots. Slow ones get none, as long as they are the exception.
-    fn slots(&self, mut workers: Vec<(Peer, Capacity)>) -> Vec<(Peer, usize)> {
+    fn slots(&self, mut workers: Vec<(Peer, Capacity)>, limit: usize) -> Vec<(Peer, usize)> {
         let overtaken = self.overtaken();
         if overtaken.len() * WORKERS_PER_SLOW <= workers.len() {
             workers.retain(|(worker, _)| !overtaken.contains(worker));
         }
-        let workers = workers.into_iter().take(self.workers_max);
+        let workers = workers.into_iter().take(limit);
         workers
             .map(|(worker, capacity)| (worker, capacity.slots.max(1)))
             .collect()
@@ -410,6 +415,9 @@ impl Phase<'_> {
             };
             match result {
                 Ok(done) => {
+                    for hanging in self.queue.hanging(task, &worker, pool.now_ms()) {
+                        report_hang(&**pool, &hanging);
+                    }
                     self.job
                         .overtaken()
                         .extend(self.queue.earlier_than(task, &worker).cloned());
@@ -458,7 +466,13 @@ impl Phase<'_> {
         if self.is_halted || self.queue.is_empty() {
             return Ok(());
         }
-        let slots = self.job.slots(pool.workers()?);
+        // A job that is worth one worker needs a second if the first hangs.
+        let limit = if self.queue.has_overdue(pool.now_ms()) {
+            usize::MAX
+        } else {
+            self.job.workers_max
+        };
+        let slots = self.job.slots(pool.workers()?, limit);
         for (task, worker) in self.queue.assign(&slots, pool.now_ms()) {
             let (order, watcher) = (self.job.order(&self.tasks[task]), self.watcher(task));
             let rows = self.job.stage();

@@ -246,7 +246,11 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
             // The cluster has no jobs yet.
             Err(error) if error.code() == Code::Unsupported => {}
             started => {
-                return match client.wait_for_job(&started?.job_id, None).await?.result {
+                return match client
+                    .wait_for_job_or_outage(&started?.job_id)
+                    .await?
+                    .result
+                {
                     Some(v1::job::Result::Alter(done)) => {
                         Ok(Some(TableVersion(done.version.cast_unsigned())))
                     }

@@ -347,8 +347,8 @@ impl Coordinator {
         bounds: CompactionBounds,
         turn: &mut Turn,
     ) -> Result<Option<(OpenAttempt, CompactionWork)>> {
-        let lock = self.locks.of(id);
-        let _working = lock.lock().await;
+        let mut writer = Writer::new(self, NO_SHARE);
+        writer.lock(id).await?;
         let table = self.ready(id).await?;
         let log = self.log(&table)?;
         let head = table.head;

@@ -87,6 +87,7 @@ pub use jobs::JobRun;
 pub use observer::CommitObserver;
 pub use replay::CommittedBatch;
 pub use restore::{Restored, is_undone, restore_versions};
+pub use schema::DeriveSpec;
 pub(crate) use snapshots::SnapshotCache;
 pub use submit::BatchRequest;
 pub use take_over::Watch;

@@ -23,6 +23,9 @@ use crate::metadata::{
     TableStatus,
 };
 
+/// Computes a table's next spec from its current one.
+pub type DeriveSpec<'a> = dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync + 'a;
+
 impl Coordinator {
     /// Creates a table at a location, which must be empty; its version 0 holds the declared columns.
     ///
@@ -165,9 +168,23 @@ impl Coordinator {
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
             spec.validate()?;
-            Feature::require_for(&spec, self.state().await?.protocol)?;
+            self.alter_with(name, &|_| Ok(spec.clone())).await
+        })
+    }
+
+    /// Like [`Self::alter`], with a spec that is derived from the one that the table has when it is this writer's turn.
+    /// A spec that the caller derives earlier would undo the changes of the writers ahead of it.
+    ///
+    /// # Errors
+    /// Those of [`Self::alter`] and of `derive`.
+    pub fn alter_with<'a>(
+        &'a self,
+        name: &'a str,
+        derive: &'a DeriveSpec<'a>,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
             let (id, _) = self.table_named(name).await?;
-            self.retry_locked(&id, name, || self.try_alter(&id, name, &spec))
+            self.retry_locked(&id, name, || self.try_alter(&id, name, derive))
                 .await
         })
     }
@@ -176,11 +193,14 @@ impl Coordinator {
         &self,
         id: &TableId,
         name: &str,
-        spec: &TableSpec,
+        derive: &DeriveSpec<'_>,
     ) -> Result<Option<TableVersion>> {
         let (table, snapshot) = self.writable_head(id, name).await?;
         let stored = resolved_spec(name, &snapshot)?;
-        let resolved = alter::alter(&stored, spec.clone())?;
+        let spec = derive(&stored)?;
+        spec.validate()?;
+        Feature::require_for(&spec, self.parts.consensus.known_state().protocol)?;
+        let resolved = alter::alter(&stored, spec)?;
         if let Some(reshape) = Reshape::between(&snapshot, &stored, &resolved)? {
             let (head, warnings) = ((id, &*table, &*snapshot), &mut Vec::new());
             return Box::pin(self.commit_reshape(head, &reshape, warnings)).await;

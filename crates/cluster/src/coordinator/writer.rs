@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::future::{BoxFuture, pending, ready};
+use tidegate_apply::job::Activity;
 use tidegate_change::{Error, Result};
 use tokio::sync::OwnedMutexGuard;
 
@@ -170,7 +171,7 @@ impl<'a> Writer<'a> {
         self.memory.release();
         tokio::select! {
             biased;
-            waited = JobRun::guard(wait) => waited,
+            waited = JobRun::guard(Activity::wait_for_table(wait)) => waited,
             error = self.memory.interrupted() => Err(error),
         }
     }

@@ -24,7 +24,7 @@ use crate::workers::{JobKind, JobSize, Workers};
 
 /// Bytes of input that are worth one more worker, by default.
 pub const BYTES_PER_WORKER_DEFAULT: u64 = 8 << 20;
-/// How long a task may run before another worker takes it, by default.
+/// How long a task may run before it is repeated on another worker, by default.
 pub const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30 * 60);
 /// The part of those bytes below which a batch costs less than the calls to a worker.
 const TINY_PART: u64 = 16;
@@ -50,7 +50,7 @@ pub struct RemoteParts {
     pub bytes_per_worker: u64,
     /// How often workers are told to keep what they hold for a running job.
     pub keep_every: Duration,
-    /// How long a task may run before another worker takes it. It doubles with every timeout of a job.
+    /// How long a task may run before it is repeated on another worker.
     pub task_timeout: Duration,
 }
 
@@ -83,11 +83,15 @@ impl RemoteWorkers {
             }
             placement
         });
-        found.await.ok_or_else(|| {
-            Error::new(Code::Unavailable, "the cluster has no worker")
-                .with_hint("start a node with the worker role, or restart a drained one")
-        })
+        found.await.ok_or_else(no_worker)
     }
+}
+
+/// The error of a batch in a cluster without workers.
+#[must_use]
+pub fn no_worker() -> Error {
+    Error::new(Code::Unavailable, "the cluster has no worker")
+        .with_hint("start a node with the worker role, or restart a drained one")
 }
 
 #[expect(

@@ -243,7 +243,8 @@ impl JobPool {
         Ok(())
     }
 
-    /// Completes when a task has run for too long, and another worker can take it.
+    /// Completes when a pinned task has run for too long, and another worker can take it. Such a task cannot run beside
+    /// its first try as others do, because its input must be read again.
     async fn overdue(&self, seat: &Seat) -> CallError {
         let timeout = self.state().task_timeout;
         loop {
@@ -253,8 +254,7 @@ impl JobPool {
                 // The task may simply be long, and must finish some time.
                 state.task_timeout = state.task_timeout.max(timeout.saturating_mul(2));
                 let message = format!("a task did not finish within {timeout:?}");
-                let error = Error::new(Code::TimedOut, message);
-                return CallError::Failed(error.with_hint("raise cluster.task_timeout"));
+                return CallError::Lost(Error::new(Code::TimedOut, message));
             }
         }
     }
@@ -346,13 +346,14 @@ impl Pool for JobPool {
     /// A task that is rejected for its epoch is sent again with the latest.
     async fn run(&self, worker: &Peer, order: &Order, watcher: Watcher) -> Called<Reply> {
         let seat = Seat::from(worker);
+        let may_time_out = order.task.is_pinned() && !self.is_here(&seat);
         self.state().asked.insert(seat.clone());
         loop {
             let (token, link) = (self.token(), self.link(&seat)?);
             let response = tokio::select! {
                 response = link.run(token, order, self.is_background, watcher.clone()) => response,
                 left = self.left(&seat) => Err(left),
-                overdue = self.overdue(&seat) => Err(overdue),
+                overdue = self.overdue(&seat), if may_time_out => Err(overdue),
             };
             match response {
                 Ok((reply, capacity)) => {
@@ -431,6 +432,10 @@ impl Pool for JobPool {
         let seat = Seat::from(worker);
         let has_left = !self.is_here(&seat) && !self.cluster.parts.placements.known().holds(&seat);
         has_left || self.state().lost.contains(&seat, self.now_ms())
+    }
+
+    fn task_timeout_ms(&self) -> u64 {
+        u64::try_from(self.cluster.parts.task_timeout.as_millis()).unwrap_or(u64::MAX)
     }
 
     fn now_ms(&self) -> u64 {

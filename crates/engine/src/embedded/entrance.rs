@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
+use tidegate_apply::job::Activity;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::metadata::TableId;
 use tidegate_cluster::{BatchRequest, Cancellation, MemoryShare};
@@ -180,7 +181,8 @@ impl Embedded {
             let ids: BTreeSet<_> = requests.iter().flat_map(|r| &r.table_id).collect();
             let mut tables = Vec::new();
             for id in ids {
-                tables.push(self.entrance.queue_of(id).lock_owned().await);
+                let queued = self.entrance.queue_of(id).lock_owned();
+                tables.push(Activity::wait_for_table(queued).await);
             }
             share.acquire().await?;
             Ok(tables)

@@ -23,9 +23,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures::future::BoxFuture;
 use tidegate_apply::Limits;
 use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
-use tidegate_change::spec::TableSpec;
+use tidegate_change::spec::{ResolvedSpec, TableSpec};
 use tidegate_change::{Error, LastingWarning, Result, TableVersion, Warning};
 use tidegate_cluster::catalog::CatalogWriter;
+use tidegate_cluster::coordinator::DeriveSpec;
 use tidegate_cluster::heads::HeadsWriter;
 use tidegate_cluster::metadata::replicated::{Member, MemberOptions};
 use tidegate_cluster::{
@@ -305,6 +306,28 @@ impl Embedded {
             check_conditions(&spec)?;
             tidegate_apply::check_supported(&spec)?;
             let version = self.coordinator.alter(name, spec).await?;
+            self.after_commit(name).await;
+            Ok(version)
+        })
+    }
+
+    /// Like [`Self::alter_table`], with a spec that is derived from the table's current one after earlier writers have finished.
+    ///
+    /// # Errors
+    /// Those of [`Self::alter_table`] and of `derive`.
+    pub fn alter_table_with<'a>(
+        &'a self,
+        name: &'a str,
+        derive: &'a DeriveSpec<'a>,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let checked = |stored: &ResolvedSpec| {
+                let spec = derive(stored)?;
+                check_conditions(&spec)?;
+                tidegate_apply::check_supported(&spec)?;
+                Ok(spec)
+            };
+            let version = self.coordinator.alter_with(name, &checked).await?;
             self.after_commit(name).await;
             Ok(version)
         })

@@ -100,7 +100,7 @@ impl Job {
         if vitals.is_stuck(activity.triggers(), now) && record.failure.is_none() {
             let limit = humantime::format_duration(vitals.limit);
             let error = Error::new(Code::TimedOut, format!("no trigger has finished for {limit}"))
-                .with_hint("unless a very large batch is running, check the source, the lake and the owner's log");
+                .with_hint("unless a very large batch or a job is writing its tables, check the source, the lake and the owner's log");
             let event = Box::new(history::error(host.now_ms(), None, &Failure::from(&error)));
             let epoch = record.epoch;
             return Some(PipelineChange::Fail { epoch, event });

@@ -26,9 +26,9 @@ pub struct Cluster {
     pub gone_after: Span,
     /// A batch, a compaction or an export uses one worker for each such amount of input.
     pub bytes_per_worker: Bytes,
-    /// Time before another worker takes a task that has not finished. It doubles with every timeout of a job.
+    /// Time before a task that has not finished is repeated on another worker.
     pub task_timeout: Span,
-    /// How long a job waits for workers or for the store before it fails, also on a single node. 0s fails it at once.
+    /// How long a job waits for workers or for the store before it fails, also on a single node. With 0s it does not start again.
     pub job_wait_timeout: Span,
 }
 

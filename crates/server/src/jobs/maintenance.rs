@@ -204,14 +204,17 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
         Work::Erase(asked) => erased(&embedded.erase(table, &asked, false).await?),
         Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),
         Work::Alter(job) => {
-            let spec = match &job.column {
-                Some(column) => tidegate_engine::with_column_change(
-                    &stored_spec(serving, table).await?,
-                    column,
-                )?,
-                None => TableSpec::from_yaml(&job.spec)?,
+            let version = match &job.column {
+                Some(column) => {
+                    let derive =
+                        |stored: &ResolvedSpec| tidegate_engine::with_column_change(stored, column);
+                    embedded.alter_table_with(table, &derive).await?
+                }
+                None => {
+                    let spec = TableSpec::from_yaml(&job.spec)?;
+                    embedded.alter_table(table, spec).await?
+                }
             };
-            let version = embedded.alter_table(table, spec).await?;
             Done::Alter(v1::AlterTableResponse {
                 version: version_message(version),
             })

@@ -1,5 +1,7 @@
 //! Outages: errors that say nothing about a job, so that it waits for their end instead of failing.
 
+use std::io;
+use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +28,35 @@ pub(crate) fn is_outage(code: Code) -> bool {
         code,
         Code::Unavailable | Code::Io | Code::StorageFull | Code::TimedOut
     )
+}
+
+/// Whether a job should wait after this error. A path that cannot exist gives `IO` too, but stays wrong.
+pub(super) fn may_end(error: &Error) -> bool {
+    let is_bad_path = |cause: &(dyn std::error::Error + 'static)| {
+        let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+        matches!(
+            kind,
+            Some(
+                io::ErrorKind::NotADirectory
+                    | io::ErrorKind::IsADirectory
+                    | io::ErrorKind::AlreadyExists
+                    | io::ErrorKind::InvalidFilename
+            )
+        )
+    };
+    let mut causes = successors(std::error::Error::source(error), |cause| cause.source());
+    is_outage(error.code()) && !causes.any(is_bad_path)
+}
+
+/// Whether a job was queued behind one that failed at its deadline. Its own first error then belongs to the same outage.
+fn follows_failed_job(state: &State, job: &Job) -> bool {
+    let mut queue = state.jobs.all().filter(|other| other.shares_queue(job));
+    match queue.find_map(|other| other.end.as_ref()) {
+        Some((JobOutcome::Failed(failure), end_ms)) => {
+            *end_ms >= job.request.submitted_ms && is_outage(failure.to_error().code())
+        }
+        _ => false,
+    }
 }
 
 /// Whether this node's jobs wait for the end of an outage.
@@ -70,6 +101,7 @@ impl Deadline {
 /// Records the outages of a run, so that every node can report them, and fails the job at their deadline. Never returns.
 pub(super) async fn follow(serving: &Serving, run: &Run) {
     let clock = &serving.embedded.options.clock;
+    let member = serving.embedded.member();
     let timeout_ms = serving.config.cluster.job_wait_timeout.ms();
     let timeout_ms = i64::try_from(timeout_ms).unwrap_or(i64::MAX);
     let mut errors = run.claim.activity.outages();
@@ -77,6 +109,13 @@ pub(super) async fn follow(serving: &Serving, run: &Run) {
     loop {
         let error: Option<Arc<Error>> = errors.borrow_and_update().clone();
         let now_ms = clock.now_ms();
+        // Otherwise each job of a queue would wait for the whole timeout in turn, and the queue could grow for ever.
+        if error.is_some()
+            && deadline.outages == 0
+            && member.with_state(|state| follows_failed_job(state, &run.job))
+        {
+            deadline.note_error(run.job.request.submitted_ms, timeout_ms);
+        }
         let outage = error
             .filter(|_| is_enabled(serving))
             .map(|error| JobOutage {

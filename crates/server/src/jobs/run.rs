@@ -10,6 +10,7 @@ use tidegate_apply::job::Activity;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{JobFailure, JobOutcome, JobType, State};
+use tidegate_cluster::remote::no_worker;
 use tidegate_engine::monitoring::metrics;
 use tidegate_engine::runtime::pause;
 
@@ -81,7 +82,7 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
         {
             return;
         }
-        let is_outage = outage::is_outage(error.code()) && outage::is_enabled(serving);
+        let is_outage = outage::may_end(&error) && outage::is_enabled(serving);
         // An earlier owner that is paused, not dead, still holds the lock of its export.
         let awaits_lock =
             error.code() == Code::DirectoryHeld && run.job.owner != Some(run.claim.owner);
@@ -136,7 +137,12 @@ async fn before_next_try(serving: &Serving, run: &Run, delay: Duration) {
             let mut workers = state.placement.workers.values();
             workers.any(|worker| !worker.is_draining).then_some(())
         };
-        serving.embedded.member().when(has_worker).await;
+        let member = serving.embedded.member();
+        if member.with_state(has_worker).is_none() {
+            // The error of the last try may have had another cause.
+            run.claim.activity.set_outage(Some(no_worker()));
+            member.when(has_worker).await;
+        }
     }
 }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tidegate_apply::BatchProgress;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::format::Feature;
-use tidegate_cluster::metadata::{Job, JobFailure, JobOutcome, JobType, State};
+use tidegate_cluster::metadata::{Job, JobFailure, JobOutage, JobOutcome, JobType, State};
 use tidegate_engine::batches::BatchStatus;
 use tidegate_engine::runtime::{pause, within};
-use tidegate_rpc::batch::{result_message, version_message};
+use tidegate_rpc::batch::{error_message, result_message, version_message};
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job::Result as Done;
@@ -70,6 +70,8 @@ pub(crate) fn summary(state: &State, job: &Job) -> v1::Job {
     if let Some(Wait::Outage(outage)) = &wait {
         message.deadline = Some(timestamp(outage.deadline_ms));
     }
+    message.outage =
+        outage::of_queue(state, job).map(|outage| error_message(&Arc::new(outage_of(job, outage))));
     let status = match job.outcome() {
         None if owner.is_none() || !matches!(wait, None | Some(Wait::Table(..))) => {
             v1::JobState::Queued
@@ -173,11 +175,17 @@ pub(crate) async fn add_progress(
     }
     if let Some(run) = serving.jobs.get(job.number) {
         let report = run.claim.activity.report();
+        if report.waits_for_table && summary.waiting_for.is_empty() {
+            let describe = |state: &State| Wait::for_lock(state, job).map(|wait| wait.describe());
+            let writer = serving.embedded.member().with_state(describe);
+            summary.waiting_for = writer.unwrap_or_else(|| "its table".to_owned());
+        }
         summary.activity = Some(activity_message(report, &serving.endpoint));
         if is_running && job.request.kind == JobType::Batch {
             summary.progress = batch_progress(&run);
         }
     } else if let Some(reported) = ask_owner(serving, job, metadata).await {
+        summary.waiting_for = reported.waiting_for;
         summary.activity = reported.activity;
         summary.progress = reported.progress;
     }
@@ -229,6 +237,10 @@ pub(crate) async fn outage_error(serving: &Serving, job: &Job) -> Error {
         Some(outage) => outage,
         None => member.when(current).await,
     };
+    outage_of(job, &outage)
+}
+
+fn outage_of(job: &Job, outage: &JobOutage) -> Error {
     let id = &job.request.id;
     let hint = format!(
         "the job waits and then continues; repeat the call, or use `tidegate job wait {id}` or `tidegate job cancel {id}`"

@@ -1,6 +1,6 @@
 //! What an unfinished job waits for, as far as the replicated state shows. Pure.
 
-use tidegate_cluster::metadata::{CommitKind, Job, JobNumber, JobOutage, JobType, NodeId, State};
+use tidegate_cluster::metadata::{CommitKind, Job, JobNumber, JobOutage, NodeId, State};
 
 /// Why a job is not making progress.
 #[derive(Debug)]
@@ -31,9 +31,30 @@ impl<'a> Wait<'a> {
         if let Some(outage) = &job.outage {
             return Some(Self::Outage(outage));
         }
-        let (writer, node) = other_writer(state, job)?;
-        let writer = writer.and_then(|number| state.jobs.get(number));
-        Some(Self::Table(writer.map(AsRef::as_ref), node))
+        let turn = state
+            .live_turns()
+            .find(|turn| turn.job == Some(job.number))?;
+        let earlier = state.turn_before(turn)?;
+        Some(Self::for_writer(
+            state,
+            earlier.job,
+            earlier.ticket.epoch.node,
+        ))
+    }
+
+    /// The writer ahead of a job that waits for a lock of its own node, which the state does not show.
+    pub(crate) fn for_lock(state: &'a State, job: &Job) -> Option<Self> {
+        if let Some(turn) = state.first_turn(&job.request.table) {
+            return Some(Self::for_writer(state, turn.job, turn.ticket.epoch.node));
+        }
+        let mut attempts = state.tables.get(&job.request.table)?.attempts.values();
+        let attempt = attempts.find(|attempt| attempt.kind != CommitKind::Maintenance)?;
+        Some(Self::for_writer(state, attempt.job, attempt.epoch.node))
+    }
+
+    fn for_writer(state: &'a State, job: Option<JobNumber>, node: NodeId) -> Self {
+        let job = job.and_then(|number| state.jobs.get(number));
+        Self::Table(job.map(AsRef::as_ref), node)
     }
 
     /// The label of a metric.
@@ -66,31 +87,4 @@ impl<'a> Wait<'a> {
             Self::Table(None, node) => format!("its table, which node {node} is writing"),
         }
     }
-}
-
-/// The job and the node of the work that keeps a job from writing its table.
-fn other_writer(state: &State, job: &Job) -> Option<(Option<JobNumber>, NodeId)> {
-    let own = Some(job.number);
-    if let Some(turn) = state.live_turns().find(|turn| turn.job == own) {
-        let earlier = state.turn_before(turn)?;
-        return Some((earlier.job, earlier.ticket.epoch.node));
-    }
-    if !matches!(
-        job.request.kind,
-        JobType::Batch | JobType::Alter | JobType::Erase
-    ) {
-        return None;
-    }
-    // Writers on one node wait for a lock, which the state shows only through the attempt of its holder.
-    let attempts = || {
-        let table = state.tables.get(&job.request.table);
-        table.into_iter().flat_map(|table| table.attempts.values())
-    };
-    if attempts().any(|attempt| attempt.job == own) {
-        return None;
-    }
-    let writer = attempts().find(|attempt| {
-        attempt.kind != CommitKind::Maintenance && state.is_current(&attempt.epoch)
-    })?;
-    Some((writer.job, writer.epoch.node))
 }

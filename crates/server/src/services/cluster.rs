@@ -82,6 +82,8 @@ impl ClusterApi {
     /// The jobs that a node coordinates or works for; None for a worker that has not reported to this node.
     fn jobs_count(&self, state: &State, node: NodeId) -> Option<u32> {
         let owners = state.jobs.unfinished().filter_map(|job| job.owner);
+        let other_writers = state.live_turns().filter(|turn| turn.job.is_none());
+        let owners = owners.chain(other_writers.map(|turn| turn.ticket.epoch));
         let coordinated = owners.filter(|owner| owner.node == node).count();
         let held = match &self.serving.work {
             Some(work) if state.placement.workers.contains_key(&node) => {

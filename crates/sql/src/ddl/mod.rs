@@ -6,6 +6,7 @@ mod spec;
 use arrow::datatypes::DataType::Utf8;
 use futures::FutureExt;
 use serde_json::json;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
 use tidegate_server::access::Permission;
 use tidegate_server::{Embedded, Reader};
@@ -119,21 +120,24 @@ pub(crate) async fn manage(
     check_no_view(&reader, &table)?;
     match command {
         TableCommand::Alter(changes) => {
-            let outcome = alter_table(&writer, &reader, &table, &changes).await?;
+            let outcome = alter_table(&writer, &table, &changes).await?;
             Ok(outcome.with_notes(without_effect(&changes)))
         }
         TableCommand::RenameColumn { from, to } => {
-            let stored = reader.resolved(&table).await?;
-            replace_spec(&writer, &table, stored.changing(&from, Some(&to))?).await
+            let derive = |stored: &ResolvedSpec| stored.changing(&from, Some(&to));
+            change_spec(&writer, &table, &derive).await
         }
         TableCommand::DropColumns { names, if_exists } => {
-            let mut stored = reader.resolved(&table).await?;
-            for name in names {
-                if !if_exists || stored.find_column(&name).is_some() {
-                    stored.spec = stored.changing(&name, None)?;
+            let derive = |stored: &ResolvedSpec| {
+                let mut stored = stored.clone();
+                for name in &names {
+                    if !if_exists || stored.find_column(name).is_some() {
+                        stored.spec = stored.changing(name, None)?;
+                    }
                 }
-            }
-            replace_spec(&writer, &table, stored.spec).await
+                Ok(stored.spec)
+            };
+            change_spec(&writer, &table, &derive).await
         }
         TableCommand::Drop { if_exists: true } if !exists(&reader, &table) => {
             Outcome::status(format!("table {table} does not exist"))
@@ -160,29 +164,29 @@ pub(crate) async fn manage(
 
 pub(crate) async fn alter_table(
     writer: &Embedded,
-    reader: &Reader,
     table: &str,
     changes: &TableDefinition,
 ) -> Result<Outcome> {
-    let stored = reader.resolved(table).await?;
-    let mut spec = stored.spec;
-    if !changes.columns.is_empty() {
-        spec.schema = Some(
-            stored
-                .columns
-                .into_iter()
-                .map(|known| known.column)
-                .collect(),
-        );
-        if let Some(kept) = &mut spec.column_list {
-            kept.extend(changes.columns.iter().map(|column| column.name.clone()));
+    let derive = |stored: &ResolvedSpec| {
+        let mut spec = stored.spec.clone();
+        if !changes.columns.is_empty() {
+            let columns = stored.columns.iter().map(|known| known.column.clone());
+            spec.schema = Some(columns.collect());
+            if let Some(kept) = &mut spec.column_list {
+                kept.extend(changes.columns.iter().map(|column| column.name.clone()));
+            }
         }
-    }
-    replace_spec(writer, table, changes.apply_to(spec)?).await
+        changes.apply_to(spec)
+    };
+    change_spec(writer, table, &derive).await
 }
 
-async fn replace_spec(writer: &Embedded, table: &str, spec: TableSpec) -> Result<Outcome> {
-    let version = writer.alter_table(table, spec).await?;
+async fn change_spec(
+    writer: &Embedded,
+    table: &str,
+    derive: &(dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync),
+) -> Result<Outcome> {
+    let version = writer.alter_table_with(table, derive).await?;
     Outcome::status(format!("table {table} is at version {version}"))
 }
 

@@ -51,7 +51,7 @@ pub(crate) async fn declare(
         Some(flow) => run(context, *flow, true).boxed().await,
         None if exists(&reader, &table) => {
             let writer = context.engine.host.writer().await?;
-            alter_table(&writer, &reader, &table, &properties.for_dataset()).await
+            alter_table(&writer, &table, &properties.for_dataset()).await
         }
         None => Outcome::status(format!(
             "declared streaming table {table}; its first flow creates it"

@@ -71,6 +71,9 @@ class Job(Generic[R]):
 
     def wait(self, timeout: float | None = None) -> R:
         """Returns the job's result or raises its error. After `timeout` seconds, raises `TIMED_OUT` instead."""
+        return self._wait(timeout, ends_at_outage=False)
+
+    def _wait(self, timeout: float | None, *, ends_at_outage: bool) -> R:
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         hint = "the job continues; wait again or cancel it"
         timed_out = TidegateError("TIMED_OUT", f"job {self.id} did not finish within {timeout}s", hint)
@@ -92,6 +95,8 @@ class Job(Generic[R]):
         while self.result is None and self.error is None:
             if self._update(self._cluster.retry(poll)).finished:
                 break
+            if ends_at_outage and self._outage:
+                raise self._outage
             if (remaining := deadline - time.monotonic()) <= 0:
                 raise timed_out
             time.sleep(min(next(delays), remaining))
@@ -115,7 +120,9 @@ class Job(Generic[R]):
         self.takeovers = job.takeovers_count
         self.submitted_at = job.submitted_at.ToDatetime(timezone.utc)
         self.finished_at = job.finished_at.ToDatetime(timezone.utc) if job.HasField("finished_at") else None
-        # The messages of an older node lack this field.
+        # The messages of an older node lack these fields.
+        outage = getattr(job, "outage", None)
+        self._outage = TidegateError(outage.code, outage.message, outage.hint) if outage and outage.code else None
         self.waiting_for = getattr(job, "waiting_for", "") or None
         self.progress = progress_of(job)
         self.result = cast(R | None, result_of(job))
@@ -173,7 +180,8 @@ class JobClient(Client):
         Returns the receipt, or with `dry_run` the cost. A key is a dict by column, or the value of a single column.
         """
         if not dry_run:
-            return self.start_erase(table, keys, where=where, block=block, force=force).wait()
+            job = self.start_erase(table, keys, where=where, block=block, force=force)
+            return job._wait(None, ends_at_outage=True)
         erasure = _erasure(keys, where, block, force)
         response = self._cluster.call("MaintenanceService", "Erase", table=table, erasure=erasure, dry_run=True)
         return dict(json.loads(response.report))

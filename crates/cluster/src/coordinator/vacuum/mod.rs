@@ -34,6 +34,7 @@ use super::hold::Hold;
 use super::removal::{FILES_AT_ONCE_MAX, below, delete_all};
 use super::restore::Restores;
 use super::submit::resolved_spec;
+use super::writer::{NO_SHARE, Writer};
 use crate::metadata::{Entry, Expire, GcFloor, TableId, TableState};
 
 use pace::Pace;
@@ -227,8 +228,8 @@ impl Coordinator {
 
     /// Takes in what others committed, and closes all attempts that nobody works on.
     async fn close_old_attempts(&self, id: &TableId, name: &str) -> Result<()> {
-        let lock = self.locks.of(id);
-        let _working = lock.lock().await;
+        let mut writer = Writer::new(self, NO_SHARE);
+        writer.lock(id).await?;
         self.resolve(id).await?;
         self.close_leftovers(id, &*self.table(id).await?).await?;
         self.follow_log(id).await?;

@@ -55,6 +55,12 @@ impl Scrape {
             let labels = &[("reason", reason)];
             self.gauge("jobs_waiting", "Jobs that wait", labels, count);
         }
+        let turns = state.live_turns();
+        let writers = turns
+            .filter(|turn| state.turn_before(turn).is_some())
+            .count();
+        let help = "Jobs, batches and statements that wait for a writer on another node";
+        self.single("writers_waiting", help, writers as f64);
         let oldest = state.jobs.unfinished().next();
         let age_ms = oldest.map_or(0, |job| (now_ms - job.request.submitted_ms).max(0));
         let help = "Age of the oldest unfinished job";

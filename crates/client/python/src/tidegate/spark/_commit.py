@@ -19,7 +19,7 @@ _log = logging.getLogger("tidegate.spark")
 _POLL_SECONDS = 0.5
 _SUBMISSIONS_MAX = 5
 # After these errors, the batch's job waits and then continues.
-_OUTAGE_CODES = ("UNAVAILABLE", "IO", "STORAGE_FULL")
+_OUTAGE_CODES = ("UNAVAILABLE", "IO", "STORAGE_FULL", "TIMED_OUT")
 
 
 @dataclass(frozen=True)
