@@ -7,6 +7,7 @@ from postgres_server import Database, Server
 from upgrade_rig import META, WORKERS, Load, Nodes, versions_by_batch
 
 BASELINE = os.environ["TIDEGATE_TEST_BASELINE"]
+JOBS_PROTOCOL = 6
 
 
 @pytest.fixture
@@ -119,11 +120,14 @@ def test_a_rolling_upgrade_under_load(order, binary, nodes, db, other_readers):
         for name in names if order == "documented" else reversed(names):
             nodes.replace(name, binary)
             load.advance()
+            if first >= JOBS_PROTOCOL:
+                assert_jobs_work(client)
 
         [latest] = set(nodes.protocols().values())
         assert latest > first, "the baseline must have an older protocol than the binary under test"
         assert f"every node supports protocol {latest}" in client.run("cluster", "status").stdout
-        assert_jobs_need_an_upgrade(client)
+        if first < JOBS_PROTOCOL:
+            assert_jobs_need_an_upgrade(client)
         roll_back_and_forward(nodes, load, binary)
         assert nodes.status()["protocol"] == first
 
