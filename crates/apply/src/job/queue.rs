@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(queue.assign(&three, 100), []);
         assert_eq!(queue.assign(&three, 101), [(0, 'b')]);
         assert_eq!(queue.hanging(0, &'b', 150), ['a']);
-        assert_eq!(queue.hanging(0, &'b', 200), []);
+        assert!(queue.hanging(0, &'b', 200).is_empty());
         assert_eq!(queue.assign(&three, 202), [(0, 'c')]);
         assert_eq!(queue.finish(0, &'a', 300), Some(vec!['b', 'c']));
     }
