@@ -11,6 +11,7 @@ use tidegate_delta::{DeltaLog, names};
 
 use super::Coordinator;
 use super::references::attempt_of_commit;
+use super::writer::{NO_SHARE, Writer};
 use crate::metadata::{CatchUp, Entry, Pending, TableId, TableState};
 
 impl Coordinator {
@@ -24,13 +25,13 @@ impl Coordinator {
             table
                 .require_active()
                 .map_err(|refusal| refusal.into_error(name))?;
-            let lock = self.locks.of(&id);
-            let _working = lock.lock().await;
-            self.resolve(&id).await?;
-            Ok(Box::pin(self.follow_log(&id))
-                .await?
-                .head
-                .unwrap_or_default())
+            let mut writer = Writer::new(self, NO_SHARE);
+            writer.lock(&id).await?;
+            let follow = || async {
+                self.resolve(&id).await?;
+                self.follow_log(&id).await
+            };
+            Ok(writer.refresh(&id, follow).await?.head.unwrap_or_default())
         })
     }
 

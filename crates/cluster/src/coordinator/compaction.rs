@@ -15,7 +15,7 @@ use tidegate_apply::compaction::{
 };
 use tidegate_apply::job::{self, CompactionWork};
 use tidegate_apply::{JobTable, is_index_damage};
-use tidegate_change::{AttemptId, Code, Error, Result, TableVersion};
+use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tokio::sync::OwnedMutexGuard;
 
@@ -349,7 +349,7 @@ impl Coordinator {
     ) -> Result<Option<(OpenAttempt, CompactionWork)>> {
         let mut writer = Writer::new(self, NO_SHARE);
         writer.lock(id).await?;
-        let table = self.ready(id).await?;
+        let table = writer.refresh(id, || self.ready(id)).await?;
         let log = self.log(&table)?;
         let head = table.head;
         let head = head.ok_or_else(|| Refusal::TableUnknown.into_error(&table.name))?;
@@ -421,10 +421,11 @@ impl Coordinator {
             let mut stake = Stake::Low;
             for _ in 0..TRIES_MAX {
                 cancellation.guard(writer.begin_try(&tables, stake)).await?;
-                match self.try_compaction(job).await? {
-                    Committed::Done(compacted) => return Ok(Some(compacted)),
-                    Committed::Lost => stake = Stake::High,
-                    Committed::InVain => return Ok(None),
+                match self.try_compaction(job).await {
+                    Ok(Committed::Done(compacted)) => return Ok(Some(compacted)),
+                    Ok(Committed::InVain) => return Ok(None),
+                    Err(error) if error.kind() != Kind::Conflict => return Err(error),
+                    Ok(Committed::Lost) | Err(_) => stake = Stake::High,
                 }
             }
             Err(Error::new(

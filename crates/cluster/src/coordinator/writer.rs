@@ -9,9 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::future::{BoxFuture, pending, ready};
 use tidegate_apply::job::Activity;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Kind, Result};
 use tokio::sync::OwnedMutexGuard;
 
+use super::attempt::TRIES_MAX;
 use super::{Coordinator, JobRun};
 use crate::format::Feature;
 use crate::metadata::{
@@ -114,6 +115,29 @@ impl<'a> Writer<'a> {
             }
             self.memory.acquire().await
         })
+    }
+
+    /// Runs a step that brings a locked table's state up to date. That needs no turn, unless a commit of another node
+    /// comes between its reads. The turn ends with the step.
+    pub(super) async fn refresh<T, F>(&mut self, table: &TableId, step: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let tables = BTreeSet::from([table.clone()]);
+        let mut result = Box::pin(step()).await;
+        for _ in 1..TRIES_MAX {
+            if !matches!(&result, Err(error) if error.kind() == Kind::Conflict) {
+                break;
+            }
+            result = match self.begin_try(&tables, Stake::High).await {
+                Ok(_) => Box::pin(step()).await,
+                Err(error) => Err(error),
+            };
+        }
+        if let Some(ticket) = self.forget_turn() {
+            self.coordinator.release_turn(ticket).await;
+        }
+        result
     }
 
     /// Ends the work, so that the next writer can start.

@@ -20,6 +20,8 @@ use crate::serving::runs::{Listed, Run, locked};
 
 /// A job that has lost more coordinators fails, because it may be what kills them.
 const TAKEOVERS_MAX: u32 = 5;
+/// Times that maintenance starts again because of a concurrent commit.
+const LOST_RACES_MAX: u32 = 8;
 /// The pause before another try; it doubles.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -64,6 +66,7 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
         return;
     }
     let mut delay = PAUSE_MIN;
+    let mut lost_races = 0;
     loop {
         run.claim.activity.set_outage(None);
         Activity::begin_phase(run.job.request.kind.as_str(), 0);
@@ -91,7 +94,12 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
             error.code(),
             Code::NotLeader | Code::OutcomeUnknown | Code::Cancelled
         );
-        if !(is_outage || awaits_lock || is_interruption)
+        // Maintenance has steps outside its turn, and continues where it stopped.
+        let lost_race = error.code() == Code::CommitConflict
+            && !matches!(run.job.request.kind, JobType::Batch | JobType::Alter)
+            && lost_races < LOST_RACES_MAX;
+        lost_races += u32::from(lost_race);
+        if !(is_outage || awaits_lock || is_interruption || lost_race)
             && record_failure(serving, run, &error).await
         {
             return;
@@ -101,7 +109,10 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
         metrics().count_job_retry(error.code().as_str());
         if is_outage {
             run.claim.activity.set_outage(Some(error));
-        } else if !awaits_lock && !matches!(error.code(), Code::Fenced | Code::Cancelled) {
+        } else if !awaits_lock
+            && !lost_race
+            && !matches!(error.code(), Code::Fenced | Code::Cancelled)
+        {
             run.stalled.send_replace(Some(Arc::new(error)));
         }
         if !wait_here(serving, run, before_next_try(serving, run, delay)).await {

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
-use tidegate_change::{BatchResult, Code, Result, TableVersion};
+use tidegate_change::{BatchResult, Code, Error, Result, TableVersion};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::races::lake;
-use super::support::{Lake, check, request};
+use super::support::{Lake, TABLE, check, request};
+use crate::coordinator::writer::{NO_SHARE, Writer};
 use crate::coordinator::{MemoryShare, Watch};
 use crate::metadata::NodeId;
 
@@ -69,6 +70,23 @@ async fn a_short_batch_waits_without_memory_for_a_long_one_on_another_node() {
     assert_eq!(long.await.unwrap().unwrap().version, TableVersion(1));
     assert_eq!(short.unwrap().version, TableVersion(2));
     assert!(share.0.load(Ordering::SeqCst));
+    assert_eq!(lake.member.state().live_turns().count(), 0);
+}
+
+#[tokio::test]
+async fn a_refresh_that_conflicts_is_repeated_in_a_turn() {
+    let lake = lake().await;
+    lake.another(1).await;
+    let (id, _) = lake.coordinator.table_named(TABLE).await.unwrap();
+    let needs_turn = || async {
+        match lake.member.state().first_turn(&id) {
+            Some(_) => Ok(()),
+            None => Err(Error::new(Code::CommitConflict, "the table changed")),
+        }
+    };
+    let mut writer = Writer::new(&lake.coordinator, NO_SHARE);
+    writer.lock(&id).await.unwrap();
+    writer.refresh(&id, needs_turn).await.unwrap();
     assert_eq!(lake.member.state().live_turns().count(), 0);
 }
 

@@ -230,6 +230,11 @@ impl Coordinator {
     async fn close_old_attempts(&self, id: &TableId, name: &str) -> Result<()> {
         let mut writer = Writer::new(self, NO_SHARE);
         writer.lock(id).await?;
+        writer.refresh(id, || self.raise_floor(id, name)).await
+    }
+
+    /// The caller holds the table's lock.
+    async fn raise_floor(&self, id: &TableId, name: &str) -> Result<()> {
         self.resolve(id).await?;
         self.close_leftovers(id, &*self.table(id).await?).await?;
         self.follow_log(id).await?;
