@@ -90,7 +90,8 @@ class Cluster:
         command = [str(self.binary), "--endpoint", ",".join(map(self.endpoint, names)), *map(str, words), "-o", "json"]
         result = subprocess.run(command, env=self.variables, capture_output=True, text=True, timeout=CALL_TIMEOUT)
         if result.returncode:
-            raise CommandFailed(f"`tidegate {' '.join(map(str, words))}` failed: {result.stderr.strip()}")
+            output = f"{result.stderr}{result.stdout}".strip()
+            raise CommandFailed(f"`tidegate {' '.join(map(str, words))}` failed: {output}")
         return json.loads(result.stdout or "null")
 
 

@@ -219,7 +219,10 @@ class Load:
         for name, (_, missing, extra) in results.items():
             if missing or extra:
                 self.problems.append(f"table {name}: {missing} rows are missing and {extra} are extra")
-            self.cluster.call("verify", name, "--index")
+            try:
+                self.cluster.call("verify", name, "--index")
+            except CommandFailed as error:
+                self.problems.append(str(error))
         return table(["Table", "Rows", "Missing", "Extra"], [[name, *counts] for name, counts in results.items()])
 
 
