@@ -60,6 +60,19 @@ struct WatchMode {
     waits_through_outages: bool,
 }
 
+const UNTIL_FINISHED: WatchMode = WatchMode {
+    broken_max: BROKEN_WATCHES_MAX,
+    waits_through_outages: true,
+};
+const UNTIL_OUTAGE: WatchMode = WatchMode {
+    waits_through_outages: false,
+    ..UNTIL_FINISHED
+};
+const UNTIL_BROKEN: WatchMode = WatchMode {
+    broken_max: 0,
+    ..UNTIL_OUTAGE
+};
+
 impl Client {
     /// A client on the same connection that submits its batches as this snapshot of the source: a [`Snapshot`], or
     /// that of a [`crate::flight::PutRequest`] with its scope.
@@ -206,11 +219,8 @@ impl Client {
         limit: Option<Duration>,
         told: impl FnMut(&v1::BatchProgress),
     ) -> Result<BatchResult> {
-        let mode = WatchMode {
-            broken_max: BROKEN_WATCHES_MAX,
-            waits_through_outages: true,
-        };
-        self.wait((table, batch_id), limit, mode, told).await
+        self.wait((table, batch_id), limit, UNTIL_FINISHED, told)
+            .await
     }
 
     /// Like [`Self::wait_for_batch`], but returns when the batch's job has to wait for workers or for the store.
@@ -224,11 +234,8 @@ impl Client {
         limit: Option<Duration>,
         told: impl FnMut(&v1::BatchProgress),
     ) -> Result<BatchResult> {
-        let mode = WatchMode {
-            broken_max: BROKEN_WATCHES_MAX,
-            waits_through_outages: false,
-        };
-        self.wait((table, batch_id), limit, mode, told).await
+        self.wait((table, batch_id), limit, UNTIL_OUTAGE, told)
+            .await
     }
 
     /// The same for whoever can submit the batch again: ends with `UNAVAILABLE` as soon as the connection to
@@ -243,11 +250,8 @@ impl Client {
         limit: Option<Duration>,
         told: impl FnMut(&v1::BatchProgress),
     ) -> Result<BatchResult> {
-        let mode = WatchMode {
-            broken_max: 0,
-            waits_through_outages: false,
-        };
-        self.wait((table, batch_id), limit, mode, told).await
+        self.wait((table, batch_id), limit, UNTIL_BROKEN, told)
+            .await
     }
 
     async fn wait(

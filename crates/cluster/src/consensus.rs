@@ -46,8 +46,8 @@ pub trait Consensus: Debug + Send + Sync {
         tokio::task::yield_now().await;
     }
 
-    /// A table of the state of [`Self::read`]. Whoever holds a whole state makes the next entry copy it, so that this is the
-    /// cheaper one where there are many tables.
+    /// One table of the state that [`Self::read`] returns. This is cheaper with many tables, because the next entry must
+    /// copy a state that a caller still holds.
     ///
     /// # Errors
     /// As [`Self::read`].

@@ -49,10 +49,7 @@ impl<'a> Tracked<'a> {
                 self.embedded.entrance.records.forget(&record);
             }
             Err(error) => {
-                let mut copy = Error::new(error.code(), error.to_string());
-                if let Some(hint) = error.hint() {
-                    copy = copy.with_hint(hint);
-                }
+                let copy = error.duplicate();
                 match self.may_have_committed(&record, request) {
                     true => self.fail(&record, unknown(copy)),
                     false => self.fail(&record, copy),

@@ -109,7 +109,7 @@ pub(super) async fn follow(serving: &Serving, run: &Run) {
     loop {
         let error: Option<Arc<Error>> = errors.borrow_and_update().clone();
         let now_ms = clock.now_ms();
-        // Otherwise each job of a queue would wait for the whole timeout in turn, and the queue could grow for ever.
+        // Otherwise each job of a queue would wait for the whole timeout in turn, and the queue could grow without limit.
         if error.is_some()
             && deadline.outages == 0
             && member.with_state(|state| follows_failed_job(state, &run.job))

@@ -38,7 +38,7 @@ pub enum Availability {
     Absent,
 }
 
-/// Pipelines that are connected by shared targets. Table locks and caches are per node, so they stay together.
+/// Pipelines that are connected by shared targets. They stay on one node, where they share caches and need no turns.
 struct Group<'a> {
     members: Vec<&'a PipelineDemand>,
     weight: u64,
