@@ -174,6 +174,18 @@ impl Feature {
         protocol: 9,
     };
 
+    /// Workers verify tables, delete the rows that a snapshot lacks or a truncate reaches, and write the files of exports.
+    pub const DIVIDED_SCANS: Self = Self {
+        name: "table scans on workers",
+        protocol: 9,
+    };
+
+    /// A table has more than 64 sources of numbered batches, and can forget one.
+    pub const MANY_SOURCES: Self = Self {
+        name: "tables with many sources",
+        protocol: 9,
+    };
+
     /// Checks that a cluster with this active protocol has all features that a spec uses.
     ///
     /// # Errors
