@@ -20,6 +20,9 @@ crate::codes::documented_codes! {
     AssumedFullLoad = "ASSUMED_FULL_LOAD";
     /// Events are older than the deduplication horizon.
     BeyondDedupHorizon = "BEYOND_DEDUP_HORIZON";
+    /// A MySQL server has a binlog filter, which can hide a `TRUNCATE`, so a mirror can keep deleted rows. Remove the
+    /// filter, or run such statements with the table's database as the default.
+    BinlogFiltered = "BINLOG_FILTERED";
     /// A foreign key changes rows of a MySQL table without logging them, and `mode: append` or `on_truncate: ignore`
     /// rules out reading them again, or the account cannot see the key. It ends when the whole table has been compared,
     /// or is copied without that foreign key.
@@ -154,6 +157,9 @@ crate::codes::documented_codes! {
     StatementLogged = "STATEMENT_LOGGED";
     /// A column was renamed or dropped without `column_mapping: name`. Restart Spark's streams, if you have any.
     StreamsInterrupted = "STREAMS_INTERRUPTED";
+    /// PostgreSQL's `synchronous_standby_names` matches the mirror, so commits can wait for it instead of a standby.
+    /// List the real standbys by name.
+    SynchronousStandby = "SYNCHRONOUS_STANDBY";
     /// A source table whose name differs only in case was skipped.
     TableCase = "TABLE_CASE";
     /// A mirrored table's key changed, or an append table is copied again, so its definition and rows are replaced.
@@ -189,6 +195,9 @@ crate::codes::documented_codes! {
     UnroutedRecords = "UNROUTED_RECORDS";
     /// A field of the spec has no effect.
     UnusedSetting = "UNUSED_SETTING";
+    /// A MySQL URL disables TLS, so the password may be encrypted with a public key that nothing verifies. Use TLS or
+    /// `server-public-key-path`, or accept the risk with `get-server-public-key=1`.
+    UnverifiedServerKey = "UNVERIFIED_SERVER_KEY";
     /// A file looks like another `source.format`, or plain rows have Avro's JSON wrappers.
     WrongFormat = "WRONG_FORMAT";
 }
