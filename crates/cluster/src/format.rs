@@ -186,6 +186,12 @@ impl Feature {
         protocol: 9,
     };
 
+    /// A job's sources are listed in a file, which the coordinator that takes it over must understand.
+    pub const MANIFESTS: Self = Self {
+        name: "manifests of sources",
+        protocol: 9,
+    };
+
     /// Checks that a cluster with this active protocol has all features that a spec uses.
     ///
     /// # Errors

@@ -87,6 +87,12 @@ pub fn rejects_file(attempt: AttemptId, n: u32) -> String {
     format!("{PRIVATE_DIRECTORY}/rejects/{attempt}-{n}.parquet")
 }
 
+/// Path of the encrypted input of a batch that passed a job.
+#[must_use]
+pub fn kept_input(attempt: AttemptId) -> String {
+    format!("{PRIVATE_DIRECTORY}/inputs/{attempt}-0.sealed")
+}
+
 /// Path of a commit in the log.
 #[must_use]
 pub fn commit(version: TableVersion) -> String {
@@ -112,7 +118,8 @@ pub fn attempt_of(path: &str) -> Option<AttemptId> {
     }
     let stem = name
         .strip_suffix(".parquet")
-        .or_else(|| name.strip_suffix(".run"))?;
+        .or_else(|| name.strip_suffix(".run"))
+        .or_else(|| name.strip_suffix(".sealed"))?;
     let numbered = stem.rsplit_once('-')?.0;
     let attempt = match directory.starts_with(PRIVATE_DIRECTORY) {
         true => numbered,

@@ -120,6 +120,12 @@ crate::codes::documented_codes! {
     ReaderFeature = "READER_FEATURE";
     /// `erase --where` selects rows, so the rejects of keys without a matching row remain. Check `tidegate rejects`.
     RejectsNotMatched = "REJECTS_NOT_MATCHED";
+    /// A batch job was applied after batches that were submitted later, in a table whose rules depend on that order.
+    /// Compare the table with its source.
+    Reordered = "REORDERED";
+    /// Spark repeated a committed write with another number of rows, and the replay was skipped. Rows may be missing.
+    /// Write them again under a new checkpoint or `batch_id`.
+    ReplayMismatch = "REPLAY_MISMATCH";
     /// The connector may have taken a second snapshot or full load, so rows deleted in between may remain.
     Resnapshot = "RESNAPSHOT";
     /// A scoped snapshot replaced rows of another scope. If both scopes have those keys, `keys` needs the scope's
