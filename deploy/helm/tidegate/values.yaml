@@ -37,6 +37,8 @@ meta:
   replicas: 3
   # Pods with a lower ordinal keep their release during an upgrade. 0 replaces all, one at a time.
   partition: 0
+  # Omits the hook that rejects an upgrade or rollback if it would take the quorum.
+  skipQuorumCheck: false
   # Holds the Raft log, uploads and spill files.
   storage: {size: 50Gi, storageClass: ""}
   resources:

@@ -74,7 +74,7 @@ class Rehearsal:
                 stack.callback(processes[-1].kill)
             nodes = list(zip(self.machines, processes, strict=True))
             self.eventually(lambda: all(self.responds(m, path, process) for m, process in nodes for path in m.probes))
-            yield
+            yield processes
             for process in processes:
                 process.terminate()
             assert [process.wait() for process in processes] == [0] * len(processes)

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import subprocess
 
 import pytest
@@ -83,7 +84,42 @@ def test_an_upgrade_replaces_one_pod_at_a_time_and_does_not_finalize(partition, 
         assert spec["minReadySeconds"] > 0
         assert spec["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz"
         assert manifests["PodDisruptionBudget", name]["spec"]["maxUnavailable"] == 1
-    assert not {"Job", "Pod"} & {kind for kind, _ in manifests}, "a hook could finalize the upgrade"
+    hooks = [item for (kind, _), item in manifests.items() if kind in ("Job", "Pod")]
+    assert len(hooks) == (0 if partition else 1)
+    assert '"secret' not in json.dumps(hooks), "a hook with credentials could finalize the upgrade"
+
+
+@pytest.mark.parametrize(("stopped", "is_allowed"), [(1, False), (2, True)])
+def test_the_hook_rejects_a_rollout_that_takes_the_quorum(
+    stopped, is_allowed, render, repo, cli, free_port, eventually
+):
+    credentials = documented_credentials(repo, "Kubernetes", cli.cwd / "credentials")
+    manifests = render({"worker": {"replicas": 0}})
+    rehearsal = Rehearsal([*pods(manifests, "tidegate-meta", cli)], credentials, cli, free_port, eventually)
+    job = manifests["Job", "tidegate-quorum-check"]
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
+    [container] = job["spec"]["template"]["spec"]["containers"]
+    [volume] = job["spec"]["template"]["spec"]["volumes"]
+    [mount] = container["volumeMounts"]
+    directory = str(volume_directory(volume, "hook", manifests, cli))
+    command = container["command"] + [word.replace(mount["mountPath"], directory) for word in container["args"]]
+    routes = [f"{host}:{port}:127.0.0.1:{local}" for (host, port), local in rehearsal.ports.items()]
+    cli.write(".curlrc", "".join(f'connect-to = "{route}"\n' for route in routes))
+
+    def check(ready):
+        """Returns the hook's result if it saw this many ready pods, which it does not during an election."""
+        env = {"PATH": os.environ["PATH"], "CURL_HOME": cli.cwd}
+        done = subprocess.run(command, env=env, capture_output=True, text=True)
+        return done if done.stdout.count(" is ready\n") == ready else None
+
+    with rehearsal.running() as processes:
+        assert eventually(lambda: check(3)).returncode == 0
+        processes[stopped].terminate()
+        processes[stopped].wait()
+        done = eventually(lambda: check(2))
+        assert f"tidegate-meta-{stopped} is not ready" in done.stdout
+        assert (done.returncode == 0) == is_allowed
+    assert check(0).returncode == 0
 
 
 def test_values_reach_the_configuration(render, cli):
