@@ -26,6 +26,7 @@ mod rejects;
 pub mod replayable;
 mod rows;
 mod scan;
+mod sort_pool;
 
 pub use batches::{LoggedBatch, batches};
 pub use changes::{ChangesStart, StreamedChanges, changes, stream_changes};

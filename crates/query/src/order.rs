@@ -22,6 +22,7 @@ use futures::{StreamExt, TryStreamExt};
 use tidegate_change::sequence::normalize_floats;
 use tidegate_change::{Code, Error, Result};
 
+use crate::sort_pool::SortPool;
 use crate::{QueryMemory, Rows};
 
 /// A sort gets a pool of its own if the shared one is smaller than this.
@@ -123,7 +124,8 @@ fn sort(
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
     let limit = limit.filter(|limit| *limit <= batch_rows);
     let plan = SortExec::new(ordering, Arc::new(input)).with_fetch(limit);
-    let runtime = RuntimeEnvBuilder::new().with_memory_pool(memory.pool());
+    let pool = Arc::new(SortPool::new(memory.pool()));
+    let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool);
     let config = SessionConfig::new().with_batch_size(batch_rows);
     let reserved = config.options().execution.sort_spill_reservation_bytes;
     let config = config.with_sort_spill_reservation_bytes(reserved.min(memory.bytes() / 32));

@@ -140,3 +140,13 @@ def test_key_ranges_of_a_history_table_follow_each_other(cli):
     rows = pyarrow.concat_tables(pyarrow.parquet.read_table(cli.cwd / "out" / name) for name in exported["files"])
     assert_same(delta_rows(cli, "t"), rows)
     assert rows.equals(rows.sort_by([("id", "ascending"), ("__START_AT", "ascending")]))
+
+
+def test_rows_that_are_much_larger_than_their_files_are_sorted_on_disk(cli):
+    columns = "n id, 1 seq, repeat('x', 300 - n // 1000) b, n % 7 c, (n % 100)::DECIMAL(15, 2) d, 'ab' e"
+    duckdb.sql(f"COPY (SELECT {columns} FROM range(200000) t(n)) TO '{cli.cwd / 'rows.parquet'}'")
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
+    cli.apply("t", "rows.parquet")
+    for memory in ("8MiB", "64MiB"):
+        cli.run("--memory", memory, "export", "t", "out")
+        assert pyarrow.parquet.read_table(cli.cwd / "out")["id"].to_pylist() == list(range(200_000))
