@@ -248,6 +248,7 @@ fn hand(
         stores: Arc::new(Lake::new(data, None)?),
         gates: Gates {
             copies: None,
+            exports: None,
             files: Arc::new(|path| Ok(path.to_owned())),
             objects: Arc::new(|_| {
                 Err(tidegate_change::Error::internal(
@@ -307,6 +308,10 @@ impl Placements for SetPlacements {
 
     fn known(&self) -> Placement {
         self.0.borrow().clone()
+    }
+
+    fn supports(&self, _: tidegate_cluster::format::Feature) -> bool {
+        true
     }
 
     async fn exclude(&self, exclude: tidegate_cluster::metadata::Exclude) -> ChangeResult<()> {

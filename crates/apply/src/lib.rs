@@ -7,6 +7,7 @@
 //! - `merge` resolves events against stored rows, slice by slice, and writes the result;
 //! - `compose` combines the results of all tasks into the actions of one commit;
 //! - `maintenance` compacts, rewrites columns, erases keys, builds the index, verifies, and reconciles other writers' commits;
+//! - [`passing`] holds the uncommitted version of a job that later batches pass, and their input;
 //! - [`job`] divides this work into tasks, and runs them in this process or on workers.
 //!
 //! Decisions are those of the `merge` crate; this one moves data. Every file carries the attempt's name and
@@ -14,6 +15,7 @@
 
 pub mod edit;
 pub mod job;
+pub mod passing;
 pub mod work;
 
 mod compose;
@@ -33,11 +35,12 @@ pub mod progress {
 }
 
 pub use events::reject::reject_schema;
-pub use job::batch::{check_supported, execute};
+pub use job::batch::{check_supported, execute, execute_with};
+pub use job::verify;
 pub use maintenance::foreign::{ForeignCounts, ForeignWork, Integration, integrate};
 pub use maintenance::key_state::{KeyState, has_rows, key_state};
 pub use maintenance::reshape::Reshape;
-pub use maintenance::verify::{TableCheck, VerifyWork, verify};
+pub use maintenance::verify::{TableCheck, VerifyWork};
 pub use maintenance::{compaction, erasure};
 pub use read::deliveries::identity::keep_record_identity;
 pub use remote_object::{ObjectVersion, RemoteObject};
@@ -50,4 +53,4 @@ pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
 };
-pub use work::{FileStamp, Manifest, SourceFile, SourceInput, Work};
+pub use work::{BatchRole, FileStamp, Manifest, SourceFile, SourceInput, Work};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use tidegate_apply::job::Pool;
-use tidegate_apply::{ForeignWork, Integration, Manifest, Work};
+use tidegate_apply::job::{Pool, ScanPools};
+use tidegate_apply::{BatchRole, ForeignWork, Integration, Manifest, Work};
 use tidegate_change::Result;
 use tidegate_delta::TableRoot;
 
@@ -76,12 +76,21 @@ pub trait Workers: Debug + Send + Sync {
     /// # Errors
     /// When the batch is refused or storage fails; what was written is collected by the caller.
     async fn execute(&self, work: Work) -> Result<Manifest> {
+        // Workers load only committed versions.
+        if matches!(work.role, BatchRole::Replay { .. }) {
+            return tidegate_apply::execute(&work, None).await;
+        }
         let size = JobSize {
             table: &work.resolved.spec.name,
             bytes: work.source_bytes(),
             kind: JobKind::Batch,
         };
-        with_pool(self, size, |pool| tidegate_apply::execute(&work, pool)).await
+        let scans = Scans {
+            workers: self,
+            table: size.table,
+        };
+        let run = |pool| tidegate_apply::execute_with(&work, pool, Some(&scans));
+        with_pool(self, size, run).await
     }
 
     /// Takes in what other engines committed: writes files under the attempt's name and says what its commit
@@ -91,6 +100,22 @@ pub trait Workers: Debug + Send + Sync {
     /// `FOREIGN_DUPLICATE`, `FOREIGN_REWRITE`, or failures of storage.
     async fn integrate(&self, work: ForeignWork) -> Result<Integration> {
         integrate(&work).await
+    }
+}
+
+/// The workers for the sweep of a batch.
+struct Scans<'a, W: ?Sized> {
+    workers: &'a W,
+    table: &'a str,
+}
+
+impl<W: Workers + ?Sized> ScanPools for Scans<'_, W> {
+    fn pool(&self, bytes: u64) -> BoxFuture<'_, Result<Option<Arc<dyn Pool>>>> {
+        self.workers.pool(JobSize {
+            table: self.table,
+            bytes,
+            kind: JobKind::Foreground,
+        })
     }
 }
 

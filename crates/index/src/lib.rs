@@ -11,7 +11,8 @@
 //! - [`Index::locate`] finds many keys: a filter tells which runs may know one, its hash which block to read.
 //!   [`OpenIndexes`] keeps directories and filters in memory from batch to batch.
 //! - A run may be a shard, which holds one key range, so that a worker reads only its part (`layers`).
-//! - [`rebuild`] makes an index from the table's rows, [`verify`] compares the two (invariant 4).
+//! - [`rebuild`] makes an index from the table's rows, [`verify`] compares the two (invariant 4). A [`Checksum`] does
+//!   that in parts, without naming the keys that differ.
 //! - `format` holds the bytes of a run, `sort` and `merge` the streams of entries behind all writing.
 //!
 //! Memory is bounded by what a [`Spill`] allows (without one by the batch), and by less than a byte a key for
@@ -26,6 +27,7 @@
 #![deny(clippy::as_conversions)]
 
 mod changes;
+mod checksum;
 mod entry;
 mod error;
 mod format;
@@ -46,6 +48,7 @@ mod verify;
 mod writer;
 
 pub use changes::{Change, Changes};
+pub use checksum::Checksum;
 pub use entry::{Entry, FileKind, FileOrdinal, FileRef, Located, Location, Presence};
 pub use error::{is_damage, is_said_twice};
 pub use layers::IndexJob;

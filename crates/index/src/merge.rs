@@ -3,6 +3,7 @@
 //! Sources are runs, read about a megabyte at a time, or sorted changes. The CPU part runs over decoded
 //! entries until one source is used up, then the next of it are read.
 
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use tidegate_change::mutants::{Mutant, is_on};
@@ -52,14 +53,15 @@ pub(crate) struct Source {
 
 #[derive(Debug)]
 enum Supply {
-    Run { run: Arc<Run>, next_slot: usize },
+    Run { run: Arc<Run>, slots: Range<usize> },
     Sorted { sorted: Sorted, doubles: Doubles },
 }
 
 impl Source {
     pub(crate) fn run(run: Arc<Run>) -> Self {
         let files = Arc::clone(run.files());
-        Self::new(Supply::Run { run, next_slot: 0 }, files)
+        let slots = 0..run.slot_count();
+        Self::new(Supply::Run { run, slots }, files)
     }
 
     /// Sorted entries that name these files.
@@ -96,7 +98,7 @@ impl Source {
     /// Whether reading could yield an entry that memory does not hold.
     fn is_dry(&self) -> bool {
         let more = match &self.supply {
-            Supply::Run { run, next_slot } => *next_slot < run.slot_count(),
+            Supply::Run { slots, .. } => slots.start < slots.end,
             Supply::Sorted { sorted, .. } => !sorted.is_done(),
         };
         self.position >= self.entries.len() && more
@@ -105,8 +107,9 @@ impl Source {
     async fn refill(&mut self, read_bytes: u64) -> Result<()> {
         self.position = 0;
         match &mut self.supply {
-            Supply::Run { run, next_slot } => {
-                (self.entries, *next_slot) = run.read_from(*next_slot, read_bytes).await?;
+            Supply::Run { run, slots } => {
+                let bytes = read_bytes.min(run.bytes_of(slots));
+                (self.entries, slots.start) = run.read_from(slots.start, bytes).await?;
                 let damage = check(&self.entries, self.last, &self.files);
                 damage.map_err(|what| error::corrupt(run.path(), what))?;
             }
@@ -192,6 +195,16 @@ pub(crate) struct Merger {
 impl Merger {
     pub(crate) fn new(sources: Vec<Source>) -> Self {
         Self { sources }
+    }
+
+    /// Reads runs only where the upper 64 bits of hashes are in a range. Entries just outside it may appear, and may be stale.
+    pub(crate) fn near(mut self, hashes: &RangeInclusive<u64>) -> Self {
+        for source in &mut self.sources {
+            if let Supply::Run { run, slots } = &mut source.supply {
+                *slots = run.slots_of(hashes);
+            }
+        }
+        self
     }
 
     /// The file that an entry names.

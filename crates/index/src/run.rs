@@ -2,7 +2,7 @@
 //! Large ones are mapped where the store has them as files.
 
 use std::fs::File;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -182,6 +182,18 @@ impl Run {
 
     pub(crate) fn slot_count(&self) -> usize {
         self.directory.slots()
+    }
+
+    /// The slots of the hashes whose upper 64 bits are in a range.
+    pub(crate) fn slots_of(&self, hashes: &RangeInclusive<u64>) -> Range<usize> {
+        let slot = |high: u64| self.slots.slot(StoredHash { high, low: 0 });
+        slot(*hashes.start())..slot(*hashes.end()) + 1
+    }
+
+    /// The size of the blocks of some slots.
+    pub(crate) fn bytes_of(&self, slots: &Range<usize>) -> u64 {
+        let start = |slot| self.directory.range(slot).start;
+        start(slots.end).saturating_sub(start(slots.start))
     }
 
     /// Whether entries are read from the store at every look-up.

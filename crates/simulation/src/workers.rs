@@ -82,6 +82,7 @@ impl SimulatedWorkers {
                     stores: Arc::clone(&lake) as _,
                     gates: Gates {
                         copies: None,
+                        exports: None,
                         files: Arc::new(|path| Ok(path.to_owned())),
                         objects: Arc::new(|_| Err(Error::internal("no object store is simulated"))),
                     },

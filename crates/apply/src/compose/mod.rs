@@ -1,24 +1,22 @@
 //! The commit of a batch, composed of what its tasks did.
 //!
-//! It alone touches what several tasks share: deletion vectors of old files, the rows that only a truncate
-//! reaches, the index run, rejects files, and the domains.
+//! It alone touches what several tasks share: deletion vectors of old files, the index run, rejects files, and the
+//! domains. `sweep` plans and runs the tasks for the rows that no event names.
 
 mod caveats;
 mod merged_rejects;
 mod reject_limit;
-pub(crate) mod truncation;
+pub(crate) mod sweep;
 mod warnings;
 
 use std::sync::Arc;
 
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::spec::TableMode;
 use tidegate_change::spec::layout::SequenceSource;
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::names;
-use tidegate_merge::MergeMode;
 use tokio::task::JoinSet;
 
 use crate::events::reject;
@@ -28,7 +26,6 @@ use crate::merge::merged::Merged;
 use crate::merge::part::{MergePart, PartialManifest};
 use crate::merge::plan::{BatchTable, MergePlan, Numbers};
 use crate::merge::slice::SliceMeans;
-use crate::merge::snapshot::{self, missing};
 use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline};
 use crate::resources::spill::SpillDirectory;
 use crate::resources::stage::Stage;
@@ -47,6 +44,7 @@ pub(crate) struct Composer {
     numbers: Numbers,
     means: SliceMeans,
     merged: Merged,
+    tasks_have_changes: bool,
 }
 
 impl Composer {
@@ -63,6 +61,7 @@ impl Composer {
             table: table.clone(),
             plan: plan.clone(),
             numbers,
+            tasks_have_changes: false,
         })
     }
 
@@ -96,57 +95,17 @@ impl Composer {
         self.merged.take_manifest(&self.table, manifest)
     }
 
-    /// Meets the rows that only a truncate reaches or that a snapshot lacks, once the dead rows of all tasks are here.
-    ///
-    /// # Errors
-    /// Failures of storage.
-    pub(crate) async fn sweep(&mut self) -> Result<()> {
-        let (numbers, means) = (&self.numbers, &self.means);
-        let (table, output) = (&means.table, &mut self.merged.output);
-        if let Some(sequence) = &numbers.snapshot {
-            missing::check_rejects(table, &self.merged.rejects, self.plan.settled.counts.events)?;
-            if numbers.truncates.iter().any(|own| own >= sequence) {
-                self.plan
-                    .settled
-                    .counts
-                    .warnings
-                    .push(snapshot::stale_position());
-            }
-            let scope = self.plan.settled.snapshot_scope.as_deref();
-            let missing = missing::Missing::new(means, sequence, scope)?;
-            missing.check_fraction(&output.seen).await?;
-            if let Some(warning) = missing.check_moves(&output.seen).await? {
-                self.plan.settled.counts.warnings.push(warning);
-            }
-            if table.resolved.spec.mode == TableMode::Snapshot {
-                return Box::pin(missing.delete(output)).await;
-            }
-        }
-        if let Some(rules) = means
-            .history
-            .as_ref()
-            .filter(|own| !own.new_truncates().is_empty())
-        {
-            return Box::pin(history::truncation::sweep(means, rules, output)).await;
-        }
-        // With hard deletes a truncate below an earlier one has nothing left to do.
-        let rises = self.means.rules.mode() == MergeMode::Flagged
-            || numbers.new_truncates.last() > numbers.truncates.iter().max();
-        let sweeps = rises && !is_on(Mutant::TruncateOfNamedKeys);
-        let greatest = numbers.new_truncates.last().filter(|_| sweeps);
-        let sources = Vec::from_iter(numbers.truncated_sources());
-        if greatest.is_some() || !sources.is_empty() {
-            let rules = numbers.sweep_rules(table)?;
-            truncation::sweep(table, &rules, (greatest, &sources), output).await?;
-        }
-        Ok(())
+    /// Notes whether a task has change rows, which it may still hold.
+    pub(crate) fn take_outline(&mut self, outline: FeedOutline) {
+        self.tasks_have_changes |= outline.has_changes;
     }
 
-    /// What the decision on change files must know of the composer's own rows, and of parts that it took
-    /// whole.
+    /// What the decision on change files must know of all results so far.
     #[must_use]
     pub(crate) fn outline(&self) -> FeedOutline {
-        self.merged.outline(self.means.rules.feed())
+        let mut outline = self.merged.outline(self.means.rules.feed());
+        outline.has_changes |= self.tasks_have_changes;
+        outline
     }
 
     /// Writes what is left and says what the commit must say.
@@ -222,6 +181,7 @@ impl Composer {
             written: std::mem::take(&mut output.written),
             resolved: settled.evolved.then_some(settled.resolved),
             warnings,
+            ..Manifest::default()
         })
     }
 
@@ -249,8 +209,8 @@ impl Composer {
         )?;
         let mut written = Vec::new();
         let version = table.snapshot.version.next().0;
-        for (number, group) in (0u32..).zip(merged.rejects.take_groups()) {
-            let path = names::rejects_file(table.attempt, number);
+        for group in merged.rejects.take_groups() {
+            let path = names::rejects_file(table.attempt, table.next_file());
             let batch = reject::sorted_rejects(&group.load()?)?;
             counters.bytes_written += state_files::write_file(&table.root, &path, &batch).await?;
             counters.files_written += 1;

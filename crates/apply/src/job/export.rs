@@ -12,7 +12,7 @@ use super::index;
 use super::pool::Pool;
 use super::scheduler::{Job, unexpected};
 use super::task::{Outcome, Task};
-use crate::maintenance::export::{ExportShare, ExportTask};
+use crate::maintenance::export::{ExportShare, ExportStaging, ExportTask, StagedFile};
 use crate::maintenance::key_map::{FileRows, KeyMap};
 use crate::resources::limits::{Limits, row_bytes};
 use crate::resources::stage::RowKind;
@@ -31,17 +31,40 @@ const FILE_ROWS: u64 = 2_000;
 /// All tasks together may read so many times as much as one task would, because files overlap or are not sorted.
 const REREAD_FACTOR: u64 = 2;
 
-/// Sends the files of a table's version as rows of [`export_schema`](crate::job::export_schema), until the receiver is
-/// dropped. `caller_bytes` is the memory of the receiver.
+/// A version to export.
+#[derive(Debug)]
+pub struct ExportWork {
+    /// The version.
+    pub table: JobTable,
+    /// Memory and temporary space of this node.
+    pub limits: Limits,
+    /// The memory of the receiver.
+    pub caller_bytes: u64,
+    /// Set if workers may write the files.
+    pub staging: Option<ExportStaging>,
+}
+
+/// A part of an export.
+#[derive(Debug)]
+pub enum ExportPiece {
+    /// A row of [`export_schema`](crate::job::export_schema).
+    Bytes(RecordBatch),
+    /// A whole file that a worker has written.
+    Staged(StagedFile),
+}
+
+/// Sends the files of a table's version in order, until the receiver is dropped.
 ///
 /// # Errors
 /// `EXPIRED` if vacuum has deleted the version's files; failures of storage or of workers.
 pub async fn export(
-    table: &JobTable,
-    (limits, caller_bytes): (&Limits, u64),
+    work: &ExportWork,
     pool: Option<Arc<dyn Pool>>,
-    files: &mpsc::Sender<RecordBatch>,
+    files: &mpsc::Sender<ExportPiece>,
 ) -> Result<()> {
+    let ExportWork { table, limits, .. } = work;
+    let may_stage = pool.as_ref().is_some_and(|pool| pool.divides_scans());
+    let staging = work.staging.as_ref().filter(|_| may_stage);
     let stored: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
     let bytes = stored.iter().map(|file| file.size.unsigned_abs()).sum();
     let job_on = |pool, memory_bytes| {
@@ -60,42 +83,29 @@ pub async fn export(
     let (is_divided, mut rows) = (shares.len() > 1, 0);
     let job = match job.width()? {
         // This node buffers the result of each running task.
-        Some(width) if is_divided => job_on(
+        Some(width) if is_divided || staging.is_some() => job_on(
             pool,
             limits.memory_bytes / width.slots.div_ceil(SLOTS_PER_BUDGET) as u64,
         ),
-        // A single task has more memory here than in a worker's slot.
+        // A single task whose files come here anyway has more memory here than in a worker's slot.
         _ => job_on(None, limits.memory_bytes),
     };
     let task = |share| {
         Task::Export(Arc::new(ExportTask {
             share,
-            caller_bytes,
+            caller_bytes: work.caller_bytes,
+            staging: staging.cloned(),
             needs_file: !is_divided,
         }))
     };
     let tasks: Vec<Task> = shares.into_iter().map(task).collect();
-    for wave in tasks.chunks(job.width()?.map_or(1, |width| width.slots * TASKS_AHEAD)) {
-        let (mut phase, mut waiting, mut next) =
-            (job.start(wave.to_vec(), None)?, BTreeMap::new(), 0);
-        while let Some(mut done) = phase.next().await? {
-            let Outcome::Export(own) = done.outcome else {
-                return Err(unexpected());
-            };
-            rows += own;
-            if done.task != next {
-                done.rows.spill()?;
-            }
-            waiting.insert(done.task, done.rows);
-            while let Some(mut stage) = waiting.remove(&next) {
-                for piece in stage.take(RowKind::Exported) {
-                    if files.send(piece?).await.is_err() {
-                        return Ok(());
-                    }
-                }
-                next += 1;
-            }
-        }
+    let mut tasks = tasks.into_iter();
+    while !tasks.as_slice().is_empty() {
+        let count = job.width()?.map_or(1, |width| width.slots * TASKS_AHEAD);
+        let Some(sent) = run_wave(&job, tasks.by_ref().take(count).collect(), files).await? else {
+            return Ok(());
+        };
+        rows += sent;
     }
     // A file that is not as sorted as its tag says would have rows that no task read.
     match live_rows(&stored).filter(|live| is_divided && *live != rows) {
@@ -104,6 +114,47 @@ pub async fn export(
         ))),
         None => Ok(()),
     }
+}
+
+/// Runs tasks and sends their files in order. Returns their rows; None if the receiver was dropped.
+async fn run_wave(
+    job: &Job,
+    tasks: Vec<Task>,
+    files: &mpsc::Sender<ExportPiece>,
+) -> Result<Option<u64>> {
+    let mut phase = job.start(tasks, None)?;
+    let mut waiting = BTreeMap::new();
+    let mut next = 0;
+    let mut total = 0;
+    while let Some(mut done) = phase.next().await? {
+        let (rows, staged) = match done.outcome {
+            Outcome::Export(rows) => (rows, Vec::new()),
+            Outcome::StagedExport(rows, staged) => (rows, staged),
+            _ => return Err(unexpected()),
+        };
+        total += rows;
+        if done.task != next {
+            done.rows.spill()?;
+        }
+        waiting.insert(done.task, (staged, done.rows));
+        while let Some((staged, mut stage)) = waiting.remove(&next) {
+            let sent = stage
+                .take(RowKind::Exported)
+                .map(|piece| piece.map(ExportPiece::Bytes));
+            for piece in staged
+                .into_iter()
+                .map(ExportPiece::Staged)
+                .map(Ok)
+                .chain(sent)
+            {
+                if files.send(piece?).await.is_err() {
+                    return Ok(None);
+                }
+            }
+            next += 1;
+        }
+    }
+    Ok(Some(total))
 }
 
 /// None if a file has no statistics.

@@ -1,17 +1,17 @@
 //! Runs a job as phases of small tasks, in this process or on the workers of a [`Pool`].
 //!
 //! - `task`: what is asked and answered, as data; `pool`: how workers are reached;
-//! - `queue` decides which worker runs which task, `retries` what follows a failure, and `scheduler` makes the calls;
+//! - `scheduler` assigns tasks to workers, makes the calls and repeats what fails;
 //! - `activity` collects what operators see of a job;
 //! - `runner` executes tasks and holds their results, on a worker or in this process;
-//! - `batch`, `compact`, `reshape`, `erase`, `index`, `export`, `hash` and `copy` plan the tasks of each kind of job and combine their results.
+//! - `batch`, `compact`, `reshape`, `erase`, `index`, `export`, `verify`, `hash` and `copy` plan the tasks of each kind of job and
+//!   combine their results; `scans` sizes the tasks that read whole files.
 //!
 //! A task may run more than once, because its worker failed, was lost or was slow. Every try writes files with numbers of its own,
 //! and only the first complete result counts. Without a pool a phase has one task, which uses all threads.
 
 mod activity;
 pub(crate) mod batch;
-mod board;
 mod compact;
 mod copy;
 mod erase;
@@ -19,22 +19,25 @@ mod export;
 mod hash;
 mod index;
 mod pool;
-mod queue;
 mod reshape;
-mod retries;
 mod runner;
+mod scans;
 mod scheduler;
 mod task;
+mod verify;
 
 pub use activity::{Activity, ActivityReport, Retry};
 pub use compact::{CompactionWork, compact};
 pub use copy::{Copied, CopyTask, copy};
 pub use erase::erase;
-pub use export::export;
+pub use export::{ExportPiece, ExportWork, export};
 pub use hash::{HashInput, hash};
-pub use pool::{CallError, Called, Capacity, Peer, Pool, Rows, Watcher};
+pub use pool::{CallError, Called, Capacity, Peer, Pool, Rows, ScanPools, Watcher};
 pub use reshape::reshape;
 pub use runner::{HeldBudget, Host, Runner};
 pub use task::{Fetched, Order, Reply, TableAt, Task};
+pub use verify::{verify, verify_on};
 
-pub use crate::maintenance::export::export_schema;
+pub use crate::maintenance::export::{
+    EXPORT_MARKER, ExportStaging, StagedFile, export_file_name, export_schema,
+};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
@@ -76,6 +77,12 @@ pub type Rows = BoxStream<'static, Called<RecordBatch>>;
 /// Receives the progress of a task.
 pub type Watcher = Option<Arc<dyn BatchObserver>>;
 
+/// Provides workers for a scan whose size is known only while its job runs: a truncate is one event, but reads the table.
+pub trait ScanPools: Sync {
+    /// The workers for a scan of so many bytes; None if it runs in this process.
+    fn pool(&self, bytes: u64) -> BoxFuture<'_, Result<Option<Arc<dyn Pool>>>>;
+}
+
 /// The workers of one job. Dropping a call cancels it.
 #[async_trait]
 pub trait Pool: Debug + Send + Sync {
@@ -88,6 +95,11 @@ pub trait Pool: Debug + Send + Sync {
 
     /// Bytes of input that are worth one more worker.
     fn bytes_per_worker(&self) -> u64;
+
+    /// Whether all workers can run the tasks of sweeps and verifications, and write the files of exports.
+    fn divides_scans(&self) -> bool {
+        true
+    }
 
     /// Lets workers fetch these sources from this node, which is returned.
     fn serve(&self, sources: &[SourceFile]) -> Peer;

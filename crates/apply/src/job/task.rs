@@ -15,15 +15,18 @@ use tidegate_index::{MergedRuns, OpenIndexes, RunDescriptor};
 
 use super::copy::{Copied, CopyTask};
 use super::pool::Peer;
+use crate::compose::sweep::SweepTask;
 use crate::events::held::HeldOutline;
 use crate::events::ranges::key::{Key, KeyRange};
 use crate::maintenance::compaction::rewrite::{RewriteOutcome, RewriteTask};
-use crate::maintenance::export::ExportTask;
+use crate::maintenance::export::{ExportTask, StagedFile};
 use crate::maintenance::index_rebuild::IndexTask;
 use crate::maintenance::key_map::FileSample;
 use crate::maintenance::reshape::{ReshapeOutcome, ReshapeTask};
+use crate::maintenance::verify::{Findings, VerifyTask};
 use crate::merge::part::PartialManifest;
 use crate::merge::plan::{BatchTable, MergePlan};
+use crate::merge::snapshot::missing::Tally;
 use crate::merge::writing::attempt_output::OwnerFiles;
 use crate::merge::writing::feed_decision::FeedOutline;
 use crate::read::Partitioning;
@@ -127,7 +130,11 @@ pub enum Task {
     Link(LinkTask),
     /// Merges events with the table.
     Merge(MergeTask),
-    /// Writes the change rows that the merge with this number has held back.
+    /// Counts the stored rows that a snapshot lacks, or takes from another scope.
+    Tally(SweepTask),
+    /// Deletes the rows that a snapshot lacks or a truncate reaches. Its outcome is that of a merge.
+    Sweep(SweepTask),
+    /// Writes the change rows that the merge or sweep with this number has held back.
     WriteFeed(u32),
     /// Samples the keys of data files.
     Sample(SampleTask),
@@ -141,6 +148,8 @@ pub enum Task {
     MergeRuns(Range<usize>),
     /// Encodes rows as plain Parquet files.
     Export(Arc<ExportTask>),
+    /// Checks a part of a version.
+    Verify(Arc<VerifyTask>),
     /// Reads a key range of a database into a staged file.
     Copy(CopyTask),
 }
@@ -158,6 +167,7 @@ pub(crate) enum Outcome {
     /// None if there are too many keys.
     Link(Option<BTreeSet<Key>>),
     Merge(Box<MergeOutcome>),
+    Tally(Tally),
     WriteFeed(Box<OwnerFiles>),
     Sample(Vec<FileSample>),
     Rewrite(Box<RewriteOutcome>),
@@ -166,6 +176,9 @@ pub(crate) enum Outcome {
     MergeRuns(MergedRuns),
     /// The rows of its files.
     Export(u64),
+    /// The same, and the first of those files, which the worker has written itself.
+    StagedExport(u64, Vec<StagedFile>),
+    Verify(Box<Findings>),
     Copy(Copied),
     /// The task did nothing, because the events on this worker could not be fetched.
     InputLost(Peer),
@@ -183,10 +196,31 @@ impl Task {
     /// Whether only the worker that holds its input can run it.
     #[must_use]
     pub fn is_pinned(&self) -> bool {
+        self.input_try().is_some()
+    }
+
+    /// The number of the try that has left the input of a pinned task on its worker.
+    pub(crate) fn input_try(&self) -> Option<u32> {
         match self {
-            Self::Merge(task) => matches!(task.input, MergeInput::Own(_)),
-            other => matches!(other, Self::WriteFeed(_)),
+            Self::Merge(MergeTask {
+                input: MergeInput::Own(number),
+                ..
+            })
+            | Self::WriteFeed(number) => Some(*number),
+            _ => None,
         }
+    }
+
+    /// The task with all that another node needs for it.
+    ///
+    /// # Errors
+    /// Disk failures.
+    pub(crate) fn for_worker(&self) -> Result<Self> {
+        Ok(match self {
+            Self::Tally(task) => Self::Tally(task.for_worker()?),
+            Self::Sweep(task) => Self::Sweep(task.for_worker()?),
+            other => other.clone(),
+        })
     }
 
     /// The name of its phase.
@@ -198,11 +232,13 @@ impl Task {
             Self::Read(_) => "read",
             Self::Link(_) => "link",
             Self::Merge(_) => "merge",
+            Self::Tally(_) | Self::Sweep(_) => "sweep",
             Self::WriteFeed(_) => "feed",
             Self::Sample(_) => "sample",
             Self::Rewrite(_) | Self::Reshape(_) => "rewrite",
             Self::Index(_) | Self::MergeRuns(_) => "index",
             Self::Export(_) => "export",
+            Self::Verify(_) => "verify",
             Self::Copy(_) => "copy",
         }
     }
@@ -233,7 +269,11 @@ impl Task {
     /// Whether it may write files of the table, which takes one of a job's writer numbers.
     #[must_use]
     pub fn writes_files(&self) -> bool {
-        self.needs_table() && !matches!(self, Self::Sample(_) | Self::Export(_))
+        self.needs_table()
+            && !matches!(
+                self,
+                Self::Sample(_) | Self::Tally(_) | Self::Export(_) | Self::Verify(_)
+            )
     }
 
     /// Its expected cost, relative to the other tasks of its phase.
@@ -246,6 +286,7 @@ impl Task {
                 inputs.map(|input| rows(&input.rows)).sum()
             }
             Self::Reshape(task) => task.files.iter().map(|file| file.size.unsigned_abs()).sum(),
+            Self::Tally(task) | Self::Sweep(task) => task.bytes(),
             _ => 1,
         }
     }

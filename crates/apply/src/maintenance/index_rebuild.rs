@@ -73,6 +73,15 @@ impl IndexTask {
         }
     }
 
+    /// Its keys with their positions, read on so many threads.
+    pub(crate) fn keys(
+        self,
+        table: &TableView,
+        threads: usize,
+    ) -> impl Stream<Item = Result<KeyRows>> + use<> {
+        Rows::new(table, self, threads).into_stream()
+    }
+
     /// Writes the run; None if there is no key.
     ///
     /// # Errors
@@ -83,7 +92,7 @@ impl IndexTask {
         limits: &Limits,
     ) -> Result<Option<RunDescriptor>> {
         let directory = SpillDirectory::new(limits, table.attempt);
-        let rows = Rows::new(table, self.clone(), limits.at_once()).into_stream();
+        let rows = self.clone().keys(table, limits.at_once());
         let (spill, mut names) = (sorting_place(limits, &directory)?, table.run_names.clone());
         let mut manifest = tidegate_index::rebuild(&table.index, rows, spill, &mut names).await?;
         Ok(manifest.runs.pop())
@@ -106,7 +115,7 @@ pub(crate) fn sorting_place(limits: &Limits, directory: &SpillDirectory) -> Resu
 
 /// The keys of a table, as an index is made from them.
 pub(crate) fn rows_of(table: &TableView) -> impl Stream<Item = Result<KeyRows>> + use<> {
-    Rows::new(table, IndexTask::whole(table), rayon::current_num_threads()).into_stream()
+    IndexTask::whole(table).keys(table, rayon::current_num_threads())
 }
 
 /// The keys of all live rows, from several files at once, then those of all tombstones.

@@ -13,6 +13,8 @@ use super::{Attempt, TableView};
 pub(crate) const COORDINATOR: u32 = 0;
 /// Bits of the file numbers that one writer may use.
 const WRITER_FILES_BITS: u32 = 20;
+/// Writer numbers of an attempt.
+pub(crate) const WRITERS_MAX: u32 = 1 << (u32::BITS - WRITER_FILES_BITS);
 
 /// One attempt on a version of a table.
 #[derive(Clone, Debug)]

@@ -52,6 +52,10 @@ impl Placements for Member {
         self.placement()
     }
 
+    fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(Self::protocol(self))
+    }
+
     async fn newer(&self, epoch: u64) -> Placement {
         self.when(|state| {
             let is_newer = state.placement.epoch > epoch;

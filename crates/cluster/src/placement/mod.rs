@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_apply::job::Peer;
 use tidegate_change::{Digest, Result};
 
+use crate::format::Feature;
 use crate::metadata::{Exclude, NodeId};
 
 pub use keeper::{LeaderAt, MetadataView, PlacementKeeper};
@@ -93,6 +94,9 @@ pub trait Placements: Debug + Send + Sync {
 
     /// The latest placement that this node has seen.
     fn known(&self) -> Placement;
+
+    /// Whether every worker has a feature.
+    fn supports(&self, feature: Feature) -> bool;
 
     /// Waits until the placement is newer than that epoch. May be cancelled.
     async fn newer(&self, epoch: u64) -> Placement;

@@ -4,6 +4,7 @@
 //! response to a pending call (commit protocol K17).
 
 mod backoff;
+mod deadlines;
 mod pool;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use tidegate_apply::job::{Activity, Capacity, Pool};
 use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{Code, Error, Result};
 
+use self::deadlines::Deadlines;
 use self::pool::JobPool;
 use crate::metadata::NodeId;
 use crate::placement::{Placement, Placements};
@@ -61,6 +63,7 @@ pub struct RemoteWorkers {
     /// What each worker reported with its last result.
     capacities: Arc<Mutex<BTreeMap<NodeId, Capacity>>>,
     retried_tasks: Arc<AtomicU64>,
+    deadlines: Arc<Deadlines>,
 }
 
 impl RemoteWorkers {
@@ -68,6 +71,7 @@ impl RemoteWorkers {
     #[must_use]
     pub fn new(parts: RemoteParts) -> Self {
         Self {
+            deadlines: Arc::new(Deadlines::new(parts.task_timeout)),
             parts: Arc::new(parts),
             capacities: Arc::default(),
             retried_tasks: Arc::default(),

@@ -17,6 +17,8 @@ use tokio::runtime::Handle;
 
 use super::backoff::Backoff;
 use super::{RemoteWorkers, pause, within};
+use crate::JobRun;
+use crate::format::Feature;
 use crate::metadata::{Exclude, NodeId};
 use crate::placement::{Exclusion, Placement, Placements, Seat};
 use crate::worker::{Fetch, WorkToken, WorkerLink};
@@ -116,7 +118,7 @@ impl JobPool {
             table: job.table.to_owned(),
             is_background: job.kind == JobKind::Background,
             secret: cluster.parts.random.next_u64(),
-            activity: Activity::current(),
+            activity: JobRun::current().map(|run| run.activity),
             state: Mutex::new(state),
             cluster,
         });
@@ -193,16 +195,20 @@ impl JobPool {
         }
     }
 
-    /// Completes when a worker has left the placement.
-    fn left(&self, seat: &Seat) -> impl Future<Output = CallError> + Send + use<> {
+    /// Completes when a worker has left the placement, or is the only one and has missed its deadline.
+    fn given_up(&self, seat: &Seat) -> impl Future<Output = CallError> + Send + use<> {
         let placements = Arc::clone(&self.cluster.parts.placements);
+        let deadlines = Arc::clone(&self.cluster.deadlines);
         let (seat, is_here, epoch) = (seat.clone(), self.is_here(seat), self.state().epoch);
         async move {
             if is_here {
                 return std::future::pending().await;
             }
             // It may have left with the latest placement already, after it was chosen by an older one.
-            wait_until_gone(&*placements, &seat, epoch.saturating_sub(1)).await;
+            tokio::select! {
+                () = wait_until_gone(&*placements, &seat, epoch.saturating_sub(1)) => {}
+                missed = deadlines.missed(&seat, &*placements) => return missed,
+            }
             let message = format!("worker {} has left the placement", seat.node);
             CallError::Lost(Error::new(Code::Unavailable, message))
         }
@@ -332,6 +338,13 @@ impl Pool for JobPool {
         self.cluster.parts.bytes_per_worker
     }
 
+    fn divides_scans(&self) -> bool {
+        self.cluster
+            .parts
+            .placements
+            .supports(Feature::DIVIDED_SCANS)
+    }
+
     fn serve(&self, sources: &[SourceFile]) -> Peer {
         let parts = &self.cluster.parts;
         parts.local.serve(self.secret, sources);
@@ -352,7 +365,7 @@ impl Pool for JobPool {
             let (token, link) = (self.token(), self.link(&seat)?);
             let response = tokio::select! {
                 response = link.run(token, order, self.is_background, watcher.clone()) => response,
-                left = self.left(&seat) => Err(left),
+                left = self.given_up(&seat) => Err(left),
                 overdue = self.overdue(&seat), if may_time_out => Err(overdue),
             };
             match response {
@@ -377,7 +390,11 @@ impl Pool for JobPool {
 
     async fn fetch(&self, worker: &Peer, what: Fetched) -> Called<Rows> {
         let seat = Seat::from(worker);
-        let (link, secret, mut left) = (self.link(&seat)?, self.secret, Box::pin(self.left(&seat)));
+        let (link, secret, mut left) = (
+            self.link(&seat)?,
+            self.secret,
+            Box::pin(self.given_up(&seat)),
+        );
         let rows = tokio::select! {
             rows = link.fetch(Fetch { secret, what }) => rows?,
             left = &mut left => return Err(left),

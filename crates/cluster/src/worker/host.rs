@@ -11,6 +11,7 @@ use tidegate_apply::job::{
 };
 use tidegate_apply::{ObjectVersion, RemoteObject};
 use tidegate_change::{Code, Error, Result};
+use tidegate_delta::TableRoot;
 
 use super::{Fetch, Worker};
 use crate::placement::Seat;
@@ -24,7 +25,10 @@ pub type ObjectGate = Arc<dyn Fn(ObjectVersion) -> Result<Arc<dyn RemoteObject>>
 /// Reads a range of a source database into a staged file.
 pub type CopyGate = Arc<dyn Fn(CopyTask) -> BoxFuture<'static, Result<Copied>> + Send + Sync>;
 
-/// The sources that a worker may read.
+/// Opens the directory for the files of an export to a location, if this node may write there.
+pub type ExportGate = Arc<dyn Fn(&str) -> Result<TableRoot> + Send + Sync>;
+
+/// What a worker may read and write outside the lake.
 #[derive(Clone)]
 pub struct Gates {
     /// For files.
@@ -33,6 +37,8 @@ pub struct Gates {
     pub objects: ObjectGate,
     /// For databases.
     pub copies: Option<CopyGate>,
+    /// For exports.
+    pub exports: Option<ExportGate>,
 }
 
 impl fmt::Debug for Gates {
@@ -64,6 +70,11 @@ impl Host for JobHost {
 
     fn object(&self, version: ObjectVersion) -> Result<Arc<dyn RemoteObject>> {
         (self.gates.objects)(version)
+    }
+
+    fn export_directory(&self, location: &str) -> Result<TableRoot> {
+        let denied = || Error::new(Code::PermissionDenied, "this worker writes no exports");
+        self.gates.exports.as_ref().ok_or_else(denied)?(location)
     }
 
     async fn copy(&self, task: &CopyTask) -> Result<Copied> {

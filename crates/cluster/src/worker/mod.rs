@@ -40,7 +40,7 @@ use crate::placement::Seat;
 use crate::shuffle;
 use crate::workers::Stores;
 
-pub use host::{CopyGate, Gates, ObjectGate, SourceGate};
+pub use host::{CopyGate, ExportGate, Gates, ObjectGate, SourceGate};
 pub use link::{Fetch, WorkToken, WorkerLink, WorkerLinks};
 
 /// How often a coordinator tells its workers to keep what they hold: several calls may be lost.

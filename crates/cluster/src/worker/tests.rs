@@ -55,6 +55,7 @@ fn worker(clock: Arc<dyn Clock>) -> Arc<Worker> {
     Worker::new(WorkerParts {
         gates: Gates {
             copies: None,
+            exports: None,
             files: Arc::new(move |path| {
                 path.starts_with("/in")
                     .then(|| path.to_owned())

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
-use tidegate_apply::job::{self, export_schema};
+use tidegate_apply::job::{self, ExportPiece, ExportStaging, ExportWork, export_schema};
 use tidegate_apply::{JobTable, Limits, OpenIndexes};
 use tidegate_change::{AttemptId, Code, Error, Result, TableVersion, WriterId};
 use tidegate_cluster::{JobKind, JobSize, with_pool};
@@ -23,6 +24,9 @@ use crate::reader::description::resolved_spec;
 /// Pieces of files that wait for the caller.
 const PIECES_AHEAD: usize = 4;
 
+/// The files of an export, in order.
+pub type ExportPieces = BoxStream<'static, Result<ExportPiece>>;
+
 impl Reader {
     /// The files of an export, as the rows of an [`ExportTicket`](tidegate_rpc::flight::ExportTicket). Dropping them
     /// cancels the job.
@@ -35,6 +39,29 @@ impl Reader {
         options: &'a OpenOptions,
         limits: Limits,
     ) -> BoxFuture<'a, Result<Rows>> {
+        Box::pin(async move {
+            let pieces = self.export_pieces(request, options, limits, None).await?;
+            let rows = pieces.map(|piece| match piece? {
+                ExportPiece::Bytes(rows) => Ok(rows),
+                ExportPiece::Staged(_) => Err(Error::internal(
+                    "a worker wrote a file that it should have sent",
+                )),
+            });
+            Ok(Rows::new(export_schema(), rows))
+        })
+    }
+
+    /// Like [`Self::export_files`]. With `staging`, the workers that can reach the export write their files themselves.
+    ///
+    /// # Errors
+    /// As [`Self::export_files`].
+    pub fn export_pieces<'a>(
+        &'a self,
+        request: ExportRequest,
+        options: &'a OpenOptions,
+        limits: Limits,
+        staging: Option<ExportStaging>,
+    ) -> BoxFuture<'a, Result<ExportPieces>> {
         Box::pin(async move {
             let (name, version) = (request.table, TableVersion(request.version));
             let snapshot = Arc::new(self.readable_snapshot(&name, Some(version)).await?);
@@ -69,12 +96,17 @@ impl Reader {
                     bytes: sizes.sum(),
                     kind: JobKind::Background,
                 };
-                let run =
-                    |pool| job::export(&table, (&limits, request.memory_bytes), pool, &sender);
+                let work = ExportWork {
+                    table,
+                    limits,
+                    caller_bytes: request.memory_bytes,
+                    staging,
+                };
+                let run = |pool| job::export(&work, pool, &sender);
                 let ended = with_pool(&*workers, size, run).await;
                 ended.map_err(|e| e.context(format!("table {name}")))
             });
-            Ok(rows_of_task(export_schema(), pieces, running))
+            Ok(items_of_task(pieces, running))
         })
     }
 }
@@ -83,8 +115,15 @@ impl Reader {
 pub fn rows_of_task(
     schema: SchemaRef,
     rows: mpsc::Receiver<RecordBatch>,
-    mut running: JoinSet<Result<()>>,
+    running: JoinSet<Result<()>>,
 ) -> Rows {
+    Rows::new(schema, items_of_task(rows, running))
+}
+
+fn items_of_task<T: Send + 'static>(
+    items: mpsc::Receiver<T>,
+    mut running: JoinSet<Result<()>>,
+) -> BoxStream<'static, Result<T>> {
     // The channel also closes if the task panics, which must not look like the end of the rows.
     let failure = async move {
         match running.join_next().await? {
@@ -95,5 +134,5 @@ pub fn rows_of_task(
     let failure = failure
         .map(|error| stream::iter(error.map(Err)))
         .flatten_stream();
-    Rows::new(schema, ReceiverStream::new(rows).map(Ok).chain(failure))
+    ReceiverStream::new(items).map(Ok).chain(failure).boxed()
 }

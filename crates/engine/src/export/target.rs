@@ -1,5 +1,6 @@
 //! Where an export goes, and how it replaces the previous one.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -7,6 +8,7 @@ use std::{fs, io};
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tidegate_apply::job::EXPORT_MARKER;
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::error::storage;
 use tidegate_delta::store::LocalStore;
@@ -15,20 +17,37 @@ use tidegate_delta::{TableRoot, names};
 use super::Exported;
 use crate::stores::{Address, RemoteStores};
 
+const CONCURRENT_COPIES: usize = 32;
 /// Lists the files of the complete export.
 const SUCCESS: &str = "_SUCCESS";
 /// Query engines skip names that begin with an underscore.
 const STAGING: &str = "_tidegate-export";
+/// A local staging directory becomes the export, so workers write to another: a repeated task leaves files that do not count.
+const WORKERS: &str = "_tidegate-tasks";
 
-pub(super) fn file_name(token: u64, number: u32) -> String {
-    format!("export-{token:016x}-{number:05}.parquet")
+/// Where workers stage the files of an export, as this node sees it.
+pub(super) fn workers_directory(location: &str, stores: &RemoteStores) -> Result<TableRoot> {
+    if let Some(path) = location.strip_prefix("file://") {
+        let directory = fs::canonicalize(path).map_err(|e| Error::io(path, e))?;
+        return Ok(TableRoot::local(sibling(&directory, WORKERS)));
+    }
+    let address = Address::parse(location)?;
+    Ok(TableRoot::new(
+        stores.open(&address)?,
+        address.path().clone().join(STAGING),
+    ))
+}
+
+fn sibling(directory: &Path, prefix: &str) -> PathBuf {
+    let name = directory.file_name().unwrap_or_default().to_string_lossy();
+    directory.with_file_name(format!("{prefix}-{name}"))
 }
 
 fn is_of_export(name: &str) -> bool {
     name == SUCCESS || is_data_file(name)
 }
 
-fn is_data_file(name: &str) -> bool {
+pub(super) fn is_data_file(name: &str) -> bool {
     let stem = name
         .strip_prefix("export-")
         .and_then(|rest| rest.strip_suffix(".parquet"));
@@ -88,8 +107,7 @@ impl Target {
         let entries = fs::read_dir(&directory).map_err(failed)?;
         let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let names = names.collect::<io::Result<_>>().map_err(failed)?;
-        let name = directory.file_name().unwrap_or_default().to_string_lossy();
-        let staging = directory.with_file_name(format!("{STAGING}-{name}"));
+        let staging = sibling(&directory, STAGING);
         let target = Self {
             staging: TableRoot::local(&staging),
             place: Place::Local {
@@ -125,25 +143,50 @@ impl Target {
         &self.staging
     }
 
-    /// Makes the staged files the export.
-    pub(super) async fn replace(&self, exported: &Exported) -> Result<()> {
+    pub(super) async fn admit_workers(&self, token: u64) -> Result<()> {
+        let root = match &self.place {
+            Place::Local { directory, .. } => TableRoot::local(sibling(directory, WORKERS)),
+            Place::Remote(_) => self.staging.clone(),
+        };
+        root.write(EXPORT_MARKER, token.to_string().into_bytes())
+            .await
+    }
+
+    /// Makes the staged files the export. `staged` has their current names, which differ if a worker wrote them.
+    pub(super) async fn replace(&self, exported: &Exported, staged: &[String]) -> Result<()> {
         let summary = serde_json::to_vec(exported)
             .map_err(|e| Error::internal("failed to describe the export").with_source(e))?;
         match &self.place {
             Place::Local {
                 directory, staging, ..
             } => {
+                let workers = sibling(directory, WORKERS);
+                let failed = |e| Error::io(staging.display(), e);
+                fs::create_dir_all(staging).map_err(failed)?;
+                for (from, to) in staged
+                    .iter()
+                    .zip(&exported.files)
+                    .filter(|(from, to)| from != to)
+                {
+                    fs::rename(workers.join(from), staging.join(to)).map_err(failed)?;
+                }
                 self.staging.write(SUCCESS, summary).await?;
                 exchange(staging, directory).map_err(|e| Error::io(directory.display(), e))
             }
-            Place::Remote(root) => self.commit(root, &exported.files, summary).await,
+            Place::Remote(root) => self.commit(root, staged, &exported.files, summary).await,
         }
     }
 
     /// Writing `_SUCCESS` is the commit. Afterwards, or after a failure, only the files that it lists remain.
-    async fn commit(&self, root: &TableRoot, files: &[String], summary: Vec<u8>) -> Result<()> {
-        let is_new = |name: &str| files.iter().any(|own| own == name);
-        let failure = match self.copy_in(root, files).await {
+    async fn commit(
+        &self,
+        root: &TableRoot,
+        staged: &[String],
+        files: &[String],
+        summary: Vec<u8>,
+    ) -> Result<()> {
+        let new: HashSet<&str> = files.iter().map(String::as_str).collect();
+        let failure = match self.copy_in(root, staged, files).await {
             Err(error) => Some(error),
             Ok(()) => match root.write(SUCCESS, summary.clone()).await {
                 Ok(()) => None,
@@ -157,7 +200,7 @@ impl Target {
                 }
             },
         };
-        let deleted = delete_files(root, |name| is_new(name) == failure.is_some()).await;
+        let deleted = delete_files(root, |name| new.contains(name) == failure.is_some()).await;
         match (failure, deleted) {
             (None, deleted) => deleted.map_err(with_two_exports),
             (Some(error), Ok(())) => Err(error),
@@ -168,23 +211,31 @@ impl Target {
         }
     }
 
-    async fn copy_in(&self, root: &TableRoot, names: &[String]) -> Result<()> {
-        let copy = async |name: &String| {
-            let (from, to) = (self.staging.location(name)?, root.location(name)?);
+    async fn copy_in(&self, root: &TableRoot, staged: &[String], names: &[String]) -> Result<()> {
+        let copy = async |number: usize| {
+            let from = self.staging.location(&staged[number])?;
+            let to = root.location(&names[number])?;
             root.store()
                 .copy(&from, &to)
                 .await
                 .map_err(|e| storage(&to, e))
         };
         // All copies end before a failure is returned, so that none appears after the cleanup.
-        for some in names.chunks(32) {
-            let copied = futures::future::join_all(some.iter().map(copy)).await;
+        for first in (0..names.len()).step_by(CONCURRENT_COPIES) {
+            let numbers = (first..names.len()).take(CONCURRENT_COPIES);
+            let copied = futures::future::join_all(numbers.map(copy)).await;
             copied.into_iter().collect::<Result<()>>()?;
         }
         Ok(())
     }
 
     pub(super) async fn clear_staging(&self) -> Result<()> {
+        if let Place::Local { directory, .. } = &self.place {
+            let workers = sibling(directory, WORKERS);
+            if workers.is_dir() {
+                fs::remove_dir_all(&workers).map_err(|e| Error::io(workers.display(), e))?;
+            }
+        }
         match &self.place {
             Place::Local { staging, .. } if !staging.is_dir() => Ok(()),
             Place::Local {
@@ -251,12 +302,12 @@ fn exchange(staging: &Path, directory: &Path) -> io::Result<()> {
     fs::File::open(directory.parent().unwrap_or(directory))?.sync_all()
 }
 
-/// Deletes the chosen data files of a directory in bulk.
+/// Deletes the chosen data files of a directory in bulk, and the marker for workers.
 async fn delete_files(root: &TableRoot, is_chosen: impl Fn(&str) -> bool) -> Result<()> {
     let files = root.list("").await?.into_iter().map(|file| file.location);
     let files = files.filter(|own| {
         own.filename()
-            .is_some_and(|name| is_data_file(name) && is_chosen(name))
+            .is_some_and(|name| name == EXPORT_MARKER || (is_data_file(name) && is_chosen(name)))
     });
     let files: Vec<_> = files.map(Ok).collect();
     let deleted = root

@@ -23,6 +23,7 @@ use tidegate_cluster::worker::grpc::{BeatClient, GrpcLinks, WorkEndpoint, work_s
 use tidegate_cluster::worker::{Gates, KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
 use tidegate_cluster::{Consensus, JobSize, RemoteWorkers, Workers};
 use tidegate_engine::embedded::WorkerCache;
+use tidegate_engine::export::export_gate;
 use tidegate_engine::input::{gate_of, object_gate_of};
 use tidegate_engine::runtime::{WorkThreads, pause, within};
 use tidegate_engine::spool::{StagedFiles, copy_gate};
@@ -95,6 +96,7 @@ impl NodeWork {
             stores,
             gates: Gates {
                 files: gate_of(&config.sources),
+                exports: Some(export_gate(config.exports.clone(), options.stores.clone())),
                 copies: options
                     .range_reader
                     .map(|read| copy_gate(read, staged.clone(), &spill)),

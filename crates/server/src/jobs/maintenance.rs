@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use futures::stream;
+use futures::{StreamExt, TryStreamExt, stream};
+use tidegate_apply::job::ExportStaging;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::limits::NAME_BYTES_MAX;
 use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, WORK_BYTES_MAX};
+use tidegate_engine::VerifyOptions;
+use tidegate_engine::export::{Export, ExportPieces};
 use tidegate_engine::memory::Demand;
 use tidegate_engine::reader::tickets::version_from;
-use tidegate_engine::{VerifyOptions, export};
-use tidegate_query::Rows;
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::ExportRequest;
 use tidegate_rpc::v1;
@@ -96,6 +97,7 @@ pub(crate) async fn start(
         work: format!("{}{BASIS_SEPARATOR}{basis}", stored::encode(&asked)),
         table_name: asked.table,
         submitted_ms: serving.embedded.options.clock.now_ms(),
+        passable: None,
     };
     let job = super::submit(serving, request, None, retried_since).await?;
     match job.request.fingerprint == fingerprint {
@@ -236,7 +238,8 @@ async fn verify(serving: &Serving, table: &str, with_index: bool) -> Result<v1::
         spill: embedded.spill(),
     };
     let reader = embedded.current_reader().await?;
-    Ok(check_message(reader.verify(table, &options).await?))
+    let check = reader.verify_on(table, &options, &*embedded.options.workers);
+    Ok(check_message(check.await?))
 }
 
 async fn export_to(serving: &Serving, table: &str, job: v1::ExportJob) -> Result<v1::ExportResult> {
@@ -249,15 +252,18 @@ async fn export_to(serving: &Serving, table: &str, job: v1::ExportJob) -> Result
         version: version.0,
         memory_bytes: serving.export_memory(),
     };
-    let (_turn, files) = run
-        .cancellation
-        .guard(Box::pin(serving.export_files(request)))
-        .await?;
-    let schema = Arc::clone(files.schema());
+    let _turn = run.cancellation.guard(serving.export_turn()).await?;
+    let export = Export::open(&job.location, &serving.embedded.options).await?;
+    let staging = if serving.config.is_clustered() {
+        Some(export.admit_workers().await?)
+    } else {
+        None
+    };
+    let files = export_pieces(serving.clone(), request, staging);
     // After the last file the earlier export is replaced, which a cancellation must not interrupt.
     let state = (files, run, serving.clone(), table.to_owned());
     let files = stream::try_unfold(state, |(mut files, run, serving, table)| async move {
-        match run.cancellation.guard(files.next_batch()).await? {
+        match run.cancellation.guard(files.try_next()).await? {
             Some(piece) => Ok(Some((piece, (files, run, serving, table)))),
             None => serving
                 .embedded
@@ -267,17 +273,31 @@ async fn export_to(serving: &Serving, table: &str, job: v1::ExportJob) -> Result
                 .map(|()| None),
         }
     });
-    let exported = export(
-        (table, version),
-        Rows::new(schema, files),
-        &job.location,
-        &serving.embedded.options,
-    )
-    .await?;
+    let exported = export.write(table, version, files.boxed()).await?;
     Ok(v1::ExportResult {
         version: version_message(exported.version),
         rows_count: exported.rows,
         files_count: exported.files.len() as u64,
         bytes: exported.bytes,
     })
+}
+
+/// Starts an export's tasks when its first file is asked for, so that a failure to start cleans up like any other.
+fn export_pieces(
+    serving: Serving,
+    request: ExportRequest,
+    staging: Option<ExportStaging>,
+) -> ExportPieces {
+    let start = async move {
+        let embedded = Arc::clone(&serving.embedded);
+        let limits = serving.export_limits();
+        let reader = embedded.current_reader().await?;
+        let pieces = async move {
+            reader
+                .export_pieces(request, &embedded.options, limits, staging)
+                .await
+        };
+        serving.threads.run(pieces).await
+    };
+    stream::once(start).try_flatten().boxed()
 }

@@ -6,6 +6,7 @@ use tidegate_apply::Limits;
 use tidegate_change::{Error, Result};
 use tidegate_query::Rows;
 use tidegate_rpc::flight::ExportRequest;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{CONCURRENT_EXPORTS, Serving};
 
@@ -15,20 +16,29 @@ impl Serving {
         self.embedded.options.memory().queries / CONCURRENT_EXPORTS as u64
     }
 
+    /// The memory and temporary space of one export.
+    pub(crate) fn export_limits(&self) -> Limits {
+        Limits {
+            memory_bytes: self.export_memory(),
+            spill_directory: Some(self.embedded.spill()),
+            threads: None,
+        }
+    }
+
+    /// Waits until another export may run.
+    pub(crate) async fn export_turn(&self) -> Result<OwnedSemaphorePermit> {
+        let turn = Arc::clone(&self.exports).acquire_owned().await;
+        turn.map_err(|e| Error::internal("the export queue is closed").with_source(e))
+    }
+
     /// Waits for a turn, and starts an export.
     pub(crate) async fn export_files(
         &self,
         request: ExportRequest,
-    ) -> Result<(tokio::sync::OwnedSemaphorePermit, Rows)> {
-        let turn = Arc::clone(&self.exports).acquire_owned().await;
-        let turn =
-            turn.map_err(|e| Error::internal("the export queue is closed").with_source(e))?;
+    ) -> Result<(OwnedSemaphorePermit, Rows)> {
+        let turn = self.export_turn().await?;
         let embedded = Arc::clone(&self.embedded);
-        let limits = Limits {
-            memory_bytes: self.export_memory(),
-            spill_directory: Some(embedded.spill()),
-            threads: None,
-        };
+        let limits = self.export_limits();
         let reader = embedded.current_reader().await?;
         let files = self.threads.run(async move {
             reader

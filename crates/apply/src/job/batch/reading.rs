@@ -31,6 +31,8 @@ pub(super) struct Reads {
     held: Vec<Option<(Option<Peer>, u32)>>,
     /// Workers that a task has failed to fetch from. A broken connection alone does not cost a worker its events.
     suspected: BTreeSet<Peer>,
+    /// Whether a merge has taken the events of the only read.
+    is_taken: bool,
     /// The size of all events in memory.
     pub bytes: u64,
     pub deletes: u64,
@@ -202,13 +204,16 @@ impl Reads {
         }
     }
 
-    /// Repeats the only read, whose events a merge has taken.
+    /// The number of the only read, for a merge that takes its events. It is repeated if an earlier merge has taken them.
     ///
     /// # Errors
     /// As [`Self::settle`].
-    pub(super) async fn repeat_only(&mut self, job: &Job) -> Result<()> {
-        let done = job.start(self.tasks.clone(), None)?.next().await?;
-        self.held = vec![done.map(|done| (done.worker, done.number))];
-        Ok(())
+    pub(super) async fn take_only(&mut self, job: &Job) -> Result<u32> {
+        if std::mem::replace(&mut self.is_taken, true) {
+            let done = job.start(self.tasks.clone(), None)?.next().await?;
+            self.held = vec![done.map(|done| (done.worker, done.number))];
+        }
+        let (_, number) = self.only().ok_or_else(unexpected)?;
+        Ok(*number)
     }
 }

@@ -142,7 +142,7 @@ async fn outlines(
     let mut outlines = Vec::with_capacity(sources.len());
     for source in sources {
         let outcome = match is_here(source) {
-            true => Some(job.run_here(0, &task(source), None).await?.outcome),
+            true => Some(job.run_here(task(source)).await?),
             false => remote.next(),
         };
         let Some(Outcome::Outline(outline)) = outcome else {

@@ -18,20 +18,16 @@ use crate::events::event_part::EventPart;
 use crate::events::ranges::key::{Key, KeyRange};
 use crate::job::pool::{CallError, Called, Peer};
 use crate::job::task::{
-    Fetched, Filter, Holder, LinkTask, Linked, MergeInput, MergeOutcome, MergeTask, Order, Outcome,
-    Selection, Step,
+    Fetched, Filter, Holder, LinkTask, Linked, MergeInput, MergeTask, Order, Outcome, Selection,
+    Step,
 };
 use crate::merge::key_changes::linked::LinkedKeys;
-use crate::merge::merged::Merged;
 use crate::merge::merger::Merger;
-use crate::merge::part::MergePart;
 use crate::merge::plan::BatchTable;
-use crate::merge::writing::feed_decision::{FeedDecision, decide_feed};
 use crate::read::known_rows::KnownRows;
 use crate::read::matches::Matches;
 use crate::resources::limits::Limits;
 use crate::resources::observer::WHOLE_SHARE;
-use crate::resources::spill::SpillDirectory;
 use crate::resources::stage::{Stage, require_schema};
 use crate::resources::threads::{died, start};
 use crate::table::context::JobTable;
@@ -104,6 +100,10 @@ impl Fetcher {
             let open = async move {
                 if let Some(known) = known {
                     selection.filter = self.unmatched(&holder.worker, &selection, known).await?;
+                }
+                if matches!(&selection.filter, Filter::Bits(bits) if bits.iter().all(|byte| *byte == 0))
+                {
+                    return Ok(stream::empty().boxed());
                 }
                 self.host
                     .fetch(&holder.worker, Fetched::Events(selection))
@@ -278,28 +278,20 @@ impl Runner {
             return Ok(Outcome::InputLost(worker));
         }
         let mut part = merger.finish().await?;
-        let mut outcome = MergeOutcome {
-            stopped,
-            outline: part.outline(),
-            ..MergeOutcome::default()
-        };
-        let Some(host) = &self.host else {
+        if self.host.is_none() {
             self.state()
                 .held
                 .insert(order.number, (Held::Merge(Box::new(part)), None));
-            return Ok(Outcome::Merge(Box::new(outcome)));
-        };
+            return Ok(Outcome::Merge(Box::default()));
+        }
         let output = &mut part.merged.output;
         if may_write_run && output.index_changes().saturating_mul(task.tasks.into()) > entries_min {
             output.write_run(&table.view).await?;
         }
-        // No other task can make change files unnecessary.
-        if task.is_for_feed || decide_feed(&[outcome.outline]) == FeedDecision::Write {
-            output.finish_feed(&table.view, FeedDecision::Write).await?;
-        }
-        outcome.manifest = part.export(rows).await?;
-        outcome.holds_feed = self.hold_feed(&**host, order, part, &means.limits)?;
-        Ok(Outcome::Merge(Box::new(outcome)))
+        let handing = self.hand_over(order, part, task.is_for_feed, &means.limits, rows);
+        let mut outcome = handing.await?;
+        outcome.stopped = stopped;
+        Ok(Outcome::Merge(outcome))
     }
 
     /// Merges each step while the next is fetched. Returns the step at which a worker's events were lost, if any.
@@ -346,38 +338,5 @@ impl Runner {
             merger.report(WHOLE_SHARE.div_ceil(steps.len() as u64));
         }
         Ok(None)
-    }
-
-    /// Keeps the change rows that are left of a merge, and nothing else of it. Returns whether there are any.
-    fn hold_feed(
-        &self,
-        host: &dyn Host,
-        order: &Order,
-        mut part: MergePart,
-        limits: &Limits,
-    ) -> Result<bool> {
-        if !part.wants_feed || part.merged.output.feed.rows() == 0 {
-            return Ok(false);
-        }
-        let mut rest = Merged::new(limits, &SpillDirectory::new(limits, order.attempt))?;
-        std::mem::swap(&mut rest.output.feed, &mut part.merged.output.feed);
-        let reserved = host.held_budget().reserve(rest.output.feed.held_bytes());
-        if reserved.is_none() {
-            rest.output.feed.spill()?;
-        }
-        part.merged = rest;
-        self.state()
-            .held
-            .insert(order.number, (Held::Merge(Box::new(part)), reserved));
-        Ok(true)
-    }
-
-    pub(super) async fn write_feed(&self, merge: u32) -> Called<Outcome> {
-        let mut part = self.take_merge(merge)?;
-        let output = &mut part.merged.output;
-        output
-            .finish_feed(&part.table.view, FeedDecision::Write)
-            .await?;
-        Ok(Outcome::WriteFeed(Box::new(output.files())))
     }
 }

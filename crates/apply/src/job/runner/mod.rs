@@ -1,9 +1,11 @@
 //! Executes the tasks of one job on one node, and holds what later tasks or the coordinator fetch.
 //!
 //! - `sources`: tasks that read source files, and how their bytes get to a worker;
-//! - `merging`: tasks that fetch events; `serving`: the other side of a fetch.
+//! - `merging`: tasks that fetch events; `serving`: the other side of a fetch;
+//! - `results`: what a merge or a sweep returns, and the change rows that it holds back.
 
 mod merging;
+mod results;
 mod serving;
 mod sources;
 
@@ -16,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
-use tidegate_delta::TableSnapshot;
+use tidegate_delta::{TableRoot, TableSnapshot};
 use tokio::sync::OnceCell;
 
 use super::copy::{Copied, CopyTask};
@@ -25,6 +27,7 @@ use super::task::{Fetched, Order, Outcome, Reply, Task};
 use crate::events::backlog::Backlog;
 use crate::events::held::HeldEvents;
 use crate::maintenance::compaction::rewrite::rewrite;
+use crate::maintenance::export::{ExportSink, ExportTask};
 use crate::maintenance::key_map;
 use crate::maintenance::reshape::Reshape;
 use crate::merge::part::MergePart;
@@ -48,6 +51,12 @@ pub trait Host: Debug + Send + Sync {
     /// # Errors
     /// `PERMISSION_DENIED` if this node may not read it.
     fn object(&self, version: ObjectVersion) -> Result<Arc<dyn RemoteObject>>;
+
+    /// Opens the directory in which workers stage the files of an export to this location.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if this node may not write there.
+    fn export_directory(&self, location: &str) -> Result<TableRoot>;
 
     /// Reads a range of a source database.
     async fn copy(&self, task: &CopyTask) -> Result<Copied>;
@@ -209,10 +218,50 @@ impl Runner {
             Task::Merge(task) => {
                 Box::pin(self.merge((order, task), table()?, means, &mut rows)).await?
             }
+            Task::Tally(task) => {
+                Outcome::Tally(Box::pin(task.tally(table()?, order.writer, limits)).await?)
+            }
+            Task::Sweep(task) => {
+                let part = Box::pin(task.run(table()?, order.writer, limits)).await?;
+                let handing = self.hand_over(order, part, task.is_for_feed, limits, &mut rows);
+                Outcome::Merge(Box::pin(handing).await?)
+            }
+            Task::Verify(task) => {
+                Outcome::Verify(Box::new(Box::pin(task.run(table()?, limits)).await?))
+            }
+            Task::Export(task) => {
+                Box::pin(self.export(order, task, table()?, means, &mut rows)).await?
+            }
             Task::WriteFeed(merge) => Box::pin(self.write_feed(*merge)).await?,
             _ => Box::pin(maintain(order, table()?, means, &mut rows)).await?,
         };
         Ok((outcome, rows))
+    }
+
+    async fn export(
+        &self,
+        order: &Order,
+        task: &ExportTask,
+        table: &JobTable,
+        means: &PhaseMeans,
+        rows: &mut Stage,
+    ) -> Result<Outcome> {
+        let mut sink = ExportSink::new(rows);
+        if let (Some(staging), Some(host)) = (&task.staging, &self.host) {
+            sink.stage_in(
+                host.export_directory(&staging.location),
+                staging.token,
+                order.number,
+            );
+        }
+        let count = task
+            .run((table, order.writer), &means.limits, &mut sink)
+            .await?;
+        Ok(if sink.staged.is_empty() {
+            Outcome::Export(count)
+        } else {
+            Outcome::StagedExport(count, sink.staged)
+        })
     }
 
     /// Takes a merge that ran on the coordinator, or the change rows of one on a worker.
@@ -245,12 +294,6 @@ async fn maintain(
         return Reshape::run(table, order.writer, task, limits)
             .await
             .map(Outcome::Reshape);
-    }
-    if let Task::Export(task) = &order.task {
-        return task
-            .run((table, order.writer), limits, rows)
-            .await
-            .map(Outcome::Export);
     }
     let view = table.view(order.writer)?;
     Ok(match &order.task {

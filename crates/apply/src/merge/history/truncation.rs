@@ -1,9 +1,12 @@
 //! Applies new truncates to the keys of an SCD 2 table that have no event in the batch (R-X6).
 
+use std::sync::Arc;
+
 use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Int32Type;
 use tidegate_change::{CanonicalKeys, Error, Result, hidden};
+use tidegate_delta::actions::AddFile;
 use tidegate_merge::history::HistoryRules;
 
 use super::fold_keys;
@@ -11,33 +14,37 @@ use super::records::locate;
 use crate::merge::slice::SliceMeans;
 use crate::merge::slice::unseen::UnseenKeys;
 use crate::merge::writing::attempt_output::AttemptOutput;
+use crate::merge::writing::dead_rows::DeadRows;
 use crate::table::state_files;
 
-/// Visits each key once, through its head.
+/// Visits each key whose head is in these data or state files, and was not `seen` by a merge.
 ///
 /// # Errors
 /// Storage failures.
 pub(crate) async fn sweep(
     means: &SliceMeans,
     rules: &HistoryRules,
+    files: Vec<Arc<AddFile>>,
+    states: &[&str],
+    seen: &DeadRows,
     output: &mut AttemptOutput,
 ) -> Result<()> {
     let table = &means.table;
-    let mut unseen = UnseenKeys::new(means, Some(hidden::SLOT));
-    while let Some(rows) = unseen.next(&output.seen).await? {
+    let mut unseen = UnseenKeys::new(means, files, Some(hidden::SLOT));
+    while let Some(rows) = unseen.next(seen).await? {
         truncate(means, rules, &filtered(&rows, is_head(&rows)?)?, output).await?;
     }
     let schema = state_files::state_schema(&table.layout);
-    for file in &table.states.files {
-        let rows = state_files::read_state(&table.root, &file.path, &schema, None).await?;
+    for &path in states {
+        let rows = state_files::read_state(&table.root, path, &schema, None).await?;
         let keys = table.keys_of(&rows)?;
         let hashes = CanonicalKeys::encode(&keys)?.index_hashes(table.index.seed());
-        let seen = output.seen.of(&file.path)?.positions;
+        let seen = seen.of(path)?.positions;
         // Superseded records stay in state files, so only the index knows which ones are heads.
         let heads = (0u32..)
             .zip(locate(table, &hashes, &table.ranks(&keys)?).await?)
             .map(|(row, head)| {
-                let is_head = head.is_some_and(|head| head.row == row && *head.path == file.path);
+                let is_head = head.is_some_and(|head| head.row == row && *head.path == *path);
                 Some(is_head && !seen.contains(u64::from(row)))
             });
         let heads = filtered(&rows, heads.collect())?;

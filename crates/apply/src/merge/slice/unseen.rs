@@ -29,14 +29,18 @@ pub(crate) struct UnseenKeys<'a> {
 }
 
 impl<'a> UnseenKeys<'a> {
-    /// Reads the key columns and some more.
-    pub(crate) fn new(means: &'a SliceMeans, extra: impl IntoIterator<Item = &'a str>) -> Self {
+    /// Reads the key columns of these files, and some more.
+    pub(crate) fn new(
+        means: &'a SliceMeans,
+        files: Vec<Arc<AddFile>>,
+        extra: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
         let table = &means.table;
         let keys = table.layout.key_columns().map(|key| key.name.as_str());
         Self {
             means,
             options: ReadOptions::live(projection(table, keys.chain(extra))),
-            files: table.snapshot.files.iter().cloned().collect(),
+            files,
             open: None,
         }
     }

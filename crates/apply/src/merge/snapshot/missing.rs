@@ -1,10 +1,14 @@
 //! Deletes the keys that a snapshot lacks, unless the snapshot looks incomplete.
 
+use std::sync::Arc;
+
 use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter_record_batch;
+use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::{Code, Error, Result, Warning, WarningCode, hidden};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, hidden};
+use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_merge::snapshot::{presence_column, present};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
@@ -54,6 +58,52 @@ pub(crate) fn check_rejects(table: &TableView, rejects: &KeptBatches, events: u6
     Ok(())
 }
 
+/// Counts of current rows, by which a snapshot is checked.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Tally {
+    /// Rows of its scope.
+    rows: u64,
+    /// Those that it would delete.
+    missing: u64,
+    /// Rows of other scopes whose keys it has.
+    moved: u64,
+}
+
+impl Tally {
+    pub(crate) fn add(&mut self, other: Self) {
+        self.rows += other.rows;
+        self.missing += other.missing;
+        self.moved += other.moved;
+    }
+
+    /// Enforces `max_delete_fraction`.
+    ///
+    /// # Errors
+    /// `TOO_MANY_DELETES`.
+    pub(crate) fn check_fraction(self, spec: &TableSpec) -> Result<()> {
+        let Self { rows, missing, .. } = self;
+        let Some(limit) = spec.max_delete_fraction else {
+            return Ok(());
+        };
+        if missing == 0 || missing as f64 / rows as f64 <= limit {
+            return Ok(());
+        }
+        let message = format!(
+            "table {}: the snapshot would delete {missing} of {rows} rows, more than max_delete_fraction {limit}",
+            spec.name
+        );
+        let hint = "check that the export is complete, or raise max_delete_fraction with `tidegate table alter`";
+        Err(Error::new(Code::TooManyDeletes, message).with_hint(hint))
+    }
+
+    /// Warns of the snapshot's keys whose stored rows belong to another scope (R-P8). Both scopes may still have them.
+    pub(crate) fn scope_warning(self) -> Option<Warning> {
+        let message = "the snapshot has keys that belonged to another scope, and replaced those rows; unless they \
+                       moved, create the table with the scope's columns in `keys`";
+        (self.moved > 0).then(|| Warning::new(WarningCode::ScopeChanged, message).times(self.moved))
+    }
+}
+
 /// The rows that a snapshot deletes unless it has their keys.
 pub(crate) struct Missing<'a> {
     means: &'a SliceMeans,
@@ -64,14 +114,11 @@ pub(crate) struct Missing<'a> {
 impl<'a> Missing<'a> {
     /// # Errors
     /// Those of an invalid scope.
-    pub(crate) fn new(
-        means: &'a SliceMeans,
-        sequence: &'a SequenceBytes,
-        scope: Option<&str>,
-    ) -> Result<Self> {
+    pub(crate) fn new(means: &'a SliceMeans, scope: Option<&str>) -> Result<Self> {
+        let sequence = means.snapshot.as_ref();
         Ok(Self {
             means,
-            sequence,
+            sequence: sequence.ok_or_else(|| Error::internal("the batch is not a snapshot"))?,
             scope: Scope::new(scope, &means.table.layout)?,
         })
     }
@@ -89,80 +136,54 @@ impl<'a> Missing<'a> {
         Ok(&present(&self.means.table.layout, rows)? & &self.scope.contains(rows)?)
     }
 
-    /// Enforces `max_delete_fraction`.
+    /// Whether stored rows can be outside the snapshot's scope.
+    pub(crate) fn has_scope(&self) -> bool {
+        !self.scope.columns().is_empty()
+    }
+
+    /// Counts the rows of some files.
     ///
     /// # Errors
-    /// `TOO_MANY_DELETES`; storage failures.
-    pub(crate) async fn check_fraction(&self, seen: &DeadRows) -> Result<()> {
-        let (table, sequence) = (&self.means.table, self.sequence);
-        let spec = &table.resolved.spec;
-        let Some(limit) = spec.max_delete_fraction else {
-            return Ok(());
-        };
+    /// Storage failures.
+    pub(crate) async fn tally(&self, files: &[Arc<AddFile>], seen: &DeadRows) -> Result<Tally> {
+        let table = &self.means.table;
         let options = ReadOptions::live(projection(table, self.columns()));
-        let (mut rows, mut missing) = (0u64, 0u64);
-        let files: Vec<_> = table.snapshot.files.iter().collect();
+        let mut tally = Tally::default();
         for file in files {
             let seen = seen.of(&file.path)?.positions;
             let mut stream = read_file(&table.root, &table.schema, file, &options).await?;
             while let Some(batch) = stream.next_batch().await? {
                 let sequences = table.encoder.encode(batch.rows.column(0))?;
-                for row in self.candidates(&batch.rows)?.set_indices() {
+                let inside = self.scope.contains(&batch.rows)?;
+                for row in present(&table.layout, &batch.rows)?.set_indices() {
                     let is_seen = seen.contains(u64::from(batch.positions[row]));
-                    rows += 1;
-                    missing += u64::from(!is_seen && *sequences.row(row).data() < *sequence.0);
+                    if inside.value(row) {
+                        tally.rows += 1;
+                        tally.missing +=
+                            u64::from(!is_seen && *sequences.row(row).data() < *self.sequence.0);
+                    } else {
+                        tally.moved += u64::from(is_seen);
+                    }
                 }
             }
         }
-        if missing == 0 || missing as f64 / rows as f64 <= limit {
-            return Ok(());
-        }
-        let message = format!(
-            "table {}: the snapshot would delete {missing} of {rows} rows, more than max_delete_fraction {limit}",
-            spec.name
-        );
-        Err(Error::new(Code::TooManyDeletes, message)
-        .with_hint("check that the export is complete, or raise max_delete_fraction with `tidegate table alter`"))
+        Ok(tally)
     }
 
-    /// Warns of the snapshot's keys whose stored rows belong to another scope (R-P8). Both scopes may still have them.
+    /// Applies a delete at the snapshot's version to every unseen row of its scope in these files (R-P1, R-P8).
     ///
     /// # Errors
     /// Storage failures.
-    pub(crate) async fn check_moves(&self, seen: &DeadRows) -> Result<Option<Warning>> {
-        if self.scope.columns().is_empty() {
-            return Ok(None);
-        }
-        let (table, mut moved) = (&self.means.table, 0);
-        let options = ReadOptions::live(projection(table, self.columns()));
-        let files: Vec<_> = table.snapshot.files.iter().collect();
-        for file in files {
-            let seen = seen.of(&file.path)?.positions;
-            if seen.is_empty() {
-                continue;
-            }
-            let mut stream = read_file(&table.root, &table.schema, file, &options).await?;
-            while let Some(batch) = stream.next_batch().await? {
-                let outside = !&self.scope.contains(&batch.rows)?;
-                let outside = &outside & &present(&table.layout, &batch.rows)?;
-                let is_seen = |row: &usize| seen.contains(u64::from(batch.positions[*row]));
-                moved += outside.set_indices().filter(is_seen).count() as u64;
-            }
-        }
-        let message = "the snapshot has keys that belonged to another scope, and replaced those rows; unless they \
-                       moved, create the table with the scope's columns in `keys`";
-        Ok((moved > 0).then(|| Warning::new(WarningCode::ScopeChanged, message).times(moved)))
-    }
-
-    /// Applies a delete at the snapshot's version to every unseen row of its scope (R-P1, R-P8).
-    ///
-    /// # Errors
-    /// Storage failures.
-    pub(crate) async fn delete(&self, output: &mut AttemptOutput) -> Result<()> {
+    pub(crate) async fn delete(
+        &self,
+        files: Vec<Arc<AddFile>>,
+        seen: &DeadRows,
+        output: &mut AttemptOutput,
+    ) -> Result<()> {
         let (means, version) = (self.means, self.sequence);
         let table = &means.table;
-        let mut unseen = UnseenKeys::new(means, self.columns());
-        while let Some(rows) = unseen.next(&output.seen).await? {
+        let mut unseen = UnseenKeys::new(means, files, self.columns());
+        while let Some(rows) = unseen.next(seen).await? {
             let missing = self.candidates(&rows)?;
             check_unwritten(table, version, &rows, &missing)?;
             let rows = filter_record_batch(&rows, &BooleanArray::new(missing, None))

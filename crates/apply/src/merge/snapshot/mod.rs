@@ -3,7 +3,7 @@
 //! The rows of a snapshot are read as upserts at one sequence and shuffled like any events.
 //!
 //! - `mode: snapshot`: each slice drops the rows that equal the stored ones (`compare`) and marks the stored rows that it
-//!   saw. The composer then deletes the unseen ones (`missing`). `known_rows` drops most equal rows even earlier.
+//!   saw. A sweep then deletes the unseen ones (`missing`). `known_rows` drops most equal rows even earlier.
 //! - `mode: cdc`: a resync at position P is those upserts plus a truncate at P (`resync`). That removes the missing
 //!   keys and also suppresses their late events, so the result does not depend on arrival order.
 

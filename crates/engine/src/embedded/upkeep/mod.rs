@@ -19,10 +19,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
-use tidegate_apply::{Limits, TableCheck, VerifyWork, verify};
+use tidegate_apply::job::verify_on;
+use tidegate_apply::{Limits, TableCheck, VerifyWork};
 use tidegate_change::spec::{MaintenanceMode, TableSpec};
 use tidegate_change::{Code, Result};
-use tidegate_cluster::{Stores, VacuumReport};
+use tidegate_cluster::{JobKind, JobSize, LocalWorkers, Stores, VacuumReport, Workers, with_pool};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 use tokio::sync::Semaphore;
 
@@ -166,6 +167,19 @@ impl Reader {
         table: &'a str,
         options: &'a VerifyOptions,
     ) -> BoxFuture<'a, Result<TableCheck>> {
+        self.verify_on(table, options, &LocalWorkers)
+    }
+
+    /// Like [`Self::verify`], as tasks of these workers.
+    ///
+    /// # Errors
+    /// As [`Self::verify`], and failures of workers.
+    pub fn verify_on<'a>(
+        &'a self,
+        table: &'a str,
+        options: &'a VerifyOptions,
+        workers: &'a dyn Workers,
+    ) -> BoxFuture<'a, Result<TableCheck>> {
         Box::pin(async move {
             let mut looks = 1;
             loop {
@@ -182,7 +196,14 @@ impl Reader {
                         threads: None,
                     },
                 };
-                let check = verify(&work).await;
+                let size = JobSize {
+                    table,
+                    bytes: work.bytes(),
+                    kind: JobKind::Background,
+                };
+                let location = self.location(table)?;
+                let check =
+                    with_pool(workers, size, |pool| verify_on(&work, &location, pool)).await;
                 let check = check.map_err(|e| e.context(format!("table {table}")))?;
                 if check.differences_count == 0 || looks >= LOOKS_MAX {
                     return Ok(check);

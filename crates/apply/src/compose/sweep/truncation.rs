@@ -24,19 +24,21 @@ const BATCH_ROWS: usize = 64 << 10;
 /// Bytes that these take at most, about.
 const BATCH_BYTES: usize = 64 << 20;
 
-/// Applies the batch's truncates to all rows that its events left alone, file by file. `greatest` is that of the whole
-/// table, and `sources` are the source tables with truncates of their own.
+/// Drops the files whose rows all die, and returns those that must be read. `greatest` is the truncate of the whole table,
+/// and `sources` are the source tables with truncates of their own.
 ///
 /// # Errors
-/// Failures of storage.
-pub(crate) async fn sweep(
-    table: &Arc<TableView>,
+/// `CORRUPT` for a file with invalid statistics; disk failures.
+pub(super) fn select_files(
+    table: &TableView,
     rules: &MergeRules,
-    (greatest, sources): (Option<&SequenceBytes>, &[&String]),
+    greatest: Option<&SequenceBytes>,
+    sources: &[&String],
     output: &mut AttemptOutput,
-) -> Result<()> {
+) -> Result<Vec<Arc<AddFile>>> {
+    let mut selected = Vec::new();
     if matches!(rules.mode(), MergeMode::First | MergeMode::Once) {
-        return Ok(());
+        return Ok(selected);
     }
     let files: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
     // Rows that other engines added to an append table are not from the source.
@@ -53,10 +55,10 @@ pub(crate) async fn sweep(
             // The index learns it from the file's absence.
             output.drop_file(&file)?;
         } else if greatest.is_some() || may_have_sources(&file, sources) {
-            sweep_file(table, rules, &file, output).await?;
+            selected.push(file);
         }
     }
-    Ok(())
+    Ok(selected)
 }
 
 /// Whether a file's statistics allow rows of some source tables. A maximum may be a prefix of the true one.
@@ -71,21 +73,25 @@ fn may_have_sources(file: &AddFile, sources: &[&String]) -> bool {
     })
 }
 
-async fn sweep_file(
+/// Applies the batch's truncates to the rows of a file that its events have not `touched`.
+///
+/// # Errors
+/// Failures of storage.
+pub(super) async fn sweep_file(
     table: &TableView,
     rules: &MergeRules,
     file: &AddFile,
+    touched: &DeletionVector,
     output: &mut AttemptOutput,
 ) -> Result<()> {
     let path: Arc<str> = file.path.as_str().into();
-    let touched = output.dead.of(&path)?.positions;
     let mut options = ReadOptions::live(Arc::clone(&table.file_schema));
     options.batch_rows = BATCH_ROWS;
     options.batch_bytes = Some(BATCH_BYTES);
     let mut rows = read_file(&table.root, &table.schema, file, &options).await?;
     let files = OpenFiles::default();
     while let Some(batch) = rows.next_batch().await? {
-        let FileBatch { rows, positions } = without(batch, &touched)?;
+        let FileBatch { rows, positions } = without(batch, touched)?;
         let merged = truncate(rules, &rows)?;
         if merged.replaced.is_empty() {
             continue;

@@ -1,37 +1,29 @@
 //! One task of an export: the live rows of a key range, in order, as plain Parquet files.
 
+mod sink;
+
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, UInt64Array};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::array::{Array, BooleanArray, RecordBatch};
+use arrow::datatypes::SchemaRef;
 use futures::{TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
 use tidegate_query::output::plain_parquet;
 use tidegate_query::{ReadOptions, Rows, ScanUnit, Share, read_share};
 
+pub(crate) use self::sink::ExportSink;
+pub use self::sink::{EXPORT_MARKER, ExportStaging, StagedFile, export_file_name, export_schema};
 use super::key_map::sort_keys;
 use crate::events::ranges::key::KeyRange;
 use crate::resources::limits::Limits;
-use crate::resources::stage::{RowKind, Stage, rows_of};
 use crate::resources::threads::died;
 use crate::table::context::JobTable;
 
 /// Bytes that the rows of one file take in memory, at least and at most.
 const FILE_BYTES: (u64, u64) = (1 << 20, 512 << 20);
 const CONCURRENT_FILES_MAX: usize = 4;
-/// Bytes of a file in one row of the result.
-const PIECE_BYTES: usize = 1 << 20;
-
-/// The rows of an export: its files in order, each in pieces. The last piece of a file has the number of its rows.
-#[must_use]
-pub fn export_schema() -> SchemaRef {
-    Arc::new(Schema::new(vec![
-        Field::new("bytes", DataType::Binary, false),
-        Field::new("rows", DataType::UInt64, true),
-    ]))
-}
 
 /// What one task exports.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,6 +34,9 @@ pub struct ExportTask {
     pub caller_bytes: u64,
     /// Whether it writes a file even without rows, so that readers find the columns.
     pub needs_file: bool,
+    /// Set if a worker may write the files itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staging: Option<ExportStaging>,
 }
 
 /// A key range, and the positions of data files that may have its rows.
@@ -52,7 +47,7 @@ pub struct ExportShare {
 }
 
 impl ExportTask {
-    /// Stages the files, and returns the number of their rows.
+    /// Passes the files to `sink`, and returns the number of their rows.
     ///
     /// # Errors
     /// `EXPIRED` if vacuum has deleted the version's files; failures of storage.
@@ -60,7 +55,7 @@ impl ExportTask {
         &self,
         (table, writer): (&JobTable, u32),
         limits: &Limits,
-        stage: &mut Stage,
+        sink: &mut ExportSink<'_>,
     ) -> Result<u64> {
         let options = ReadOptions {
             order_by: Some(table.resolved.spec.order_columns()),
@@ -88,16 +83,7 @@ impl ExportTask {
         let files = files.map_ok(move |batches| encode(Arc::clone(&schema), batches));
         let (mut files, mut total) = (Box::pin(files.try_buffered(at_once)), 0);
         while let Some((bytes, rows)) = files.try_next().await? {
-            let mut pieces = bytes.chunks(PIECE_BYTES).peekable();
-            while let Some(piece) = pieces.next() {
-                let columns: Vec<ArrayRef> = vec![
-                    Arc::new(BinaryArray::from_iter_values([piece])),
-                    Arc::new(UInt64Array::from(vec![
-                        pieces.peek().is_none().then_some(rows),
-                    ])),
-                ];
-                stage.push(RowKind::Exported, rows_of(&export_schema(), columns)?)?;
-            }
+            sink.push(bytes.into(), rows).await?;
             total += rows;
         }
         Ok(total)

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use tidegate_change::{Code, Error, Result};
 
-use super::activity::Activity;
-use super::pool::{CallError, Peer, Pool};
+use crate::job::activity::Activity;
+use crate::job::pool::{CallError, Peer, Pool};
 
 /// A task that has failed on so many workers would fail on all.
 const FAILED_WORKERS_MAX: usize = 3;

@@ -3,6 +3,8 @@
 //! Each worker has a consecutive share of the tasks, so that it meets the same keys in every batch. An idle worker takes
 //! the last task of the longest share. When none is left, it repeats a task that has taken much longer than the others, or
 //! longer than the timeout. The first try continues, so a task that is merely long loses nothing.
+//!
+//! Pinned tasks run only on the worker that holds their input, and are not repeated.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,6 +24,9 @@ pub(super) struct Queue<W> {
     /// The duration and the weight of each finished task, fastest first for its weight.
     finished: Vec<(u64, u64)>,
     timeout_ms: u64,
+    is_pinned: bool,
+    /// Pinned tasks that have failed.
+    abandoned: Vec<usize>,
 }
 
 impl<W: Clone + Ord> Queue<W> {
@@ -40,6 +45,17 @@ impl<W: Clone + Ord> Queue<W> {
             running: BTreeMap::new(),
             finished: Vec::new(),
             timeout_ms: u64::MAX,
+            is_pinned: false,
+            abandoned: Vec::new(),
+        }
+    }
+
+    /// One task for each of these workers, which no other can take. A worker may be listed several times.
+    #[must_use]
+    pub(super) fn pinned(workers: &[W]) -> Self {
+        Self {
+            is_pinned: true,
+            ..Self::new(vec![1; workers.len()], workers)
         }
     }
 
@@ -91,12 +107,12 @@ impl<W: Clone + Ord> Queue<W> {
                     if *busy >= level.min(*slots) {
                         continue;
                     }
-                    let task = match is_own {
-                        true => self.shares.get_mut(worker).and_then(VecDeque::pop_front),
-                        false => self
-                            .steal()
+                    let task = if is_own || self.is_pinned {
+                        self.shares.get_mut(worker).and_then(VecDeque::pop_front)
+                    } else {
+                        self.steal()
                             .or_else(|| self.slowest(worker, now_ms))
-                            .or_else(|| self.overdue(worker, now_ms)),
+                            .or_else(|| self.overdue(worker, now_ms))
                     };
                     if let Some(task) = task {
                         *busy += 1;
@@ -131,10 +147,12 @@ impl<W: Clone + Ord> Queue<W> {
         Some(others)
     }
 
-    /// Ends a try without a result. The task waits again, unless another worker runs it or has finished it.
+    /// Ends a try without a result. The task waits again, unless it is pinned, or another worker runs it or has finished it.
     pub(super) fn fail(&mut self, task: usize, worker: &W) {
         let was_running = self.running.remove(&(task, worker.clone())).is_some();
-        if was_running && self.workers_of(task).next().is_none() {
+        if was_running && self.is_pinned {
+            self.abandoned.push(task);
+        } else if was_running && self.workers_of(task).next().is_none() {
             self.shares
                 .entry(worker.clone())
                 .or_default()
@@ -142,11 +160,12 @@ impl<W: Clone + Ord> Queue<W> {
         }
     }
 
-    /// Removes the tasks that wait, and returns them in order.
+    /// Removes the tasks that wait or are abandoned, and returns them in order.
     pub(super) fn take_waiting(&mut self) -> Vec<usize> {
         let mut tasks: Vec<usize> = std::mem::take(&mut self.shares)
             .into_values()
             .flatten()
+            .chain(self.abandoned.drain(..))
             .collect();
         tasks.sort_unstable();
         tasks
@@ -258,6 +277,19 @@ mod tests {
         assert!(queue.hanging(0, &'b', 200).is_empty());
         assert_eq!(queue.assign(&three, 202), [(0, 'c')]);
         assert_eq!(queue.finish(0, &'a', 300), Some(vec!['b', 'c']));
+    }
+
+    #[test]
+    fn a_pinned_task_is_neither_taken_over_nor_repeated() {
+        let mut queue = Queue::pinned(&['b', 'a', 'b']);
+        assert_eq!(queue.assign(&WORKERS, 0), [(1, 'a'), (0, 'b')]);
+        queue.finish(1, &'a', 1);
+        assert_eq!(queue.assign(&WORKERS, 9_000), []);
+        queue.fail(0, &'b');
+        assert_eq!(queue.assign(&WORKERS, 9_000), [(2, 'b')]);
+        queue.finish(2, &'b', 9_001);
+        assert!(queue.is_empty());
+        assert_eq!(queue.take_waiting(), [0]);
     }
 
     #[test]

@@ -1,0 +1,306 @@
+//! Runs the tasks of a job's phases, and yields at most one result for each.
+//!
+//! - [`Job`] holds what outlives a phase: the table, the numbers of tries, and what is known of the workers;
+//! - `phase` is the loop that starts and repeats tries, and `calls` runs one of them;
+//! - `queue` decides which worker runs which task, and `retries` what follows a failure;
+//! - `board` sums the progress of the tasks.
+
+mod board;
+mod calls;
+mod phase;
+mod queue;
+mod retries;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tidegate_change::{AttemptId, Code, Error, Result};
+use tidegate_delta::actions::{Action, to_bytes};
+
+use self::calls::Call;
+pub(super) use self::phase::Phase;
+use self::retries::FailedTries;
+use super::activity::Activity;
+use super::pool::{Capacity, Peer, Pool};
+use super::runner::Runner;
+use super::task::{Order, Outcome, TableAt, Task, TaskSource};
+use crate::resources::observer::BatchProgress;
+use crate::resources::spill::SpillDirectory;
+use crate::resources::stage::Stage;
+use crate::table::context::{COORDINATOR, JobTable, WRITERS_MAX};
+use crate::work::{PhaseMeans, SourceFile};
+
+/// At most one worker in this many is left out of a job because it is slow.
+const WORKERS_PER_SLOW: usize = 4;
+
+/// One job, on the node that coordinates it.
+#[derive(Debug)]
+pub(super) struct Job {
+    pool: Option<Arc<dyn Pool>>,
+    /// Workers that the job's input is worth.
+    workers_max: usize,
+    /// This node, if workers may fetch sources from it.
+    here: Option<Peer>,
+    pub(super) local: Arc<Runner>,
+    pub(super) means: PhaseMeans,
+    attempt: AttemptId,
+    table: Option<JobTable>,
+    table_at: Option<Arc<TableAt>>,
+    /// Workers whose task finished first on a worker that started it later.
+    overtaken: Mutex<BTreeSet<Peer>>,
+    /// The workers as the pool last named any, by which phases are planned while the job waits for one to return.
+    last_workers: Mutex<Vec<(Peer, Capacity)>>,
+    /// The worker of each try whose result counts, by its number.
+    holders: Mutex<BTreeMap<u32, Option<Peer>>>,
+    /// The failures of a batch's only merge. Each of its tries is a phase, because its input must be read again.
+    only_merge: Mutex<FailedTries>,
+    next_number: AtomicU32,
+    next_writer: Arc<AtomicU32>,
+}
+
+/// The result of a task that counts.
+#[derive(Debug)]
+pub(super) struct Done {
+    /// Its position in the phase.
+    pub task: usize,
+    /// None for this process.
+    pub worker: Option<Peer>,
+    /// The number of the try.
+    pub number: u32,
+    pub outcome: Outcome,
+    pub rows: Stage,
+}
+
+/// What the workers of a job take together.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Width {
+    /// Concurrent tasks.
+    pub slots: usize,
+    /// The least memory of a task.
+    pub task_bytes: u64,
+    /// Bytes of input that are worth a worker.
+    pub bytes_per_worker: u64,
+}
+
+impl Job {
+    /// A job on so many bytes of input, which reads these sources and no table.
+    pub(super) fn new(
+        pool: Option<Arc<dyn Pool>>,
+        (attempt, means): (AttemptId, PhaseMeans),
+        sources: &[SourceFile],
+        bytes: u64,
+    ) -> Self {
+        let worth = pool
+            .as_ref()
+            .map(|pool| bytes.div_ceil(pool.bytes_per_worker().max(1)));
+        Self {
+            workers_max: usize::try_from(worth.unwrap_or(1).max(1)).unwrap_or(usize::MAX),
+            here: pool.as_ref().map(|pool| pool.serve(sources)),
+            local: Runner::of_coordinator(sources),
+            pool,
+            means,
+            attempt,
+            table: None,
+            table_at: None,
+            overtaken: Mutex::default(),
+            last_workers: Mutex::default(),
+            holders: Mutex::default(),
+            only_merge: Mutex::default(),
+            next_number: AtomicU32::new(0),
+            next_writer: Arc::new(AtomicU32::new(COORDINATOR + 1)),
+        }
+    }
+
+    /// The same job on a committed version of a table.
+    pub(super) fn on(mut self, table: &JobTable) -> Self {
+        self.table_at = self.pool.as_ref().map(|_| Arc::new(TableAt::of(table)));
+        self.table = Some(table.clone());
+        self
+    }
+
+    /// A part of the same attempt that reads so many bytes of the table, and has workers of its own.
+    pub(super) fn part(&self, pool: Option<Arc<dyn Pool>>, table: &JobTable, bytes: u64) -> Self {
+        Self {
+            next_writer: Arc::clone(&self.next_writer),
+            ..Self::new(pool, (self.attempt, self.means.clone()), &[], bytes).on(table)
+        }
+    }
+
+    /// Tells the workers to drop what they hold for it.
+    pub(super) async fn end(&self) {
+        if let Some(pool) = &self.pool {
+            pool.end().await;
+        }
+    }
+
+    /// Lets later tasks see the next version. Workers get its `definition`; tasks name their files themselves.
+    ///
+    /// # Errors
+    /// `INTERNAL` if the actions cannot be serialized.
+    pub(super) fn advance(&mut self, next: &JobTable, definition: &[Action]) -> Result<()> {
+        if let Some(table) = &mut self.table_at {
+            let table = Arc::make_mut(table);
+            table.pending = Some(String::from_utf8_lossy(&to_bytes(definition)?).into_owned());
+            table.resolved = next.resolved.clone();
+        }
+        self.table = Some(next.clone());
+        Ok(())
+    }
+
+    /// What its workers take; None if its tasks run in this process.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if all workers are lost.
+    pub(super) fn width(&self) -> Result<Option<Width>> {
+        let Some(pool) = &self.pool else {
+            return Ok(None);
+        };
+        let mut workers = self.expected_workers(&**pool)?;
+        workers.truncate(self.workers_max);
+        let capacities = || workers.iter().map(|(_, capacity)| capacity);
+        Ok(Some(Width {
+            slots: capacities().map(|own| own.slots).sum::<usize>().max(1),
+            task_bytes: capacities()
+                .map(|own| own.task_bytes)
+                .min()
+                .unwrap_or_default(),
+            bytes_per_worker: pool.bytes_per_worker().max(1),
+        }))
+    }
+
+    /// The number of processes that run its tasks.
+    ///
+    /// # Errors
+    /// As [`Self::width`].
+    pub(super) fn worker_count(&self) -> Result<usize> {
+        let Some(pool) = &self.pool else {
+            return Ok(1);
+        };
+        Ok(self.expected_workers(&**pool)?.len().min(self.workers_max))
+    }
+
+    /// A source, as its tasks reach it.
+    pub(super) fn source(&self, number: u32, source: &SourceFile) -> TaskSource {
+        TaskSource::new(number, source, self.here.as_ref())
+    }
+
+    /// Gives up a worker and what it holds.
+    ///
+    /// # Errors
+    /// `error`, if the job must not continue without it.
+    pub(super) fn lose(&self, worker: &Peer, error: Error) -> Result<()> {
+        match &self.pool {
+            Some(pool) => pool.lose(worker, error),
+            None => Err(error),
+        }
+    }
+
+    pub(super) fn is_lost(&self, worker: &Peer) -> bool {
+        self.pool.as_ref().is_some_and(|pool| pool.is_lost(worker))
+    }
+
+    /// Starts a phase, whose tasks are all pinned or all free. If `progress` is given, the job's observer sees the tasks advance from there.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if all workers are lost.
+    pub(super) fn start(
+        &self,
+        tasks: Vec<Task>,
+        progress: Option<BatchProgress>,
+    ) -> Result<Phase<'_>> {
+        if let Some(first) = tasks.first() {
+            log_phase(first.name(), tasks.len());
+        }
+        Phase::new(self, tasks, progress)
+    }
+
+    /// Runs tasks without rows, and returns their outcomes in order.
+    ///
+    /// # Errors
+    /// The first failure of a task.
+    pub(super) async fn run_all(&self, tasks: Vec<Task>) -> Result<Vec<Outcome>> {
+        let (mut phase, mut outcomes) = (self.start(tasks, None)?, BTreeMap::new());
+        while let Some(done) = phase.next().await? {
+            outcomes.insert(done.task, done.outcome);
+        }
+        Ok(outcomes.into_values().collect())
+    }
+
+    /// Runs a short task without rows in this process, outside any phase.
+    ///
+    /// # Errors
+    /// Its failure.
+    pub(super) async fn run_here(&self, task: Task) -> Result<Outcome> {
+        let call = Call {
+            task: 0,
+            order: self.order(task)?,
+            watcher: None,
+        };
+        Ok(call.run_here(self).await?.outcome)
+    }
+
+    /// An empty stage for rows that this node gathers.
+    pub(super) fn stage(&self) -> Stage {
+        let limits = &self.means.limits;
+        Stage::new(limits, &SpillDirectory::new(limits, self.attempt))
+    }
+
+    /// Numbers a try.
+    fn order(&self, task: Task) -> Result<Order> {
+        let writers = task.writes_files().into();
+        let writer = self.next_writer.fetch_add(writers, Ordering::Relaxed);
+        if writer >= WRITERS_MAX && self.pool.is_some() {
+            // Only repeated tasks use up the numbers, so another attempt can succeed.
+            let message = "too many tasks of the job were repeated";
+            return Err(Error::new(Code::Unavailable, message));
+        }
+        Ok(Order {
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
+            writer,
+            attempt: self.attempt,
+            table: self.table_at.clone().filter(|_| task.needs_table()),
+            task,
+        })
+    }
+
+    /// The pool's workers, or the last ones while it has none. Never empty.
+    fn expected_workers(&self, pool: &dyn Pool) -> Result<Vec<(Peer, Capacity)>> {
+        let workers = pool.workers()?;
+        let mut last = locked(&self.last_workers);
+        if !workers.is_empty() {
+            *last = workers;
+        }
+        if last.is_empty() {
+            return Err(Error::new(Code::Unavailable, "the cluster has no worker"));
+        }
+        Ok(last.clone())
+    }
+
+    /// The workers that get tasks, with their slots. Slow ones get none, as long as they are the exception.
+    fn slots(&self, mut workers: Vec<(Peer, Capacity)>, limit: usize) -> Vec<(Peer, usize)> {
+        let overtaken = locked(&self.overtaken);
+        if overtaken.len() * WORKERS_PER_SLOW <= workers.len() {
+            workers.retain(|(worker, _)| !overtaken.contains(worker));
+        }
+        let workers = workers.into_iter().take(limit);
+        workers
+            .map(|(worker, capacity)| (worker, capacity.slots.max(1)))
+            .collect()
+    }
+}
+
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reports and logs the start of a phase, by which a benchmark tells work in sequence from work in parallel.
+pub(super) fn log_phase(phase: &'static str, tasks: usize) {
+    Activity::begin_phase(phase, tasks);
+    tracing::debug!(target: "tidegate_apply::job", phase, tasks, "phase started");
+}
+
+/// The error for an outcome of another kind of task.
+pub(super) fn unexpected() -> Error {
+    Error::internal("a worker returned the result of another task")
+}

@@ -1,0 +1,169 @@
+//! Compares the key index with the table (invariant 4).
+//!
+//! Files are ordered by key and the index by hash, so no task has both sides of a key. Each side is summed up in any order
+//! instead. A tombstone counts only if the index points to it. Otherwise the index must point to a row or to a later
+//! tombstone, and equal checksums prove that this exists. A tombstone below a truncate may also have no entry.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::AsArray;
+use arrow::datatypes::Int64Type;
+use futures::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+use tidegate_change::{Error, Result};
+use tidegate_delta::dv::DeletionVector;
+use tidegate_index::{Checksum, Difference, FileRef, Location, Position};
+
+use super::{Findings, TableCheck, is_finding, truncated};
+use crate::maintenance::index_rebuild::{self, IndexTask};
+use crate::resources::limits::Limits;
+use crate::resources::spill::SpillDirectory;
+use crate::table::{TableView, state_files};
+
+/// Positions by state file.
+type Purged = HashMap<Arc<str>, DeletionVector>;
+
+/// One of several equal shares of the index's hashes, and of the state files.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct IndexShare {
+    pub(crate) number: usize,
+    pub(crate) count: usize,
+}
+
+impl IndexShare {
+    pub(super) async fn run(self, table: &TableView, findings: &mut Findings) -> Result<()> {
+        let purged = purged_places(table).await?;
+        let presence = table.presence_of();
+        let is_forgotten = |file: &FileRef, row| is_purged(&purged, file, row);
+        findings.indexed = Checksum::of_index(
+            &table.index,
+            self.number,
+            self.count,
+            &presence,
+            &is_forgotten,
+        )
+        .await?;
+        let start = |number: usize| table.states.files.len() * number / self.count;
+        sum_tombstones(
+            table,
+            start(self.number)..start(self.number + 1),
+            &purged,
+            findings,
+        )
+        .await
+    }
+}
+
+/// Adds the current tombstones of some state files to the checksum, and checks that the others are superseded.
+async fn sum_tombstones(
+    table: &TableView,
+    share: Range<usize>,
+    purged: &Purged,
+    findings: &mut Findings,
+) -> Result<()> {
+    let states = &table.states.files;
+    let ages: HashMap<&str, usize> = states
+        .iter()
+        .map(|file| file.path.as_str())
+        .zip(0..)
+        .collect();
+    let invalid = || Error::internal("invalid share of an index");
+    let task = IndexTask {
+        files: Vec::new(),
+        states: states.get(share).ok_or_else(invalid)?.to_vec(),
+        shard: None,
+    };
+    let presence = table.presence_of();
+    let mut parts = task.keys(table, 1).boxed();
+    while let Some(part) = parts.try_next().await? {
+        let located = table.index.locate(&part.hashes, &presence).await?;
+        let age = ages.get(&*part.file.path);
+        let truncated = truncated::positions(table, &part.file.path).await?;
+        let mut current = Vec::new();
+        for ((hash, position), location) in part
+            .hashes
+            .into_iter()
+            .zip(part.rows)
+            .zip(located.locations)
+        {
+            match location {
+                Location::Live { .. } => {}
+                Location::Absent => findings.has_mismatch |= !truncated.contains(position.into()),
+                Location::Tombstone { file, row } => {
+                    let file = &located.files[file as usize];
+                    let indexed = (ages.get(&*file.path), row);
+                    findings.has_mismatch |=
+                        indexed < (age, position) || is_purged(purged, file, row);
+                    if indexed == (age, position) {
+                        current.push((hash, position));
+                    }
+                }
+            }
+        }
+        findings.stored.add_rows(&part.file, current);
+    }
+    Ok(())
+}
+
+/// Sorts all keys of the table by hash, and lists those on which the index differs.
+pub(super) async fn compare(table: &TableView, limits: &Limits) -> Result<TableCheck> {
+    let directory = SpillDirectory::new(limits, table.attempt);
+    let spill = index_rebuild::sorting_place(limits, &directory)?;
+    let rows = index_rebuild::rows_of(table);
+    let presence = table.presence_of();
+    let mut forgotten = purged_places(table).await?;
+    for file in &table.states.files {
+        let truncated = truncated::positions(table, &file.path).await?;
+        forgotten
+            .entry(file.path.as_str().into())
+            .or_default()
+            .merge(&truncated);
+    }
+    let is_forgotten = |position: &Position| is_purged(&forgotten, &position.file, position.row);
+    let mut check = TableCheck::default();
+    match tidegate_index::verify(&table.index, rows, spill, &presence, &is_forgotten).await {
+        Ok(report) => {
+            check.rows = Some(report.live);
+            check.tombstones = Some(report.tombstones);
+            check.differences = report.differences.iter().map(describe).collect();
+            check.differences_count = report.difference_count;
+        }
+        Err(error) if is_finding(&error) => check.differ(error.to_string()),
+        Err(error) => return Err(error),
+    }
+    Ok(check)
+}
+
+fn is_purged(purged: &Purged, file: &FileRef, row: u32) -> bool {
+    purged
+        .get(&file.path)
+        .is_some_and(|rows| rows.contains(u64::from(row)))
+}
+
+/// Purged tombstones in files that hold others too (R-G2), by file.
+async fn purged_places(table: &TableView) -> Result<Purged> {
+    let mut purged = HashMap::new();
+    let Some(before) = table.progress.purged_before_ms else {
+        return Ok(purged);
+    };
+    let files = table.states.files.iter();
+    for file in files.filter(|file| file.arrived_min_ms < before) {
+        let arrived = state_files::read_arrivals(&table.root, &file.path).await?;
+        let arrived = (0u32..).zip(arrived.as_primitive::<Int64Type>().values());
+        let gone = arrived.filter(|(_, ms)| **ms < before).map(|(row, _)| row);
+        let gone = DeletionVector::from_positions(gone);
+        purged.insert(Arc::from(file.path.as_str()), gone);
+    }
+    Ok(purged)
+}
+
+fn describe(difference: &Difference) -> String {
+    let place = |position: &Option<Position>| match position {
+        Some(position) => format!("row {} of {}", position.row, position.file.path),
+        None => "nowhere".to_owned(),
+    };
+    let (table, index) = (place(&difference.table), place(&difference.index));
+    format!("index mismatch for a key: table: {table}; index: {index}")
+}
