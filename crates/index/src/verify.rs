@@ -68,7 +68,7 @@ impl VerifyReport {
 
 /// Compares an index with the rows of its table version, given as for [`crate::rebuild`].
 ///
-/// `is_forgotten` tells places that the table counts no more though their file is there: the index may name them.
+/// `is_forgotten` identifies tombstones that are still stored but have no effect. Either side may lack them.
 ///
 /// # Errors
 /// `CORRUPT` when two live rows have one key or the index's bytes are damaged, and as
@@ -90,9 +90,12 @@ pub async fn verify(
             (Some(one), None) | (None, Some(one)) => one.entry.hash,
             (None, None) => return Ok(report),
         };
-        let found = table.take(left, hash, &|_| Presence::Present)?;
-        let claimed = index.take(right, hash, presence)?;
-        let claimed = claimed.filter(|position| !is_forgotten(position));
+        let mut found = table.take(left, hash, &|_| Presence::Present)?;
+        let mut claimed = index.take(right, hash, presence)?;
+        if found != claimed {
+            found = found.filter(|position| !is_forgotten(position));
+            claimed = claimed.filter(|position| !is_forgotten(position));
+        }
         if let Some(position) = &found {
             report.count(position);
         }
