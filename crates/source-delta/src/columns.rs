@@ -70,27 +70,17 @@ pub(crate) async fn follow(
         }
         return Ok(());
     }
-    let alter = |spec: TableSpec| Box::pin(sink.tables().alter_table(table, spec));
     for name in &changes.dropped {
-        let stored = sink.resolved(table).await?;
-        // In a retry, the name may already belong to a column that this version renamed.
-        let is_reused = (renames.iter())
-            .any(|(from, to)| to == name && stored.former_names().any(|(own, _)| own == from));
-        if let Some(column) = column_of(&stored, name).filter(|_| !is_reused) {
-            let mut spec = stored.spec;
-            spec.drop_column(&column);
-            alter(spec).await?;
-        }
+        sink.alter(table, &|stored| Ok(dropping(stored, name, &renames)))
+            .await?;
     }
     for (from, to) in &renames {
-        if let Some(spec) = renaming(sink.resolved(table).await?, from, to) {
-            alter(spec).await?;
-        }
+        sink.alter(table, &|stored| Ok(renaming(stored, from, to)))
+            .await?;
     }
     for name in &changes.added {
-        if let Some(spec) = adding_again(&sink.resolved(table).await?, name, schema)? {
-            alter(spec).await?;
-        }
+        sink.alter(table, &|stored| adding_again(stored, name, schema))
+            .await?;
     }
     Ok(())
 }
@@ -129,33 +119,46 @@ fn column_of(stored: &ResolvedSpec, name: &str) -> Option<String> {
     Some(stored.find_column(name)?.column.name.clone())
 }
 
-fn renaming(stored: ResolvedSpec, from: &str, to: &str) -> Option<TableSpec> {
-    let column = column_of(&stored, from).filter(|column| column != to)?;
-    let mut spec = stored.spec;
+fn dropping(stored: &ResolvedSpec, name: &str, renames: &[(String, String)]) -> TableSpec {
+    let mut spec = stored.spec.clone();
+    // In a retry, the name may already belong to a column that this version renamed.
+    let is_reused = (renames.iter())
+        .any(|(from, to)| to == name && stored.former_names().any(|(former, _)| former == from));
+    if let Some(column) = column_of(stored, name).filter(|_| !is_reused) {
+        spec.drop_column(&column);
+    }
+    spec
+}
+
+fn renaming(stored: &ResolvedSpec, from: &str, to: &str) -> TableSpec {
+    let mut spec = stored.spec.clone();
+    let Some(column) = column_of(stored, from).filter(|column| column != to) else {
+        return spec;
+    };
     match spec.source.columns.remove(from) {
         // The name that the user chose stays.
         Some(chosen) => drop(spec.source.columns.insert(to.to_owned(), chosen)),
         None => spec.rename_column(&column, to),
     }
-    Some(spec)
+    spec
 }
 
 /// The target ignores a dropped name and redirects a former one, until it is declared again.
-fn adding_again(stored: &ResolvedSpec, name: &str, schema: &Schema) -> Result<Option<TableSpec>> {
+fn adding_again(stored: &ResolvedSpec, name: &str, schema: &Schema) -> Result<TableSpec> {
     let own = stored.spec.source.columns.get(name).map_or(name, |own| own);
     let mut former = stored.former_names();
     let is_retired = stored.is_dropped(own) || former.any(|(old, _)| old.eq_ignore_ascii_case(own));
     let Some((_, field)) = schema.fields().find(name).filter(|_| is_retired) else {
-        return Ok(None);
+        return Ok(stored.spec.clone());
     };
-    Ok(Some(stored.declaring(ColumnSpec {
+    Ok(stored.declaring(ColumnSpec {
         name: own.to_owned(),
         type_name: types::type_name(field.data_type())?,
         default: None,
         encoding: None,
         scale: None,
         format: None,
-    })))
+    }))
 }
 
 fn not_followed(table: &str, column: &str, to: Option<&String>) -> Warning {

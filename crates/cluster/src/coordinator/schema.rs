@@ -23,7 +23,7 @@ use crate::metadata::{
     TableStatus,
 };
 
-/// Computes a table's next spec from its current one.
+/// Computes a table's next spec from its current one. After a lost response, the current one may be its own result.
 pub type DeriveSpec<'a> = dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync + 'a;
 
 impl Coordinator {
@@ -223,6 +223,8 @@ impl Coordinator {
     pub fn drop_table<'a>(&'a self, name: &'a str, keep_files: bool) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (id, _) = self.table_named(name).await?;
+            // ORDER: a batch job may be waiting for an erasure, which also stops the background.
+            let _no_job = self.job_locks.of(&id).lock_owned().await;
             let _quiet = self.background.stop(&id).await;
             let lock = self.locks.of(&id);
             let _working = lock.lock().await;

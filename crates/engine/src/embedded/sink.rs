@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
 use tidegate_change::{BatchResult, Error, Result, TableSpec};
-use tidegate_cluster::coordinator::ViewCounts;
+use tidegate_cluster::coordinator::{DeriveSpec, Replacement, ViewCounts};
 use tidegate_cluster::metadata::{
     BatchKey, ChangePipeline, Entry, NodeId, OffsetRange, Outcome, PipelineChange, State, TableId,
 };
@@ -54,7 +54,7 @@ pub struct TableBatch {
     /// Set if the events are a snapshot.
     pub snapshot: Option<tidegate_change::Snapshot>,
     /// The table's new definition, if the events replace all its rows.
-    pub replacement: Option<Box<TableSpec>>,
+    pub replacement: Option<Box<Replacement>>,
     /// What the expectations of views found in the events.
     pub view_counts: ViewCounts,
 }
@@ -185,6 +185,24 @@ impl Sink {
         })
     }
 
+    /// Alters a table as [`Embedded::alter_table_with`] does, but waits for no other writer if `derive` changes nothing.
+    ///
+    /// # Errors
+    /// Those of [`Embedded::alter_table_with`].
+    pub fn alter<'a>(
+        &'a self,
+        table: &'a str,
+        derive: &'a DeriveSpec<'a>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let stored = self.resolved(table).await?;
+            if derive(&stored)? != stored.spec {
+                self.embedded.alter_table_with(table, derive).await?;
+            }
+            Ok(())
+        })
+    }
+
     /// Opens a location in the lake.
     ///
     /// # Errors
@@ -261,6 +279,7 @@ impl Sink {
                 offsets: batch.offsets,
                 snapshot: batch.snapshot,
                 view_counts: batch.view_counts,
+                arrival: None,
                 editor: None,
                 replacement: batch.replacement,
                 dry_run: false,

@@ -68,15 +68,23 @@ pub(crate) async fn alter(
 }
 
 async fn rename(sink: &Sink, table: &str, from: &str, to: &str) -> Result<()> {
-    if from != to {
-        let stored = sink.resolved(table).await?;
-        check_evolution(&stored)?;
+    if from == to {
+        return Ok(());
+    }
+    let before = sink.resolved(table).await?;
+    let derive = |stored: &ResolvedSpec| {
+        let has_lost_name = before.column(from).is_some() && stored.column(from).is_none();
+        if has_lost_name && stored.column(to).is_some() {
+            // An earlier try, or a writer ahead of this one, has renamed it.
+            return Ok(stored.spec.clone());
+        }
+        check_evolution(stored)?;
         let mut next = stored.changing(from, Some(to))?;
         // The source's field of that name, if it returns, is another column.
         next.source.columns.clone_from(&stored.spec.source.columns);
-        Box::pin(sink.tables().alter_table(table, next)).await?;
-    }
-    Ok(())
+        Ok(next)
+    };
+    sink.alter(table, &derive).await
 }
 
 pub(super) fn check_evolution(stored: &ResolvedSpec) -> Result<()> {
@@ -122,20 +130,19 @@ async fn exclude_new_columns(
     if excluded.is_empty() {
         return Ok(());
     }
-    let stored = sink.resolved(table).await?;
-    let mut spec = stored.spec.clone();
-    for ColumnSpec { name, .. } in columns {
-        let is_named = excluded.iter().any(|own| own.eq_ignore_ascii_case(name));
-        if is_named && stored.find_column(name).is_none() && !is_excluded(&spec, name) {
-            spec.except_column_list
-                .get_or_insert_default()
-                .push(name.clone());
+    let derive = |stored: &ResolvedSpec| {
+        let mut spec = stored.spec.clone();
+        for ColumnSpec { name, .. } in columns {
+            let is_named = excluded.iter().any(|own| own.eq_ignore_ascii_case(name));
+            if is_named && stored.find_column(name).is_none() && !is_excluded(&spec, name) {
+                spec.except_column_list
+                    .get_or_insert_default()
+                    .push(name.clone());
+            }
         }
-    }
-    if spec != stored.spec {
-        Box::pin(sink.tables().alter_table(table, spec)).await?;
-    }
-    Ok(())
+        Ok(spec)
+    };
+    sink.alter(table, &derive).await
 }
 
 fn widened_warning(table: &str, column: String) -> Warning {
@@ -190,17 +197,16 @@ pub(super) fn can_become(spec: &TableSpec, known: &DataType, wanted: &DataType) 
 
 /// Maps each field that has a renamed column's former name to itself, so that the next batch adds it as a new column.
 async fn release_names(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Result<()> {
-    let stored = sink.resolved(table).await?;
-    let mut spec = stored.spec.clone();
-    for ColumnSpec { name, .. } in columns {
-        if stored.find_column(name).is_none() && !is_added_by_batch(&stored, name) {
-            spec.source.columns.insert(name.clone(), name.clone());
+    let derive = |stored: &ResolvedSpec| {
+        let mut spec = stored.spec.clone();
+        for ColumnSpec { name, .. } in columns {
+            if stored.find_column(name).is_none() && !is_added_by_batch(stored, name) {
+                spec.source.columns.insert(name.clone(), name.clone());
+            }
         }
-    }
-    if spec != stored.spec {
-        Box::pin(sink.tables().alter_table(table, spec)).await?;
-    }
-    Ok(())
+        Ok(spec)
+    };
+    sink.alter(table, &derive).await
 }
 
 pub(super) fn check_names(columns: &[ColumnSpec]) -> Result<()> {
@@ -249,10 +255,15 @@ pub(crate) async fn drop_columns(
     stored: &ResolvedSpec,
     names: &[String],
 ) -> Result<()> {
-    let (table, mut spec) = (&stored.spec.name, stored.spec.clone());
+    let derive = |current: &ResolvedSpec| without_columns(current, names);
+    sink.alter(&stored.spec.name, &derive).await
+}
+
+fn without_columns(stored: &ResolvedSpec, names: &[String]) -> Result<TableSpec> {
+    let mut spec = stored.spec.clone();
     // No copy moves the values of a renamed column there.
     let is_merged_log = spec.mode == TableMode::Append && is_merged(&spec);
-    for name in names {
+    for name in names.iter().filter(|name| stored.column(name).is_some()) {
         if is_plain(&spec) && !is_merged_log {
             spec.drop_column(name);
         } else {
@@ -270,9 +281,8 @@ pub(crate) async fn drop_columns(
     }
     if spec != stored.spec {
         check_evolution(stored)?;
-        Box::pin(sink.tables().alter_table(table, spec)).await?;
     }
-    Ok(())
+    Ok(spec)
 }
 
 /// Returns the widened columns. One that comes back with another type returns to `column_list` if it was `selected`.
@@ -282,8 +292,21 @@ async fn declare_columns(
     columns: Vec<ColumnSpec>,
     selected: Option<Vec<String>>,
 ) -> Result<Vec<String>> {
-    let mut widened = Vec::new();
-    let stored = sink.resolved(table).await?;
+    let before = sink.resolved(table).await?;
+    let derive = |stored: &ResolvedSpec| with_declared(stored, &columns, selected.as_deref());
+    sink.alter(table, &derive).await?;
+    let widened = columns.into_iter().filter(|column| {
+        let known = before.column(&column.name);
+        known.is_some_and(|known| known.column.type_name != column.type_name)
+    });
+    Ok(widened.map(|column| column.name).collect())
+}
+
+fn with_declared(
+    stored: &ResolvedSpec,
+    columns: &[ColumnSpec],
+    selected: Option<&[String]>,
+) -> Result<TableSpec> {
     let mut declared: Vec<_> = stored
         .columns
         .iter()
@@ -292,26 +315,20 @@ async fn declare_columns(
     declared.iter_mut().for_each(|own| own.default = None);
     let (before, mut spec) = (declared.clone(), stored.spec.clone());
     for column in columns {
-        if let Some((list, selected)) = spec.column_list.as_mut().zip(selected.as_ref())
+        if let Some((list, selected)) = spec.column_list.as_mut().zip(selected)
             && selected.contains(&column.name)
             && !list.contains(&column.name)
         {
             list.push(column.name.clone());
         }
         match declared.iter_mut().find(|own| own.name == column.name) {
-            Some(own) => {
-                widened.extend((own.type_name != column.type_name).then(|| own.name.clone()));
-                *own = column;
-            }
-            None => declared.push(column),
+            Some(known) => known.clone_from(column),
+            None => declared.push(column.clone()),
         }
     }
     if declared != before {
-        check_evolution(&stored)?;
+        check_evolution(stored)?;
     }
     spec.schema = Some(declared);
-    if spec != stored.spec {
-        Box::pin(sink.tables().alter_table(table, spec)).await?;
-    }
-    Ok(widened)
+    Ok(spec)
 }

@@ -14,9 +14,10 @@ use tidegate_change::spec::{
     TableMode,
 };
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
+use tidegate_cluster::coordinator::Replacement;
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
 use tidegate_stream::session::Session;
-use tidegate_stream::spec::{invalid, is_merged, is_plain};
+use tidegate_stream::spec::{Target, invalid, is_merged, is_plain};
 
 pub(crate) use self::columns::{alter, drop_columns, grow, unused_columns};
 
@@ -153,7 +154,7 @@ pub(crate) async fn begin_atomic_copy(
     if matches!(change, Change::Rows) {
         return Ok(None);
     }
-    let spec = replacing_spec(session, &stored, layout)?;
+    let spec = replacement(session, table, layout)?.spec_after(&stored)?;
     if let Change::Definition(change) = change {
         session.warn(Some(table), replaced_warning(&change)).await?;
     }
@@ -167,11 +168,16 @@ pub(crate) async fn end_atomic_copy(
     table: &str,
     layout: &Layout,
     has_events: bool,
-) -> Result<Option<TableSpec>> {
+) -> Result<Option<Replacement>> {
     let stored = session.host.sink.resolved(table).await?;
     match change_of(session, &stored, layout)? {
         Change::Rows => Ok(None),
-        _ if is_plain(&stored.spec) => replacing_spec(session, &stored, layout).map(Some),
+        _ if is_plain(&stored.spec) => {
+            let replacement = replacement(session, table, layout)?;
+            // An invalid spec fails here, before the table joins a commit with others.
+            replacement.spec_after(&stored)?;
+            Ok(Some(replacement))
+        }
         _ => {
             let new_columns = match has_events {
                 true => NewColumns::WithRows,
@@ -215,11 +221,24 @@ fn unfilled_warnings(stored: &ResolvedSpec, layout: &Layout) -> Result<Vec<Warni
     Ok(warnings)
 }
 
+fn replacement(session: &Session, table: &str, layout: &Layout) -> Result<Replacement> {
+    let target = session.target(table).cloned();
+    let target = target.ok_or_else(|| Error::internal("unknown target table"))?;
+    let progress = session.checkpoint.tables.get(table);
+    let is_same_file = progress.is_some_and(|progress| progress.settings == Some(target.digest()));
+    let layout = layout.clone();
+    Ok(Replacement::new(move |stored| {
+        replacing_spec(stored, &target, &layout, is_same_file)
+    }))
+}
+
 /// The settings of a table, with the columns and the key of a source.
-fn replacing_spec(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Result<TableSpec> {
-    let target = session
-        .target(&stored.spec.name)
-        .ok_or_else(|| Error::internal("unknown target table"))?;
+fn replacing_spec(
+    stored: &ResolvedSpec,
+    target: &Target,
+    layout: &Layout,
+    is_same_file: bool,
+) -> Result<TableSpec> {
     let settings = TableSpec {
         schema: None,
         keys: Vec::new(),
@@ -227,8 +246,6 @@ fn replacing_spec(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> 
         ..stored.spec.clone()
     };
     let mut spec = with_columns(target.spec(Some(&settings), &layout.keys())?, layout)?;
-    let progress = session.checkpoint.tables.get(&spec.name);
-    let is_same_file = progress.is_some_and(|own| own.settings == Some(target.digest()));
     listed::carry_over(stored, &mut spec, is_same_file);
     let columns = spec.schema.get_or_insert_default();
     // Dropping an excluded column would end its exclusion.

@@ -1,10 +1,10 @@
 //! `MERGE WITH SCHEMA EVOLUTION`: adds the source columns that the statement assigns, in a commit before the merge.
 
-use arrow::datatypes::Field;
+use arrow::datatypes::{Field, Schema};
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::variant::stored_type;
-use tidegate_change::{Result, types};
+use tidegate_change::{Result, TableSpec, types};
 
 use crate::ddl::parse_spec;
 use crate::engine::Context;
@@ -34,6 +34,16 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
         .await?;
     let source = planner.result_schema(&plan)?;
     let stored = planner.reader.resolved(table).await?;
+    let derive = |stored: &ResolvedSpec| evolved(stored, merge, &source);
+    if derive(&stored)? != stored.spec {
+        let writer = context.engine.host.writer().await?;
+        writer.alter_table_with(table, &derive).await?;
+    }
+    Ok(())
+}
+
+/// The table's spec with the columns and fields of the source that the statement assigns.
+fn evolved(stored: &ResolvedSpec, merge: &Merge, source: &Schema) -> Result<TableSpec> {
     let known: Vec<_> = stored
         .columns
         .iter()
@@ -44,7 +54,7 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
     for field in source
         .fields()
         .iter()
-        .filter(|own| is_assigned(merge, own, &stored))
+        .filter(|own| is_assigned(merge, own, stored))
     {
         let data_type = stored_type(field.data_type());
         match columns
@@ -65,7 +75,7 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
         }
     }
     if columns == known && added.is_empty() {
-        return Ok(());
+        return Ok(stored.spec.clone());
     }
     if let Some(kept) = &mut spec.column_list {
         kept.extend(added.iter().map(|own| own.0.clone()));
@@ -75,9 +85,5 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
         .map(|(name, kind)| json!({"name": name, "type": kind}));
     let mut fields = json!(spec);
     fields["schema"] = columns.iter().map(|own| json!(own)).chain(added).collect();
-    let writer = context.engine.host.writer().await?;
-    writer
-        .alter_table(table, parse_spec(&fields)?)
-        .await
-        .map(drop)
+    parse_spec(&fields)
 }

@@ -44,6 +44,7 @@ pub(super) fn event_name(column: &str) -> String {
 }
 
 /// A streaming table, as far as it is known before a flow runs.
+#[derive(Clone)]
 pub(super) struct Target {
     pub(super) name: String,
     /// What the session declared.
@@ -278,7 +279,17 @@ impl Events {
                 }
                 created => created.map(drop),
             },
-            Some(_) => writer.alter_table(&target.name, spec).await.map(drop),
+            Some(_) => {
+                let derive = |stored: &ResolvedSpec| {
+                    let mut current = target.clone();
+                    current.stored = Some(stored.clone());
+                    self.table_spec(&current, fields)
+                };
+                writer
+                    .alter_table_with(&target.name, &derive)
+                    .await
+                    .map(drop)
+            }
         }
     }
 

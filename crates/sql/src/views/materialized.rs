@@ -1,10 +1,14 @@
 //! A materialized view: a table without a key, which is recomputed in full when an input has changed.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use arrow::datatypes::Schema;
 use futures::FutureExt;
 use serde_json::json;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
+use tidegate_server::Embedded;
 use tidegate_server::access::Permission;
 
 use super::{DEFINITION, StoredView, check_no_view, move_timed_rules};
@@ -161,11 +165,7 @@ pub(crate) async fn create(
                 .with_hint(format!("run DROP TABLE {table} first")));
         }
         new.spec.location = new.spec.location.or_else(|| old.spec.location.clone());
-        // Rows that stay are not tested, so new rules need a new table too.
-        let is_same =
-            old.spec.has_columns_of(&new.spec) && old.spec.expectations == new.spec.expectations;
-        if is_same && alter(&old, new.spec.clone()).is_ok() {
-            writer.alter_table(&table, new.spec).await?;
+        if alter_in_place(&writer, &new.spec).await? {
             None
         } else {
             Some(new)
@@ -177,6 +177,21 @@ pub(crate) async fn create(
         .boxed()
         .await?;
     Ok(outcome.with_notes(notes))
+}
+
+/// Gives a view's table a new spec. Returns false, and changes nothing, if the table must be replaced instead.
+async fn alter_in_place(writer: &Embedded, spec: &TableSpec) -> Result<bool> {
+    let is_altered = AtomicBool::new(false);
+    let derive = |stored: &ResolvedSpec| {
+        // Rows that stay are not tested, so new rules need a new table too.
+        let keeps_rows = stored.spec.has_columns_of(spec)
+            && stored.spec.expectations == spec.expectations
+            && alter(stored, spec.clone()).is_ok();
+        is_altered.store(keeps_rows, Ordering::Relaxed);
+        Ok(if keeps_rows { spec } else { &stored.spec }.clone())
+    };
+    writer.alter_table_with(&spec.name, &derive).await?;
+    Ok(is_altered.into_inner())
 }
 
 /// `REFRESH MATERIALIZED VIEW`.

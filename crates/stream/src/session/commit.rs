@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
-use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot, TableSpec};
+use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot};
+use tidegate_cluster::coordinator::Replacement;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
 use tidegate_engine::TableBatch;
 use tidegate_engine::statements::ViewCounts;
@@ -34,7 +35,7 @@ pub struct Delivery {
     /// Set if the files are a full export.
     pub snapshot: Option<Snapshot>,
     /// The table's new definition, if the files replace all its rows.
-    pub replacement: Option<Box<TableSpec>>,
+    pub replacement: Option<Box<Replacement>>,
     /// What the views of the transform found.
     pub view_counts: ViewCounts,
     /// A query that finds the rows with invalid values in the source database.

@@ -183,11 +183,9 @@ impl Session {
         } else if applied != Some(digest) {
             let existing = sink.resolved(table).await?;
             let spec = target.altering(&existing, source_keys)?;
-            if spec != existing.spec {
-                Box::pin(sink.tables().alter_table(table, spec.clone()))
-                    .await
-                    .map_err(|error| self.spec.source.explain_alter(error, &existing, &spec))?;
-            }
+            sink.alter(table, &|stored| target.altering(stored, source_keys))
+                .await
+                .map_err(|error| self.spec.source.explain_alter(error, &existing, &spec))?;
         }
         let id = self.stored.get(table).map(|(id, _)| id.clone());
         let progress = self.progress(table);
