@@ -4,8 +4,8 @@
 //!
 //! - [`config`]: the settings; `transport`: the listener, TLS and deadlines; `health`: readiness;
 //! - [`access`] authenticates clients, and has the rule of each RPC and route;
-//! - `group` joins nodes into a cluster, and runs the worker; `batches` runs what clients submit;
-//! - `serving` is the state that all services share;
+//! - `group` joins nodes into a cluster, and runs the worker;
+//! - `serving` is the state that all services share; `batches` runs what clients submit;
 //! - `jobs` runs durable jobs; [`extension`] lets pipelines and SQL add services and tasks;
 //! - `services`, `flight` and `http` handle requests;
 //! - `node` starts and stops all of these.

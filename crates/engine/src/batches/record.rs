@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use tidegate_apply::job::Activity;
 use tidegate_apply::{BatchObserver, BatchProgress};
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
 use tidegate_cluster::metadata::TableId;
-use tidegate_cluster::{BatchRequest, Cancellation};
+use tidegate_cluster::{BatchRequest, Cancellation, JobRun};
 use tokio::sync::watch;
 
 /// How a batch stands.
@@ -56,8 +57,10 @@ pub struct BatchRecord {
     pub batch_id: BatchId,
     pub input_digest: Digest,
     pub cancellation: Cancellation,
-    /// Whether it is a run of a job, whose status is in the replicated state.
-    pub is_job: bool,
+    /// Set if it is a try of a job, whose status is in the replicated state.
+    pub job: Option<JobRun>,
+    /// What it is doing, unless it reports that to a job.
+    pub activity: Arc<Activity>,
     status: watch::Sender<BatchStatus>,
 }
 
@@ -69,7 +72,8 @@ impl BatchRecord {
             batch_id: request.key.id.clone(),
             input_digest: request.key.input_digest,
             cancellation: request.cancellation.clone(),
-            is_job: tidegate_cluster::JobRun::current().is_some(),
+            job: JobRun::current(),
+            activity: Arc::default(),
             status: watch::Sender::new(BatchStatus::Queued),
         }
     }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tidegate_change::{BatchResult, Result};
-use tidegate_engine::Embedded;
+use tidegate_cluster::metadata::TableState;
 use tidegate_engine::batches::Runner;
 use tidegate_engine::embedded::IdentifiedBatch;
 use tidegate_rpc::v1;
@@ -14,6 +14,7 @@ use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
 use tonic::metadata::MetadataMap;
 
 use crate::group::Elsewhere;
+use crate::serving::Serving;
 use crate::transport::deadline;
 
 /// Time between two looks at a batch of another node.
@@ -24,11 +25,16 @@ const LOOKS_MAX: u32 = 3_000;
 /// How long that node may take to say how the batch stands.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
-/// Whether a node says that it runs a batch. One that is gone, or that started anew, does not.
-pub(super) async fn runs(elsewhere: &Elsewhere, runner: &Runner, batch: &IdentifiedBatch) -> bool {
-    let Ok(Some(channel)) = elsewhere.node(runner.node) else {
-        return false;
-    };
+/// The other node that has an attempt of a batch, if it confirms that it runs it. One that has restarted does not.
+pub(super) async fn other_runner(
+    serving: &Serving,
+    batch: &IdentifiedBatch,
+    table: &TableState,
+) -> Option<Runner> {
+    let node = serving.embedded.member().node();
+    let runner =
+        Runner::of(table, &batch.request.key.id, node).filter(|runner| runner.node != node)?;
+    let channel = serving.elsewhere.node(runner.node).ok()??;
     let asked = v1::GetBatchRequest {
         table: batch.request.table.clone(),
         batch_id: batch.request.key.id.0.clone(),
@@ -36,11 +42,8 @@ pub(super) async fn runs(elsewhere: &Elsewhere, runner: &Runner, batch: &Identif
     let request = Elsewhere::passed_on(&MetadataMap::new(), asked);
     let mut service = BatchServiceClient::new(channel);
     let answer = deadline::within(Some(ANSWER_LIMIT), service.get_batch(request)).await;
-    let Some(Ok(answer)) = answer else {
-        return false;
-    };
-    let batch = answer.into_inner().batch.unwrap_or_default();
-    batch.state() == v1::BatchState::Running
+    let batch = answer?.ok()?.into_inner().batch?;
+    (batch.state() == v1::BatchState::Running).then_some(runner)
 }
 
 /// Waits while another node runs the batch; its answer, where it came into the table there.
@@ -48,20 +51,15 @@ pub(super) async fn runs(elsewhere: &Elsewhere, runner: &Runner, batch: &Identif
 /// # Errors
 /// `BATCH_CONTENT_MISMATCH`, or what keeps this node from knowing how the batch stands.
 pub(super) async fn answer(
-    embedded: &Embedded,
-    elsewhere: &Elsewhere,
+    serving: &Serving,
     batch: &IdentifiedBatch,
 ) -> Result<Option<BatchResult>> {
-    let (request, own) = (&batch.request, embedded.member().node());
+    let request = &batch.request;
+    let coordinator = &serving.embedded.coordinator;
     for _ in 0..LOOKS_MAX {
-        let looked_up = embedded.coordinator.looked_up(&request.table, &request.key);
-        let (answer, table) = looked_up.await?;
-        if answer.is_some() {
+        let (answer, table) = coordinator.looked_up(&request.table, &request.key).await?;
+        if answer.is_some() || other_runner(serving, batch, &table).await.is_none() {
             return Ok(answer);
-        }
-        match Runner::of(&table, &request.key.id, own) {
-            Some(runner) if runner.node != own && runs(elsewhere, &runner, batch).await => {}
-            _ => return Ok(None),
         }
         deadline::elapsed(Some(LOOK_INTERVAL)).await;
     }

@@ -29,6 +29,7 @@ use tonic::{Request, Status};
 
 use super::intake::{Intake, IntakeLimits, Received};
 use super::table_of;
+use crate::batches;
 use crate::jobs::audit::conclude_with_batch;
 use crate::services::Answers;
 use crate::serving::Serving;
@@ -96,12 +97,12 @@ impl Put {
             options: options_of(&request),
         };
         if request.dry_run {
-            let result = self.serving.batches.dry_run(submission).await?;
+            let result = batches::dry_run(&self.serving, submission).await?;
             caller.detach().conclude(None);
             self.tell(PutAnswer::Result(result_to_json(&result)?)).await;
             return Ok(());
         }
-        let record = self.serving.batches.submit(submission).await?;
+        let record = batches::submit(&self.serving, submission).await?;
         conclude_with_batch(&caller, &record);
         let batch_id = record.batch_id.0.clone();
         self.tell(PutAnswer::Taken { batch_id }).await;

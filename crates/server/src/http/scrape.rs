@@ -149,7 +149,7 @@ impl Scrape {
             budget as f64,
         );
         let active = serving
-            .batches
+            .records()
             .all()
             .iter()
             .filter(|batch| !batch.status().is_final())

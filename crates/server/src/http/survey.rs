@@ -85,7 +85,7 @@ impl<'a> Survey<'a> {
             }
         }
         let mut failures = Vec::new();
-        for record in serving.batches.all() {
+        for record in serving.records().all() {
             if let BatchStatus::Failed(error, time_ms) = record.status() {
                 failures.push((record.table_id.clone(), (time_ms, error)));
             }

@@ -9,57 +9,35 @@ use std::sync::Arc;
 use tidegate_apply::work::{SourceFile, SourceInput};
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
 use tidegate_cluster::metadata::{
-    BatchKey, Job, JobOutcome, JobRequest, JobType, OffsetRange, ProducerSequence, TableId,
-    WORK_BYTES_MAX,
+    BatchKey, Job, JobOutcome, JobRequest, JobType, OffsetRange, Passable, ProducerSequence,
+    TableId, WORK_BYTES_MAX,
 };
-use tidegate_decode::FileFormat;
 use tidegate_engine::ApplyOptions;
-use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner};
+use tidegate_engine::batches::{BatchStatus, Run, Runner, require_room};
 use tidegate_engine::embedded::{Submission, check_options};
 use tidegate_engine::input::{Places, SourceSet};
 use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 
-use super::stored;
-use crate::serving::Serving;
-use crate::serving::runs::{Listed, Run, locked};
+use super::submitted::Submitted;
+use super::{status, stored};
+use crate::batches;
+use crate::serving::{Listed, Serving};
 
 /// The size up to which sources are hashed before the response, if their id is derived or already committed.
 const HASHED_AT_ONCE_BYTES_MAX: u64 = 64 << 20;
 /// How long a retry gets the result of an earlier comparison that found other content.
 const MISMATCH_REUSE_MS: i64 = 3_600_000;
 
-/// What became of a submission.
-pub(crate) enum Accepted {
-    /// The table holds it, or it was a dry run.
-    Done(Box<BatchResult>),
-    /// A job runs it.
-    Job(Arc<Job>),
-    /// Its id is committed, and a job is checking that the content is the same.
-    Comparing(Arc<Job>),
-    /// It runs without a job: the cluster has none yet, or an upload has the same id.
-    Direct(Arc<BatchRecord>),
-}
-
 impl Listed {
     async fn of(serving: &Serving, asked: &v1::SubmitBatchRequest) -> Result<Self> {
-        let format = |word: &str| {
-            Some(word)
-                .filter(|word| !word.is_empty())
-                .map(FileFormat::from_word)
-                .transpose()
-        };
-        let addresses = asked
-            .sources
-            .iter()
-            .map(|source| Ok((source.url.clone(), format(&source.format)?)));
         let places = Places {
             sources: &serving.config.sources,
             stores: &serving.embedded.options.stores,
             spool: &serving.spool,
         };
-        let sources =
-            SourceSet::of_addresses(&addresses.collect::<Result<Vec<_>>>()?, &places).await?;
+        let protocol = serving.embedded.member().protocol();
+        let sources = SourceSet::of_request(&asked.sources, &places, protocol).await?;
         Ok(Self {
             sources,
             digest: None,
@@ -162,6 +140,18 @@ fn offsets_of(asked: &v1::SubmitBatchRequest) -> BTreeMap<String, OffsetRange> {
         .collect()
 }
 
+/// What later batches need to pass a job. None passes a snapshot.
+fn passable(asked: &v1::SubmitBatchRequest) -> Result<Option<Passable>> {
+    if asked.snapshot.is_some() {
+        return Ok(None);
+    }
+    let numbered = asked.sequence.iter().map(|sequence| &sequence.source);
+    Ok(Some(Passable {
+        key: tidegate_apply::passing::new_key()?,
+        sources: numbered.chain(asked.offsets.keys()).cloned().collect(),
+    }))
+}
+
 /// The id of a batch whose derived id is not known yet.
 fn provisional_id(fingerprint: Digest) -> String {
     let mut id = format!("files-{}", fingerprint.to_hex());
@@ -177,7 +167,7 @@ pub(crate) async fn accept(
     serving: &Serving,
     mut asked: v1::SubmitBatchRequest,
     retried_since: Option<i64>,
-) -> Result<Accepted> {
+) -> Result<Submitted> {
     let embedded = &serving.embedded;
     let (table, _) = embedded.coordinator.table_named(&asked.table).await?;
     let mut listed = match Listed::of(serving, &asked).await {
@@ -186,7 +176,7 @@ pub(crate) async fn accept(
             let stored = embedded
                 .without_sources(&asked.table, Some(&asked.batch_id), error)
                 .await?;
-            return Ok(Accepted::Done(Box::new(stored)));
+            return Ok(Submitted::succeeded(&stored));
         }
     };
     check_options(&options_of(&asked), &offsets_of(&asked))?;
@@ -201,6 +191,10 @@ pub(crate) async fn accept(
         Some(id) => is_committed(serving, &asked, id, fingerprint).await?,
         None => false,
     };
+    if named_id.is_some() {
+        // The id has not expired, and the batches that pass the job must not expire it.
+        asked.logical_time = None;
+    }
     let work = stored::encode(&asked);
     let is_uploading = named_id
         .as_ref()
@@ -209,7 +203,7 @@ pub(crate) async fn accept(
         return run_directly(serving, &asked, listed).await;
     }
     if let Some(result) = earlier_result(serving, fingerprint, is_committed).await? {
-        return Ok(Accepted::Done(Box::new(result)));
+        return Ok(Submitted::succeeded(&result));
     }
     let request = JobRequest {
         id: super::new_id(serving),
@@ -220,18 +214,33 @@ pub(crate) async fn accept(
             .then(|| named_id.unwrap_or_else(|| BatchId(provisional_id(fingerprint)))),
         fingerprint,
         work,
+        passable: passable(&asked)?,
         submitted_ms: embedded.options.clock.now_ms(),
     };
-    require_room(serving, &request)?;
+    admit(serving, &request)?;
     let job = super::submit(serving, request, Some(listed), retried_since).await?;
     if job.request.fingerprint != fingerprint {
         return Box::pin(join_other(serving, asked, job)).await;
     }
-    Ok(if is_committed {
-        Accepted::Comparing(job)
-    } else {
-        Accepted::Job(job)
-    })
+    if is_committed {
+        return Box::pin(await_comparison(serving, &job)).await;
+    }
+    Ok(Submitted::Job(job))
+}
+
+/// Waits for a job that compares sources with the committed batch of their id. The client cannot follow that job, because
+/// `GetBatch` reports the committed batch.
+async fn await_comparison(serving: &Serving, job: &Arc<Job>) -> Result<Submitted> {
+    let job = status::wait(serving, job).await?;
+    match job.outcome() {
+        Some(JobOutcome::Committed { .. }) => Ok(Submitted::Job(job)),
+        Some(JobOutcome::Failed(failure)) => Err(failure.to_error()),
+        Some(_) => {
+            let message = format!("job {} was cancelled", job.request.id);
+            Err(Error::new(Code::Cancelled, message))
+        }
+        None => Err(Serving::stopping()),
+    }
 }
 
 /// Gives the request its final batch id, unless that takes hashing large sources.
@@ -263,11 +272,12 @@ async fn run_directly(
     serving: &Serving,
     asked: &v1::SubmitBatchRequest,
     listed: Listed,
-) -> Result<Accepted> {
+) -> Result<Submitted> {
     let submission = listed.into_submission(serving, asked).await?;
-    Ok(match asked.dry_run {
-        true => Accepted::Done(Box::new(serving.batches.dry_run(submission).await?)),
-        false => Accepted::Direct(serving.batches.submit(submission).await?),
+    Ok(if asked.dry_run {
+        Submitted::succeeded(&batches::dry_run(serving, submission).await?)
+    } else {
+        Submitted::Local(batches::submit(serving, submission).await?)
     })
 }
 
@@ -299,9 +309,9 @@ async fn is_committed(
 fn runs_without_job(serving: &Serving, table: &TableId, id: &BatchId) -> bool {
     let member = serving.embedded.member();
     let runner = member.with_state(|state| Runner::of(state.tables.get(table)?, id, member.node()));
-    let record = serving.batches.get(table, id);
+    let record = serving.records().without_job(table, id);
     runner.is_some_and(|runner| !runner.is_job)
-        || record.is_some_and(|record| !record.is_job && !record.status().is_final())
+        || record.is_some_and(|record| !record.status().is_final())
 }
 
 /// The result of a finished job with the same listing, which saves reading the sources again.
@@ -322,9 +332,7 @@ async fn earlier_result(
         .as_ref()
         .and_then(|job| Some((job, job.end.as_ref()?)))
     {
-        Some((job, (JobOutcome::Committed { .. }, _))) => {
-            super::status::batch_result(serving, job).await
-        }
+        Some((job, (JobOutcome::Committed { .. }, _))) => status::batch_result(serving, job).await,
         Some((_, (JobOutcome::Failed(failure), end_ms)))
             if is_committed
                 && failure.code == Code::BatchContentMismatch.as_str()
@@ -337,19 +345,14 @@ async fn earlier_result(
 }
 
 /// Rejects a new batch when this node's queue is full.
-fn require_room(serving: &Serving, request: &JobRequest) -> Result<()> {
-    let runs = locked(&serving.jobs.by_number);
-    let batches = || {
-        runs.values()
-            .map(|run| &run.job.request)
-            .filter(|known| known.kind == JobType::Batch)
-    };
-    let is_known =
-        |known: &JobRequest| known.table == request.table && known.batch_id == request.batch_id;
-    match batches().any(is_known) {
-        true => Ok(()),
-        false => serving.batches.require_room(batches().count()),
+fn admit(serving: &Serving, request: &JobRequest) -> Result<()> {
+    let mut runs = serving.records().runs();
+    runs.retain(|run| run.job.request.kind == JobType::Batch);
+    let mut known = runs.iter().map(|run| &run.job.request);
+    if known.any(|known| known.table == request.table && known.batch_id == request.batch_id) {
+        return Ok(());
     }
+    require_room(runs.len(), batches::queued_max(serving))
 }
 
 /// Joins a job that has the same batch id and another listing, if the contents are equal.
@@ -357,7 +360,7 @@ async fn join_other(
     serving: &Serving,
     asked: v1::SubmitBatchRequest,
     job: Arc<Job>,
-) -> Result<Accepted> {
+) -> Result<Submitted> {
     if job.end.is_some() {
         return accept(serving, asked, None).await;
     }
@@ -381,7 +384,7 @@ async fn join_other(
         _ => false,
     };
     if is_equal {
-        return Ok(Accepted::Job(job));
+        return Ok(Submitted::Job(job));
     }
     let id = job.request.batch_id.as_ref().map_or("", |id| &id.0);
     let message = format!(
@@ -412,27 +415,19 @@ pub(super) async fn run(
     listed: Option<Listed>,
 ) -> Result<JobOutcome> {
     let asked: v1::SubmitBatchRequest = stored::decode(&run.job.request.work)?;
-    *locked(&run.record) = None;
+    run.batch.send_replace(None);
     let submitted = async {
         let listed = match listed {
             Some(listed) => listed,
             None => relist(serving, &run.job, &asked).await?,
         };
         run.source_bytes.get_or_init(|| listed.bytes());
-        serving
-            .batches
-            .submit(listed.into_submission(serving, &asked).await?)
-            .await
+        batches::submit(serving, listed.into_submission(serving, &asked).await?).await
     };
     let record = run.claim.cancellation.guard(Box::pin(submitted)).await?;
-    *locked(&run.record) = Some(Arc::clone(&record));
-    if run
-        .claim
-        .cancellation
-        .guard(async { Ok(record.ended().await) })
-        .await
-        .is_err()
-    {
+    run.batch.send_replace(Some(Arc::clone(&record)));
+    let ended = async { Ok(record.ended().await) };
+    if run.claim.cancellation.guard(ended).await.is_err() {
         record.cancellation.cancel();
     }
     match record.ended().await {

@@ -5,6 +5,7 @@
 //! - `run`: one job from its turn to its outcome.
 //! - `outage`: a job that waits for workers or the store.
 //! - `status`: report, wait and cancel, on any node; `waiting`: what a job waits for.
+//! - `submitted`: a batch as its clients follow it, with or without a job.
 //! - `audit` records the results in the audit log, and `messages` converts them for clients.
 
 pub(crate) mod audit;
@@ -15,22 +16,23 @@ pub(crate) mod outage;
 mod run;
 pub(crate) mod status;
 mod stored;
+pub(crate) mod submitted;
 pub(crate) mod waiting;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidegate_change::Result;
 use tidegate_cluster::JobRun;
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, NodeId, State};
+use tidegate_engine::batches::Run;
 use tidegate_engine::runtime::pause;
 use tidegate_rpc::job::RETRY_HEADER;
-use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 
-use crate::serving::Serving;
-use crate::serving::runs::{Listed, Run, locked};
+use crate::serving::{Listed, Serving};
 
 /// The pause after a failed claim.
 const CLAIM_PAUSE: Duration = Duration::from_millis(250);
@@ -82,7 +84,7 @@ async fn submit(
         return Ok(job);
     }
     let id = request.id.clone();
-    locked(&serving.jobs.listed).extend(listed.map(|listed| (id.clone(), listed)));
+    listings(serving).extend(listed.map(|listed| (id.clone(), listed)));
     let submitted = serving.embedded.coordinator.submit_job(request).await;
     // A batch starts here, while its listing exists. The supervisor starts all other jobs.
     if let Ok(job) = &submitted
@@ -93,32 +95,27 @@ async fn submit(
     {
         start(serving, Arc::clone(job), JobRun::new(job.number, owner));
     }
-    locked(&serving.jobs.listed).remove(&id);
+    listings(serving).remove(&id);
     submitted
+}
+
+fn listings(serving: &Serving) -> MutexGuard<'_, BTreeMap<String, Listed>> {
+    let listings = serving.listings.lock();
+    listings.unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Starts a job's run, unless it has one.
 fn start(serving: &Serving, job: Arc<Job>, claim: JobRun) {
-    let mut runs = locked(&serving.jobs.by_number);
-    if runs.contains_key(&job.number) {
+    // Locked first, so that the submission cannot discard the listing after it has seen the run.
+    let mut listings = listings(serving);
+    let Some(run) = serving.records().begin_run(job, claim) else {
         return;
-    }
-    let listed = locked(&serving.jobs.listed).remove(&job.request.id);
-    let run = Arc::new(Run {
-        job,
-        claim,
-        source_bytes: OnceLock::new(),
-        record: Mutex::default(),
-        stalled: watch::Sender::default(),
-        is_done: watch::Sender::default(),
-    });
-    runs.insert(run.job.number, Arc::clone(&run));
-    let own = serving.clone();
+    };
+    let listed = listings.remove(&run.job.request.id);
+    let node = serving.clone();
     drop(serving.threads.spawn(async move {
-        Box::pin(run::drive(&own, &run, listed)).await;
-        locked(&own.jobs.by_number).remove(&run.job.number);
-        run.is_done.send_replace(true);
-        own.jobs.ended.notify_one();
+        Box::pin(run::drive(&node, &run, listed)).await;
+        node.records().end_run(&run);
         Ok(())
     }));
 }
@@ -139,10 +136,11 @@ fn leaves_jobs_to_others(state: &State, node: NodeId) -> bool {
 
 /// Starts this node's jobs and claims orphans, until the node stops.
 pub(crate) async fn supervise(serving: Serving) -> Result<()> {
-    let (member, runs) = (serving.embedded.member(), &serving.jobs);
+    let member = serving.embedded.member();
+    let records = serving.records();
     let next = |state: &State| {
         let mut jobs = state.jobs.unfinished();
-        jobs.find(|job| is_for(state, job, member.node()) && runs.get(job.number).is_none())
+        jobs.find(|job| is_for(state, job, member.node()) && records.run(job.number).is_none())
             .cloned()
     };
     loop {
@@ -150,7 +148,7 @@ pub(crate) async fn supervise(serving: Serving) -> Result<()> {
             biased;
             () = serving.stopped() => return Ok(()),
             job = member.when(next) => job,
-            () = runs.ended.notified() => continue,
+            () = records.run_ended() => continue,
         };
         match serving.embedded.coordinator.claim_job(&job).await {
             Ok(Some(claim)) => {

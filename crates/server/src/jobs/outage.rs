@@ -8,10 +8,10 @@ use std::time::Duration;
 use tidegate_change::{Code, Error};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobFailure, JobOutage, JobOutcome, State};
+use tidegate_engine::batches::Run;
 use tidegate_engine::runtime::{pause, within};
 
 use crate::serving::Serving;
-use crate::serving::runs::Run;
 
 /// An error after the job has run for this long belongs to a new outage, with a new deadline.
 const RECOVERED_MS: i64 = 10 * 60_000;

@@ -11,12 +11,12 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{JobFailure, JobOutcome, JobType, State};
 use tidegate_cluster::remote::no_worker;
+use tidegate_engine::batches::Run;
 use tidegate_engine::monitoring::metrics;
 use tidegate_engine::runtime::pause;
 
 use super::{batch, leaves_jobs_to_others, maintenance, outage};
-use crate::serving::Serving;
-use crate::serving::runs::{Listed, Run, locked};
+use crate::serving::{Listed, Serving};
 
 /// A job that has lost more coordinators fails, because it may be what kills them.
 const TAKEOVERS_MAX: u32 = 5;
@@ -191,15 +191,10 @@ async fn turn(serving: &Serving, run: &Run) {
     member
         .when(|state| (!state.jobs.is_queued(&run.job)).then_some(()))
         .await;
-    let earlier: Vec<_> = locked(&serving.jobs.by_number)
-        .range(..run.job.number)
-        .map(|(_, run)| Arc::clone(run))
-        .collect();
-    for earlier in earlier
-        .iter()
-        .filter(|earlier| earlier.job.shares_queue(&run.job))
-    {
-        earlier.done().await;
+    for other in serving.records().runs() {
+        if other.job.number < run.job.number && other.job.shares_queue(&run.job) {
+            other.done().await;
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use tidegate_apply::BatchProgress;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobFailure, JobOutage, JobOutcome, JobType, State};
-use tidegate_engine::batches::BatchStatus;
+use tidegate_engine::batches::{BatchStatus, Run};
 use tidegate_engine::runtime::{pause, within};
 use tidegate_rpc::batch::{error_message, result_message, version_message};
 use tidegate_rpc::time::timestamp;
@@ -22,7 +22,6 @@ use super::{outage, stored};
 use crate::group::{Elsewhere, is_forwarded};
 use crate::jobs::messages::{activity_message, progress_message};
 use crate::serving::Serving;
-use crate::serving::runs::{Run, locked};
 
 /// How long the owner may take to report progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -173,12 +172,12 @@ pub(crate) async fn add_progress(
     if !is_running && summary.deadline.is_none() {
         return;
     }
-    if let Some(run) = serving.jobs.get(job.number) {
+    if let Some(run) = serving.records().run(job.number) {
         let report = run.claim.activity.report();
         if report.waits_for_table && summary.waiting_for.is_empty() {
-            let describe = |state: &State| Wait::for_lock(state, job).map(|wait| wait.describe());
-            let writer = serving.embedded.member().with_state(describe);
-            summary.waiting_for = writer.unwrap_or_else(|| "its table".to_owned());
+            let describe =
+                |state: &State| Wait::describe_table(state, &job.request.table, report.job_ahead);
+            summary.waiting_for = serving.embedded.member().with_state(describe);
         }
         summary.activity = Some(activity_message(report, &serving.endpoint));
         if is_running && job.request.kind == JobType::Batch {
@@ -192,7 +191,7 @@ pub(crate) async fn add_progress(
 }
 
 fn batch_progress(run: &Run) -> Option<v1::BatchProgress> {
-    let record = locked(&run.record).clone();
+    let record = run.batch.borrow().clone();
     let unread = BatchProgress {
         bytes_total: run.source_bytes.get().copied(),
         ..BatchProgress::default()
@@ -252,7 +251,7 @@ fn outage_of(job: &Job, outage: &JobOutage) -> Error {
 pub(crate) async fn finished(serving: &Serving, job: &Arc<Job>) -> Arc<Job> {
     let member = serving.embedded.member();
     let local_run = async || {
-        if let Some(run) = serving.jobs.get(job.number) {
+        if let Some(run) = serving.records().run(job.number) {
             run.done().await;
         }
     };
@@ -278,7 +277,7 @@ pub(crate) async fn finished(serving: &Serving, job: &Arc<Job>) -> Arc<Job> {
 pub(crate) async fn wait(serving: &Serving, job: &Arc<Job>) -> Result<Arc<Job>> {
     let stalled = async {
         let run = loop {
-            match serving.jobs.get(job.number) {
+            match serving.records().run(job.number) {
                 Some(run) => break run,
                 None => pause(CANCEL_PAUSE).await,
             }

@@ -1,13 +1,15 @@
 //! What an unfinished job waits for, as far as the replicated state shows. Pure.
 
-use tidegate_cluster::metadata::{CommitKind, Job, JobNumber, JobOutage, NodeId, State};
+use tidegate_cluster::metadata::{
+    CommitKind, Job, JobNumber, JobOutage, JobType, NodeId, Passage, State, TableId, WriterPlace,
+};
 
 /// Why a job is not making progress.
 #[derive(Debug)]
 pub(crate) enum Wait<'a> {
     /// Its coordinator has stopped, and no other has claimed it yet.
     Coordinator,
-    /// The job at the head of its queue.
+    /// The job at the head of its queue, or another that must finish first.
     EarlierJob(&'a Job),
     /// The end of an outage.
     Outage(&'a JobOutage),
@@ -31,6 +33,17 @@ impl<'a> Wait<'a> {
         if let Some(outage) = &job.outage {
             return Some(Self::Outage(outage));
         }
+        let mut place = WriterPlace::of_edit(&job.request.table, job.number.0, Some(job.number));
+        if job.request.kind == JobType::Batch {
+            place.passage = Passage::Queued;
+        }
+        if state
+            .writing_jobs(&place.table)
+            .any(|writing| writing.number == job.number)
+            && let Some(earlier) = state.job_ahead(&place)
+        {
+            return Some(Self::EarlierJob(earlier));
+        }
         let turn = state
             .live_turns()
             .find(|turn| turn.job == Some(job.number))?;
@@ -42,12 +55,24 @@ impl<'a> Wait<'a> {
         ))
     }
 
-    /// The writer ahead of a job that waits for a lock of its own node, which the state does not show.
-    pub(crate) fn for_lock(state: &'a State, job: &Job) -> Option<Self> {
-        if let Some(turn) = state.first_turn(&job.request.table) {
+    /// Describes the wait of a job or an upload for its table. The state does not show a wait for a lock of its own node.
+    pub(crate) fn describe_table(
+        state: &'a State,
+        table: &TableId,
+        job_ahead: Option<u64>,
+    ) -> String {
+        let earlier = job_ahead.and_then(|job| state.jobs.active(JobNumber(job)));
+        earlier
+            .map(|job| Self::EarlierJob(job))
+            .or_else(|| Self::for_table(state, table))
+            .map_or_else(|| "its table".to_owned(), |wait| wait.describe())
+    }
+
+    fn for_table(state: &'a State, table: &TableId) -> Option<Self> {
+        if let Some(turn) = state.first_turn(table) {
             return Some(Self::for_writer(state, turn.job, turn.ticket.epoch.node));
         }
-        let mut attempts = state.tables.get(&job.request.table)?.attempts.values();
+        let mut attempts = state.tables.get(table)?.attempts.values();
         let attempt = attempts.find(|attempt| attempt.kind != CommitKind::Maintenance)?;
         Some(Self::for_writer(state, attempt.job, attempt.epoch.node))
     }

@@ -406,8 +406,7 @@ async fn drain(serving: &Serving, extension_tasks: &mut Tasks) {
         .is_none()
     {
         tracing::warn!("the drain timed out; cancelling running batches");
-        serving.jobs.interrupt();
-        serving.batches.cancel_all();
+        serving.records().interrupt();
         let cancelled = async {
             extension_tasks.abort().await;
             serving.threads.idle().await;

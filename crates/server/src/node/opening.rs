@@ -1,23 +1,22 @@
 //! Opens a node's data directory, alone or as a member of a cluster.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_cluster::Workers;
 use tidegate_cluster::metadata::replicated::transport::grpc::GrpcTransport;
 use tidegate_cluster::metadata::replicated::{MemberOptions, NewDirectory};
+use tidegate_engine::embedded::BackgroundUpkeep;
 use tidegate_engine::runtime::WorkThreads;
 use tidegate_engine::spool::{Spool, Staging};
 use tidegate_engine::{Embedded, OpenOptions};
 use tokio::sync::{Semaphore, watch};
 
 use super::startup::Startup;
-use crate::batches::Batches;
 use crate::config::Config;
 use crate::group::work::{LateWorkers, NodeWork, keeper_of};
 use crate::group::{Admission, Channels, Elsewhere};
-use crate::serving::runs::Runs;
 use crate::serving::{CONCURRENT_EXPORTS, Parts, ServedWork, Serving};
 
 impl Serving {
@@ -48,18 +47,13 @@ impl Serving {
                 channels,
             };
             let parts = Parts {
-                batches: Batches::new(
-                    Arc::clone(&embedded),
-                    elsewhere.clone(),
-                    Arc::clone(&threads),
-                    &config.limits,
-                )?,
+                _upkeep: BackgroundUpkeep::of(&embedded, || Ok(Arc::clone(&threads)))?,
                 spool: Spool::new(embedded.spool(), config.limits.spool_bytes.0),
                 staging: config
                     .is_clustered()
                     .then(|| start_staging(&embedded, &config))
                     .transpose()?,
-                jobs: Runs::default(),
+                listings: Mutex::default(),
                 puts: Arc::new(Semaphore::new(config.limits.puts)),
                 exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
                 embedded,

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use tidegate_apply::BatchPhase;
-use tidegate_change::{BatchId, BatchResult, Code, Error, Result};
+use tidegate_change::{BatchId, Code, Error, Result};
 use tidegate_cluster::grpc_methods;
-use tidegate_cluster::metadata::{Job, JobOutcome};
+use tidegate_cluster::metadata::JobOutcome;
 use tidegate_engine::access::Caller;
-use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner, unknown};
+use tidegate_engine::batches::{BatchStatus, Runner, unknown};
 use tidegate_engine::monitoring::phase_word;
-use tidegate_rpc::batch::{error_message, result_message};
 use tidegate_rpc::job::WAIT_HEADER;
 use tidegate_rpc::status::{status_of, status_of_field};
 use tidegate_rpc::v1;
@@ -22,19 +21,15 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::batch_list::list_batches;
-use super::{Answers, batch_jobs};
+use super::{Answers, batch_watch};
 use crate::batches::{cancel_on_peers, status_on_peers};
 use crate::group::{Elsewhere, is_forwarded};
-use crate::jobs::audit::{conclude_with_batch, conclude_with_job};
-use crate::jobs::batch::Accepted;
-use crate::jobs::messages::progress_message;
+use crate::jobs::submitted::Submitted;
 use crate::jobs::{self, status};
-use crate::services::batch_jobs::interrupted;
+use crate::services::batch_watch::interrupted;
 use crate::serving::Serving;
 use crate::transport::deadline;
 
-/// Time between two messages of a watch, at least; the end comes at once.
-const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Time between two looks at a batch that another node runs.
 const AFAR_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the node that runs a batch may take to say how it stands.
@@ -50,14 +45,8 @@ pub(crate) struct BatchApi {
 
 /// A batch that is known somewhere.
 enum Found {
-    /// This node runs it, or ran it.
-    Record(Arc<BatchRecord>),
-    /// Its latest submission is a job.
-    Job(Arc<Job>),
-    /// Its table holds it.
-    Result(Box<BatchResult>),
-    /// It ended on another node.
-    Ended(Box<v1::Batch>),
+    /// This node can report it.
+    Here(Submitted),
     /// The replicated state knows that it is under way; with the way to the node that runs it, if there is
     /// one.
     Open(OpenBatch, Option<Channel>),
@@ -84,17 +73,12 @@ impl BatchApi {
             .member()
             .with_state(|state| state.jobs.of_batch(&id, &batch).cloned());
         if let Some(job) = job.as_ref().filter(|job| job.end.is_none()) {
-            return Ok(Found::Job(Arc::clone(job)));
+            return Ok(Found::Here(Submitted::Job(Arc::clone(job))));
         }
-        // What remains of a finished job's run says nothing about the batch.
-        let record = self
-            .serving
-            .batches
-            .get(&id, &batch)
-            .filter(|record| !record.is_job);
+        let record = self.serving.records().without_job(&id, &batch);
         // What failed here may have been applied elsewhere, and a restore may have undone what succeeded.
         if let Some(record) = record.as_ref().filter(|record| !record.status().is_final()) {
-            return Ok(Found::Record(Arc::clone(record)));
+            return Ok(Found::Here(Submitted::Local(Arc::clone(record))));
         }
         let is_final = state.marks.iter().any(|mark| mark.id == batch);
         let runner = Runner::of(&state, &batch, embedded.member().node());
@@ -114,10 +98,10 @@ impl BatchApi {
         if let Some(job) = &job
             && status::batch_result(&self.serving, job).await?.is_some()
         {
-            return Ok(Found::Job(Arc::clone(job)));
+            return Ok(Found::Here(Submitted::Job(Arc::clone(job))));
         }
         if let Some(result) = embedded.coordinator.result_of(table, &batch).await? {
-            return Ok(Found::Result(Box::new(result)));
+            return Ok(Found::Here(Submitted::succeeded(&result)));
         }
         let record_ms = record
             .as_ref()
@@ -126,12 +110,12 @@ impl BatchApi {
             && let Some((JobOutcome::Failed(_) | JobOutcome::Cancelled, end_ms)) = job.end
             && record_ms < Some(end_ms)
         {
-            return Ok(Found::Job(job));
+            return Ok(Found::Here(Submitted::Job(job)));
         }
         if let Some(record) =
             record.filter(|record| !matches!(record.status(), BatchStatus::Succeeded(_)))
         {
-            return Ok(Found::Record(record));
+            return Ok(Found::Here(Submitted::Local(record)));
         }
         self.find_on_peers(table, batch_id, metadata).await
     }
@@ -155,7 +139,7 @@ impl BatchApi {
                 },
                 Some(channel),
             )),
-            Some((batch, _)) => Ok(Found::Ended(Box::new(batch))),
+            Some((batch, _)) => Ok(Found::Here(Submitted::Ended(Box::new(batch)))),
             None => {
                 let message = format!("table {table}: batch {batch_id} not found");
                 Err(Error::new(Code::NotFound, message))
@@ -175,50 +159,19 @@ impl BatchApi {
         let accepted = serving.threads.run(Box::pin(async move {
             jobs::batch::accept(&own, asked, since).await
         }));
-        let job = match accepted.await? {
-            Accepted::Done(result) => return Ok(committed_message(&result)),
-            Accepted::Direct(record) => {
-                caller.inspect(|caller| conclude_with_batch(caller, &record));
-                if waits {
-                    tokio::select! {
-                        _ = record.ended() => {}
-                        () = serving.stopped() => {}
-                        () = over => {}
-                    }
-                }
-                return Ok(batch_message(&record, &record.status()));
-            }
-            // `GetBatch` reports the committed batch, so this must not return before the comparison has ended.
-            Accepted::Comparing(job) => {
-                let job = status::wait(serving, &job).await?;
-                return match job.outcome() {
-                    Some(JobOutcome::Committed { .. }) => {
-                        batch_jobs::describe(serving, &job, &metadata).await
-                    }
-                    Some(JobOutcome::Failed(failure)) => Err(failure.to_error()),
-                    Some(_) => Err(Error::new(
-                        Code::Cancelled,
-                        format!("job {} was cancelled", job.request.id),
-                    )),
-                    None => Err(Serving::stopping()),
-                };
-            }
-            Accepted::Job(job) => job,
-        };
-        caller.inspect(|caller| conclude_with_job(caller, serving, &job));
+        let mut submitted = accepted.await?;
+        caller.inspect(|caller| submitted.audit(caller, serving));
         let waited = tokio::select! {
-            waited = status::wait(serving, &job), if waits => waited,
-            () = serving.stopped(), if waits => Ok(Arc::clone(&job)),
-            () = over, if waits => Ok(Arc::clone(&job)),
-            else => Ok(Arc::clone(&job)),
+            waited = submitted.wait(serving), if waits => waited,
+            () = serving.stopped(), if waits => Ok(()),
+            () = over, if waits => Ok(()),
+            else => Ok(()),
         };
         // The deadline may be near, so no other node is asked for progress.
         let local = Elsewhere::passed_on(&metadata, ());
-        let batch =
-            batch_jobs::describe(serving, waited.as_ref().unwrap_or(&job), local.metadata())
-                .await?;
+        let batch = submitted.describe(serving, local.metadata()).await?;
         Ok(match waited {
-            Ok(_) => batch,
+            Ok(()) => batch,
             Err(error) if jobs::outage::is_outage(error.code()) => interrupted(batch, error),
             Err(error) => interrupted(batch, unknown(error)),
         })
@@ -234,10 +187,7 @@ impl BatchApi {
             .await?;
         let limit =
             deadline::remaining(metadata).map_or(CANCEL_WAIT, |limit| CANCEL_WAIT.min(limit / 2));
-        let record = serving
-            .batches
-            .get(&id, &batch)
-            .filter(|record| !record.is_job);
+        let record = serving.records().without_job(&id, &batch);
         let here = async {
             if let Some(record) = record {
                 record.cancellation.cancel();
@@ -264,12 +214,10 @@ impl BatchApi {
 
     async fn message(&self, found: Found, metadata: &MetadataMap) -> Result<v1::Batch, Status> {
         Ok(match found {
-            Found::Record(record) => batch_message(&record, &record.status()),
-            Found::Job(job) => batch_jobs::describe(&self.serving, &job, metadata)
+            Found::Here(submitted) => submitted
+                .describe(&self.serving, metadata)
                 .await
                 .map_err(|e| status_of(&e))?,
-            Found::Result(result) => committed_message(&result),
-            Found::Ended(batch) => *batch,
             Found::Open(open, channel) => Self::told_afar(&open, channel, metadata).await?,
         })
     }
@@ -334,16 +282,6 @@ impl BatchApi {
     }
 }
 
-fn committed_message(result: &BatchResult) -> v1::Batch {
-    v1::Batch {
-        table: result.table.clone(),
-        batch_id: result.batch_id.0.clone(),
-        state: v1::BatchState::Succeeded.into(),
-        result: Some(result_message(result)),
-        ..v1::Batch::default()
-    }
-}
-
 impl OpenBatch {
     /// Whether the node that had an attempt of it knows nothing of it. What is prepared goes on without that node.
     fn is_forgotten(&self, status: &Status) -> bool {
@@ -400,10 +338,9 @@ impl BatchApi {
         let (metadata, asked) = (request.metadata(), request.get_ref());
         let found = self.find(&asked.table, &asked.batch_id, metadata).await;
         match found.map_err(|e| status_of(&e))? {
-            Found::Record(record) => Ok(Response::new(watched(self.serving.clone(), record))),
-            Found::Job(job) => {
+            Found::Here(submitted) => {
                 let ends_at_outage = !metadata.contains_key(WAIT_HEADER);
-                let batches = batch_jobs::watch(self.serving.clone(), job, ends_at_outage);
+                let batches = batch_watch::watch(self.serving.clone(), submitted, ends_at_outage);
                 Ok(Response::new(batches))
             }
             Found::Open(open, channel) => {
@@ -417,11 +354,6 @@ impl BatchApi {
                     }
                 }
                 Ok(Response::new(self.clone().watched_from_afar(open)))
-            }
-            found => {
-                let batch = Some(self.message(found, metadata).await?);
-                let once = futures::stream::iter([Ok(v1::WatchBatchResponse { batch })]);
-                Ok(Response::new(once.boxed()))
             }
         }
     }
@@ -464,64 +396,6 @@ impl BatchService for BatchApi {
         fn list_batches(v1::ListBatchesRequest) -> v1::ListBatchesResponse;
         fn cancel_batch(v1::CancelBatchRequest) -> v1::CancelBatchResponse;
     }
-}
-
-/// The message of a batch that stands like that.
-pub(crate) fn batch_message(record: &BatchRecord, status: &BatchStatus) -> v1::Batch {
-    let mut batch = v1::Batch {
-        table: record.table.clone(),
-        batch_id: record.batch_id.0.clone(),
-        ..v1::Batch::default()
-    };
-    match status {
-        BatchStatus::Queued => {
-            batch.set_state(v1::BatchState::Running);
-            batch.progress = Some(v1::BatchProgress {
-                phase: "queue".to_owned(),
-                ..v1::BatchProgress::default()
-            });
-        }
-        BatchStatus::Running(progress) => {
-            batch.set_state(v1::BatchState::Running);
-            batch.progress = Some(progress_message(progress));
-        }
-        BatchStatus::Succeeded(result) => {
-            batch.set_state(v1::BatchState::Succeeded);
-            batch.result = Some(result_message(result));
-        }
-        BatchStatus::Failed(error, _) => {
-            batch.set_state(v1::BatchState::Failed);
-            batch.error = Some(error_message(error));
-        }
-        BatchStatus::Cancelled(_) => batch.set_state(v1::BatchState::Cancelled),
-    }
-    batch
-}
-
-/// The batch at once and whenever it changes, until it ends or the node stops.
-fn watched(serving: Serving, record: Arc<BatchRecord>) -> Answers<v1::WatchBatchResponse> {
-    let mut changes = record.watch();
-    changes.mark_changed();
-    let next = move |state: Option<_>| {
-        let (serving, record) = (serving.clone(), Arc::clone(&record));
-        async move {
-            let mut changes: tokio::sync::watch::Receiver<BatchStatus> = state?;
-            tokio::select! {
-                biased;
-                changed = changes.changed() => changed.ok()?,
-                () = serving.stopped() => {
-                    return Some((Err(status_of(&Serving::stopping())), None));
-                }
-            }
-            // Progress comes from every thread; nobody looks ten times a second.
-            deadline::within(Some(WATCH_INTERVAL), record.ended()).await;
-            let status = changes.borrow_and_update().clone();
-            let batch = Some(batch_message(&record, &status));
-            let rest = (!status.is_final()).then_some(changes);
-            Some((Ok(v1::WatchBatchResponse { batch }), rest))
-        }
-    };
-    futures::stream::unfold(Some(changes), next).boxed()
 }
 
 fn check_batch_id(id: &str) -> Result<(), Status> {

@@ -11,8 +11,8 @@ use tidegate_rpc::batch::result_message;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 
-use super::batch::batch_message;
 use super::page;
+use crate::jobs::submitted::{batch_message, batch_of};
 use crate::serving::Serving;
 
 /// Commits that are read at one time.
@@ -64,7 +64,7 @@ pub(super) async fn list_batches(
 
 /// Jobs, and the other batches of this node, that run, failed or were cancelled; those that run first.
 fn without_version(serving: &Serving, only: Option<&TableId>) -> Vec<v1::BatchSummary> {
-    let mut found: Vec<(Option<i64>, v1::BatchSummary)> = Vec::new();
+    let mut found: Vec<(Option<i64>, v1::Batch)> = Vec::new();
     let state = serving.embedded.member().state();
     let mut seen = std::collections::BTreeSet::new();
     for job in state
@@ -79,44 +79,26 @@ fn without_version(serving: &Serving, only: Option<&TableId>) -> Vec<v1::BatchSu
         let is_committed = matches!(job.outcome(), Some(JobOutcome::Committed { .. }))
             || table.marks.iter().any(|mark| mark.id == *id);
         if seen.insert((job.request.table.clone(), id.clone())) && !is_committed {
-            let batch = super::batch_jobs::batch_of(crate::jobs::status::summary(&state, job));
-            let ended_ms = job.end.as_ref().map(|(_, ms)| *ms);
-            let summary = v1::BatchSummary {
-                table: batch.table,
-                batch_id: batch.batch_id,
-                state: batch.state,
-                result: None,
-                finished_at: ended_ms.map(timestamp),
-            };
-            found.push((ended_ms, summary));
+            let batch = batch_of(crate::jobs::status::summary(&state, job));
+            found.push((job.end.as_ref().map(|(_, ms)| *ms), batch));
         }
     }
-    for record in serving
-        .batches
-        .all()
-        .into_iter()
-        .filter(|record| !record.is_job)
-    {
+    for record in serving.records().all() {
         let status = record.status();
-        let ended_ms = match &status {
-            BatchStatus::Queued | BatchStatus::Running(_) => None,
-            BatchStatus::Failed(_, ms) | BatchStatus::Cancelled(ms) => Some(*ms),
-            BatchStatus::Succeeded(_) => continue,
-        };
-        if only.is_none_or(|only| *only == record.table_id) {
-            let batch = batch_message(&record, &status);
-            let summary = v1::BatchSummary {
-                table: batch.table,
-                batch_id: batch.batch_id,
-                state: batch.state,
-                result: None,
-                finished_at: ended_ms.map(timestamp),
-            };
-            found.push((ended_ms, summary));
+        let is_listed = record.job.is_none() && only.is_none_or(|only| *only == record.table_id);
+        if is_listed && !matches!(status, BatchStatus::Succeeded(_)) {
+            found.push((status.failed_ms(), batch_message(&record, &status)));
         }
     }
     found.sort_by_key(|(ended_ms, _)| std::cmp::Reverse(ended_ms.unwrap_or(i64::MAX)));
-    found.into_iter().map(|(_, summary)| summary).collect()
+    let summaries = found.into_iter().map(|(ended_ms, batch)| v1::BatchSummary {
+        table: batch.table,
+        batch_id: batch.batch_id,
+        state: batch.state,
+        result: None,
+        finished_at: ended_ms.map(timestamp),
+    });
+    summaries.collect()
 }
 
 /// Batches of one table by its log, which goes back further than what the state remembers.

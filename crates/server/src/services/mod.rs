@@ -4,8 +4,8 @@
 //! - `page`: page tokens; `rows`: rows as streams of JSON; `upgrade`: the releases that the nodes run.
 
 mod batch;
-mod batch_jobs;
 mod batch_list;
+mod batch_watch;
 mod cluster;
 mod job;
 mod maintenance;

@@ -1,22 +1,23 @@
 //! What all services of a node work with.
 
 mod exports;
-pub(crate) mod runs;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use tidegate_change::{Code, Error};
+use tidegate_change::{Code, Digest, Error};
 use tidegate_cluster::placement::PlacementKeeper;
 use tidegate_engine::Embedded;
+use tidegate_engine::batches::Records;
+use tidegate_engine::embedded::BackgroundUpkeep;
+use tidegate_engine::input::SourceSet;
 use tidegate_engine::runtime::WorkThreads;
 use tidegate_engine::spool::{Spool, Staging};
 use tidegate_rpc::peers::Peers;
 use tokio::sync::{Semaphore, watch};
 
-use self::runs::Runs;
-use crate::batches::Batches;
 use crate::config::Config;
 use crate::group::Elsewhere;
 use crate::group::work::NodeWork;
@@ -38,8 +39,10 @@ pub(crate) struct Parts {
     pub(crate) embedded: Arc<Embedded>,
     /// Whether the node runs inside an embedded command.
     pub(crate) is_hosted: bool,
-    pub(crate) batches: Batches,
-    pub(crate) jobs: Runs,
+    /// Keeps maintenance in the background while the node runs.
+    pub(crate) _upkeep: Arc<BackgroundUpkeep>,
+    /// Sources that a submission has listed, by job id, so that its first run need not list them again.
+    pub(crate) listings: Mutex<BTreeMap<String, Listed>>,
     pub(crate) threads: Arc<WorkThreads>,
     pub(crate) spool: Spool,
     /// Takes large uploads, in a cluster.
@@ -61,6 +64,13 @@ pub(crate) struct Parts {
     pub(crate) stops: watch::Sender<bool>,
 }
 
+/// The sources of a request, with their digest once it is known.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) sources: SourceSet,
+    pub(crate) digest: Option<Digest>,
+}
+
 impl Deref for Serving {
     type Target = Parts;
 
@@ -80,10 +90,15 @@ impl Serving {
         Self(Arc::new(Box::new(parts)))
     }
 
+    /// The registry of this node's jobs and batches.
+    pub(crate) fn records(&self) -> &Records {
+        &self.embedded.entrance.records
+    }
+
     /// Ends what would go on without end: watches wait no more, batches are taken no more.
     pub(crate) fn begin_stop(&self) {
         self.stops.send_replace(true);
-        self.batches.close();
+        self.embedded.entrance.close();
     }
 
     /// Whether the node has begun to stop.

@@ -8,7 +8,6 @@ use tidegate_cluster::metadata::State;
 use super::Scrape;
 use crate::jobs::waiting::Wait;
 use crate::serving::Serving;
-use crate::serving::runs::locked;
 
 /// The most workers that one job can use, because a batch has at most so many merge tasks.
 const WORKERS_PER_JOB_MAX: u64 = 256;
@@ -22,8 +21,10 @@ impl Scrape {
 
         let bytes_per_worker = serving.config.cluster.bytes_per_worker.0.max(1);
         let state = serving.embedded.member().state();
-        let for_jobs: u64 = locked(&serving.jobs.by_number)
-            .values()
+        let for_jobs: u64 = serving
+            .records()
+            .runs()
+            .iter()
             .filter(|run| !state.jobs.is_queued(&run.job))
             .map(|run| {
                 let listed_bytes = run.source_bytes.get().copied().unwrap_or_default();

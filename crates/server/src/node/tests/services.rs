@@ -420,8 +420,8 @@ async fn a_batch_that_is_in_the_table_is_never_told_as_one_that_failed() {
         .submit(waiting(bench.submission("b", "{}")))
         .await
         .unwrap();
-    let batches = &bench.node.serving().unwrap().batches;
-    let record = batches.all().pop().unwrap();
+    let serving = bench.node.serving().unwrap();
+    let record = serving.records().all().pop().unwrap();
     let key = |id: &str| BatchKey {
         id: BatchId(id.to_owned()),
         input_digest: record.input_digest,
@@ -429,10 +429,12 @@ async fn a_batch_that_is_in_the_table_is_never_told_as_one_that_failed() {
         logical_time_ms: None,
     };
     let lost = || Error::new(Code::Io, "the store does not answer");
-    let settled = batches.settle(&record, &key("b"), lost()).await.unwrap();
+    let settled = crate::batches::settle(serving, &record, &key("b"), lost())
+        .await
+        .unwrap();
     assert_eq!(settled.version, TableVersion(1));
     assert_eq!(done.result.unwrap().version, 1);
-    let settled = batches.settle(&record, &key("c"), lost()).await;
+    let settled = crate::batches::settle(serving, &record, &key("c"), lost()).await;
     assert_eq!(settled.unwrap_err().code(), Code::Io);
 }
 
