@@ -109,6 +109,21 @@ impl SourceFile {
     }
 }
 
+/// How one execution of a batch relates to an earlier job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BatchRole {
+    /// It passes no job.
+    #[default]
+    Ordinary,
+    /// It commits before an earlier job.
+    Passing,
+    /// It repeats batches on a job's branch, on the job's coordinator.
+    Replay {
+        /// The first file number that the job's attempt has not used.
+        first_file: u32,
+    },
+}
+
 /// One try to apply a batch.
 #[derive(Clone, Debug)]
 pub struct Work {
@@ -131,6 +146,8 @@ pub struct Work {
     /// Whether the index is made anew from the table's files before anything is looked up, and committed
     /// with the batch: a run of it is lost or damaged.
     pub rebuild_index: bool,
+    /// Whether it passes an earlier job.
+    pub role: BatchRole,
     /// Memory and temporary space; a worker on another machine puts its own in their place.
     pub limits: Limits,
     /// Indexes that this node has open.
@@ -187,6 +204,12 @@ pub struct Manifest {
     pub resolved: Option<ResolvedSpec>,
     /// Conditions that did not fail the batch.
     pub warnings: Vec<Warning>,
+    /// Set, with nothing written, if the batch was to pass a job but truncates the table or changes its columns.
+    pub must_wait: bool,
+    /// A digest of the columns that the events set. Batches with the same one can be replayed together.
+    pub shape: Option<u64>,
+    /// The first file number of the coordinator that the attempt has not used.
+    pub next_file: u32,
 }
 
 /// What a node gives to a phase.

@@ -168,6 +168,12 @@ impl Feature {
         protocol: 9,
     };
 
+    /// Small batches pass a batch job, and other writers wait for the jobs before them.
+    pub const PASSING: Self = Self {
+        name: "batches that pass a job",
+        protocol: 9,
+    };
+
     /// The placement lists the workers whose tasks fail.
     pub const EXCLUDED_WORKERS: Self = Self {
         name: "excluded workers",
@@ -177,6 +183,12 @@ impl Feature {
     /// Workers verify tables, delete the rows that a snapshot lacks or a truncate reaches, and write the files of exports.
     pub const DIVIDED_SCANS: Self = Self {
         name: "table scans on workers",
+        protocol: 9,
+    };
+
+    /// A mirror follows MariaDB's system-versioned tables, whose history an earlier release would apply as changes.
+    pub const VERSIONED_SOURCES: Self = Self {
+        name: "mirrors of system-versioned tables",
         protocol: 9,
     };
 

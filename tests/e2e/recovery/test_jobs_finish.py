@@ -216,10 +216,10 @@ def test_changes_of_the_spec_that_wait_for_a_job_keep_each_other(start_cluster, 
     with ThreadPoolExecutor() as threads:
         statement = threads.submit(nodes[1].run, "sql", "ALTER TABLE t ADD COLUMN a BIGINT")
         alter = nodes[2].json("table", "alter", "t", "--add-column", "b", "long", "--no-wait")["job_id"]
-        vacuum = nodes[0].json("vacuum", "t", "--no-wait")["job_id"]
-        for waiting in (alter, vacuum):
-            reason = eventually(lambda waiting=waiting: nodes[1].json("job", "show", waiting)["waiting_for"])
-            assert reason == f"its table, which the batch job {job} is writing"
+        reason = eventually(lambda: nodes[1].json("job", "show", alter)["waiting_for"])
+        assert job in reason
+        # A vacuum changes no version, so it does not wait.
+        nodes[0].run("vacuum", "t")
         worker.process.send_signal(signal.SIGCONT)
         statement.result()
     nodes[0].run("job", "wait", alter)

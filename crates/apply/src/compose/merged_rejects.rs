@@ -42,13 +42,12 @@ pub(crate) async fn merge(
     files.retain(|file| !change.expires(file));
     let retention_ms = table.resolved.spec.rejects_retention.ms();
     let span_ms = retention_ms.map_or(i64::MAX, |ms| ms / SPANS_PER_RETENTION);
-    let first_number = u32::try_from(change.added.len()).unwrap_or(u32::MAX);
-    for (number, group) in (first_number..).zip(groups(&files, span_ms)) {
+    for group in groups(&files, span_ms) {
         let mut results = group.to_vec();
         if let [_, .., last] = group
             && let Some(rows) = read_all(&table.root, group).await?
         {
-            let path = names::rejects_file(table.attempt, number);
+            let path = names::rejects_file(table.attempt, table.next_file());
             counters.bytes_written += state_files::write_file(&table.root, &path, &rows).await?;
             counters.files_written += 1;
             written.push(path.clone());

@@ -36,6 +36,8 @@ pub struct ActivityReport {
     pub workers: BTreeSet<String>,
     /// Whether it waits for another writer of its table.
     pub waits_for_table: bool,
+    /// The number of the job that it then waits for, if that must finish first.
+    pub job_ahead: Option<u64>,
     /// The largest input of any step so far.
     pub input_bytes: u64,
     /// Times that the work started again.
@@ -104,13 +106,20 @@ impl Activity {
 
         impl Drop for Waiting {
             fn drop(&mut self) {
-                self.0.locked().waits_for_table = false;
+                let mut report = self.0.locked();
+                report.waits_for_table = false;
+                report.job_ahead = None;
             }
         }
 
         Self::update(|report| report.waits_for_table = true);
         let _waiting = Self::current().map(Waiting);
         wait.await
+    }
+
+    /// Reports the job that the current [`Self::wait_for_table`] waits for.
+    pub fn note_job_ahead(job: u64) {
+        Self::update(|report| report.job_ahead = Some(job));
     }
 
     /// Reports the size of a step's input.

@@ -51,6 +51,7 @@ impl Table {
     /// The next version, with these events applied.
     async fn apply(&self, index: u64, events: &[String], limits: Limits) -> (Self, Manifest) {
         let work = Work {
+            role: Default::default(),
             source_snapshot: None,
             root: self.root.clone(),
             location: String::new(),

@@ -144,6 +144,12 @@ impl TableView {
         self.next_file.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Continues the file numbers of an attempt that has used those below `first_file`.
+    pub(crate) fn number_files_from(&mut self, first_file: u32) {
+        self.next_file = AtomicU32::new(first_file);
+        self.run_names = RunNames::new(self.attempt, first_file);
+    }
+
     /// What the version says of a file that the index names.
     #[must_use]
     pub(crate) fn presence(&self, file: &FileRef) -> Presence {

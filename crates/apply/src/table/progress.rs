@@ -24,7 +24,7 @@ pub const STATE: &str = "tidegate.state.0";
 pub const INDEX: &str = "tidegate.state.1";
 /// Begins the names of the domains of the rejects files: each holds those of [`REJECTS_VERSIONS`] versions, so
 /// that a commit writes a bounded part of the list again, however long it is.
-const REJECTS_PREFIX: &str = "tidegate.state.2.";
+pub(crate) const REJECTS_PREFIX: &str = "tidegate.state.2.";
 /// Versions whose rejects files one domain names.
 const REJECTS_VERSIONS: u64 = 64;
 

@@ -9,12 +9,12 @@ use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
-use super::Coordinator;
 use super::draft::{CommitDraft, Draft};
 use super::writer::{NO_SHARE, Stake, Writer};
+use super::{Coordinator, JobRun};
 use crate::metadata::{
     Abort, CommitKind, Entry, LogProgress, OffsetRange, Outcome, Prepare, PreparePart, Refusal,
-    TableId, TableState, Watermark,
+    TableId, TableState, Watermark, WriterPlace,
 };
 
 /// Maximum attempts of one batch before it fails with a conflict.
@@ -94,13 +94,42 @@ impl Coordinator {
     where
         F: Future<Output = Result<Option<T>>>,
     {
-        let tables = BTreeSet::from([id.clone()]);
+        let arrival = self.parts.consensus.known_state().last_applied;
+        let place = WriterPlace::of_edit(id, arrival, JobRun::current().map(|run| run.job));
+        self.retry_at(&place, name, may_repeat, one_try).await
+    }
+
+    /// Like [`Self::retry_locked`], for a commit that changes neither rows nor the spec, and so waits for no job.
+    pub(super) async fn retry_beside_jobs<T, F>(
+        &self,
+        id: &TableId,
+        name: &str,
+        one_try: impl Fn() -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<Option<T>>>,
+    {
+        let place = WriterPlace::of_note(id);
+        self.retry_at(&place, name, |_| true, one_try).await
+    }
+
+    async fn retry_at<T, F>(
+        &self,
+        place: &WriterPlace,
+        name: &str,
+        may_repeat: fn(&Error) -> bool,
+        one_try: impl Fn() -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<Option<T>>>,
+    {
+        let id = &place.table;
         let mut writer = Writer::new(self, NO_SHARE);
         writer.lock(id).await?;
         let mut result = Err(contended(name));
         for _ in 0..TRIES_MAX {
-            let tried = match writer.begin_try(&tables, Stake::High).await {
-                Ok(_) => Box::pin(one_try()).await,
+            let tried = match writer.take_table_in_order(place, Stake::High).await {
+                Ok(()) => Box::pin(one_try()).await,
                 Err(error) => Err(error),
             };
             result = match tried {

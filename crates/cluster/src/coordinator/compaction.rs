@@ -5,213 +5,37 @@
 //! meanwhile; no file is in both. An attempt stays open for as long as its job takes, which the coordinator has to know:
 //! it closes all others of its own that it finds open when it takes the table's lock.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_apply::compaction::{
-    self, CompactionBounds, CompactionCommit, CompactionCounts, CompactionPlan, CompactionScope,
-    Rewritten,
+    CompactionBounds, CompactionCommit, CompactionCounts, CompactionScope, Rewritten,
 };
 use tidegate_apply::job::{self, CompactionWork};
 use tidegate_apply::{JobTable, is_index_damage};
 use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
-use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+use tidegate_delta::{DeltaLog, TableRoot};
 use tokio::sync::OwnedMutexGuard;
 
 use super::Coordinator;
 use super::attempt::OpenTry;
+use super::background::{OpenAttempt, Turn};
+use super::passing::branches;
 use super::restore::Restores;
 use super::submit::resolved_spec;
 use super::writer::{NO_SHARE, Stake, Writer};
-use crate::cancellation::Cancellation;
-use crate::metadata::{CommitKind, Refusal, TableId, TableState};
+use crate::metadata::{CommitKind, Refusal, TableId, TableState, WriterPlace};
 use crate::workers::{JobKind, JobSize, with_pool};
 
 /// What history shows.
-const OPERATION: &str = "OPTIMIZE";
+pub(super) const OPERATION: &str = "OPTIMIZE";
 /// Commits of others that one job may find before its own.
 const TRIES_MAX: u32 = 32;
-
-/// What this coordinator does beside batches.
-#[derive(Debug, Default)]
-pub(super) struct Background {
-    /// Attempts that are open without the table's lock being held.
-    attempts: Arc<Mutex<BTreeSet<u64>>>,
-    tables: Mutex<BTreeMap<TableId, Turns>>,
-    /// Tables whose index is damaged where no batch has looked.
-    damaged: Mutex<BTreeSet<TableId>>,
-}
-
-/// The jobs of a table, and the ways to end them.
-#[derive(Clone, Debug, Default)]
-struct Turns {
-    long: Lane,
-    /// For jobs of scope `Young`.
-    short: Lane,
-    /// Paths of the data files that jobs rewrite.
-    taken: Arc<Mutex<BTreeSet<String>>>,
-    /// Held while files are written or deleted whose names another table at the same place would use too.
-    place: Arc<tokio::sync::Mutex<()>>,
-}
-
-/// One job at a time.
-#[derive(Clone, Debug, Default)]
-struct Lane {
-    turn: Arc<tokio::sync::Mutex<()>>,
-    running: Arc<Mutex<Cancellation>>,
-    /// The change count of the files when planning last found nothing to do.
-    idle_at: Arc<Mutex<Option<u64>>>,
-}
-
-/// The right to run a job, and the files that are its own until this value goes.
-#[derive(Debug)]
-struct Turn {
-    _turns: Vec<OwnedMutexGuard<()>>,
-    cancellation: Cancellation,
-    all_taken: Arc<Mutex<BTreeSet<String>>>,
-    own: Vec<String>,
-}
-
-impl Turns {
-    /// Whether a version has work of a scope. Files are not examined again until enough of them have changed.
-    fn has_work(
-        &self,
-        snapshot: &TableSnapshot,
-        scope: CompactionScope,
-        bounds: CompactionBounds,
-    ) -> Result<bool> {
-        let lane = match scope {
-            CompactionScope::Due => &self.long,
-            CompactionScope::Young => &self.short,
-            // These wait for the jobs that have files.
-            CompactionScope::Asked | CompactionScope::All { .. } => {
-                return Ok(
-                    !compaction::plan(snapshot, scope, bounds, &BTreeSet::new())?.is_empty(),
-                );
-            }
-        };
-        let (files, taken) = (&snapshot.files, locked(&self.taken).clone());
-        let changes = locked(&lane.idle_at).map(|idle_at| files.changes().abs_diff(idle_at));
-        if changes.is_some_and(|changes| !compaction::is_worth_planning(files.len(), changes)) {
-            let may_merge_runs = scope == CompactionScope::Due && taken.is_empty();
-            return Ok(may_merge_runs && compaction::index_job(snapshot, bounds)?.is_some());
-        }
-        let is_idle = compaction::plan(snapshot, scope, bounds, &taken)?.is_empty();
-        *locked(&lane.idle_at) = is_idle.then(|| files.changes());
-        Ok(!is_idle)
-    }
-
-    /// The turn of a job; None where nobody asked for it and others do what is due.
-    async fn take(&self, scope: CompactionScope) -> Option<Turn> {
-        let [long, short] = [&self.long, &self.short].map(|lane| Arc::clone(&lane.turn));
-        let (turns, lane) = match scope {
-            CompactionScope::Due => (vec![long.try_lock_owned().ok()?], &self.long),
-            CompactionScope::Young => (vec![short.try_lock_owned().ok()?], &self.short),
-            // What they leave to others would stay undone.
-            CompactionScope::Asked | CompactionScope::All { .. } => {
-                let turns = vec![long.lock_owned().await, short.lock_owned().await];
-                (turns, &self.long)
-            }
-        };
-        let cancellation = Cancellation::default();
-        *locked(&lane.running) = cancellation.clone();
-        Some(Turn {
-            _turns: turns,
-            cancellation,
-            all_taken: Arc::clone(&self.taken),
-            own: Vec::new(),
-        })
-    }
-}
-
-impl Turn {
-    /// Plans a job on files that no other one rewrites, and makes them its own.
-    fn plan(
-        &mut self,
-        snapshot: &TableSnapshot,
-        scope: CompactionScope,
-        bounds: CompactionBounds,
-    ) -> Result<CompactionPlan> {
-        let mut taken = locked(&self.all_taken);
-        let plan = compaction::plan(snapshot, scope, bounds, &taken)?;
-        self.own = plan.inputs().map(str::to_owned).collect();
-        taken.extend(self.own.iter().cloned());
-        Ok(plan)
-    }
-}
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        let mut taken = locked(&self.all_taken);
-        for path in &self.own {
-            taken.remove(path);
-        }
-    }
-}
 
 /// While it is held, this coordinator does not drop the table.
 #[derive(Debug)]
 pub struct KeptPlace(#[expect(dead_code, reason = "held, not read")] OwnedMutexGuard<()>);
-
-/// An attempt that is known to be worked on, until this value goes.
-#[derive(Debug)]
-pub(super) struct OpenAttempt {
-    attempts: Arc<Mutex<BTreeSet<u64>>>,
-    index: u64,
-}
-
-impl Background {
-    /// Whether somebody works on an attempt without holding the table's lock.
-    pub(super) fn knows(&self, attempt: u64) -> bool {
-        locked(&self.attempts).contains(&attempt)
-    }
-
-    pub(super) fn open(&self, index: u64) -> OpenAttempt {
-        locked(&self.attempts).insert(index);
-        OpenAttempt {
-            attempts: Arc::clone(&self.attempts),
-            index,
-        }
-    }
-
-    fn turns(&self, id: &TableId) -> Turns {
-        locked(&self.tables).entry(id.clone()).or_default().clone()
-    }
-
-    /// Ends the jobs that run on a table, and lets no work on it begin while the answer is held.
-    pub(super) async fn stop(&self, id: &TableId) -> [OwnedMutexGuard<()>; 3] {
-        let turns = self.turns(id);
-        locked(&turns.long.running).cancel();
-        locked(&turns.short.running).cancel();
-        [
-            turns.long.turn.lock_owned().await,
-            turns.short.turn.lock_owned().await,
-            turns.place.lock_owned().await,
-        ]
-    }
-
-    /// Forgets a table that is gone.
-    pub(super) fn forget(&self, id: &TableId) {
-        locked(&self.tables).remove(id);
-        locked(&self.damaged).remove(id);
-    }
-
-    /// Whether a job found the table's index damaged; the caller makes it anew.
-    pub(super) fn take_damaged(&self, id: &TableId) -> bool {
-        locked(&self.damaged).remove(id)
-    }
-}
-
-impl Drop for OpenAttempt {
-    fn drop(&mut self) {
-        locked(&self.attempts).remove(&self.index);
-    }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A job whose files are written and whose commit is still to come. Dropped, it leaves an open attempt, which
 /// the next batch closes.
@@ -301,6 +125,11 @@ impl Coordinator {
             if !turns.has_work(&snapshot, scope, bounds)? {
                 return Ok(None);
             }
+            // It waits without the lanes, which the batches that pass a job need.
+            let place = WriterPlace::of_compaction(&id);
+            if !is_automatic(scope) && self.parts.consensus.known_state().must_wait(&place) {
+                Writer::new(self, NO_SHARE).wait_for_jobs(&place).await?;
+            }
             let Some(mut turn) = turns.take(scope).await else {
                 return Ok(None);
             };
@@ -330,7 +159,7 @@ impl Coordinator {
                 })),
                 Err(error) => {
                     if is_index_damage(&error) {
-                        locked(&self.background.damaged).insert(id.clone());
+                        self.background.note_damaged(&id);
                     }
                     self.close_compaction(&id, &attempt, &root).await;
                     Err(error)
@@ -355,7 +184,9 @@ impl Coordinator {
         let head = head.ok_or_else(|| Refusal::TableUnknown.into_error(&table.name))?;
         let snapshot = self.snapshots.at(id, &log, (head, table.head_digest));
         let snapshot = snapshot.await?;
-        let plan = turn.plan(&snapshot, scope, bounds)?;
+        let branch = self.parts.consensus.known_state().open_branch(id);
+        let branch = branch.filter(|_| is_automatic(scope));
+        let plan = turn.plan(&snapshot, scope, bounds, branch)?;
         if plan.is_empty() {
             return Ok(None);
         }
@@ -413,14 +244,21 @@ impl Coordinator {
     }
 
     async fn commit_compaction(&self, job: &mut CompactionJob) -> Result<Option<Compacted>> {
-        let tables = BTreeSet::from([job.id.clone()]);
+        // Only a long job waits for a branch. It frees the other lane for the batches that pass meanwhile.
+        let place = if job.turn.is_short() {
+            WriterPlace::of_note(&job.id)
+        } else {
+            WriterPlace::of_compaction(&job.id)
+        };
+        job.turn.free_second_lane();
         let cancellation = job.turn.cancellation.clone();
         let mut writer = Writer::new(self, NO_SHARE);
         cancellation.guard(writer.lock(&job.id)).await?;
         let committed = async {
             let mut stake = Stake::Low;
             for _ in 0..TRIES_MAX {
-                cancellation.guard(writer.begin_try(&tables, stake)).await?;
+                let taken = writer.take_table_in_order(&place, stake);
+                cancellation.guard(taken).await?;
                 match self.try_compaction(job).await {
                     Ok(Committed::Done(compacted)) => return Ok(Some(compacted)),
                     Ok(Committed::InVain) => return Ok(None),
@@ -449,8 +287,20 @@ impl Coordinator {
         let head = table.head.unwrap_or_default();
         let snapshot = self.snapshots.at(id, &log, (head, table.head_digest));
         let snapshot = snapshot.await?;
-        if Restores::of(&snapshot)?.after(job.base).next().is_some() {
+        if Restores::of(&snapshot)?.after(job.base).next().is_some()
+            || branches::base_around(&log, &snapshot, job.base)
+                .await?
+                .is_some()
+        {
             return Ok(Committed::InVain);
+        }
+        let branch = self.parts.consensus.known_state().open_branch(id);
+        if branch.is_some() && branch != job.turn.branch {
+            return Ok(if job.turn.is_short() {
+                Committed::InVain
+            } else {
+                Committed::Lost
+            });
         }
         let resolved = resolved_spec(&table.name, &snapshot)?;
         let now_ms = self.parts.clock.now_ms();
@@ -514,4 +364,8 @@ impl Coordinator {
             tracing::warn!(table = %id, %error, "failed to abort a compaction");
         }
     }
+}
+
+fn is_automatic(scope: CompactionScope) -> bool {
+    matches!(scope, CompactionScope::Due | CompactionScope::Young)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tidegate_apply::{BatchPhase, BatchProgress, Manifest, Work};
+use tidegate_apply::{BatchPhase, BatchProgress, BatchRole, Manifest, Work};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::{BatchResult, Error, ExpectationCounts, Result};
 use tidegate_delta::{DeltaLog, TableSnapshot};
@@ -13,7 +13,10 @@ use super::Coordinator;
 use super::answer::stored_answer;
 use super::attempt::{OpenTry, Progress};
 use super::draft::{CommitDraft, Draft};
+use super::passing::Clearance;
+use super::replacement::StartingVersion;
 use super::submit::{BatchRequest, Submitted, Try, resolved_spec};
+use super::writer::Writer;
 use crate::metadata::{
     CommitKind, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState, Watermark,
 };
@@ -66,8 +69,12 @@ impl Submitted<'_> {
 }
 
 impl Coordinator {
-    /// Opens an attempt and executes the batch, unless it is already committed.
-    pub(super) async fn begin_try(&self, batch: &Submitted<'_>) -> Result<Executed> {
+    /// Opens an attempt and executes the batch, unless it is already committed. A job pauses `writer` while it works.
+    pub(super) async fn begin_try(
+        &self,
+        batch: &Submitted<'_>,
+        writer: Option<&mut Writer<'_>>,
+    ) -> Result<Executed> {
         let (id, key) = (&batch.id, &batch.request.key);
         self.resolve(id).await?;
         let mut table = self.known_table(id).await?;
@@ -85,6 +92,9 @@ impl Coordinator {
         table
             .require_active()
             .map_err(|refusal| refusal.into_error(&table.name))?;
+        if let Clearance::Blocked(place) = self.clearance(batch, &table).await? {
+            return Ok(Executed::Ended(Try::Blocked(Box::new(place))));
+        }
         let log = self.log(&table)?;
         let entry = self
             .opening(id, CommitKind::Batch, vec![key.clone()])
@@ -101,7 +111,7 @@ impl Coordinator {
             log: &log,
             attempt,
         };
-        match self.run_attempt(&open, &table, batch).await {
+        match Box::pin(self.run_attempt(&open, &table, batch, writer)).await {
             Ok(Executed::Ready(ready)) => Ok(Executed::Ready(ready)),
             ended => open.ended(ended, self.give_up(&open).await),
         }
@@ -112,17 +122,61 @@ impl Coordinator {
         open: &OpenTry<'_>,
         table: &Arc<TableState>,
         batch: &Submitted<'_>,
+        writer: Option<&mut Writer<'_>>,
     ) -> Result<Executed> {
-        let request = batch.request;
-        let started = self.parts.clock.monotonic_ns();
-        let base = Box::pin(self.base_of(open, request)).await?;
-        let snapshot = Arc::clone(&base.snapshot);
-        let mut manifest = self.execute(open, Arc::clone(&snapshot), batch).await?;
-        if Box::pin(self.reshape_first(open, &snapshot, batch, &mut manifest)).await? {
+        let started_ns = self.parts.clock.monotonic_ns();
+        // Only now does this node know every job whose branch began before the attempt.
+        let passing_key = match self.clearance(batch, table).await? {
+            Clearance::Free => None,
+            Clearance::Passing(key) => Some(key),
+            Clearance::Blocked(place) => return Ok(Executed::Ended(Try::Blocked(Box::new(place)))),
+        };
+        let base = Box::pin(self.base_of(open, batch.request)).await?;
+        let mut work = self.work_of(open, Arc::clone(&base.snapshot), batch)?;
+        let job = self.passable_job(&work.resolved.spec);
+        if let Some((job, writer)) = job.as_ref().zip(writer)
+            && !batch.cannot_pass
+        {
+            return self
+                .run_on_branch(open, batch, job, base.snapshot, writer)
+                .await;
+        }
+        if passing_key.is_some() {
+            work.role = BatchRole::Passing;
+        }
+        let now_ms = work.now_ms;
+        let mut manifest = self.execute(work, batch.request).await?;
+        if manifest.must_wait {
+            return Ok(Executed::Ended(Try::NeedsTable));
+        }
+        if Box::pin(self.reshape_first(open, &base.snapshot, batch, &mut manifest)).await? {
             return Ok(Executed::Ended(Try::Lost));
         }
+        if let Some(key) = passing_key {
+            let note = self.leave_note(open, batch, &manifest, key, now_ms).await?;
+            manifest.actions.push(note);
+        }
+        manifest
+            .warnings
+            .extend(job.and_then(|job| job.reordered()));
+        self.draft_batch(open, table, batch, base, manifest, started_ns)
+            .await
+    }
+
+    /// Stages the commit of an executed batch.
+    pub(super) async fn draft_batch(
+        &self,
+        open: &OpenTry<'_>,
+        table: &Arc<TableState>,
+        batch: &Submitted<'_>,
+        base: StartingVersion,
+        mut manifest: Manifest,
+        started_ns: u64,
+    ) -> Result<Executed> {
+        let request = batch.request;
+        let snapshot = Arc::clone(&base.snapshot);
         super::watermark::check(&table.name, &snapshot, &manifest.actions)?;
-        let elapsed = seconds(self.parts.clock.monotonic_ns().saturating_sub(started));
+        let elapsed = seconds(self.parts.clock.monotonic_ns().saturating_sub(started_ns));
         let result = batch.result(table, &manifest, elapsed);
         if request.dry_run {
             return Ok(Executed::Ended(Try::Answered(Box::new(result))));
@@ -212,16 +266,18 @@ impl Coordinator {
         }
     }
 
-    async fn execute(
+    /// The work of a batch on a version.
+    pub(super) fn work_of(
         &self,
         open: &OpenTry<'_>,
         snapshot: Arc<TableSnapshot>,
         batch: &Submitted<'_>,
-    ) -> Result<Manifest> {
+    ) -> Result<Work> {
         let request = batch.request;
         let mut limits = self.options.limits.clone();
         limits.memory_bytes = batch.memory_bytes;
-        let work = Work {
+        Ok(Work {
+            role: BatchRole::Ordinary,
             source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),
             location: open.table.location.clone(),
@@ -234,7 +290,10 @@ impl Coordinator {
             limits,
             indexes: self.indexes.clone(),
             observer: request.observer.clone(),
-        };
+        })
+    }
+
+    async fn execute(&self, work: Work, request: &BatchRequest) -> Result<Manifest> {
         if request.replacement.is_some() {
             // Workers would load the committed version.
             return tidegate_apply::execute(&work, None).await;

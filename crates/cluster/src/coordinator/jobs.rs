@@ -68,10 +68,13 @@ impl Coordinator {
     ///
     /// # Errors
     /// `UNSUPPORTED` before the cluster is upgraded, `RESOURCE_EXHAUSTED`, `TABLE_NOT_FOUND`, or a failure of the log.
-    pub fn submit_job(&self, request: JobRequest) -> BoxFuture<'_, Result<Arc<Job>>> {
+    pub fn submit_job(&self, mut request: JobRequest) -> BoxFuture<'_, Result<Arc<Job>>> {
         Box::pin(async move {
             let state = self.state().await?;
             Feature::JOBS.require(state.protocol)?;
+            if !Feature::PASSING.is_in(state.protocol) {
+                request.passable = None;
+            }
             drop(state);
             let (table, request) = (request.table_name.clone(), Box::new(request));
             let owner = self.live_epoch().await?;

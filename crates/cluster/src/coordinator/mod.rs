@@ -6,16 +6,16 @@
 //! - `draft`: the exact bytes of a commit; `marks`: the batch marks in it; `answer`: the result in it.
 //! - `publish`: what a prepared commit becomes; `foreign`: commits of others; `integration`: what they did to
 //!   rows, taken in.
-//! - `compaction`: files merged while batches go on.
+//! - `compaction`: files merged while batches go on; `background`: which of them each compaction has.
 //! - `right`: the epoch under which it works, and proposals whose answer was lost.
 //! - `recover`, `take_over`, `clean_up`: what dead coordinators left; `removal`: the files of a dropped table;
 //!   `hold`: whether a place is still the table's.
 //! - `writer`: the locks and the turn by which one coordinator at a time writes a table.
-//! - `jobs`: long work that another coordinator can take over.
+//! - `jobs`: long work that another coordinator can take over; `passing`: small batches that commit before it.
 //! - `vacuum`: what no version inside retention needs; `erasure`: the commits that erase keys.
 //! - `adopt`: the state of a table from its log alone; `catch_up`: the same for stale metadata.
 //! - `submit_all`: batches of several tables, decided together; `watermark`: a check of every batch.
-//! - `replay`, `batch_ids`: retries of committed batches.
+//! - `replay`, `batch_ids`: retries of committed batches; `sources`: the sources of numbered batches.
 //! - `restore`: back to an earlier version; `remedy`: the ways out of quarantine.
 //! - `warnings`: the warnings that a table keeps until they are acknowledged; `old_files`: two of them.
 //! - `checkpoint`: checkpoints fenced against drops; `references`: files that the Delta log needs.
@@ -26,6 +26,7 @@
 mod adopt;
 pub mod answer;
 mod attempt;
+mod background;
 mod batch_ids;
 mod catch_up;
 mod checkpoint;
@@ -41,6 +42,7 @@ mod jobs;
 mod marks;
 mod observer;
 mod old_files;
+mod passing;
 mod publish;
 mod recover;
 mod references;
@@ -54,6 +56,7 @@ mod restore;
 mod right;
 mod schema;
 mod snapshots;
+mod sources;
 mod submit;
 mod submit_all;
 mod take_over;
@@ -85,10 +88,13 @@ pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
 pub use jobs::JobRun;
 pub use observer::CommitObserver;
+pub use replacement::Replacement;
+pub use passing::PASSING_BYTES_MAX;
 pub use replay::CommittedBatch;
 pub use restore::{Restored, is_undone, restore_versions};
 pub use schema::DeriveSpec;
 pub(crate) use snapshots::SnapshotCache;
+pub use sources::sources_of;
 pub use submit::BatchRequest;
 pub use take_over::Watch;
 pub use vacuum::VacuumReport;
@@ -146,8 +152,10 @@ pub struct Coordinator {
     batch_ids: batch_ids::ArchiveCache,
     indexes: OpenIndexes,
     conflicts: integration::Conflicts,
-    background: compaction::Background,
+    background: background::Background,
     locks: TableLocks,
+    /// Held by a batch job, which releases the other lock while it works on a branch.
+    job_locks: TableLocks,
     tickets: writer::Tickets,
 }
 
@@ -191,8 +199,9 @@ impl Coordinator {
             batch_ids: batch_ids::ArchiveCache::default(),
             indexes: OpenIndexes::default(),
             conflicts: integration::Conflicts::default(),
-            background: compaction::Background::default(),
+            background: background::Background::default(),
             locks: TableLocks::default(),
+            job_locks: TableLocks::default(),
             tickets: writer::Tickets::default(),
         }
     }

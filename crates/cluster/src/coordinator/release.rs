@@ -20,7 +20,7 @@ impl Coordinator {
         Box::pin(async move {
             let (id, _) = self.table_named(name).await?;
             let one_try = || self.try_release(&id, name).map_ok(Some);
-            self.retry_locked(&id, name, one_try).await
+            self.retry_beside_jobs(&id, name, one_try).await
         })
     }
 

@@ -1,5 +1,6 @@
 //! Batches that create or replace their table, so that its definition and its rows are one commit.
 
+use std::fmt;
 use std::sync::Arc;
 
 use tidegate_change::spec::{ResolvedSpec, TableSpec};
@@ -8,18 +9,20 @@ use tidegate_delta::actions::{Action, DomainMetadata, Metadata, SPEC_DOMAIN};
 use tidegate_delta::{TableDefinition, TableSnapshot, properties};
 
 use super::attempt::OpenTry;
+use super::passing::branches;
 use super::references::OWN_DOMAINS;
 use super::submit::BatchRequest;
 use super::submit::resolved_spec;
-use super::{Coordinator, batch_ids, marks, restore, watermark};
+use super::{Coordinator, batch_ids, marks, restore, sources, watermark};
 use crate::metadata::TableState;
 
 /// The domains that a replacement keeps: they describe the table's log, and not its rows.
-const KEPT_DOMAINS: [&str; 5] = [
+const KEPT_DOMAINS: [&str; 6] = [
+    branches::DOMAIN,
     SPEC_DOMAIN,
     batch_ids::DOMAIN,
     marks::BATCHES_PREFIX,
-    marks::PRODUCERS_DOMAIN,
+    sources::domains::PREFIX,
     restore::RESTORES_DOMAIN,
 ];
 
@@ -30,6 +33,36 @@ const PRIVACY_DOMAINS: [&str; 3] = [
     crate::format::TABLE_DOMAIN,
 ];
 
+type SharedDeriveSpec = Arc<dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Send + Sync>;
+
+/// The new definition of a table whose rows a batch replaces. It is derived at the batch's turn, so that it keeps the
+/// changes of the writers ahead of it.
+#[derive(Clone)]
+pub struct Replacement(SharedDeriveSpec);
+
+impl Replacement {
+    /// `derive` computes the new spec from the table's current one.
+    pub fn new(
+        derive: impl Fn(&ResolvedSpec) -> Result<TableSpec> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(derive))
+    }
+
+    /// The spec that replaces a stored one.
+    ///
+    /// # Errors
+    /// Those of the function that derives it.
+    pub fn spec_after(&self, stored: &ResolvedSpec) -> Result<TableSpec> {
+        (self.0)(stored)
+    }
+}
+
+impl fmt::Debug for Replacement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Replacement")
+    }
+}
+
 /// What a batch builds on.
 pub(super) struct StartingVersion {
     /// The head, or an empty table with the new definition.
@@ -39,6 +72,14 @@ pub(super) struct StartingVersion {
 }
 
 impl StartingVersion {
+    /// A committed version.
+    pub(super) fn of(snapshot: Arc<TableSnapshot>) -> Self {
+        Self {
+            snapshot,
+            actions: Vec::new(),
+        }
+    }
+
     /// The actions of the whole commit, which may name a domain only once.
     pub(super) fn followed_by(self, batch: Vec<Action>) -> Vec<Action> {
         let mut actions = self.actions;
@@ -58,16 +99,17 @@ impl Coordinator {
         request: &BatchRequest,
     ) -> Result<StartingVersion> {
         let edited = request.editor.as_ref().and_then(|own| own.replacement());
-        let Some(spec) = request.replacement.as_deref().or(edited) else {
-            return Ok(StartingVersion {
-                snapshot: self.head_snapshot(open.id, open.table).await?,
-                actions: Vec::new(),
-            });
+        let spec = if let Some(replacement) = &request.replacement {
+            let head = self.head_snapshot(open.id, open.table).await?;
+            replacement.spec_after(&resolved_spec(&open.table.name, &head)?)?
+        } else if let Some(spec) = edited {
+            spec.clone()
+        } else {
+            let head = self.head_snapshot(open.id, open.table).await?;
+            return Ok(StartingVersion::of(head));
         };
-        let (spec, now_ms) = (
-            ResolvedSpec::declared(spec.clone()),
-            self.parts.clock.now_ms(),
-        );
+        let spec = ResolvedSpec::declared(spec);
+        let now_ms = self.parts.clock.now_ms();
         if open.table.head.is_none() {
             let actions = TableDefinition::create(&spec, &open.id.0, now_ms)?.actions();
             let snapshot = Arc::new(TableSnapshot::first(&actions)?);

@@ -8,7 +8,7 @@ use tidegate_apply::job::Activity;
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, is_index_damage};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchResult, Code, Error, Kind, Result, TableSpec, Warning};
+use tidegate_change::{BatchResult, Code, Error, Kind, Result, Warning};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
 
@@ -16,10 +16,10 @@ use super::attempt::{TRIES_MAX, contended};
 use super::execution::Executed;
 use super::right::LOSSES_MAX;
 use super::writer::{MemoryShare, Stake, Writer};
-use super::{Coordinator, ViewCounts};
+use super::{Coordinator, JobRun, ViewCounts};
 use crate::cancellation::Cancellation;
 use crate::metadata::limits::ATTEMPT_AGE_MS_MAX;
-use crate::metadata::{BatchKey, OffsetRange, Refusal, TableId};
+use crate::metadata::{BatchKey, OffsetRange, Refusal, TableId, WriterPlace};
 
 /// The most input of a batch that starts without a turn.
 const SHORT_BATCH_BYTES: u64 = 1 << 20;
@@ -31,6 +31,8 @@ pub struct BatchRequest {
     pub table: String,
     /// The table that the name meant when the batch was taken; without it whichever has the name.
     pub table_id: Option<TableId>,
+    /// The log index at which its node received it, which orders it among jobs. None is the time of the call.
+    pub arrival: Option<u64>,
     /// Id and content of the batch.
     pub key: BatchKey,
     /// The sources.
@@ -46,7 +48,7 @@ pub struct BatchRequest {
     /// Computes row edits that take the place of the sources. Edits always run on this node.
     pub editor: Option<Arc<dyn tidegate_apply::edit::RowEditor>>,
     /// The table's new definition, if the batch replaces that and all rows. It then runs on this node.
-    pub replacement: Option<Box<TableSpec>>,
+    pub replacement: Option<Box<super::Replacement>>,
     /// What the expectations of views found in the batch's input. The result includes it.
     pub view_counts: ViewCounts,
     /// Who sees how far the batch is.
@@ -59,6 +61,10 @@ pub(super) enum Try {
     Answered(Box<BatchResult>),
     /// Another commit was first.
     Lost,
+    /// It must wait for a job, from this place.
+    Blocked(Box<WriterPlace>),
+    /// It can neither pass a job nor be passed.
+    NeedsTable,
 }
 
 /// One batch over all its tries.
@@ -70,6 +76,12 @@ pub(super) struct Submitted<'a> {
     /// The warnings of the commit that changed the table's columns for this batch.
     pub(super) column_warnings: OnceLock<Vec<Warning>>,
     pub(super) rebuild_index: bool,
+    /// The jobs up to this log index were submitted before it.
+    pub(super) arrival: u64,
+    /// Set after [`Try::NeedsTable`].
+    pub(super) cannot_pass: bool,
+    /// Set if the next try must wait for a job.
+    pub(super) blocked: Option<Box<WriterPlace>>,
     pub(super) tries_count: u32,
     losses_count: u32,
     /// When the current try started, on the monotonic clock.
@@ -123,13 +135,22 @@ impl Coordinator {
             let mut batch = self.accept(request).await?;
             let tables = BTreeSet::from([batch.id.clone()]);
             let mut writer = Writer::new(self, memory);
+            let _job = match JobRun::current() {
+                Some(_) => Some(self.job_locks.of(&batch.id).lock_owned().await),
+                None => None,
+            };
             request.cancellation.guard(writer.lock(&batch.id)).await?;
             let result = loop {
-                let begun = writer.begin_try(&tables, batch.stake());
+                let begun = async {
+                    if let Some(place) = batch.blocked.take() {
+                        writer.wait_for_jobs(&place).await?;
+                    }
+                    writer.begin_try(&tables, batch.stake()).await
+                };
                 let tried = match request.cancellation.guard(begun).await {
                     Ok(memory_bytes) => {
                         batch.start_try(memory_bytes, self.parts.clock.monotonic_ns());
-                        self.try_batch(&batch).await
+                        self.try_batch(&batch, &mut writer).await
                     }
                     Err(error) => Err(error),
                 };
@@ -156,6 +177,11 @@ impl Coordinator {
             request,
             memory_bytes: self.options.limits.memory_bytes,
             column_warnings: OnceLock::new(),
+            arrival: request
+                .arrival
+                .unwrap_or_else(|| self.parts.consensus.known_state().last_applied),
+            cannot_pass: false,
+            blocked: None,
             tries_count: 0,
             losses_count: 0,
             started_ns: None,
@@ -173,12 +199,17 @@ impl Coordinator {
         let started_ns = batch.started_ns.take().unwrap_or(now_ns);
         let elapsed_ms = now_ns.saturating_sub(started_ns) / 1_000_000;
         match &tried {
-            Ok(Try::Answered(_)) => {}
+            Ok(Try::Answered(_) | Try::Blocked(_) | Try::NeedsTable) => {}
             Ok(Try::Lost) => tracing::debug!(table, "retrying a batch on a later version"),
             Err(error) => tracing::debug!(table, %error, "a try of a batch failed"),
         }
         match tried {
             Ok(Try::Answered(result)) => return Some(Ok(*result)),
+            Ok(Try::Blocked(place)) => {
+                batch.blocked = Some(place);
+                return None;
+            }
+            Ok(Try::NeedsTable) => batch.cannot_pass = true,
             Ok(Try::Lost) => {
                 let message = "another commit changed the table first";
                 Activity::note_retry(None, &Error::new(Code::CommitConflict, message));
@@ -215,8 +246,11 @@ impl Coordinator {
         (batch.tries_count >= TRIES_MAX).then(|| Err(contended(table)))
     }
 
-    async fn try_batch(&self, batch: &Submitted<'_>) -> Result<Try> {
-        let ready = match Box::pin(self.begin_try(batch)).await? {
+    async fn try_batch(&self, batch: &Submitted<'_>, writer: &mut Writer<'_>) -> Result<Try> {
+        let executed = Box::pin(self.begin_try(batch, Some(writer))).await;
+        // A job that failed on a branch has no lock, which the cleanup before its next try needs.
+        writer.relock().await?;
+        let ready = match executed? {
             Executed::Ready(ready) => ready,
             Executed::Ended(tried) => return Ok(tried),
         };

@@ -96,7 +96,18 @@ impl Coordinator {
     ) -> Vec<Result<Try>> {
         let tables: BTreeSet<_> = waiting.iter().map(|(_, batch)| batch.id.clone()).collect();
         let stake = waiting.iter().map(|(_, batch)| batch.stake()).max();
-        let begun = writer.begin_try(&tables, stake.unwrap_or(Stake::None));
+        let blocked = waiting
+            .iter_mut()
+            .filter_map(|(_, batch)| batch.blocked.take());
+        let blocked: Vec<_> = blocked.collect();
+        let begun = async {
+            for place in &blocked {
+                writer.wait_for_jobs(place).await?;
+            }
+            writer
+                .begin_try(&tables, stake.unwrap_or(Stake::None))
+                .await
+        };
         let memory_bytes = match begun.await {
             Ok(bytes) => bytes,
             Err(error) => return waiting.iter().map(|_| Err(error.duplicate())).collect(),
@@ -114,17 +125,26 @@ impl Coordinator {
     async fn try_all(&self, batches: Vec<&Submitted<'_>>) -> Vec<Result<Try>> {
         let executions: Vec<_> = batches
             .iter()
-            .map(|batch| self.begin_try(batch).boxed())
+            .map(|batch| self.begin_try(batch, None).boxed())
             .collect();
         let mut executed: Vec<_> = stream::iter(executions)
             .buffered(CONCURRENT_EXECUTIONS)
             .collect()
             .await;
+        // If one table waits for a job, all do, so that they still commit together.
+        let must_wait = executed.iter().any(|executed| {
+            matches!(
+                executed,
+                Ok(Executed::Ended(Try::Blocked(_) | Try::NeedsTable))
+            )
+        });
         let mut failures = BTreeMap::new();
         let mut ready = BTreeMap::new();
         let mut inline_bytes = 0;
         for (position, (executed, batch)) in executed.iter_mut().zip(&batches).enumerate() {
-            if let Ok(Executed::Ready(commit)) = executed {
+            if let Ok(Executed::Ready(commit)) = executed
+                && !must_wait
+            {
                 match self
                     .fit(commit, &mut inline_bytes)
                     .await
@@ -143,7 +163,7 @@ impl Coordinator {
         failures.append(&mut self.prepare_all(ready).await);
         let mut commits = Vec::new();
         for (position, (executed, batch)) in executed.into_iter().zip(batches).enumerate() {
-            let prepared = failures.remove(&position).map_or(Ok(true), Err);
+            let prepared = failures.remove(&position).map_or(Ok(!must_wait), Err);
             let commit = async move {
                 match executed? {
                     Executed::Ready(ready) => self.end_try(batch, &ready, prepared, seen_ns).await,

@@ -8,6 +8,7 @@ mod drops;
 mod lost_answers;
 mod lost_files;
 mod overlapping_jobs;
+mod passing;
 mod progress;
 mod races;
 mod several_tables;

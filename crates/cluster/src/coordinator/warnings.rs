@@ -99,7 +99,7 @@ impl Coordinator {
     ) -> Result<(TableVersion, T)> {
         let (id, _) = self.table_named(name).await?;
         let one_try = || self.try_edit_warnings(&id, name, operation, &edit);
-        self.retry_locked(&id, name, one_try).await
+        self.retry_beside_jobs(&id, name, one_try).await
     }
 
     /// Returns none if another commit was first.

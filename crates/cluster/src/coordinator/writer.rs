@@ -3,20 +3,21 @@
 //! Long work takes a turn before it starts, so that no other commit can make it start again. Short work tries without
 //! one, and takes a turn if it loses the race or finds one ahead of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::future::{BoxFuture, pending, ready};
 use tidegate_apply::job::Activity;
-use tidegate_change::{Error, Kind, Result};
+use tidegate_change::{Code, Error, Kind, Result};
 use tokio::sync::OwnedMutexGuard;
 
 use super::attempt::TRIES_MAX;
 use super::{Coordinator, JobRun};
 use crate::format::Feature;
 use crate::metadata::{
-    Entry, NodeId, Outcome, Refusal, Role, State, TableId, Ticket, Turn, TurnChange,
+    Entry, NodeId, Outcome, Passage, Refusal, Role, State, TableId, Ticket, Turn, TurnChange,
+    WriterPlace,
 };
 
 /// A batch's share of its node's memory.
@@ -75,8 +76,11 @@ impl Tickets {
 pub(super) struct Writer<'a> {
     coordinator: &'a Coordinator,
     memory: &'a dyn MemoryShare,
-    locks: Vec<OwnedMutexGuard<()>>,
+    /// A paused writer holds none of them.
+    locks: BTreeMap<TableId, Option<OwnedMutexGuard<()>>>,
     ticket: Option<Ticket>,
+    /// They keep later writers behind this one while it waits for a job.
+    reservations: Vec<Ticket>,
 }
 
 impl<'a> Writer<'a> {
@@ -84,8 +88,9 @@ impl<'a> Writer<'a> {
         Self {
             coordinator,
             memory,
-            locks: Vec::new(),
+            locks: BTreeMap::new(),
             ticket: None,
+            reservations: Vec::new(),
         }
     }
 
@@ -99,8 +104,111 @@ impl<'a> Writer<'a> {
                     .await?
             }
         };
-        self.locks.push(guard);
+        self.locks.insert(table.clone(), Some(guard));
         Ok(())
+    }
+
+    /// Releases the tables until the next try.
+    pub(super) async fn pause(&mut self) {
+        if let Some(ticket) = self.forget_turn() {
+            self.coordinator.release_turn(ticket).await;
+        }
+        self.locks.values_mut().for_each(|guard| *guard = None);
+    }
+
+    /// Takes the locks again after a pause.
+    pub(super) async fn relock(&mut self) -> Result<()> {
+        let released = self.locks.iter().filter(|(_, guard)| guard.is_none());
+        let released: Vec<TableId> = released.map(|(table, _)| table.clone()).collect();
+        for table in &released {
+            self.lock(table).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until this writer may commit to the tables that it has locked before.
+    pub(super) async fn take_tables(
+        &mut self,
+        tables: &BTreeSet<TableId>,
+        stake: Stake,
+    ) -> Result<()> {
+        self.relock().await?;
+        if self.lacks_turn(tables, stake) {
+            self.take_turn(tables).await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::take_tables`] for one table, once no job is ahead of this writer.
+    pub(super) fn take_table_in_order<'b>(
+        &'b mut self,
+        place: &'b WriterPlace,
+        stake: Stake,
+    ) -> BoxFuture<'b, Result<()>> {
+        Box::pin(async move {
+            let tables = BTreeSet::from([place.table.clone()]);
+            let consensus = &self.coordinator.parts.consensus;
+            loop {
+                self.take_tables(&tables, stake).await?;
+                if !consensus.known_state().must_wait(place) {
+                    return Ok(());
+                }
+                self.wait_for_jobs(place).await?;
+            }
+        })
+    }
+
+    /// Waits until no job is ahead of this writer. It pauses first, because those jobs need the table.
+    pub(super) async fn wait_for_jobs(&mut self, place: &WriterPlace) -> Result<()> {
+        // A job has its place already, and a compaction has none.
+        let keeps_place = matches!(place.passage, Passage::None | Passage::Edit);
+        if keeps_place && place.job.is_none() && place.arrival > 0 {
+            let ticket = self.new_ticket().await?;
+            self.reservations.push(ticket);
+            let tables = BTreeSet::from([place.table.clone()]);
+            self.request(ticket, tables, Some(place.arrival)).await?;
+        }
+        self.pause().await;
+        self.without_memory(self.watch_jobs(place)).await
+    }
+
+    async fn watch_jobs(&self, place: &WriterPlace) -> Result<()> {
+        let coordinator = self.coordinator;
+        let mut reported = None;
+        loop {
+            let state = coordinator.state().await?;
+            if !state.must_wait(place) {
+                return Ok(());
+            }
+            // A reservation ahead of this writer waits for the first job.
+            let first_job = || state.writing_jobs(&place.table).next();
+            let job = state.job_ahead(place).or_else(first_job).cloned();
+            if let Some(job) = job.filter(|job| Some(job.number) != place.job) {
+                let request = &job.request;
+                // A batch without a job needs the workers too, and its caller is told at once that there are none.
+                if place.job.is_none()
+                    && place.passage != Passage::Edit
+                    && let Some(outage) = state.batch_outage(&place.table)
+                    && outage.failure.code == Code::Unavailable.as_str()
+                {
+                    let context = format!("the earlier job {} cannot run", request.id);
+                    return Err(outage.failure.to_error().context(context));
+                }
+                if reported.replace(job.number) != Some(job.number) {
+                    Activity::note_job_ahead(job.number.0);
+                    tracing::info!(
+                        table = request.table_name,
+                        job = request.id,
+                        "a writer waits for a job"
+                    );
+                }
+            }
+            drop(state);
+            // Nothing else releases an abandoned reservation of a node without peers.
+            coordinator.release_abandoned_turns().await;
+            let may_start = |state: &State| !state.must_wait(place);
+            coordinator.parts.consensus.pause_until(&may_start).await;
+        }
     }
 
     /// Waits until a try on these locked tables may start, and returns its memory in bytes.
@@ -110,9 +218,7 @@ impl<'a> Writer<'a> {
         stake: Stake,
     ) -> BoxFuture<'b, Result<u64>> {
         Box::pin(async move {
-            if self.lacks_turn(tables, stake) {
-                self.take_turn(tables).await?;
-            }
+            self.take_tables(tables, stake).await?;
             self.memory.acquire().await
         })
     }
@@ -142,9 +248,10 @@ impl<'a> Writer<'a> {
 
     /// Ends the work, so that the next writer can start.
     pub(super) async fn finish(mut self) {
-        if let Some(ticket) = self.forget_turn() {
-            self.coordinator.release_turn(ticket).await;
+        for ticket in &self.reservations {
+            self.coordinator.release_turn(*ticket).await;
         }
+        self.pause().await;
     }
 
     fn lacks_turn(&self, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
@@ -155,24 +262,40 @@ impl<'a> Writer<'a> {
         }
     }
 
+    async fn new_ticket(&self) -> Result<Ticket> {
+        let tickets = &self.coordinator.tickets;
+        let ticket = Ticket {
+            epoch: self.coordinator.live_epoch().await?,
+            number: tickets.next.fetch_add(1, Ordering::Relaxed),
+        };
+        tickets.in_use().insert(ticket.number);
+        Ok(ticket)
+    }
+
+    async fn request(
+        &self,
+        ticket: Ticket,
+        tables: BTreeSet<TableId>,
+        reserved_at: Option<u64>,
+    ) -> Result<()> {
+        let request = Entry::Turn(TurnChange::Request(Turn {
+            ticket,
+            tables,
+            job: JobRun::current().map(|run| run.job),
+            reserved_at,
+        }));
+        match self.coordinator.propose_idempotent(request).await? {
+            Outcome::Refused(refusal) => Err(turn_refused(&refusal)),
+            _ => Ok(()),
+        }
+    }
+
     async fn take_turn(&mut self, tables: &BTreeSet<TableId>) -> Result<()> {
         let coordinator = self.coordinator;
         self.forget_turn();
-        let ticket = Ticket {
-            epoch: coordinator.live_epoch().await?,
-            number: coordinator.tickets.next.fetch_add(1, Ordering::Relaxed),
-        };
-        coordinator.tickets.in_use().insert(ticket.number);
+        let ticket = self.new_ticket().await?;
         self.ticket = Some(ticket);
-        let request = TurnChange::Request(Turn {
-            ticket,
-            tables: tables.clone(),
-            job: JobRun::current().map(|run| run.job),
-        });
-        let outcome = coordinator.propose_idempotent(Entry::Turn(request)).await?;
-        if let Outcome::Refused(refusal) = outcome {
-            return Err(turn_refused(&refusal));
-        }
+        self.request(ticket, tables.clone(), None).await?;
         let consensus = &coordinator.parts.consensus;
         if is_waiting(&consensus.known_state(), ticket) {
             tracing::debug!(turn = ticket.number, "waiting for another writer");
@@ -210,6 +333,9 @@ impl<'a> Writer<'a> {
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
         self.forget_turn();
+        for ticket in &self.reservations {
+            self.coordinator.tickets.in_use().remove(&ticket.number);
+        }
     }
 }
 
@@ -223,7 +349,7 @@ impl Coordinator {
             let abandoned: Vec<Ticket> = {
                 let state = self.parts.consensus.known_state();
                 let in_use = self.tickets.in_use();
-                let tickets = state.live_turns().map(|turn| turn.ticket);
+                let tickets = state.turns_and_reservations().map(|turn| turn.ticket);
                 tickets
                     .filter(|ticket| Some(ticket.epoch) == epoch)
                     .filter(|ticket| !in_use.contains(&ticket.number))

@@ -29,6 +29,7 @@ mod pipeline_parts;
 mod place;
 mod prepare;
 mod presence;
+mod producers;
 mod quarantine;
 mod rebase;
 mod refusal;
@@ -54,13 +55,12 @@ pub use create_table::CreateTable;
 pub use drop_table::{DropStage, DropTable};
 pub use expire::Expire;
 pub use finalize::Finalize;
-pub(crate) use finalize::remember;
 pub use found::Found;
 pub use gc_floor::{GcFloor, Vacuumed};
 pub use grant::Grant;
 pub use jobs::{
-    Job, JobChange, JobFailure, JobNumber, JobOutage, JobOutcome, JobRequest, JobType, Jobs,
-    WORK_BYTES_MAX,
+    Job, JobChange, JobFailure, JobNumber, JobOrder, JobOutage, JobOutcome, JobRequest, JobType,
+    Jobs, Passable, Passage, WORK_BYTES_MAX, WriterPlace,
 };
 pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;
@@ -70,6 +70,8 @@ pub use pipeline_parts::{PartChanges, PipelineParts};
 pub use place::{Drain, Exclude, Place};
 pub use prepare::{OffsetRange, Prepare, PreparePart};
 pub use presence::{Absence, Presence, SetPresence};
+pub(crate) use producers::remember;
+pub use producers::{ProducerMark, Producers};
 pub use quarantine::{Quarantine, Release};
 pub use rebase::Rebase;
 pub(crate) use refusal::REMEDY_SEPARATOR;
@@ -78,8 +80,7 @@ pub use scrub::{Scrub, Scrubbing};
 pub use standing::Standing;
 pub use state::{
     Attempt, BatchKey, BatchMark, ClusterId, CommitBytes, CommitKind, Epoch, NodeId, OpenedAttempt,
-    Pending, ProducerMark, ProducerSequence, Role, State, TableId, TableState, TableStatus,
-    Watermark,
+    Pending, ProducerSequence, Role, State, TableId, TableState, TableStatus, Watermark,
 };
 pub use sync_foreign::SyncForeign;
 pub use turns::{Ticket, Turn, TurnChange};

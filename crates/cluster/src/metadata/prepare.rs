@@ -7,12 +7,11 @@ use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::{Digest, TableVersion};
 
 use super::limits::{
-    ATTEMPT_AGE_MS_MAX, INLINE_COMMIT_BYTES_MAX, NAME_BYTES_MAX, OFFSETS_MAX, SOURCES_MAX,
-    WATERMARK_BYTES_MAX,
+    ATTEMPT_AGE_MS_MAX, INLINE_COMMIT_BYTES_MAX, NAME_BYTES_MAX, OFFSETS_MAX, WATERMARK_BYTES_MAX,
 };
 use super::{
-    Attempt, CommitBytes, CommitKind, LogProgress, OpenedAttempt, Outcome, Pending, Refusal, State,
-    TableId, TableState, Watermark,
+    Attempt, CommitBytes, CommitKind, LogProgress, OpenedAttempt, Outcome, Pending, Refusal, Standing, State,
+    TableId, TableState, Watermark, producers,
 };
 
 /// Offsets of one partition of a source.
@@ -43,7 +42,7 @@ pub struct PreparePart {
     pub offsets: BTreeMap<String, OffsetRange>,
     /// The table's watermark after the commit; none leaves it as it is.
     pub watermark: Option<Watermark>,
-    /// Progress that replaces the table's, for a restore.
+    /// Progress that replaces the table's, for a restore or to forget sources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind: Option<Box<LogProgress>>,
     /// In-commit timestamp, milliseconds.
@@ -98,8 +97,13 @@ impl PreparePart {
             });
         }
         // The batch comes first: the loser of a race learns that its batch is in, not that the head moved.
+        let branch = state.open_branch(&self.table);
         for batch in attempt.batches.iter().filter(|_| !is_on(Mutant::NoDedup)) {
-            table.standing(batch).require_new()?;
+            match table.standing(batch) {
+                // Its id was new when the branch began. The batches that passed it do not make it an old retry.
+                Standing::Expired if branch == Some(self.attempt) => {}
+                standing => standing.require_new()?,
+            }
         }
         if table.head != self.expected {
             return Err(Refusal::HeadMoved { head: table.head });
@@ -108,14 +112,23 @@ impl PreparePart {
         if first_turn.is_some_and(|turn| turn.ticket.epoch != attempt.epoch) {
             return Err(Refusal::Busy);
         }
+        // A batch that began before a branch may not have kept its input for it.
+        if attempt.kind == CommitKind::Batch && branch.is_some_and(|branch| self.attempt < branch) {
+            return Err(Refusal::Busy);
+        }
         if table.head.is_some() && self.time_ms <= table.head_time_ms {
             return Err(Refusal::TimeNotRising);
         }
         super::pipeline::check_batch(state, self, attempt)?;
-        self.check_progress(table, attempt)
+        self.check_progress(table, attempt, state.protocol)
     }
 
-    fn check_progress(&self, table: &TableState, attempt: &Attempt) -> Result<(), Refusal> {
+    fn check_progress(
+        &self,
+        table: &TableState,
+        attempt: &Attempt,
+        protocol: u32,
+    ) -> Result<(), Refusal> {
         for (partition, range) in &self.offsets {
             match (range.from, table.offsets.get(partition)) {
                 (Some(from), Some(next)) if from != *next => {
@@ -128,32 +141,27 @@ impl PreparePart {
             }
         }
         if let Some(rewind) = &self.rewind {
-            rewind.check()?;
+            rewind.check(protocol)?;
         }
-        let added = |names: usize, known: usize, max: usize| names > 0 && known + names > max;
         let new_offsets = self
             .offsets
             .keys()
             .filter(|p| !table.offsets.contains_key(*p))
             .count();
-        if added(new_offsets, table.offsets.len(), OFFSETS_MAX) {
+        if new_offsets > 0 && table.offsets.len() + new_offsets > OFFSETS_MAX {
             return Err(Refusal::Limit {
                 what: "source partitions".into(),
             });
         }
-        let sources: std::collections::BTreeSet<_> = attempt
+        let new_sources: std::collections::BTreeSet<_> = attempt
             .batches
             .iter()
             .filter_map(|batch| batch.sequence.as_ref().map(|s| &s.source))
+            .filter(|source| !table.producers.contains_key(*source))
             .collect();
-        let new_sources = sources
-            .iter()
-            .filter(|s| !table.producers.contains_key(**s))
-            .count();
-        if added(new_sources, table.producers.len(), SOURCES_MAX) {
-            return Err(Refusal::Limit {
-                what: "sources".into(),
-            });
+        if !new_sources.is_empty() {
+            let names = table.producers.keys().chain(new_sources.iter().copied());
+            producers::require_room(names, protocol)?;
         }
         if self.offsets.keys().any(|name| name.len() > NAME_BYTES_MAX) {
             return Err(Refusal::Limit {

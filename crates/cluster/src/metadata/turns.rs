@@ -3,6 +3,8 @@
 //! All turns form one queue, in the order of the log. A turn is granted when no earlier one shares a table with it, so
 //! turns of several tables cannot deadlock. A turn ends with its epoch. While a table has turns, `Prepare` accepts only
 //! the coordinator of the first. A table without turns accepts any, which spares a small batch two entries.
+//!
+//! A writer that waits for a job holds no turn, because the job needs one. It leaves a reservation in the queue instead.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +32,9 @@ pub struct Turn {
     pub tables: BTreeSet<TableId>,
     /// The job that it belongs to.
     pub job: Option<JobNumber>,
+    /// Set for a reservation, which is never granted: the writers that arrived after this log index wait until it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserved_at: Option<u64>,
 }
 
 /// A change to the queue. Repeating one has no further effect.
@@ -44,14 +49,14 @@ pub enum TurnChange {
 
 impl TurnChange {
     pub(super) fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        let mut turns: Vec<_> = state.live_turns().cloned().collect();
+        let mut turns: Vec<_> = state.turns_and_reservations().cloned().collect();
         match self {
             Self::Release(ticket) => turns.retain(|turn| turn.ticket != *ticket),
             Self::Request(requested) => {
                 if !state.is_current(&requested.ticket.epoch) {
                     return Err(Refusal::EpochDead);
                 }
-                if state.turn(requested.ticket).is_none() {
+                if turns.iter().all(|turn| turn.ticket != requested.ticket) {
                     turns.retain(|turn| !requested.supersedes(turn));
                     if turns.len() >= TURNS_MAX {
                         let what = "waiting writers".into();
@@ -71,6 +76,7 @@ impl Turn {
     /// for one of them.
     fn supersedes(&self, other: &Self) -> bool {
         other.ticket.epoch == self.ticket.epoch
+            && self.reserved_at.or(other.reserved_at).is_none()
             && other.ticket.number < self.ticket.number
             && !other.tables.is_disjoint(&self.tables)
     }
@@ -79,6 +85,21 @@ impl Turn {
 impl State {
     /// The turns of current epochs, oldest first.
     pub fn live_turns(&self) -> impl Iterator<Item = &Arc<Turn>> {
+        self.turns_and_reservations()
+            .filter(|turn| turn.reserved_at.is_none())
+    }
+
+    /// Whether a writer that arrived earlier has reserved the table.
+    #[must_use]
+    pub fn is_reserved_before(&self, table: &TableId, arrival: u64) -> bool {
+        self.turns_and_reservations().any(|turn| {
+            turn.reserved_at.is_some_and(|reserved| reserved < arrival)
+                && turn.tables.contains(table)
+        })
+    }
+
+    /// The whole queue of current epochs, oldest first.
+    pub fn turns_and_reservations(&self) -> impl Iterator<Item = &Arc<Turn>> {
         self.turns
             .iter()
             .filter(|turn| self.is_current(&turn.ticket.epoch))
@@ -132,6 +153,7 @@ mod tests {
             ticket: Ticket { epoch, number },
             tables: tables.chars().map(|name| TableId(name.into())).collect(),
             job: None,
+            reserved_at: None,
         }
     }
 

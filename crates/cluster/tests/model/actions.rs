@@ -35,7 +35,11 @@ impl World {
             self.collect(table, mutant, &mut next);
             self.write_foreign(table, &mut next);
         }
-        self.change_job(&mut next);
+        if limits.writers {
+            self.change_writers(&mut next);
+        } else {
+            self.change_job(&mut next);
+        }
         self.deliver(&mut next);
         self.acknowledge(limits, &mut next);
         next

@@ -2,7 +2,7 @@
 
 use tidegate_change::{Code, Digest, Error};
 use tidegate_cluster::metadata::{
-    Entry, JobChange, JobFailure, JobNumber, JobOutcome, JobRequest, JobType,
+    Entry, JobChange, JobFailure, JobNumber, JobOutcome, JobRequest, JobType, Passable,
 };
 
 use crate::actions::Successors;
@@ -21,6 +21,10 @@ impl World {
             fingerprint: Digest([0; 32]),
             work: String::new(),
             submitted_ms: 0,
+            passable: Some(Passable {
+                key: Digest([0; 32]),
+                sources: Default::default(),
+            }),
         });
         self.propose(&Entry::Job(JobChange::Submit {
             request,

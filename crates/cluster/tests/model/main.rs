@@ -12,6 +12,8 @@ mod actions;
 mod jobs;
 #[cfg(test)]
 mod world;
+#[cfg(test)]
+mod writers;
 
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -45,12 +47,14 @@ fn search(limits: &Limits, mutant: Option<Mutant>) -> Report {
     while let Some((from, world)) = queue.pop_front() {
         for (step, next) in world.successors(limits, mutant) {
             transitions += 1;
-            if !seen.insert(fingerprint(&next)) {
+            let broken_step = limits.writers.then(|| next.broken_writer_invariant(&world));
+            let broken_step = broken_step.flatten().map(str::to_owned);
+            if !seen.insert(fingerprint(&next)) && broken_step.is_none() {
                 continue;
             }
             trail.push((from, step));
             let here = trail.len() - 1;
-            if let Some(broken) = next.broken_invariant() {
+            if let Some(broken) = next.broken_invariant().or(broken_step) {
                 let violation = Some((broken, steps_to(&trail, here)));
                 return Report {
                     states: seen.len(),
@@ -142,6 +146,18 @@ fn a_job_commits_once_or_never_if_it_was_cancelled() {
             ..Limits::SMALL
         },
     );
+}
+
+#[test]
+fn the_rules_hold_when_turns_change_and_a_batch_passes_a_job() {
+    let limits = Limits {
+        job: true,
+        writers: true,
+        batches: 2,
+        foreign: 0,
+        ..Limits::SMALL
+    };
+    require_safe("writers", &limits);
 }
 
 #[test]

@@ -21,6 +21,8 @@ pub(crate) struct Limits {
     pub(crate) maintenance: bool,
     /// Whether batch 0 is a job.
     pub(crate) job: bool,
+    /// Whether coordinators take turns, and batch 1 passes that job.
+    pub(crate) writers: bool,
 }
 
 impl Limits {
@@ -34,6 +36,7 @@ impl Limits {
         losses: 0,
         maintenance: false,
         job: false,
+        writers: false,
     };
 }
 
@@ -208,6 +211,9 @@ impl World {
             foreign: limits.foreign,
             losses: limits.losses,
         };
+        if limits.writers {
+            world.create_first_version();
+        }
         if limits.job {
             world.submit_job();
         }

@@ -176,6 +176,7 @@ impl Embedded {
                 view_counts: submission.options.view_counts,
                 observer: submission.options.observer,
                 cancellation: Cancellation::default(),
+                arrival: Some(self.member().with_state(|state| state.last_applied)),
                 editor: None,
                 replacement: None,
             };

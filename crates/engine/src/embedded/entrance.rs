@@ -9,9 +9,10 @@ use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
 use tidegate_apply::job::Activity;
 use tidegate_change::{BatchResult, Code, Error, Result};
-use tidegate_cluster::metadata::TableId;
-use tidegate_cluster::{BatchRequest, Cancellation, MemoryShare};
-use tokio::sync::OwnedMutexGuard;
+use tidegate_cluster::coordinator::PASSING_BYTES_MAX;
+use tidegate_cluster::metadata::{JobNumber, TableId};
+use tidegate_cluster::{BatchRequest, Cancellation, JobRun, MemoryShare};
+use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::Embedded;
 use crate::batches::Records;
@@ -24,8 +25,35 @@ use crate::monitoring::BatchTimer;
 pub struct Entrance {
     pub records: Records,
     /// Batches of one table run in the order of their arrival, and hold no memory while they wait.
-    queues: Mutex<BTreeMap<TableId, Arc<tokio::sync::Mutex<()>>>>,
+    queues: Mutex<BTreeMap<TableId, TableQueue>>,
     closed: Cancellation,
+}
+
+/// The batches of one table that have no job.
+#[derive(Clone, Debug, Default)]
+struct TableQueue {
+    lock: Arc<tokio::sync::Mutex<()>>,
+    /// The log index at which the latest holder of the lock arrived.
+    holder_arrival: watch::Sender<u64>,
+}
+
+impl TableQueue {
+    async fn enter(&self, arrival: u64) -> OwnedMutexGuard<()> {
+        let guard = Arc::clone(&self.lock).lock_owned().await;
+        self.holder_arrival.send_replace(arrival);
+        guard
+    }
+
+    /// Waits for the batches that arrived before a job. The job stays out of the queue, because later batches either pass
+    /// it or wait for it there.
+    async fn follow_earlier_batches(&self, job: JobNumber) {
+        let mut arrivals = self.holder_arrival.subscribe();
+        tokio::select! {
+            biased;
+            _ = self.lock.lock() => {}
+            _ = arrivals.wait_for(|arrival| *arrival >= job.0) => {}
+        }
+    }
 }
 
 /// Who submits a batch.
@@ -54,10 +82,10 @@ impl Entrance {
         drop(self.closed.guard(pending::<Result<()>>()).await);
     }
 
-    fn queue_of(&self, table: &TableId) -> Arc<tokio::sync::Mutex<()>> {
+    fn queue_of(&self, table: &TableId) -> TableQueue {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
-        Arc::clone(queues.entry(table.clone()).or_default())
+        queues.retain(|_, queue| Arc::strong_count(&queue.lock) > 1);
+        queues.entry(table.clone()).or_default().clone()
     }
 
     /// Completes when a batch must stop waiting.
@@ -128,12 +156,16 @@ impl Embedded {
         origin: Origin<'a>,
     ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
         Box::pin(async move {
+            let arrival = self.member().with_state(|state| state.last_applied);
+            for request in &mut requests {
+                request.arrival.get_or_insert(arrival);
+            }
             let track = |request| Tracked::new(self, request);
             let tracked: Vec<_> = requests.iter_mut().map(track).collect();
             let share = Share {
                 embedded: self,
                 origin,
-                demand: demand(&requests, origin),
+                demand: self.demand(&requests, origin),
                 grant: Mutex::default(),
             };
             let admitted = self.admit(&requests, &share).await;
@@ -179,10 +211,20 @@ impl Embedded {
         let waiting = share.unless_interrupted(async {
             // ORDER: tables are taken by ascending id and before memory, so batches cannot deadlock.
             let ids: BTreeSet<_> = requests.iter().flat_map(|r| &r.table_id).collect();
+            // A job must not wait for a batch of several tables, which may be waiting for a later writer of another.
+            let arrival = match requests {
+                [only] => only.arrival.unwrap_or_default(),
+                _ => u64::MAX,
+            };
             let mut tables = Vec::new();
             for id in ids {
-                let queued = self.entrance.queue_of(id).lock_owned();
-                tables.push(Activity::wait_for_table(queued).await);
+                let queue = self.entrance.queue_of(id);
+                match JobRun::current() {
+                    Some(run) => {
+                        Activity::wait_for_table(queue.follow_earlier_batches(run.job)).await;
+                    }
+                    None => tables.push(Activity::wait_for_table(queue.enter(arrival)).await),
+                }
             }
             share.acquire().await?;
             Ok(tables)
@@ -203,16 +245,24 @@ impl Embedded {
             all => self.coordinator.submit_all_within(all, memory).await,
         }
     }
-}
 
-fn demand(requests: &[BatchRequest], origin: Origin<'_>) -> Demand {
-    let sources = requests.iter().flat_map(|request| &request.sources);
-    let bytes = |source: &SourceFile| source.input.bytes().unwrap_or_default();
-    let scans = |request: &BatchRequest| request.editor.is_some() || request.snapshot.is_some();
-    Demand {
-        input_bytes: sources.map(bytes).sum(),
-        scans_table: requests.iter().any(scans),
-        is_from_pipeline: matches!(origin, Origin::Pipeline { .. }),
+    fn demand(&self, requests: &[BatchRequest], origin: Origin<'_>) -> Demand {
+        let sources = requests.iter().flat_map(|request| &request.sources);
+        let bytes = |source: &SourceFile| source.input.bytes().unwrap_or_default();
+        let input_bytes = sources.map(bytes).sum();
+        let scans = |request: &BatchRequest| request.editor.is_some() || request.snapshot.is_some();
+        // A batch that may pass a job takes a small share, because the job may hold the only large one.
+        let may_pass = input_bytes <= PASSING_BYTES_MAX
+            && JobRun::current().is_none()
+            && self.member().with_state(|state| {
+                let mut tables = requests.iter().flat_map(|request| &request.table_id);
+                tables.any(|table| state.passing_key(table).is_some())
+            });
+        Demand {
+            input_bytes: if may_pass { 0 } else { input_bytes },
+            scans_table: requests.iter().any(scans),
+            is_from_pipeline: matches!(origin, Origin::Pipeline { .. }),
+        }
     }
 }
 

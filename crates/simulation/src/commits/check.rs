@@ -122,6 +122,8 @@ struct LogWalk {
     batches: BTreeMap<String, TableVersion>,
     readings: BTreeMap<TableVersion, Reading>,
     referred: BTreeSet<String>,
+    /// The attempts of jobs that replayed later batches.
+    branches: BTreeSet<String>,
     latest: TableVersion,
 }
 
@@ -260,6 +262,13 @@ fn check_commit(
         return Err(format!("batch {id} is in versions {other} and {version}"));
     }
     for action in &commit.actions {
+        if matches!(action, Action::Domain(domain) if domain.domain == "tidegate.branches") {
+            table.branches.extend(info.txn_id.clone());
+        }
+        if matches!(action, Action::Domain(domain) if domain.domain == "tidegate.passing") {
+            let attempt = info.txn_id.as_deref().and_then(names::parse_attempt);
+            table.referred.extend(attempt.map(names::kept_input));
+        }
         let Action::Txn(txn) = action else { continue };
         let known = offsets.entry(txn.app_id.clone()).or_insert(0);
         if txn.version != *known + OFFSETS_PER_BATCH {
@@ -398,7 +407,10 @@ fn check_leftovers(world: &World, table: &LogWalk, allowed: Leftovers) -> Result
         let is_staged = path.contains("_tidegate/staged");
         let is_known = path.starts_with("_delta_log") || table.referred.contains(path);
         let is_allowed = allowed == Leftovers::Any || is_staged && allowed == Leftovers::Staged;
-        if !is_known && !is_allowed && !loose.contains(&object.location) {
+        // Vacuum deletes the files of a branch that a later replay has replaced.
+        let is_replaced = names::attempt_of(path)
+            .is_some_and(|attempt| table.branches.contains(&attempt.to_string()));
+        if !is_known && !is_allowed && !is_replaced && !loose.contains(&object.location) {
             return Err(format!("{path} is left over"));
         }
     }

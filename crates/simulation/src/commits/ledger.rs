@@ -12,7 +12,7 @@ use object_store::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidegate_apply::work::{SourceFile, SourceInput};
-use tidegate_apply::{ForeignWork, Integration, Manifest, Work};
+use tidegate_apply::{BatchRole, ForeignWork, Integration, Manifest, Work};
 use tidegate_change::spec::{ColumnSpec, TableSpec};
 use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, TableVersion};
 use tidegate_cluster::metadata::{BatchKey, OffsetRange};
@@ -34,6 +34,8 @@ const KEYS: u64 = 12;
 const BUCKETS: u64 = 3;
 /// Number of the file that names the batch.
 const BATCH_FILE: u32 = 100;
+/// The file numbers of one batch. A job replays later batches under its own attempt.
+const FILES_PER_BATCH: u32 = 1_000;
 
 /// What a batch does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +93,7 @@ impl Raise {
             offsets: range.map(|range| (partition, range)).into_iter().collect(),
             dry_run: false,
             cancellation: Cancellation::default(),
+            arrival: None,
             editor: None,
             replacement: None,
             observer: None,
@@ -162,6 +165,7 @@ impl Workers for LedgerWorkers {
                 progress,
             ))],
             watermark,
+            next_file: first_file(&work) + FILES_PER_BATCH,
             ..Manifest::default()
         };
         for bucket in 0..BUCKETS {
@@ -197,6 +201,13 @@ pub struct BatchRow {
     pub id: String,
     /// The version that it was executed for; a rebase moves it on.
     pub version: TableVersion,
+}
+
+fn first_file(work: &Work) -> u32 {
+    match work.role {
+        BatchRole::Replay { first_file } => first_file,
+        BatchRole::Ordinary | BatchRole::Passing => 0,
+    }
 }
 
 fn raise_of(work: &Work) -> Result<Raise> {
@@ -241,7 +252,7 @@ async fn raise_bucket(
 }
 
 async fn write<T: Serialize>(work: &Work, number: u32, value: &T) -> Result<AddFile> {
-    let path = names::data_file(FileLevel::Fresh, work.attempt, number);
+    let path = names::data_file(FileLevel::Fresh, work.attempt, first_file(work) + number);
     let bytes = seal(value)?;
     let size = i64::try_from(bytes.len()).unwrap_or(i64::MAX);
     work.root.write(&path, bytes).await?;
@@ -270,7 +281,8 @@ pub fn is_batch_file(path: &str) -> bool {
 /// The number in a file's name.
 fn number_of(path: &str) -> Option<u32> {
     let stem = path.strip_suffix(".parquet")?;
-    stem.rsplit_once('-')?.1.parse().ok()
+    let number: u32 = stem.rsplit_once('-')?.1.parse().ok()?;
+    Some(number % FILES_PER_BATCH)
 }
 
 fn json<T: Serialize>(value: &T) -> Result<Vec<u8>> {

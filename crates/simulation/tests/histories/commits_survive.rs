@@ -90,6 +90,8 @@ fn a_job_commits_once_or_if_cancelled_never() {
         "cancelled",
         "cancelled after a takeover",
         "failed",
+        "passed while it ran",
+        "passed and taken over",
     ] {
         assert!(
             all.hits.contains_key(&format!("job: {end}")),

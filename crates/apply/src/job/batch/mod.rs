@@ -1,31 +1,36 @@
 //! A batch as a job: reads its sources until the columns are known, merges the events, and composes the commit.
 //!
 //! - `splitting` cuts large sources into parts, and `reading` runs and repeats the read tasks;
-//! - `ranges` divides the keys among merge tasks, and `merging` runs those.
+//! - `ranges` divides the keys among merge tasks, and `merging` runs those, in `rounds` if workers are lost or join;
+//! - `sweeping` runs the tasks for rows without an event, and `feeds` has the change rows of both kinds written.
 
+mod feeds;
 mod merging;
 mod ranges;
 mod reading;
+mod rounds;
 mod splitting;
+mod sweeping;
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Code, Result, TableSpec};
+use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_decode::DecodePlan;
 
 use self::merging::Merging;
 use self::reading::Reads;
 use super::index;
-use super::pool::Pool;
+use super::pool::{Pool, ScanPools};
 use super::scheduler::{Job, log_phase};
 use crate::compose::Composer;
 use crate::merge::plan::{BatchTable, MergePlan};
+use crate::passing;
 use crate::read::known_rows::KnownRows;
 use crate::read::spec::ReadSpec;
 use crate::table::context::COORDINATOR;
-use crate::work::{Manifest, PhaseMeans, Work};
+use crate::work::{BatchRole, Manifest, PhaseMeans, Work};
 
 /// Applies one batch, on the workers of a pool or in this process, and returns what its commit must say. Nothing is
 /// visible before that commit.
@@ -37,10 +42,26 @@ use crate::work::{Manifest, PhaseMeans, Work};
 /// What the batch breaks (`NULL_KEY`, `INVALID_VALUE`, …), failures of storage; `STORAGE_FULL` or
 /// `RESOURCE_EXHAUSTED` when it exceeds its limits; `UNAVAILABLE` if all workers are lost.
 pub fn execute(work: &Work, pool: Option<Arc<dyn Pool>>) -> BoxFuture<'_, Result<Manifest>> {
-    Box::pin(run(work, pool))
+    execute_with(work, pool, None)
 }
 
-async fn run(work: &Work, pool: Option<Arc<dyn Pool>>) -> Result<Manifest> {
+/// Like [`execute`], and gives the sweep of a snapshot or a truncate to the workers of `scans`.
+///
+/// # Errors
+/// As [`execute`].
+pub fn execute_with<'a>(
+    work: &'a Work,
+    pool: Option<Arc<dyn Pool>>,
+    scans: Option<&'a dyn ScanPools>,
+) -> BoxFuture<'a, Result<Manifest>> {
+    Box::pin(run(work, pool, scans))
+}
+
+async fn run(
+    work: &Work,
+    pool: Option<Arc<dyn Pool>>,
+    scans: Option<&dyn ScanPools>,
+) -> Result<Manifest> {
     let (context, is_local) = (work.table(), pool.is_none());
     let means = PhaseMeans {
         limits: work.limits.clone(),
@@ -62,6 +83,13 @@ async fn run(work: &Work, pool: Option<Arc<dyn Pool>>) -> Result<Manifest> {
         snapshot.known.clone_from(&known);
     }
     let (mut reads, settled, rejects) = Box::pin(Reads::settle(&job, work, spec)).await?;
+    if work.role != BatchRole::Ordinary && !passing::may_pass(&settled) {
+        return Ok(Manifest {
+            must_wait: true,
+            ..Manifest::default()
+        });
+    }
+    let shape = passing::shape(&settled);
     if let Some(manifest) = Manifest::of_reshape(work, &settled)? {
         return Ok(manifest);
     }
@@ -71,16 +99,25 @@ async fn run(work: &Work, pool: Option<Arc<dyn Pool>>) -> Result<Manifest> {
         true => Some(Box::pin(index::build(&job, &context, false)).await?),
         false => None,
     };
-    let table = BatchTable::open(&context, &settled, rebuilt, COORDINATOR)?;
+    let mut table = BatchTable::open(&context, &settled, rebuilt, COORDINATOR)?;
+    if let BatchRole::Replay { first_file } = work.role {
+        Arc::get_mut(&mut table.view)
+            .ok_or_else(|| Error::internal("a table is shared before its batch starts"))?
+            .number_files_from(first_file);
+    }
     let plan = Arc::new(MergePlan::new(&table, settled).await?);
     let mut composer = Composer::new(&table, &plan, &job.means)?;
     composer.take_stage(rejects).await?;
     let mut merging = Merging::new(&job, (&context, &table), plan, reads);
     Box::pin(merging.run(&mut composer, is_local.then_some(matches))).await?;
+    Box::pin(sweeping::sweep(&job, &context, scans, &mut composer)).await?;
     log_phase("compose", 1);
-    composer.sweep().await?;
     let decision = Box::pin(merging.finish_feed(&mut composer)).await?;
-    composer.compose(decision).await
+    let mut manifest = composer.compose(decision).await?;
+    manifest.shape = Some(shape);
+    // The commit's index run has the first number, even if no other file was written.
+    manifest.next_file = table.view.next_file() + 1;
+    Ok(manifest)
 }
 
 /// Refuses, before a table is made or altered, a spec that no batch could be applied to.

@@ -1,37 +1,33 @@
 //! The commit that turns the current version into an earlier one.
 
-use std::collections::BTreeMap;
-
 use tidegate_change::{LastingWarnings, Result};
 use tidegate_delta::actions::{Action, AddFile, CLUSTERING_DOMAIN, DomainMetadata, Txn};
 use tidegate_delta::{TableDefinition, TableSnapshot};
 
 use super::history::{self, Restores};
 use crate::coordinator::adopt::{NO_OFFSET, progress_of};
-use crate::coordinator::marks::{PRODUCERS_DOMAIN, store_producers};
+use crate::coordinator::passing::branches;
 use crate::coordinator::references::OWN_DOMAINS;
-use crate::metadata::{LogProgress, ProducerMark};
+use crate::coordinator::sources;
+use crate::metadata::{LogProgress, Producers};
 
 /// The actions of a restore, and the table's progress after it.
 pub(super) fn plan(
     current: &TableSnapshot,
     target: &TableSnapshot,
-    producers: &BTreeMap<String, ProducerMark>,
+    producers: &Producers,
     now_ms: i64,
 ) -> Result<(Vec<Action>, LogProgress)> {
     let mut progress = progress_of(target)?;
     // A producer that was fenced stays fenced.
     for (source, producer) in producers {
-        progress
-            .producers
-            .entry(source.clone())
-            .or_default()
-            .producer_epoch = producer.producer_epoch;
+        progress.producers.get_or_default(source).producer_epoch = producer.producer_epoch;
     }
     let mut actions = TableDefinition::rewind(current, target);
     actions.extend(offsets(current, target, now_ms));
     actions.extend(domains(current, target));
-    actions.push(store_producers(progress.producers.clone())?);
+    let stored = sources::domains::read(current)?;
+    actions.extend(sources::domains::actions(&stored, &progress.producers)?);
     actions.push(Restores::of(current)?.record(current.version.next(), target.version)?);
     actions
         .extend(only_in(current, target).map(|file| Action::Remove(file.to_remove(now_ms, true))));
@@ -68,7 +64,8 @@ fn domains(current: &TableSnapshot, target: &TableSnapshot) -> Vec<Action> {
         .filter(|(name, value)| current.domains.get(*name) != Some(*value));
     let is_rewound = |name: &str| {
         (name.starts_with(OWN_DOMAINS) || name == CLUSTERING_DOMAIN)
-            && ![history::DOMAIN, PRODUCERS_DOMAIN, LastingWarnings::DOMAIN].contains(&name)
+            && ![history::DOMAIN, branches::DOMAIN, LastingWarnings::DOMAIN].contains(&name)
+            && !name.starts_with(sources::domains::PREFIX)
             && !name.starts_with(tidegate_apply::erasure::DOMAIN)
     };
     removed

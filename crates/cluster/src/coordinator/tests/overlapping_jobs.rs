@@ -47,7 +47,7 @@ async fn begin(node: &Coordinator, scope: CompactionScope) -> CompactionJob {
 }
 
 /// Rows, stored tombstones, and differences between files and index.
-async fn counts(lake: &Lake) -> (u64, u64, u64) {
+pub(super) async fn counts(lake: &Lake) -> (u64, u64, u64) {
     let snapshot = Arc::new(lake.log().snapshot(None).await.unwrap());
     let states: StateManifest = snapshot.domain(STATE).unwrap();
     let work = VerifyWork {

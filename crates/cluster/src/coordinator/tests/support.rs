@@ -117,6 +117,7 @@ pub(super) fn request(id: &str, content: &str) -> BatchRequest {
         offsets: BTreeMap::new(),
         dry_run: false,
         cancellation: Cancellation::default(),
+        arrival: None,
         editor: None,
         replacement: None,
         observer: None,

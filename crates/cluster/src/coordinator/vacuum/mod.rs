@@ -10,7 +10,8 @@
 //! 4. Files go while the table is listed, then the old end of the log, since only the log tells which files of
 //!    other engines were the table's.
 //!
-//! A table with `iceberg: true` also keeps the versions from its oldest retained publication on.
+//! A table with `iceberg: true` also keeps the versions from its oldest retained publication on. A batch job keeps those
+//! from its submission on, and the versions that its commit has replaced expire together.
 //!
 //! Whatever is left by a crash is found by the next vacuum.
 
@@ -31,11 +32,12 @@ use tidegate_iceberg::Expiry;
 use super::Coordinator;
 use super::foreign::{self, Tail};
 use super::hold::Hold;
+use super::passing::branches;
 use super::removal::{FILES_AT_ONCE_MAX, below, delete_all};
 use super::restore::Restores;
 use super::submit::resolved_spec;
 use super::writer::{NO_SHARE, Writer};
-use crate::metadata::{Entry, Expire, GcFloor, TableId, TableState};
+use crate::metadata::{Entry, Expire, GcFloor, Job, Refusal, TableId, TableState};
 
 use pace::Pace;
 use rules::Rules;
@@ -100,7 +102,7 @@ impl Coordinator {
         }
         let (base, iceberg) = Box::pin(self.choose_base(&id, dry_run, first)).await?;
         // ORDER: the head is read after the floor and the base were set.
-        let table = self.table(&id).await?;
+        let (table, jobs) = self.table_with_jobs(&id).await?;
         let log = self.log(&table)?;
         let newest = self.head_snapshot(&id, &table).await?;
         let mut report = VacuumReport {
@@ -118,6 +120,9 @@ impl Coordinator {
             report.bytes += sizes.iter().sum::<u64>();
         }
         (rules.iceberg, rules.is_erasing) = (iceberg, first.is_some());
+        let is_branched =
+            |job: &Arc<Job>| job.order.branch.is_some() || job.order.first_passed.is_some();
+        rules.keeps_state = first.is_none() && jobs.iter().any(is_branched);
         let mut pace = Pace::default();
         Box::pin(self.sweep((&id, &log), rules, (hold, &mut pace), &mut report)).await?;
         if report.has_more {
@@ -264,7 +269,8 @@ impl Coordinator {
         dry_run: bool,
         first: Option<TableVersion>,
     ) -> Result<(TableVersion, Option<Expiry>)> {
-        let table = self.table(id).await?;
+        let (table, jobs) = self.table_with_jobs(id).await?;
+        let needed_by_jobs = jobs.iter().filter_map(|job| job.version_before).min();
         let newest = self.head_snapshot(id, &table).await?;
         let (files_ms, _) = retentions_ms(&table.name, &newest)?;
         let (log, now_ms) = (self.log(&table)?, self.parts.clock.now_ms());
@@ -283,6 +289,13 @@ impl Coordinator {
                 .unwrap_or_default();
             let existing = log.oldest_version().await?.unwrap_or_default();
             base = base.min(needed.max(existing).max(table.oldest_kept));
+        }
+        // No branch spans the commits of an erasure.
+        if first.is_none() {
+            let needed = needed_by_jobs.map_or(base, |needed| needed.max(table.oldest_kept));
+            base = base.min(needed);
+            let branch_base = branches::base_around(&log, &newest, base).await?;
+            base = branch_base.unwrap_or(base);
         }
         if first.is_some_and(|first| base < first) {
             let message = format!(
@@ -304,6 +317,17 @@ impl Coordinator {
             .await?;
         }
         Ok((base, iceberg))
+    }
+
+    /// A table and the jobs that batches may pass, from one state: a job's commit replaces it by a record of its branch.
+    async fn table_with_jobs(&self, id: &TableId) -> Result<(Arc<TableState>, Vec<Arc<Job>>)> {
+        let state = self.state().await?;
+        let table = state.tables.get(id);
+        let table = table.ok_or_else(|| Refusal::TableUnknown.into_error(&id.0))?;
+        let jobs = state
+            .writing_jobs(id)
+            .filter(|job| job.request.passable.is_some());
+        Ok((Arc::clone(table), jobs.cloned().collect()))
     }
 
     /// The rules that keep the versions from `base` to `newest`.

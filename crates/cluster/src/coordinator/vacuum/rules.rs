@@ -34,6 +34,9 @@ pub(super) struct Rules {
     pub(super) iceberg: Option<Expiry>,
     /// Whether the files of earlier metadata directories go without a record of their removal.
     pub(super) is_erasing: bool,
+    /// Whether all state files and index runs stay. A job's branch may have some that a compaction with an old attempt
+    /// committed after the oldest version, and that the newest has replaced.
+    pub(super) keeps_state: bool,
 }
 
 /// Own attempts that are closed, and committed no version that is kept but the oldest.
@@ -89,6 +92,7 @@ impl Rules {
             removed: None,
             iceberg: None,
             is_erasing: false,
+            keeps_state: false,
         };
         rules.keep(oldest)?;
         rules.keep(newest)?;
@@ -119,7 +123,7 @@ impl Rules {
 
     /// Whether the file of that path goes.
     pub(super) async fn go(&mut self, log: &DeltaLog, path: &str) -> Result<bool> {
-        if is_within(names::LOG_DIRECTORY, path) {
+        if is_within(names::LOG_DIRECTORY, path) || (self.keeps_state && is_state(path)) {
             return Ok(false);
         }
         if self
@@ -147,6 +151,11 @@ impl Rules {
             .as_ref()
             .is_some_and(|removed| removed.contains(path)))
     }
+}
+
+fn is_state(path: &str) -> bool {
+    path.strip_prefix(names::PRIVATE_DIRECTORY)
+        .is_some_and(|rest| rest.starts_with("/state/") || rest.starts_with("/index/"))
 }
 
 fn is_within(directory: &str, path: &str) -> bool {

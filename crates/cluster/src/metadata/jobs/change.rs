@@ -5,11 +5,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ALIASES_MAX, Job, JobNumber, JobOutage, JobOutcome, JobRequest, JobType, UNFINISHED_BYTES_MAX,
-    UNFINISHED_MAX,
+    ALIASES_MAX, Job, JobNumber, JobOrder, JobOutage, JobOutcome, JobRequest, JobType,
+    UNFINISHED_BYTES_MAX, UNFINISHED_MAX,
 };
 use crate::format::Feature;
-use crate::metadata::{Epoch, Outcome, Refusal, State};
+use crate::metadata::{Epoch, Outcome, Refusal, State, TableId};
 
 /// A change to the jobs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +46,22 @@ pub enum JobChange {
         owner: Epoch,
         /// None if the job runs again.
         outage: Option<Box<JobOutage>>,
+    },
+    /// Records that an attempt works on a branch, without holding its table. Needs [`Feature::PASSING`].
+    Branch {
+        /// The job.
+        job: JobNumber,
+        /// Its owner.
+        owner: Epoch,
+        /// The attempt.
+        attempt: u64,
+    },
+    /// Records that a batch is about to pass the jobs before it. Needs [`Feature::PASSING`].
+    Pass {
+        /// Its table.
+        table: TableId,
+        /// The log index at which it arrived.
+        arrival: u64,
     },
     /// Begins a last step outside the table's log, after which the job cannot be cancelled.
     Seal {
@@ -98,6 +114,20 @@ impl JobChange {
             Self::Outage { job, owner, outage } => {
                 require_owner(state, *job, owner)?;
                 job_mut(state, *job)?.outage.clone_from(outage);
+            }
+            Self::Branch {
+                job,
+                owner,
+                attempt,
+            } => {
+                require_owner(state, *job, owner)?;
+                job_mut(state, *job)?.order.branch = Some(*attempt);
+            }
+            Self::Pass { table, arrival } => {
+                let version = state.table(table)?.next_version();
+                for job in state.unpassed_jobs(table, *arrival) {
+                    job_mut(state, job)?.order.first_passed = Some(version);
+                }
             }
             Self::Seal { job, owner } => {
                 require_owner(state, *job, owner)?;
@@ -178,9 +208,14 @@ fn submit(
     if !state.is_current(&owner) {
         return Err(Refusal::EpochDead);
     }
+    let mut request = request.clone();
+    if let Some(passable) = &mut request.passable {
+        passable.key = state.passing_key(&request.table).unwrap_or(passable.key);
+    }
     let job = Job {
         number,
-        request: request.clone(),
+        request,
+        order: JobOrder::default(),
         batches_before,
         owner: Some(owner),
         takeovers: 0,

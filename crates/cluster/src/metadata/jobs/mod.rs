@@ -4,6 +4,7 @@
 //! unfinished and has that owner. So a cancelled job commits nothing more, and neither does an owner that was replaced.
 
 mod change;
+mod order;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{BatchId, Code, Digest, Error, TableVersion};
 
 pub use change::JobChange;
+pub use order::{JobOrder, Passable, Passage, WriterPlace};
 
 use super::{Attempt, CommitKind, Epoch, Refusal, State, TableId};
 
@@ -99,6 +101,9 @@ pub struct JobRequest {
     pub work: String,
     /// The submitting node's time, milliseconds.
     pub submitted_ms: i64,
+    /// Set if later batches may pass it. Needs [`Feature::PASSING`](crate::format::Feature::PASSING).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passable: Option<Passable>,
 }
 
 /// A recorded job.
@@ -127,6 +132,9 @@ pub struct Job {
     /// The outage whose end it waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Box<JobOutage>>,
+    /// What other writers must know while it is unfinished.
+    #[serde(default, skip_serializing_if = "JobOrder::is_empty")]
+    pub order: JobOrder,
 }
 
 /// A temporary condition that keeps a job from running, such as the loss of all workers or of the store.
@@ -217,7 +225,12 @@ impl Job {
             _ => 0,
         };
         let batch_id = request.batch_id.as_ref().map_or(0, |id| 2 * id.0.len());
+        let sources = request
+            .passable
+            .iter()
+            .flat_map(|passable| &passable.sources);
         JOB_BYTES
+            + sources.map(String::len).sum::<usize>()
             + request.id.len()
             + request.table_name.len()
             + batch_id
@@ -312,6 +325,8 @@ impl Jobs {
         let mut job = Arc::unwrap_or_clone(job);
         (job.end, job.request.work) = (Some((outcome, now_ms)), String::new());
         job.outage = None;
+        job.order = JobOrder::default();
+        job.request.passable = None;
         let is_recent = |job: &Arc<Job>| {
             job.end
                 .as_ref()
@@ -361,6 +376,7 @@ pub(super) fn note_commit(
     version: TableVersion,
     time_ms: i64,
 ) {
+    order::note_commit(state, attempt);
     let job = attempt.job.and_then(|number| state.jobs.active(number));
     if let Some(number) = job
         .filter(|job| job.request.kind.ends_with(attempt.kind))

@@ -56,6 +56,7 @@ impl Log {
             fingerprint: Digest::of(work.as_bytes()),
             work: work.into(),
             submitted_ms: 0,
+            passable: None,
         });
         self.propose(&Entry::Job(JobChange::Submit {
             request,

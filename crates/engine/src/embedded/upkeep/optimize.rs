@@ -124,6 +124,10 @@ impl Embedded {
                 };
                 bounds.batches_before = since.filter(|_| !full);
                 let _turn = self.scheduling.long_job(self.jobs_at_once()).await;
+                let has_batch_job = self.member().with_state(|state| {
+                    let named = state.table_named(table);
+                    named.is_some_and(|(id, _)| state.passing_key(id).is_some())
+                });
                 let finished = match self.begin_compaction(table, scope, bounds).await {
                     Ok(Some(job)) => self.finish_compaction(job).await,
                     Ok(None) => {
@@ -141,6 +145,8 @@ impl Embedded {
                         counts.add(&done.counts);
                         version = Some(done.version);
                     }
+                    // The commit of a batch job discards a compaction of the batches that have passed it.
+                    None if has_batch_job => {}
                     None if wasted < WASTED_JOBS_MAX => wasted += 1,
                     None => break,
                 }

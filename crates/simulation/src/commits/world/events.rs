@@ -73,6 +73,19 @@ impl World {
     /// Lets the node of the oldest turn look for abandoned ones, as a real node does regularly.
     fn watch_turns(&mut self) {
         let state = self.log.state();
+        for job in state.jobs.unfinished() {
+            let table = &job.request.table;
+            let head_attempt = state.tables.get(table).and_then(|table| table.head_attempt);
+            if state
+                .open_branch(table)
+                .is_some_and(|branch| head_attempt > Some(branch))
+            {
+                self.hit("job: passed while it ran");
+            }
+            if job.order.first_passed.is_some() && job.takeovers > 0 {
+                self.hit("job: passed and taken over");
+            }
+        }
         let Some(oldest) = state.live_turns().next() else {
             return;
         };

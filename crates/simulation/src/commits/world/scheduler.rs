@@ -1,10 +1,10 @@
 //! A scheduler that submits batches as durable jobs and cancels some, while any node may claim and run them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_change::{Code, Result as Told, TableVersion};
-use tidegate_cluster::metadata::{Job, JobFailure, JobOutcome, JobRequest, JobType};
+use tidegate_cluster::metadata::{Job, JobFailure, JobOutcome, JobRequest, JobType, Passable};
 use tidegate_cluster::{BatchRequest, Coordinator};
 
 use super::clients::{Done, What};
@@ -85,6 +85,10 @@ async fn submit(coordinator: &Coordinator, id: String) -> Reported {
         fingerprint: key.input_digest,
         work: String::new(),
         submitted_ms: 0,
+        passable: Some(Passable {
+            key: key.input_digest,
+            sources: BTreeSet::new(),
+        }),
     };
     coordinator.submit_job(request).await
 }

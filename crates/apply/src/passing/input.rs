@@ -1,0 +1,236 @@
+//! The input that a batch keeps in its table, so that the jobs which it passed can replay it.
+//!
+//! Input may hold masked, excluded or erased values, so it is encrypted with a key that only the unfinished jobs have.
+//! The file holds the sources, their list as JSON, that list's length, the authentication tag and the nonce.
+
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde::{Deserialize, Serialize};
+use tidegate_change::{AttemptId, Digest, Error, Result};
+use tidegate_decode::{FileFormat, partitions_above};
+use tidegate_delta::{TableRoot, names};
+
+use crate::resources::limits::Limits;
+use crate::resources::spill::SpillDirectory;
+use crate::work::{SourceFile, SourceInput};
+
+#[derive(Debug, Serialize, Deserialize)]
+struct ListedSource {
+    name: String,
+    format: Option<FileFormat>,
+    bytes: usize,
+    /// Set if the file's directories fill partition columns.
+    path: Option<PathBuf>,
+}
+
+/// A random key for kept input.
+///
+/// # Errors
+/// `INTERNAL` if the system has no random source.
+pub fn new_key() -> Result<Digest> {
+    random_bytes().map(Digest)
+}
+
+/// Stores the sources of an attempt.
+///
+/// # Errors
+/// Failures of the disk or the store; `BATCH_CONTENT_MISMATCH` if a source has changed.
+pub fn keep_input<'a>(
+    root: &'a TableRoot,
+    attempt: AttemptId,
+    sources: &'a [SourceFile],
+    key: Digest,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let mut content = Vec::new();
+        let mut list = Vec::new();
+        for source in sources {
+            let bytes = read_whole(source).await?;
+            content.extend_from_slice(&bytes);
+            list.push(ListedSource {
+                name: source.name.clone(),
+                format: source.format,
+                bytes: bytes.len(),
+                path: partitioned_path(source),
+            });
+        }
+        let list = serde_json::to_vec(&list)
+            .map_err(|e| Error::internal("failed to list a batch's sources").with_source(e))?;
+        content.extend_from_slice(&list);
+        content.extend_from_slice(&(list.len() as u64).to_le_bytes());
+
+        let path = names::kept_input(attempt);
+        let nonce = random_bytes()?;
+        cipher(key)?
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::from(&path),
+                &mut content,
+            )
+            .map_err(|_| Error::internal("failed to encrypt a batch's input"))?;
+        content.extend_from_slice(&nonce);
+        root.write(&path, content).await
+    })
+}
+
+/// The sources of a committed batch.
+#[derive(Debug)]
+pub struct KeptInput {
+    /// They can be read until this value is dropped.
+    pub sources: Vec<SourceFile>,
+    _directory: Arc<SpillDirectory>,
+}
+
+impl KeptInput {
+    /// Reads what [`keep_input`] has stored.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`; `CORRUPT` if the file is damaged or has another key; failures of the disk or the store.
+    pub async fn load(
+        root: &TableRoot,
+        attempt: AttemptId,
+        key: Digest,
+        limits: &Limits,
+    ) -> Result<Self> {
+        let path = names::kept_input(attempt);
+        let sealed = root.read(&path).await?;
+        let (list, mut content) = unseal(&cipher(key)?, &path, sealed.into())
+            .ok_or_else(|| Error::corrupt(format!("failed to decrypt {path}")))?;
+        let directory = SpillDirectory::new(limits, attempt);
+        let mut sources = Vec::new();
+        for (number, source) in list.into_iter().enumerate() {
+            let bytes = content.split_to(source.bytes);
+            let input = match &source.path {
+                Some(path) => {
+                    let below = directory.make()?.join(number.to_string());
+                    SourceInput::Path(write_below(below, path, &bytes)?)
+                }
+                None => SourceInput::Bytes(bytes),
+            };
+            sources.push(SourceFile {
+                name: source.name,
+                input,
+                format: source.format,
+                stamp: None,
+            });
+        }
+        Ok(Self {
+            sources,
+            _directory: directory,
+        })
+    }
+}
+
+fn unseal(
+    cipher: &LessSafeKey,
+    path: &str,
+    mut sealed: Vec<u8>,
+) -> Option<(Vec<ListedSource>, Bytes)> {
+    let (encrypted, nonce) = sealed.split_last_chunk_mut::<NONCE_LEN>()?;
+    let nonce = Nonce::assume_unique_for_key(*nonce);
+    let plain = cipher
+        .open_in_place(nonce, Aad::from(path), encrypted)
+        .ok()?;
+    let (rest, list_bytes) = plain.split_last_chunk()?;
+    let list_bytes = usize::try_from(u64::from_le_bytes(*list_bytes)).ok()?;
+    let list_start = rest.len().checked_sub(list_bytes)?;
+    let list: Vec<ListedSource> = serde_json::from_slice(&rest[list_start..]).ok()?;
+    let source_bytes: usize = list.iter().map(|source| source.bytes).sum();
+    (source_bytes == list_start).then(|| (list, sealed.into()))
+}
+
+async fn read_whole(source: &SourceFile) -> Result<Bytes> {
+    match &source.input {
+        SourceInput::Bytes(bytes) => Ok(bytes.clone()),
+        SourceInput::Object(object) if object.version().bytes == 0 => Ok(Bytes::new()),
+        SourceInput::Object(object) => object.read(0..object.version().bytes).await,
+        SourceInput::Path(path) | SourceInput::Shared(path) => {
+            let bytes = std::fs::read(path).map_err(|e| Error::io(&source.name, e))?;
+            source.require_unchanged()?;
+            Ok(bytes.into())
+        }
+    }
+}
+
+fn partitioned_path(source: &SourceFile) -> Option<PathBuf> {
+    let (SourceInput::Path(path) | SourceInput::Shared(path)) = &source.input else {
+        return None;
+    };
+    (!partitions_above(&source.name, path).is_empty()).then(|| path.clone())
+}
+
+/// Writes a file with the directories of `path`, below `directory`.
+fn write_below(mut directory: PathBuf, path: &Path, bytes: &[u8]) -> Result<PathBuf> {
+    let parents = path.parent().into_iter().flat_map(Path::components);
+    directory.extend(parents.filter(|part| matches!(part, Component::Normal(_))));
+    let copy = directory.join(path.file_name().unwrap_or_default());
+    std::fs::create_dir_all(&directory)
+        .and_then(|()| std::fs::write(&copy, bytes))
+        .map_err(|e| Error::io(copy.display(), e))?;
+    Ok(copy)
+}
+
+fn cipher(key: Digest) -> Result<LessSafeKey> {
+    UnboundKey::new(&CHACHA20_POLY1305, &key.0)
+        .map(LessSafeKey::new)
+        .map_err(|_| Error::internal("invalid key for a batch's input"))
+}
+
+fn random_bytes<const N: usize>() -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| Error::internal("failed to read the system's random source"))?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+    use tidegate_change::Kind;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn input_returns_with_its_partitions_and_only_with_its_key() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = Path::new("day=7/a.csv");
+        let path = write_below(scratch.path().join("landing"), path, b"secret").unwrap();
+        let source = |name: &str, input| SourceFile {
+            name: name.into(),
+            input,
+            format: None,
+            stamp: None,
+        };
+        let sources = [
+            source("a.csv", SourceInput::Path(path.clone())),
+            source("b.csv", SourceInput::Bytes("more".into())),
+        ];
+        let root = TableRoot::new(Arc::new(InMemory::new()), "t".into());
+        let attempt = names::parse_attempt("00000001-7").unwrap();
+        let key = new_key().unwrap();
+        keep_input(&root, attempt, &sources, key).await.unwrap();
+        std::fs::remove_file(path).unwrap();
+
+        let name = names::kept_input(attempt);
+        assert_eq!(names::attempt_of(&name), Some(attempt));
+        let stored = root.read(&name).await.unwrap();
+        assert!(!String::from_utf8_lossy(&stored).contains("secret"));
+        let limits = Limits {
+            spill_directory: Some(scratch.path().join("spill")),
+            ..Limits::default()
+        };
+        let kept = KeptInput::load(&root, attempt, key, &limits).await.unwrap();
+        assert_eq!(read_whole(&kept.sources[0]).await.unwrap(), "secret");
+        assert_eq!(read_whole(&kept.sources[1]).await.unwrap(), "more");
+        let copy = partitioned_path(&kept.sources[0]).unwrap();
+        assert_eq!(partitions_above("a.csv", &copy), ["day=7"]);
+        let other = KeptInput::load(&root, attempt, new_key().unwrap(), &limits).await;
+        assert_eq!(other.unwrap_err().kind(), Kind::Corrupt);
+    }
+}

@@ -1,0 +1,184 @@
+//! A batch job whose table is written and compacted while it runs, with real merges.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use async_trait::async_trait;
+use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
+use tidegate_apply::{BatchRole, Manifest, Work};
+use tidegate_change::spec::TableSpec;
+use tidegate_change::{BatchResult, Digest, Result, TableVersion, WarningCode};
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinHandle;
+
+use super::overlapping_jobs::counts;
+use super::races::lake;
+use super::support::{Lake, TABLE, parts, request};
+use crate::coordinator::passing::branches;
+use crate::metadata::{JobRequest, JobType, Passable};
+use crate::{Coordinator, CoordinatorOptions, JobRun, Workers};
+
+/// Holds a job after its execution, until `resume` is closed.
+#[derive(Debug)]
+struct HeldWorkers {
+    has_executed: Notify,
+    resume: Semaphore,
+    executions: AtomicU32,
+    replays: AtomicU32,
+}
+
+#[async_trait]
+impl Workers for HeldWorkers {
+    async fn execute(&self, work: Work) -> Result<Manifest> {
+        let manifest = tidegate_apply::execute(&work, None).await;
+        if matches!(work.role, BatchRole::Replay { .. }) {
+            self.replays.fetch_add(1, Ordering::SeqCst);
+        } else if JobRun::current().is_some() {
+            self.executions.fetch_add(1, Ordering::SeqCst);
+            self.has_executed.notify_one();
+            self.resume.acquire().await.unwrap_err();
+        }
+        manifest
+    }
+}
+
+struct Scene {
+    lake: Lake,
+    workers: Arc<HeldWorkers>,
+    owner: Arc<Coordinator>,
+    other: Arc<Coordinator>,
+}
+
+impl Scene {
+    async fn new(setting: &str) -> Self {
+        let lake = lake().await;
+        let workers = Arc::new(HeldWorkers {
+            has_executed: Notify::new(),
+            resume: Semaphore::new(0),
+            executions: AtomicU32::new(0),
+            replays: AtomicU32::new(0),
+        });
+        let [owner, other] = [1, 2].map(|node| {
+            let mut parts = parts(&lake.member, &lake.store, &lake.workers, node);
+            parts.workers = Arc::clone(&workers) as Arc<dyn Workers>;
+            Arc::new(Coordinator::new(parts, CoordinatorOptions::default()))
+        });
+        let text = format!("name: {TABLE}\nkeys: [id]\nsequence_by: seq\n{setting}");
+        let spec = TableSpec::from_yaml(&text).unwrap();
+        owner.drop_table(TABLE, false).await.unwrap();
+        owner.create(spec, TABLE).await.unwrap();
+        let load = request("load", &events(0..10, 1));
+        other.submit(&load).await.unwrap();
+        Self {
+            lake,
+            workers,
+            owner,
+            other,
+        }
+    }
+
+    async fn submit_job(&self, id: &str) -> JobRun {
+        let (table, _) = self.owner.table_named(TABLE).await.unwrap();
+        let key = request(id, id).key;
+        let job = self.owner.submit_job(JobRequest {
+            id: id.into(),
+            kind: JobType::Batch,
+            table,
+            table_name: TABLE.into(),
+            batch_id: Some(key.id),
+            fingerprint: key.input_digest,
+            work: String::new(),
+            submitted_ms: 0,
+            passable: Some(Passable {
+                key: Digest([7; 32]),
+                sources: Default::default(),
+            }),
+        });
+        let job = job.await.unwrap();
+        self.owner.claim_job(&job).await.unwrap().unwrap()
+    }
+
+    /// Starts a long job for the keys 5 to 14, and returns when it has written its files.
+    async fn start_job(&self) -> JoinHandle<Result<BatchResult>> {
+        let run = self.submit_job("job").await;
+        let owner = Arc::clone(&self.owner);
+        let batch = request("job", &(events(5..15, 2) + &" ".repeat(2 << 20)));
+        let job = tokio::spawn(run.scope(async move { owner.submit(&batch).await }));
+        self.workers.has_executed.notified().await;
+        job
+    }
+
+    async fn stream(&self, keys: std::ops::Range<u64>) {
+        for key in keys {
+            let batch = request(&key.to_string(), &events(key..key + 1, 3));
+            self.other.submit(&batch).await.unwrap();
+        }
+    }
+}
+
+fn events(keys: std::ops::Range<u64>, seq: u64) -> String {
+    let lines = keys.map(|key| format!("{{\"id\":{key},\"seq\":{seq}}}"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+#[tokio::test]
+async fn a_job_runs_once_and_replays_a_compacted_stream_in_one_merge() {
+    let scene = Scene::new("").await;
+    let job = scene.start_job().await;
+    let mut bounds = CompactionBounds::of_memory(1 << 28);
+    bounds.files_due = 2;
+    scene.stream(8..16).await;
+    let compacted = scene.other.compact(TABLE, CompactionScope::Due, bounds);
+    assert_eq!(compacted.await.unwrap().unwrap().counts.rows, 8);
+    scene.stream(16..24).await;
+    let late = scene
+        .other
+        .begin_compaction(TABLE, CompactionScope::Young, bounds);
+    let late = late.await.unwrap().unwrap();
+    scene.workers.resume.close();
+
+    let counters = job.await.unwrap().unwrap().counters;
+    assert_eq!((counters.updated, counters.inserted), (5, 5));
+    assert_eq!(scene.workers.executions.load(Ordering::SeqCst), 1);
+    assert_eq!(scene.workers.replays.load(Ordering::SeqCst), 1);
+    assert_eq!(scene.other.finish_compaction(late).await.unwrap(), None);
+    assert_eq!(counts(&scene.lake).await, (24, 0, 0));
+}
+
+#[tokio::test]
+async fn a_job_that_has_lost_the_input_of_a_batch_commits_with_a_warning() {
+    let scene = Scene::new("ties: later_batch").await;
+    let job = scene.start_job().await;
+    scene.stream(20..21).await;
+    let log = scene.lake.log();
+    let inputs = log.root().list("_tidegate/inputs").await.unwrap();
+    let name = inputs[0].location.filename().unwrap();
+    let path = format!("_tidegate/inputs/{name}");
+    log.root().delete(&path).await.unwrap();
+    scene.workers.resume.close();
+
+    let result = job.await.unwrap().unwrap();
+    let mut warnings = result.warnings.iter();
+    assert!(warnings.any(|warning| warning.is(WarningCode::Reordered)));
+    assert_eq!(counts(&scene.lake).await, (16, 0, 0));
+}
+
+#[tokio::test]
+async fn a_branch_is_found_after_the_table_has_stopped_listing_it() {
+    let scene = Scene::new("").await;
+    scene.workers.resume.close();
+    for key in 100..135 {
+        let id = format!("job-{key}");
+        let run = scene.submit_job(&id).await;
+        scene.stream(key..key + 1).await;
+        let batch = request(&id, &events(0..1, key));
+        run.scope(scene.owner.submit(&batch)).await.unwrap();
+    }
+    let log = scene.lake.log();
+    let head = log.snapshot(None).await.unwrap();
+    // Even versions have passed the job that follows them.
+    for (version, base) in [(1, None), (2, Some(1)), (3, None), (70, Some(69))] {
+        let found = branches::base_around(&log, &head, TableVersion(version));
+        assert_eq!(found.await.unwrap(), base.map(TableVersion));
+    }
+}
