@@ -34,7 +34,7 @@ class Step:
     table: str
     # Selects the source, which also has the expected rows.
     input: Callable[[Inputs], Input]
-    action: Literal["apply", "upload", "optimize"] = "apply"
+    action: Literal["apply", "upload", "optimize", "verify", "export"] = "apply"
     options: tuple[str, ...] = ()
     fault: Literal["slow", "killed"] | None = None
     # The step that must have run before. The first step creates the table from `spec`.
@@ -51,6 +51,9 @@ WORKLOADS = {
     "update": ("Half of the rows change", UPDATE),
     "csv": ("Load from one CSV file", Step("from_csv", lambda inputs: inputs.csv)),
     "upload": ("Upload over Flight", Step("uploaded", LOAD.input, "upload")),
+    "verify": ("`verify`", Step("payments", UPDATE.input, "verify", previous=UPDATE)),
+    "verify_index": ("`verify --index`", Step("payments", UPDATE.input, "verify", ("--index",), previous=UPDATE)),
+    "export": ("`export`, on a cluster as a job", Step("payments", UPDATE.input, "export", previous=UPDATE)),
     "optimize": ("`optimize --full`", Step("payments", UPDATE.input, "optimize", previous=UPDATE)),
     "snapshot": (
         "Snapshot in which 1% differs",
@@ -74,6 +77,10 @@ class Runner:
     def words(self, step: Step) -> list[str]:
         if step.action == "optimize":
             return ["optimize", step.table, "--full"]
+        if step.action == "verify":
+            return ["verify", step.table, *step.options]
+        if step.action == "export":
+            return ["export", step.table, self.deployment.export_url(step.table)]
         directory = step.input(self.inputs).directory
         source = str(directory) if step.action == "upload" else self.deployment.source(directory)
         return ["apply", step.table, source, *step.options]
@@ -94,9 +101,11 @@ class Runner:
         with deployment.running():
             if not step.previous:
                 deployment.create_table(step.table, {"schema": SCHEMA, **SPECS[step.spec]})
-            self.done[step] = measure(deployment, words, self.fault(step, baseline))
+            is_job = step.action == "export" and bool(deployment.nodes)
+            self.done[step] = measure(deployment, words, self.fault(step, baseline), is_job)
+        relation = deployment.exported(step.table) if step.action == "export" else deployment.relation(step.table)
         with deployment.store.open_reader() as reader:
-            found, expected = checksum(reader, deployment.relation(step.table)), step.input(self.inputs).expected
+            found, expected = checksum(reader, relation), step.input(self.inputs).expected
         if found != expected:
             sys.exit(f"after `tidegate {' '.join(words)}` ({deployment.title}): expected {expected}, found {found}")
         return self.done[step]

@@ -71,7 +71,8 @@ def phases_between(samples: Sequence[Sample], fault: Fault) -> list[Phase]:
     return phases
 
 
-def measure(deployment: Deployment, words: Sequence[str], fault: Fault) -> Measurement:
+def measure(deployment: Deployment, words: Sequence[str], fault: Fault, is_job: bool = False) -> Measurement:
+    """With `is_job`, the command is submitted with --no-wait, and the measured client waits for its job."""
     nodes = deployment.nodes
     before = {name: node.usage() for name, node in nodes.items()}
     for node in nodes.values():
@@ -86,6 +87,8 @@ def measure(deployment: Deployment, words: Sequence[str], fault: Fault) -> Measu
     if coordinator := nodes.get(COORDINATOR):
         coordinator.log.listener = sample
     start, kill = time.monotonic(), None
+    if is_job:
+        words = ["job", "wait", deployment.run(*words, "--no-wait")["job_id"]]
     with closing(Command(deployment.command(*words), deployment.store.variables)) as command:
         processes[deployment.command_name] = command
         while command.is_running():

@@ -28,6 +28,8 @@ class Deployment:
         self.binary, self.store, self.directory = binary, store, directory
         directory.mkdir()
         self.lake = store.create(directory.name)
+        # Beside the lake: in its bucket, or in this directory.
+        self.exports = directory.as_uri() if isinstance(store, LocalStore) else f"{self.lake}-exports"
         self.target = ["--local", str(directory / "data"), "--lake", self.lake]
         self.nodes: dict[str, Server] = {}
 
@@ -55,6 +57,12 @@ class Deployment:
 
     def relation(self, table: str) -> str:
         return f"delta_scan('{self.lake}/{table}')"
+
+    def export_url(self, table: str) -> str:
+        return f"{self.exports}/{table}"
+
+    def exported(self, table: str) -> str:
+        return f"read_parquet('{self.export_url(table).removeprefix('file://')}/*.parquet')"
 
     def workers(self) -> list[Server]:
         return [node for name, node in self.nodes.items() if name != COORDINATOR]
@@ -98,7 +106,11 @@ class Cluster(Deployment):
         command = [str(self.binary), "--quiet", "--local", str(home), "serve", "--roles", roles, "--lake", self.lake]
         command += ["--listen", f"127.0.0.1:{self.ports[name]}", "--peers", self.endpoint(COORDINATOR)]
         timeout = {"TIDEGATE_CLUSTER_NODE_TIMEOUT": os.environ.get("TIDEGATE_CLUSTER_NODE_TIMEOUT", NODE_TIMEOUT)}
-        variables = {**self.store.variables, **NODE_VARIABLES, **timeout, **self.variables_of(name)}
+        if isinstance(self.store, LocalStore):
+            exports = {"TIDEGATE_EXPORTS_DIRECTORIES": str(self.directory)}
+        else:
+            exports = {"TIDEGATE_EXPORTS_PREFIXES": self.exports}
+        variables = {**exports, **self.store.variables, **NODE_VARIABLES, **timeout, **self.variables_of(name)}
         self.nodes[name] = Server(name, command, variables, self.directory)
 
     def start_workers(self, names: list[str]) -> None:

@@ -1,4 +1,4 @@
-"""How loads, updates and compaction scale from one embedded process to a coordinator with several workers.
+"""How loads, updates and maintenance scale from one embedded process to a coordinator with several workers.
 
 All processes share this machine, so the speed-up is computed from CPU time. DuckDB checks the rows of every result.
 The variables TIDEGATE_CLUSTER_* and TIDEGATE_MEMORY* are passed on; other settings in the environment are ignored.
