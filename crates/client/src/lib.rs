@@ -21,6 +21,7 @@ mod put;
 mod repair;
 mod repeat;
 mod rows;
+mod sources;
 mod sql;
 mod tables;
 #[cfg(test)]

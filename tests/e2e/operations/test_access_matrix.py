@@ -41,9 +41,9 @@ def field(number, value):
 TABLE, DESCRIPTOR, NODE = field(1, "shop.absent"), field(3, "shop.absent"), b"\x08\x07"
 RPCS = [
     ("ListTables ListBatches", b"", SIGNED_IN),
-    ("DescribeTable ListTableHistory GetBatch WatchBatch ListBatches", TABLE, INSPECT),
+    ("DescribeTable ListTableHistory ListTableSources GetBatch WatchBatch ListBatches", TABLE, INSPECT),
     ("ReadTable ReadChanges ReadRejects ExplainKey", TABLE, READ),
-    ("AlterTable SubmitBatch ReplayRejects", TABLE, WRITE),
+    ("AlterTable SubmitBatch ReplayRejects ReportReplayMismatch", TABLE, WRITE),
     ("CreateTable", field(1, json.dumps(spec("shop.new"))), WRITE),
     ("CreateTable", field(1, json.dumps(spec("shop.placed", location="hr.future"))), ADMIN),
     ("CancelBatch Optimize Vacuum Verify VerifyErasures", TABLE, MAINTAIN),
@@ -52,7 +52,7 @@ RPCS = [
     ("StartJob", TABLE + field(7, b""), WRITE),
     ("GetJob ListJobs CancelJob", b"", SIGNED_IN),
     ("ReleaseTable AcknowledgeTableWarnings", TABLE, OPERATE),
-    ("DropTable AdoptTable Restore Erase", TABLE, ADMIN),
+    ("DropTable AdoptTable ForgetTableSources Restore Erase", TABLE, ADMIN),
     ("StartJob", TABLE + field(8, b""), ADMIN),
     ("RecoverLake UpgradeCluster", b"", ADMIN),
     ("ListPipelines GetPipeline ListPipelineEvents GetPipelineDefinition", b"", MONITOR),

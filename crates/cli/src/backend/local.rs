@@ -13,6 +13,7 @@ use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpe
 use tidegate_client::SubmitOptions;
 use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1::BatchState;
+use tidegate_client::v1::TableSource;
 use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
 use tidegate_server::{
     ApplyOptions, FileFormat, HistoryLine, Limits, Optimized, ProducerSequence, RecoveredTable,
@@ -66,6 +67,15 @@ impl Backend for Local<'_> {
 
     async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
         self.context.writer().await?.acknowledge(table, codes).await
+    }
+
+    async fn sources(&self, table: &str) -> Result<Vec<TableSource>> {
+        self.context.reader()?.sources(table).await
+    }
+
+    async fn forget_sources(&self, table: &str, sources: &[String]) -> Result<Vec<String>> {
+        let writer = self.context.writer().await?;
+        writer.forget_sources(table, sources).await
     }
 
     async fn list_tables(&self) -> Result<Vec<TableListing>> {

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{BatchResult, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::flight::{ExportRequest, Ticket};
+use tidegate_client::v1::TableSource;
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
     HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
@@ -44,6 +45,12 @@ pub(crate) trait Backend: Send + Sync {
 
     /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
     async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>>;
+
+    /// Lists the sources of a table's numbered batches by name.
+    async fn sources(&self, table: &str) -> Result<Vec<TableSource>>;
+
+    /// Forgets such sources, and returns the names that the table had.
+    async fn forget_sources(&self, table: &str, sources: &[String]) -> Result<Vec<String>>;
 
     /// Lists the tables by name.
     async fn list_tables(&self) -> Result<Vec<TableListing>>;

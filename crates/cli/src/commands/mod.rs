@@ -21,6 +21,7 @@ pub(crate) mod recovery;
 pub(crate) mod reference;
 pub(crate) mod rejects;
 pub(crate) mod serve;
+mod sources;
 pub(crate) mod sql;
 pub(crate) mod table;
 pub(crate) mod token;

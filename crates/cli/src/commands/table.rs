@@ -13,7 +13,7 @@ use tidegate_client::v1::column_change::Change;
 use tidegate_client::v1::start_job_request::Work;
 use tidegate_server::{HistoryLine, with_column_change};
 
-use super::{connect, warnings};
+use super::{connect, sources, warnings};
 use crate::context::Context;
 use crate::render;
 
@@ -40,6 +40,16 @@ pub(crate) enum Noun {
         table: String,
         #[command(flatten)]
         codes: warnings::Codes,
+    },
+    /// List the sources of a table's numbered batches, such as Spark queries and pipelines.
+    Sources(NameArguments),
+    /// Forget sources that will never write again. A batch that one of them repeats may apply twice.
+    ForgetSources {
+        /// Table name.
+        table: String,
+        /// Source names, as `table sources` prints them.
+        #[arg(required = true, value_name = "SOURCE")]
+        names: Vec<String>,
     },
     /// Show the versions of a table, latest first.
     History(HistoryArguments),
@@ -266,7 +276,9 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     let backend = match noun {
-        Noun::List | Noun::Describe(_) | Noun::History(_) | Noun::Connect(_) => context.backend(),
+        Noun::List | Noun::Describe(_) | Noun::History(_) | Noun::Connect(_) | Noun::Sources(_) => {
+            context.backend()
+        }
         _ => context.writing_backend()?,
     };
     let (table, version) = match noun {
@@ -300,6 +312,13 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Acknowledge { table, codes } => {
             let removed = backend.acknowledge(&table, &codes.codes).await?;
             return warnings::acknowledged(context, &removed);
+        }
+        Noun::Sources(NameArguments { table }) => {
+            return sources::print(context, backend.sources(&table).await?);
+        }
+        Noun::ForgetSources { table, names } => {
+            let forgotten = backend.forget_sources(&table, &names).await?;
+            return sources::print_forgotten(context, &names, &forgotten);
         }
         Noun::Connect(arguments) => return connect::run(context, &arguments).await,
         Noun::List => {

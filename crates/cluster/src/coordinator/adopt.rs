@@ -8,9 +8,9 @@ use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
-use super::marks::{read_marks, read_producers};
+use super::marks::read_marks;
 use super::submit::resolved_spec;
-use super::{Coordinator, foreign};
+use super::{Coordinator, foreign, sources};
 use crate::metadata::{Adopt, Entry, LogProgress, TableId, Watermark};
 
 /// Domain whose field `watermark` holds the table's.
@@ -68,6 +68,7 @@ impl Coordinator {
                 "location {location}: version {head} has no commit timestamp"
             ))
         })?;
+        let protocol = self.parts.consensus.known_state().protocol;
         Ok(Adopt {
             table: TableId(snapshot.metadata.id.clone()),
             name: name.to_owned(),
@@ -75,7 +76,7 @@ impl Coordinator {
             head,
             head_time_ms,
             head_digest: log.read_slot(head).await?.map(|slot| Digest::of(&slot)),
-            progress: progress_of(snapshot)?,
+            progress: progress_of(snapshot)?.for_protocol(protocol),
             attempt_max: self.highest_attempt(log, head).await?,
         })
     }
@@ -95,7 +96,7 @@ pub(super) fn progress_of(snapshot: &TableSnapshot) -> Result<LogProgress> {
     Ok(LogProgress {
         batches_count,
         marks,
-        producers: read_producers(snapshot)?,
+        producers: sources::domains::read(snapshot)?,
         offsets,
         watermark: watermark_of(snapshot)?,
     })

@@ -12,7 +12,7 @@ use tidegate_change::{AttemptId, BatchResult, Digest, Result, TableVersion};
 use tidegate_delta::actions::{Action, CommitInfo, DomainMetadata, Txn, parse_commit, to_bytes};
 use tidegate_delta::names;
 
-use super::{answer, marks, replay, restore};
+use super::{answer, marks, replay, restore, sources};
 use crate::metadata::{BatchKey, CommitKind, TableId, TableState};
 
 /// Who writes the commits.
@@ -88,7 +88,7 @@ impl Draft<'_> {
             .map(|batch| batch.mark(version, self.time_ms))
             .collect();
         actions.extend(marks::mark_actions(self.table, &new)?);
-        actions.extend(marks::producers_action(self.table, &new)?);
+        actions.extend(sources::domains::batch_actions(self.table, &new)?);
         actions.extend(self.actions);
         date_removals(&mut actions, self.time_ms);
         if let [batch] = self.batches {

@@ -1,9 +1,9 @@
-//! Batch marks and producers in the table's own log, so that it alone can rebuild the replicated state.
+//! Batch marks in the table's own log, so that it alone can rebuild the replicated state.
 //!
 //! Mark number `n` lies in domain `tidegate.batches.<n mod 16>`, which holds the newest 16 marks of its
 //! residue: together always exactly the newest 256, of which a commit of one batch rewrites a sixteenth.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
@@ -11,14 +11,12 @@ use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 
 use crate::metadata::limits::BATCH_MARKS_MAX;
-use crate::metadata::{BatchMark, ProducerMark, TableState, remember};
+use crate::metadata::{BatchMark, TableState};
 
 /// Domains that the marks are spread over.
 const DOMAINS: u64 = 16;
 /// Prefix of these domains' names.
 pub(super) const BATCHES_PREFIX: &str = "tidegate.batches.";
-/// Domain of the sources with sequence numbers.
-pub(super) const PRODUCERS_DOMAIN: &str = "tidegate.producers";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct BatchesDomain {
@@ -31,19 +29,26 @@ struct NumberedMark {
     mark: BatchMark,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct ProducersDomain {
-    producers: BTreeMap<String, ProducerMark>,
-}
-
 /// The actions that add marks to those of the table.
 pub(super) fn mark_actions(table: &TableState, new: &[BatchMark]) -> Result<Vec<Action>> {
     let first = table.first_mark_number();
     let all: Vec<_> = (first..).zip(table.marks.iter().chain(new)).collect();
-    let next = first + all.len() as u64;
+    store(&all, table.batches_count..first + all.len() as u64)
+}
+
+/// The actions that replace the table's marks by edited copies.
+pub(super) fn edit_actions(table: &TableState, edited: &[BatchMark]) -> Result<Vec<Action>> {
+    let all: Vec<_> = (table.first_mark_number()..).zip(edited).collect();
+    let pairs = all.iter().zip(&table.marks);
+    let changed = pairs.filter(|((_, after), before)| after != before);
+    store(&all, changed.map(|((n, _), _)| *n))
+}
+
+/// The actions that rewrite the domains of the marks with the `changed` numbers.
+fn store(all: &[(u64, &BatchMark)], changed: impl Iterator<Item = u64>) -> Result<Vec<Action>> {
+    let next = all.last().map_or(0, |(n, _)| n + 1);
     let keep_from = next.saturating_sub(BATCH_MARKS_MAX as u64);
-    let touched: std::collections::BTreeSet<u64> =
-        (table.batches_count..next).map(|n| n % DOMAINS).collect();
+    let touched: BTreeSet<u64> = changed.map(|n| n % DOMAINS).collect();
     touched
         .into_iter()
         .map(|domain| {
@@ -61,26 +66,6 @@ pub(super) fn mark_actions(table: &TableState, new: &[BatchMark]) -> Result<Vec<
         .collect()
 }
 
-/// The action that stores the producers, where marks change them.
-pub(super) fn producers_action(table: &TableState, new: &[BatchMark]) -> Result<Option<Action>> {
-    if table.producers.is_empty() && new.iter().all(|mark| mark.sequence.is_none()) {
-        return Ok(None);
-    }
-    let (mut marks, mut producers) = (table.marks.clone(), table.producers.clone());
-    for mark in new {
-        remember(&mut marks, &mut producers, mark.clone());
-    }
-    match producers == table.producers {
-        true => Ok(None),
-        false => store_producers(producers).map(Some),
-    }
-}
-
-/// The action that replaces the stored producers.
-pub(super) fn store_producers(producers: BTreeMap<String, ProducerMark>) -> Result<Action> {
-    DomainMetadata::of(PRODUCERS_DOMAIN, &ProducersDomain { producers }).map(Action::Domain)
-}
-
 /// Number of batches, and the newest marks, oldest first, as the log has them.
 pub(super) fn read_marks(snapshot: &TableSnapshot) -> Result<(u64, Vec<BatchMark>)> {
     let mut numbered = Vec::new();
@@ -94,12 +79,6 @@ pub(super) fn read_marks(snapshot: &TableSnapshot) -> Result<(u64, Vec<BatchMark
         count,
         numbered.into_iter().map(|numbered| numbered.mark).collect(),
     ))
-}
-
-/// The producers, as the log has them.
-pub(super) fn read_producers(snapshot: &TableSnapshot) -> Result<BTreeMap<String, ProducerMark>> {
-    let stored: ProducersDomain = snapshot.domain(PRODUCERS_DOMAIN)?;
-    Ok(stored.producers)
 }
 
 /// Moves the marks that a staged commit holds of itself to another version.

@@ -32,13 +32,18 @@ pub struct Adopt {
 
 impl Adopt {
     pub(super) fn apply(&self, state: &mut State, index: u64) -> Result<Outcome, Refusal> {
-        let outcome = register(state, &self.table, self.table_state(index)?)?;
+        let table = self.table_state(index, state.protocol)?;
+        let outcome = register(state, &self.table, table)?;
         state.skip_attempts(index, self.attempt_max);
         Ok(outcome)
     }
 
-    pub(super) fn table_state(&self, incarnation: u64) -> Result<TableState, Refusal> {
-        self.progress.check()?;
+    pub(super) fn table_state(
+        &self,
+        incarnation: u64,
+        protocol: u32,
+    ) -> Result<TableState, Refusal> {
+        self.progress.check(protocol)?;
         let mut table = TableState::unborn(self.name.clone(), self.location.clone(), incarnation);
         table.head = Some(self.head);
         table.head_time_ms = self.head_time_ms;

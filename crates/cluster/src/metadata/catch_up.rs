@@ -33,7 +33,7 @@ impl CatchUp {
             owner: table.owner,
             vacuumed: table.vacuumed,
             oldest_kept: table.oldest_kept,
-            ..self.found.table_state(table.incarnation)?
+            ..self.found.table_state(table.incarnation, state.protocol)?
         };
         *state.table_mut(&self.found.table)? = current;
         state.skip_attempts(index, self.found.attempt_max);

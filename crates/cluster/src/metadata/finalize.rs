@@ -1,13 +1,10 @@
 //! `Finalize`: the slot holds the prepared bytes.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use serde::{Deserialize, Serialize};
 use tidegate_change::TableVersion;
 
-use super::limits::BATCH_MARKS_MAX;
 use super::{
-    BatchMark, Outcome, Pending, ProducerMark, Refusal, State, TableId, TableState, TableStatus,
+    CommitKind, Outcome, Pending, Refusal, State, TableId, TableState, TableStatus, remember,
 };
 
 /// Makes the prepared attempt the head; proposed by whoever saw its bytes in the slot.
@@ -28,29 +25,32 @@ impl Finalize {
             return Ok(Outcome::Finalized);
         }
         table.require_pending(self.version, self.attempt)?;
+        let protocol = state.protocol;
         let table = state.table_mut(&self.table)?;
         if let Some(pending) = table.pending.take() {
             let (attempt, time_ms) = (pending.opened.attempt.clone(), pending.time_ms);
-            finish(table, *pending);
+            finish(table, *pending, protocol);
             super::jobs::note_commit(state, &attempt, self.version, time_ms);
         }
         Ok(Outcome::Finalized)
     }
 }
 
-fn finish(table: &mut TableState, pending: Pending) {
+fn finish(table: &mut TableState, pending: Pending, protocol: u32) {
     table.head = Some(pending.version);
     table.head_time_ms = pending.time_ms;
     table.head_attempt = Some(pending.opened.index);
     table.head_digest = Some(pending.commit_digest);
     if let Some(rewind) = &pending.rewind {
         rewind.replace_in(table);
-        table.status = TableStatus::Active;
+        if pending.opened.attempt.kind == CommitKind::Restore {
+            table.status = TableStatus::Active;
+        }
     }
     for batch in pending.opened.attempt.batches {
         table.batches_count += 1;
         let mark = batch.mark(pending.version, pending.time_ms);
-        remember(&mut table.marks, &mut table.producers, mark);
+        remember(&mut table.marks, &mut table.producers, mark, protocol);
     }
     for (partition, next) in pending.offsets {
         let known = table.offsets.entry(partition).or_insert(next);
@@ -58,24 +58,5 @@ fn finish(table: &mut TableState, pending: Pending) {
     }
     if let Some(watermark) = pending.watermark {
         table.watermark = watermark;
-    }
-}
-
-/// Notes that a batch is in the table; the oldest ids are forgotten, but for the places in their sources' sequences.
-pub(crate) fn remember(
-    marks: &mut VecDeque<BatchMark>,
-    producers: &mut BTreeMap<String, ProducerMark>,
-    mark: BatchMark,
-) {
-    if let Some(sequence) = &mark.sequence {
-        let producer = producers.entry(sequence.source.clone()).or_default();
-        producer.producer_epoch = producer.producer_epoch.max(sequence.producer_epoch);
-    }
-    marks.push_back(mark);
-    if marks.len() > BATCH_MARKS_MAX
-        && let Some(sequence) = marks.pop_front().and_then(|mark| mark.sequence)
-        && let Some(producer) = producers.get_mut(&sequence.source)
-    {
-        producer.forgotten = producer.forgotten.max(Some(sequence.number));
     }
 }

@@ -3,7 +3,11 @@
 /// Batch marks that a table remembers.
 pub const BATCH_MARKS_MAX: usize = 256;
 /// Sources with sequence numbers of a table.
-pub const SOURCES_MAX: usize = 64;
+pub const SOURCES_MAX: usize = 10_000;
+/// The same before [`crate::format::Feature::MANY_SOURCES`].
+pub const LEGACY_SOURCES_MAX: usize = 64;
+/// Bytes of the names of these sources, as JSON. An adoption or a restore carries all of them in one Raft entry.
+pub const SOURCE_NAMES_BYTES_MAX: usize = 2 << 20;
 /// Source partitions with a stored offset of a table.
 pub const OFFSETS_MAX: usize = 4_096;
 /// Open attempts of a table.
@@ -34,5 +38,5 @@ pub const INLINE_COMMIT_BYTES_MAX: usize = 128 << 10;
 pub const ATTEMPT_AGE_MS_MAX: i64 = 24 * 3_600_000;
 /// Metadata nodes that a group remembers as removed.
 pub const REMOVED_MAX: usize = 10_000;
-/// Bytes that one table may take in the state, roughly.
+/// Bytes that one table may take in the state, roughly, without its sources beyond [`LEGACY_SOURCES_MAX`].
 pub const TABLE_BYTES_MAX: usize = 512 << 10;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::{BATCH_MARKS_MAX, OFFSETS_MAX, SOURCES_MAX};
-use super::{BatchMark, ProducerMark, Refusal, TableState, Watermark};
+use super::limits::{BATCH_MARKS_MAX, OFFSETS_MAX};
+use super::{BatchMark, Producers, Refusal, TableState, Watermark, producers};
+use crate::format::Feature;
 
 /// Batch ids, producers, offsets and watermark of one version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -15,7 +16,7 @@ pub struct LogProgress {
     /// The latest batches, oldest first.
     pub marks: Vec<BatchMark>,
     /// Sources with sequence numbers.
-    pub producers: BTreeMap<String, ProducerMark>,
+    pub producers: Producers,
     /// Next offset by `source/partition`.
     pub offsets: BTreeMap<String, i64>,
     /// Greatest sequence of any accepted event.
@@ -23,13 +24,44 @@ pub struct LogProgress {
 }
 
 impl LogProgress {
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    /// The progress of a table without some of its sources.
+    pub(crate) fn without_sources(table: &TableState, sources: &[String]) -> Self {
+        let mut producers = table.producers.clone();
+        for source in sources {
+            producers.remove(source);
+        }
+        let mut marks = Vec::from(table.marks.clone());
+        // A number that stayed in a mark would count against a later source of the same name.
+        for mark in &mut marks {
+            mark.sequence
+                .take_if(|sequence| !producers.contains_key(&sequence.source));
+        }
+        Self {
+            batches_count: table.batches_count,
+            marks,
+            producers,
+            offsets: table.offsets.clone(),
+            watermark: table.watermark.clone(),
+        }
+    }
+
+    /// Removes the fields that members of an older protocol would drop.
+    pub(crate) fn for_protocol(mut self, protocol: u32) -> Self {
+        if !Feature::MANY_SOURCES.is_in(protocol) {
+            for producer in self.producers.values_mut() {
+                producer.time_ms = None;
+            }
+        }
+        self
+    }
+
+    pub(super) fn check(&self, protocol: u32) -> Result<(), Refusal> {
+        producers::require_room(self.producers.keys(), protocol)?;
         let fits = self.marks.len() <= BATCH_MARKS_MAX
-            && self.producers.len() <= SOURCES_MAX
             && self.offsets.len() <= OFFSETS_MAX
             && self.batches_count >= self.marks.len() as u64;
         fits.then_some(()).ok_or_else(|| Refusal::Limit {
-            what: "batch ids, sources or offsets in the Delta log".into(),
+            what: "batch ids or offsets in the Delta log".into(),
         })
     }
 

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Digest, Error, TableVersion};
 
+use super::producers;
+
 /// Separates the cause of a quarantine from its remedy in the stored reason.
 pub(crate) const REMEDY_SEPARATOR: &str = "; to recover, ";
 
@@ -106,6 +108,9 @@ impl Refusal {
     #[must_use]
     pub fn into_error(self, table: &str) -> Error {
         let message = format!("table {table}: {}", self.sentence());
+        if matches!(&self, Self::Limit { what } if what == producers::LIMIT_SUBJECT) {
+            return Error::new(self.code(), message).with_hint(producers::limit_hint(table));
+        }
         if !matches!(self, Self::Quarantined { .. }) {
             return Error::new(self.code(), message);
         }

@@ -12,6 +12,7 @@ use super::gc_floor::Vacuumed;
 use super::log_progress::LogProgress;
 use super::pipeline::PipelineRecord;
 use super::presence::Absence;
+use super::producers::Producers;
 use super::refusal::Refusal;
 use crate::placement::Placement;
 
@@ -161,16 +162,6 @@ pub struct BatchMark {
     pub sequence: Option<ProducerSequence>,
 }
 
-/// What is known of a source with sequence numbers for ever.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ProducerMark {
-    /// Newest incarnation of the producer.
-    pub producer_epoch: u64,
-    /// Greatest number of a batch whose id was forgotten.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub forgotten: Option<u64>,
-}
-
 /// A watermark: JSON of the sequence. The coordinator, which knows its type, checks that it never falls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Watermark {
@@ -230,7 +221,7 @@ pub struct Pending {
     pub offsets: BTreeMap<String, i64>,
     /// Watermark after the commit.
     pub watermark: Option<Watermark>,
-    /// Progress that replaces the table's, for a restore.
+    /// Progress that replaces the table's, for a restore or to forget sources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind: Option<Box<LogProgress>>,
 }
@@ -290,7 +281,7 @@ pub struct TableState {
     /// The newest batches, oldest first.
     pub marks: VecDeque<BatchMark>,
     /// Sources with sequence numbers.
-    pub producers: BTreeMap<String, ProducerMark>,
+    pub producers: Producers,
     /// Next offset by `source/partition`.
     pub offsets: BTreeMap<String, i64>,
     /// Greatest sequence of any accepted event.
@@ -323,7 +314,7 @@ impl TableState {
             oldest_kept: TableVersion(0),
             batches_count: 0,
             marks: VecDeque::new(),
-            producers: BTreeMap::new(),
+            producers: Producers::new(),
             offsets: BTreeMap::new(),
             watermark: Watermark::default(),
             status: TableStatus::Active,

@@ -1,6 +1,6 @@
 //! How much of the state a table takes, so that it has a bound.
 
-use super::limits::TABLE_BYTES_MAX;
+use super::limits::{LEGACY_SOURCES_MAX, TABLE_BYTES_MAX};
 use super::{
     Attempt, BatchKey, CommitBytes, Pending, PreparePart, ProducerSequence, Refusal, TableState,
     Watermark,
@@ -20,7 +20,9 @@ impl TableState {
         let marks = self.marks.iter();
         let marks =
             marks.map(|mark| BATCH_BYTES + mark.id.0.len() + of_sequence(mark.sequence.as_ref()));
-        let producers = self.producers.keys().map(|name| SOURCE_BYTES + name.len());
+        // Sources have a separate limit. The first ones also count here, as they do on members of older releases.
+        let producers = self.producers.keys().take(LEGACY_SOURCES_MAX);
+        let producers = producers.map(|name| SOURCE_BYTES + name.len());
         let offsets = self.offsets.keys().map(|name| OFFSET_BYTES + name.len());
         let attempts = self.attempts.values().map(of_attempt);
         let items: usize = marks.chain(producers).chain(offsets).chain(attempts).sum();

@@ -398,6 +398,22 @@ impl Embedded {
         })
     }
 
+    /// Forgets sources of numbered batches, and returns the names that the table had.
+    ///
+    /// # Errors
+    /// As [`Coordinator::forget_sources`].
+    pub fn forget_sources<'a>(
+        &'a self,
+        name: &'a str,
+        sources: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            let forgotten = self.coordinator.forget_sources(name, sources).await?;
+            self.after_commit(name).await;
+            Ok(forgotten)
+        })
+    }
+
     /// Takes a table that lies in the lake and that this directory does not know; returns its name.
     ///
     /// # Errors

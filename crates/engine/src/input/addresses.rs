@@ -4,14 +4,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tidegate_apply::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::worker::{ObjectGate, SourceGate};
 use tidegate_decode::FileFormat;
 
 use crate::config::Sources;
-use crate::input::source::{SourceSet, expand};
+use crate::input::source::{SourceSet, expand, object_files};
 use crate::spool::Spool;
 use crate::spool::staging::{STAGED_SOURCE, StagedFiles};
 use crate::stores::{Address, RemoteStores};
@@ -26,6 +26,9 @@ pub struct Places<'a> {
     pub stores: &'a RemoteStores,
     pub spool: &'a Spool,
 }
+
+/// Addresses that are looked up concurrently.
+const CONCURRENT_LOOKUPS: usize = 64;
 
 /// Allows every bucket. It is not valid in a configuration file.
 const ANY_PREFIX: &str = "*";
@@ -102,26 +105,10 @@ impl SourceSet {
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             let mut set = Self::default();
-            let directories = &places.sources.directories;
-            for (url, format) in addresses {
-                if Address::is_one(url) {
-                    let address = places.sources.confined(url)?;
-                    set.fetch(&address, *format, places.spool, places.stores)
-                        .await?;
-                    continue;
-                }
-                let path = path_of(url)?;
-                let path = confined(url, &path, directories)?;
-                for (name, path) in expand(&path.to_string_lossy())? {
-                    // A link below the directory may lead elsewhere.
-                    let path = confined(url, &path, directories)?;
-                    set.files.push(SourceFile {
-                        name,
-                        stamp: FileStamp::of(&path).map_err(|e| Error::io(path.display(), e))?,
-                        input: SourceInput::Shared(path),
-                        format: *format,
-                    });
-                }
+            for group in addresses.chunks(CONCURRENT_LOOKUPS) {
+                set.add(group, places).await?;
+                // Local files are looked up on this thread.
+                tokio::task::yield_now().await;
             }
             if set.files.is_empty() {
                 let message = "a batch requires at least one source";
@@ -130,6 +117,47 @@ impl SourceSet {
             Ok(set)
         })
     }
+
+    async fn add(&mut self, addresses: &[Source], places: &Places<'_>) -> Result<()> {
+        let mut lookups: Vec<BoxFuture<'_, Result<Vec<SourceFile>>>> = Vec::new();
+        for (url, format) in addresses {
+            if Address::is_one(url) {
+                let directory = self.download_directory(places.spool)?;
+                lookups.push(Box::pin(async move {
+                    let address = places.sources.confined(url)?;
+                    object_files(&address, *format, places.stores, &directory).await
+                }));
+            } else {
+                let files = shared_files(url, *format, &places.sources.directories);
+                lookups.push(Box::pin(std::future::ready(files)));
+            }
+        }
+        for files in join_all(lookups).await {
+            self.files.extend(files?);
+        }
+        Ok(())
+    }
+}
+
+/// The files of a `file://` URL.
+fn shared_files(
+    url: &str,
+    format: Option<FileFormat>,
+    directories: &[PathBuf],
+) -> Result<Vec<SourceFile>> {
+    let path = confined(url, &path_of(url)?, directories)?;
+    let mut files = Vec::new();
+    for (name, path) in expand(&path.to_string_lossy())? {
+        // A link below the directory may lead elsewhere.
+        let path = confined(url, &path, directories)?;
+        files.push(SourceFile {
+            name,
+            stamp: FileStamp::of(&path).map_err(|e| Error::io(path.display(), e))?,
+            input: SourceInput::Shared(path),
+            format,
+        });
+    }
+    Ok(files)
 }
 
 /// Lets other nodes name what clients may name: files below the directories.

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 mod glob;
+mod manifest;
 pub(crate) mod source;
 
 pub use addresses::{Places, gate_of, object_gate_of};

@@ -177,8 +177,10 @@ impl SourceSet {
         for argument in arguments {
             match argument {
                 SourceArgument::Path(text) if Address::is_one(text) => {
-                    set.fetch(&Address::parse(text)?, format, spool, stores)
-                        .await?;
+                    let address = Address::parse(text)?;
+                    let directory = set.download_directory(spool)?;
+                    let files = object_files(&address, format, stores, &directory).await?;
+                    set.files.extend(files);
                 }
                 local => set.collect_local(local, format, spool)?,
             }
@@ -206,29 +208,13 @@ impl SourceSet {
         Ok(())
     }
 
-    /// Adds the objects of an address.
-    pub(crate) async fn fetch(
-        &mut self,
-        address: &Address,
-        format: Option<FileFormat>,
-        spool: &Spool,
-        stores: &RemoteStores,
-    ) -> Result<()> {
+    /// The directory for this batch's downloads.
+    pub(super) fn download_directory(&mut self, spool: &Spool) -> Result<PathBuf> {
         let directory = match self.spool.take() {
             Some(directory) => directory,
             None => spool.open()?,
         };
-        let fetched = stores::objects_at(stores, address, directory.path()).await;
-        self.spool = Some(directory);
-        for (name, object) in fetched? {
-            self.files.push(SourceFile {
-                name,
-                input: SourceInput::Object(object),
-                format,
-                stamp: None,
-            });
-        }
-        Ok(())
+        Ok(self.spool.insert(directory).path().to_owned())
     }
 
     pub(crate) fn push(&mut self, name: String, path: PathBuf, format: Option<FileFormat>) {
@@ -328,6 +314,23 @@ impl SourceSet {
         io::copy(&mut stream.open()?, &mut file).map_err(|e| Error::io(what, e))?;
         Ok(path)
     }
+}
+
+/// The objects of an address. One that this node reads is downloaded to `directory`.
+pub(super) async fn object_files(
+    address: &Address,
+    format: Option<FileFormat>,
+    stores: &RemoteStores,
+    directory: &Path,
+) -> Result<Vec<SourceFile>> {
+    let objects = stores::objects_at(stores, address, directory).await?;
+    let files = objects.into_iter().map(|(name, object)| SourceFile {
+        name,
+        input: SourceInput::Object(object),
+        format,
+        stamp: None,
+    });
+    Ok(files.collect())
 }
 
 /// The digest of files, computed on this thread.

@@ -233,6 +233,14 @@ impl Reader {
         })
     }
 
+    /// The sources of a table's numbered batches, in name order.
+    ///
+    /// # Errors
+    /// As [`Self::snapshot`].
+    pub async fn sources(&self, name: &str) -> Result<Vec<tidegate_rpc::v1::TableSource>> {
+        tidegate_cluster::coordinator::sources_of(&self.snapshot(name, None).await?)
+    }
+
     /// Like [`Self::snapshot`], for a caller that reads the version's rows.
     ///
     /// # Errors

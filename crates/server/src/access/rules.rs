@@ -70,12 +70,12 @@ pub(super) fn grpc_rule(operation: &str) -> Option<Rule> {
 fn api_rule(service: &str, method: &str) -> Option<Rule> {
     Some(match (service, method) {
         ("TableService", "ListTables") => Authenticated,
-        ("TableService", "DescribeTable" | "ListTableHistory") => INSPECT,
+        ("TableService", "DescribeTable" | "ListTableHistory" | "ListTableSources") => INSPECT,
         ("TableService", "ReadTable" | "ReadChanges" | "ReadRejects") => READ,
         ("TableService", "CreateTable") => Custom(create_table),
-        ("TableService", "AlterTable") => WRITE,
+        ("TableService", "AlterTable" | "ReportReplayMismatch") => WRITE,
         ("TableService", "ReleaseTable" | "AcknowledgeTableWarnings") => OPERATE,
-        ("TableService", "DropTable" | "AdoptTable") => ADMIN,
+        ("TableService", "DropTable" | "AdoptTable" | "ForgetTableSources") => ADMIN,
 
         ("BatchService", "ListBatches") => Authenticated,
         ("BatchService", "GetBatch" | "WatchBatch") => INSPECT,

@@ -73,3 +73,13 @@ fn a_put_request_and_the_client_accept_each_others_snapshots() -> Result<()> {
     ensure!(strings(&batches) == ["b", "d"], "{batches:?}");
     Ok(())
 }
+
+/// Releases have accepted two types, so the compiler cannot infer one for a bare `Default::default()`.
+#[tokio::test]
+async fn with_snapshot_accepts_the_default_of_either_type() -> Result<()> {
+    let client = Client::new(ClientOptions::new("http://127.0.0.1:1"))?;
+    let _ = client.with_snapshot(Snapshot::default());
+    let _ = client.with_snapshot(PutRequest::default().snapshot.unwrap_or_default());
+    let _ = client.with_scoped_snapshot(Default::default(), None);
+    Ok(())
+}

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::flight::{ExportRequest, Ticket};
+use tidegate_client::v1::TableSource;
 use tidegate_client::{Client, Snapshot, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
@@ -60,6 +61,14 @@ impl Backend for Remote<'_> {
 
     async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
         self.client.acknowledge_table_warnings(table, codes).await
+    }
+
+    async fn sources(&self, table: &str) -> Result<Vec<TableSource>> {
+        self.client.table_sources(table).await
+    }
+
+    async fn forget_sources(&self, table: &str, sources: &[String]) -> Result<Vec<String>> {
+        self.client.forget_table_sources(table, sources).await
     }
 
     async fn list_tables(&self) -> Result<Vec<TableListing>> {

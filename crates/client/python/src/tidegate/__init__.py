@@ -5,7 +5,16 @@ from ._connection import Connection, connect
 from ._errors import TidegateError, TidegateWarning
 from ._job_results import AlterResult, BatchProgress, ExportResult, OptimizeResult, VacuumResult, VerifyResult
 from ._jobs import Job
-from ._results import Batch, BatchResult, BatchWarning, ExpectationCounts, PipelineVersions, TableInfo, TableVersion
+from ._results import (
+    Batch,
+    BatchResult,
+    BatchWarning,
+    ExpectationCounts,
+    PipelineVersions,
+    TableInfo,
+    TableSource,
+    TableVersion,
+)
 from ._statements import col, expr, struct
 from ._status import ClusterStatus, ClusterUpgrade, NodeStatus
 
@@ -25,6 +34,7 @@ __all__ = [
     "OptimizeResult",
     "PipelineVersions",
     "TableInfo",
+    "TableSource",
     "TableVersion",
     "TidegateError",
     "TidegateWarning",

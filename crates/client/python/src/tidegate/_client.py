@@ -24,7 +24,9 @@ from ._results import (
     BatchResult,
     PipelineVersions,
     TableInfo,
+    TableSource,
     batch_from_message,
+    source_from_message,
     table_from_message,
     versions_from_message,
 )
@@ -74,6 +76,21 @@ class Client:
     def describe(self, table: str) -> TableInfo:
         """Returns a table's version, watermark, size and spec."""
         return table_from_message(self._cluster.call("TableService", "DescribeTable", table=table).table)
+
+    def sources(self, table: str) -> list[TableSource]:
+        """Returns the sources of a table's numbered batches, such as Spark queries and pipelines, in name order."""
+        sources: list[TableSource] = []
+        token = ""
+        while True:
+            page = self._cluster.call("TableService", "ListTableSources", table=table, page_size=1000, page_token=token)
+            sources += map(source_from_message, page.sources)
+            if not (token := page.next_page_token):
+                return sources
+
+    def forget_sources(self, table: str, sources: Sequence[str]) -> list[str]:
+        """Forgets sources, and returns the names that the table had. A batch that one repeats may apply again."""
+        response = self._cluster.call("TableService", "ForgetTableSources", table=table, sources=_names(sources))
+        return list(response.sources)
 
     def pipeline_versions(self, name: str, *, wait: bool = False, timeout: float = 600) -> PipelineVersions:
         """Returns each table's version after a pipeline's last complete batch.

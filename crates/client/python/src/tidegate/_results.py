@@ -94,6 +94,16 @@ class TableInfo:
 
 
 @dataclass(frozen=True)
+class TableSource:
+    """A source of numbered batches, with the fields of `tidegate table sources`."""
+
+    source: str
+    producer_epoch: int
+    highest_number: int | None
+    last_batch_at: datetime | None
+
+
+@dataclass(frozen=True)
 class TableVersion:
     """One version of a Delta table. `exact` is set if it is exactly as of its pipeline's position."""
 
@@ -115,6 +125,12 @@ class PipelineVersions:
     position_text: str | None
     completed_at: datetime
     reason: str | None
+
+
+def source_from_message(message: Any) -> TableSource:
+    number = message.highest_number if message.HasField("highest_number") else None
+    time = message.last_batch_at.ToDatetime(timezone.utc) if message.HasField("last_batch_at") else None
+    return TableSource(message.source, message.producer_epoch, number, time)
 
 
 def versions_from_message(message: Any) -> PipelineVersions:

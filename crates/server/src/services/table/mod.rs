@@ -1,5 +1,7 @@
 //! `TableService`.
 
+mod sources;
+
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -232,6 +234,10 @@ impl TableService for TableApi {
         fn release_table(v1::ReleaseTableRequest) -> v1::ReleaseTableResponse;
         fn acknowledge_table_warnings(v1::AcknowledgeTableWarningsRequest)
             -> v1::AcknowledgeTableWarningsResponse;
+        fn list_table_sources(v1::ListTableSourcesRequest) -> v1::ListTableSourcesResponse;
+        fn forget_table_sources(v1::ForgetTableSourcesRequest) -> v1::ForgetTableSourcesResponse;
+        fn report_replay_mismatch(v1::ReportReplayMismatchRequest)
+            -> v1::ReportReplayMismatchResponse;
         fn adopt_table(v1::AdoptTableRequest) -> v1::AdoptTableResponse;
         fn list_tables(v1::ListTablesRequest) -> v1::ListTablesResponse;
         fn describe_table(v1::DescribeTableRequest) -> v1::DescribeTableResponse;
