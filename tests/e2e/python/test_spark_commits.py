@@ -1,5 +1,6 @@
 """The Spark connector's commits against a node, without Spark. tests/full/spark-connector runs Spark itself."""
 
+import json
 import os
 import subprocess
 import sys
@@ -64,6 +65,63 @@ def test_a_replay_with_other_bytes_gives_no_second_version(sink, write, caplog):
     assert "already committed" in caplog.text
 
 
+@pytest.mark.parametrize("write", [micro_batch(0), WriteId("day-1")], ids=["stream", "batch"])
+def test_a_replay_with_another_number_of_rows_fails_or_leaves_a_warning(sink, write):
+    sink.write(write, 1, 2)
+    strict = replace(sink.options, on_replay_mismatch="fail")
+    with pytest.raises(tidegate.TidegateError, match="BATCH_CONTENT_MISMATCH.*has 2 rows, but its replay has 1"):
+        commit(strict, write, [sink.stage(write, 1)])
+    assert sink.state() == (1, [1, 2], [])
+    commit(sink.options, write, [sink.stage(write, 1, 2), sink.stage(write, 3)])
+    assert sink.state()[1:] == ([1, 2], [])
+    [warning] = sink.node.json("table", "describe", "t")["warnings"]
+    assert warning["code"] == "REPLAY_MISMATCH"
+    assert f"batch {write.batch_id} has 2 rows in version 1, but a replay with 3 rows" in warning["message"]
+
+
+def test_rows_that_the_table_did_not_keep_are_not_a_mismatch(sink):
+    rules = {"apply_as_deletes": "n = 0", "on_invalid": "quarantine"}
+    expectations = [{"name": "small", "expect": "n < 9", "on_violation": "drop"}]
+    sink.node.create({"name": "k", "keys": ["id"], "sequence_by": "n", "expectations": expectations, **rules})
+    options = replace(sink.options, table="k", on_replay_mismatch="fail")
+    staging = Staging(options.staging, "k")
+    rows = pa.record_batch({"id": [1, 1, 1, None, 2, 3], "n": [1, 2, 2, 1, 0, 9]})
+    for tasks in ([rows], [rows[:2], rows[2:]]):
+        commit(options, WriteId("day-1"), [staging.write("day-1", [task]) for task in tasks])
+    assert sink.node.rows("k") == [{"id": 1, "n": 2}]
+
+
+@pytest.mark.parametrize("tasks", [3_500, pytest.param(100_000, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
+def test_a_write_of_many_tasks_is_one_job(sink, tasks):
+    # With this id, the URLs of 3,500 files exceed the 1 MiB of a job.
+    write = micro_batch(0, "q" * 36, "n" * 128)
+    names = [sink.stage(write, task) for task in range(tasks)]
+    sink.stage(write, 0)
+    (sink.directory / sink.stage(write, 1)).write_bytes(b"PAR1")
+    commit(sink.options, write, names)
+    assert [job["state"] for job in sink.node.json("job", "list")] == ["succeeded"]
+    assert sink.state() == (1, list(range(tasks)), [])
+
+
+def test_a_manifest_is_checked_like_a_request(sink):
+    staged = sink.staging.url(sink.stage(micro_batch(0), 1))
+    outside = sink.node.write("outside.jsonl", [{"id": 2}])
+    manifest = sink.staging.url("list.json")
+    with sink.options.connect() as lake:
+        for content, message in [
+            ({"urls": [staged, f"file://{outside}"]}, "PERMISSION_DENIED"),
+            ({"urls": [staged, f"{staged}.absent"]}, "NOT_FOUND"),
+            ({"urls": []}, "at least one source"),
+            ({"urls": [manifest], "format": "manifest"}, "cannot list manifests"),
+            ({"urls": "secret"}, "list.json: line 1, column 17: expected a JSON object"),
+        ]:
+            (sink.directory / "list.json").write_text(json.dumps(content))
+            with pytest.raises(tidegate.TidegateError, match=message) as caught:
+                lake.apply("t", manifest, format="manifest")
+            assert "secret" not in str(caught.value)
+    assert sink.state()[:2] == (0, [])
+
+
 def test_a_replay_is_recognized_after_its_id_has_left_the_latest_batches(sink):
     sink.write(micro_batch(0), -1)
     with tidegate.connect(sink.node.endpoint) as lake:
@@ -71,6 +129,7 @@ def test_a_replay_is_recognized_after_its_id_has_left_the_latest_batches(sink):
             lake.apply("t", sink.node.write(f"{number}.jsonl", [{"id": number}]))
     sink.write(micro_batch(0), -1, -1)
     assert sink.state()[1:] == (list(range(-1, 260)), [])
+    assert [warning["code"] for warning in sink.node.json("table", "describe", "t")["warnings"]] == ["REPLAY_MISMATCH"]
 
 
 def test_a_new_checkpoint_and_other_writers_have_their_own_numbers(sink):
@@ -90,7 +149,7 @@ def test_a_rewound_checkpoint_fails_instead_of_dropping_rows(sink):
     sink.write(micro_batch(7, "other"), 3)
     with pytest.raises(tidegate.TidegateError, match="(?s)at micro-batch 0.*micro-batch 2.*new checkpoint"):
         sink.write(micro_batch(0), 4)
-    sink.write(micro_batch(2), 2, 2)
+    sink.write(micro_batch(2), 5)
     assert sink.state() == (3, [1, 2, 3], [])
 
 
@@ -180,6 +239,7 @@ def test_a_token_is_read_from_a_variable_or_a_file(cli, serve, monkeypatch):
         ({"staging": "relative"}, "expected an absolute path or s3://"),
         ({"staging": ""}, "option staging is required"),
         ({"name": "a/b"}, "option name: expected 1 to 128"),
+        ({"on_replay_mismatch": "secret"}, "expected warn or fail"),
         ({"orphan_hours": 0}, "expected a positive number"),
         ({"batch_id": "day-1"}, "unexpected keyword argument 'batch_id'"),
     ],

@@ -73,3 +73,19 @@ def test_a_failed_cleanup_is_logged_and_repeated_by_the_next_commit(node, aws, s
     aws.intercept = lambda request, forward: forward()
     commit(node.options, SECOND, [stage(SECOND, 2)])
     assert (sorted(row["id"] for row in node.json("read", "t")), staged(s3)) == ([1, 2], set())
+
+
+def test_many_files_are_committed_through_a_manifest(node, aws, s3):
+    read = []
+
+    def record(request, forward):
+        if request.method == "GET" and request.path.startswith("/landing/"):
+            read.append(request.path)
+        return forward()
+
+    names = [stage(FIRST, task) for task in range(65)]
+    stage(FIRST, 0)
+    aws.intercept = record
+    commit(node.options, FIRST, names)
+    assert any(path.endswith(".json") for path in read)
+    assert (sorted(row["id"] for row in node.json("read", "t")), staged(s3)) == (list(range(65)), set())

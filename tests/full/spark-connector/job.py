@@ -35,6 +35,8 @@ TYPES = """SELECT 1L AS id, 1 AS seq, true AS flag, 7Y AS tiny, 1.5F AS ratio, 1
     TIMESTAMP_NTZ '2026-03-01 05:30:00' AS wall, array(1, NULL) AS items, map('a', array('é')) AS tags,
     named_struct('at', TIMESTAMP '2026-03-01 05:30:00', 'lines', array(named_struct('n', 2))) AS detail,
     CAST(NULL AS STRING) AS note"""
+VARIANTS = """SELECT id, v, array(v, NULL) AS items, map('k', v) AS tags, if(id = 1, struct(v), NULL) AS detail
+    FROM (SELECT id, parse_json(text) AS v FROM VALUES (1L, '{"a":[1,"é"]}'), (2L, NULL) AS t(id, text))"""
 
 builder = SparkSession.builder.master("local-cluster[2,1,1024]").config(map=SETTINGS)
 spark = builder.getOrCreate()
@@ -43,12 +45,12 @@ if has_data_sources:
     spark.dataSource.register(tidegate.spark.TidegateDataSource)
 
 
-def run_query(frame, table, checkpoint):
+def run_query(frame, table, checkpoint, **options):
     writer = frame.writeStream.option("checkpointLocation", checkpoint).trigger(availableNow=True)
     if has_data_sources:
-        writer = writer.format("tidegate").options(table=table, **OPTIONS)
+        writer = writer.format("tidegate").options(table=table, **OPTIONS, **options)
     else:
-        writer = writer.foreachBatch(tidegate.spark.foreach_batch(table, **OPTIONS))
+        writer = writer.foreachBatch(tidegate.spark.foreach_batch(table, **OPTIONS, **options))
     query = writer.start()
     query.awaitTermination()
     query.explain(extended=True)
@@ -104,6 +106,37 @@ def batch():
     save(spark.range(200, 203), batch_id="day-y")
 
 
+def replay():
+    def run(**options):
+        run_query(spark.readStream.schema("id long").json("growing"), "replayed", "replay-checkpoint", **options)
+
+    Path("growing").mkdir()
+    Path("growing/1.json").write_text('{"id": 1}')
+    run()
+    for directory in ("offsets", "commits"):
+        for name in ("0", ".0.crc"):
+            Path("replay-checkpoint", directory, name).unlink()
+    Path("growing/2.json").write_text('{"id": 2}\n{"id": 3}')
+    with pytest.raises(Exception, match="has 1 rows, but its replay has 3"):
+        run(on_replay_mismatch="fail")
+    run()
+
+
+def variants():
+    spark.sql(VARIANTS).write.parquet("variants")
+    frame = spark.read.parquet("variants")
+    rows = spark.readStream.schema(frame.schema).parquet("variants")
+    run_query(rows, "streamed", "variant-checkpoint")
+    writer = rows.writeStream.foreachBatch(tidegate.spark.foreach_batch("each", **OPTIONS))
+    writer.option("checkpointLocation", "each-checkpoint").trigger(availableNow=True).start().awaitTermination()
+    frame.select("id", "v").write.format("tidegate").mode("append").options(table="encoded", **OPTIONS).save()
+
+
+def many_tasks():
+    spark.range(0, 70, 1, 70).write.format("tidegate").mode("append").options(table="tasks", **OPTIONS).save()
+
+
+FUNCTIONS = [stream, new_checkpoint, types, names, batch, replay, variants, many_tasks]
 for step in STEPS:
-    {"stream": stream, "new-checkpoint": new_checkpoint, "types": types, "names": names, "batch": batch}[step]()
+    {function.__name__.replace("_", "-"): function for function in FUNCTIONS}[step]()
 spark.stop()

@@ -137,3 +137,32 @@ def test_a_stream_is_exact_after_killed_tasks_and_a_restart(environment, store, 
     written = [path for path in cli.cwd.rglob("*") if path.is_file()]
     assert {"events", "spark-home", "checkpoint"} <= {path.relative_to(cli.cwd).parts[0] for path in written}
     assert [path for path in written if token.encode() in path.read_bytes()] == []
+
+
+@pytest.mark.timeout(1200)
+def test_replays_variants_and_many_tasks(cli, serve, repo):
+    (staging := cli.cwd / "staging").mkdir()
+    node = serve(env={"TIDEGATE_SOURCES_DIRECTORIES": str(staging)})
+    columns = [{"name": "id", "type": "long"}, {"name": "v", "type": "struct<value: binary, metadata: binary>"}]
+    node.create({"name": "encoded", "mode": "append", "schema": columns})
+    for table in ("replayed", "tasks"):
+        node.create({"name": table, "mode": "append", "schema": columns[:1]})
+    for table in ("streamed", "each"):
+        node.create({"name": table, "keys": ["id"], "sequence_by": "id"})
+    spark = Spark("spark-python", cli, repo)
+    spark.env["ETL_TOKEN"] = "unused"
+    with spark.driver(node.endpoint, staging, "variants", "replay", "many-tasks") as driver:
+        assert driver.wait() == 0, spark.log.read_text()
+
+    text = '{"a":[1,"é"]}'
+    for table in ("streamed", "each"):
+        assert read(node, table) == [
+            {"id": 1, "v": text, "items": [text, None], "tags": [("k", text)], "detail": {"v": text}},
+            {"id": 2, "v": None, "items": [None, None], "tags": [("k", None)], "detail": None},
+        ]
+    assert read(node, "encoded")[0]["v"]["metadata"] == b"\x01\x01\x00\x01a"
+    assert read(node, "replayed") == [{"id": 1}]
+    [warning] = node.json("table", "describe", "replayed")["warnings"]
+    assert warning["code"] == "REPLAY_MISMATCH"
+    assert [row["id"] for row in read(node, "tasks")] == list(range(70))
+    assert [path for path in staging.rglob("*") if path.is_file()] == []

@@ -5,54 +5,36 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 
 from .._connection import Connection
 from .._errors import TidegateError
 from .._node import Node
 from .._results import Batch, batch_from_message
 from ._options import Options
+from ._replay import skip_replay
 from ._staging import StagedFile, Staging
+from ._write_id import WriteId
 
 _log = logging.getLogger("tidegate.spark")
 
 _POLL_SECONDS = 0.5
 _SUBMISSIONS_MAX = 5
+# More files are listed in a manifest, because a job stores its request in Raft.
+_URLS_MAX = 64
+# The errors of an older node, and of a cluster whose upgrade is not finalized. Their codes have other causes too.
+_NO_MANIFESTS = ('unknown file format "manifest"', "manifests of sources need cluster protocol")
 # After these errors, the batch's job waits and then continues.
 _OUTAGE_CODES = ("UNAVAILABLE", "IO", "STORAGE_FULL", "TIMED_OUT")
-
-
-@dataclass(frozen=True)
-class WriteId:
-    """A batch write, or the micro-batch `number` of the query `source`."""
-
-    source: str
-    number: int | None = None
-
-    @classmethod
-    def of_query(cls, query_id: str, name: str | None, number: int) -> "WriteId":
-        """Spark stores the query id in the checkpoint, so the id changes when the batch numbers restart."""
-        return cls(f"spark-{query_id}-{name}" if name else f"spark-{query_id}", number)
-
-    @property
-    def batch_id(self) -> str:
-        return self.source if self.number is None else f"{self.source}-{self.number}"
-
-    def distance_to(self, batch_id: str) -> int | None:
-        """How many micro-batches later another batch is, or None if it belongs to another writer."""
-        if self.number is None:
-            return 0 if batch_id == self.source else None
-        source, _, number = batch_id.rpartition("-")
-        return int(number) - self.number if source == self.source and number.isdecimal() else None
 
 
 def commit(options: Options, write: WriteId, names: Sequence[str]) -> None:
     """Commits exactly these files as one version, unless there are none or the write is already committed."""
     staging = Staging(options.staging, options.table)
     with options.connect() as lake:
+        manifest = staging.write_manifest(write.batch_id, names) if len(names) > _URLS_MAX else None
         try:
-            if names:
-                _apply(lake, options.table, write, [staging.url(name) for name in names])
+            if names and not _apply_files(lake, options, write, names, manifest):
+                skip_replay(lake, options, write, names)
         except TidegateError as error:
             # A failed write that commits later would add its rows twice when the application repeats it. A micro-batch
             # may continue, because its replay has the same id.
@@ -62,7 +44,7 @@ def commit(options: Options, write: WriteId, names: Sequence[str]) -> None:
             if not error.retryable and error.code != "TIMED_OUT":
                 with _cleanup(options):
                     if not _is_running(lake, options.table, write.batch_id):
-                        staging.remove(names)
+                        staging.remove([*names, manifest] if manifest else names)
             raise
         with _cleanup(options):
             _sweep(lake, options, staging, write, is_committed=bool(names))
@@ -82,10 +64,24 @@ def _cancel(lake: Connection, table: str, batch_id: str) -> None:
             _log.warning("table %s: failed to cancel batch %s, which may still commit: %s", table, batch_id, error)
 
 
-def _apply(lake: Connection, table: str, write: WriteId, urls: list[str]) -> None:
+def _apply_files(
+    lake: Connection, options: Options, write: WriteId, names: Sequence[str], manifest: str | None
+) -> bool:
+    """Returns False if the write was already committed with other files."""
+    staging = Staging(options.staging, options.table)
+    if manifest:
+        try:
+            return _apply(lake, options.table, write, [{"url": staging.url(manifest), "format": "manifest"}])
+        except TidegateError as error:
+            if not any(text in error.message for text in _NO_MANIFESTS):
+                raise
+    return _apply(lake, options.table, write, [{"url": staging.url(name), "format": "parquet"} for name in names])
+
+
+def _apply(lake: Connection, table: str, write: WriteId, sources: list[dict[str, str]]) -> bool:
     for remaining in reversed(range(_SUBMISSIONS_MAX)):
         try:
-            batch = _submit(lake, table, write, urls)
+            batch = _submit(lake, table, write, sources)
         except TidegateError as error:
             # A replay has other files than the first submission, which may even be running still.
             if error.code == "BATCH_CONTENT_MISMATCH":
@@ -96,18 +92,16 @@ def _apply(lake: Connection, table: str, write: WriteId, urls: list[str]) -> Non
                     raise
             elif error.code != "ALREADY_APPLIED":
                 raise
-            _check_replay(lake, table, write)
-            _log.warning("table %s: batch %s is already committed, so it is skipped", table, write.batch_id)
-        else:
-            for warning in batch.result.warnings if batch and batch.result else ():
-                _log.warning("table %s: %s", table, warning)
-        return
+            break
+        for warning in batch.result.warnings if batch and batch.result else ():
+            _log.warning("table %s: %s", table, warning)
+        return True
+    return False
 
 
-def _submit(lake: Connection, table: str, write: WriteId, urls: list[str]) -> Batch | None:
+def _submit(lake: Connection, table: str, write: WriteId, sources: list[dict[str, str]]) -> Batch | None:
     # A sequence number is remembered permanently, and a batch id only as long as the Delta log.
     sequence = None if write.number is None else {"source": write.source, "number": write.number}
-    sources = [{"url": url, "format": "parquet"} for url in urls]
     request = {"table": table, "batch_id": write.batch_id, "sequence": sequence, "sources": sources, "wait": True}
 
     def attempt(node: Node) -> Batch:
@@ -124,34 +118,6 @@ def _finished(status: Callable[[], Batch | None]) -> Batch | None:
     while (batch := status()) and batch.state == "running":
         time.sleep(_POLL_SECONDS)
     return batch
-
-
-def _check_replay(lake: Connection, table: str, write: WriteId) -> None:
-    """Spark replays only its latest micro-batch. An earlier number may hold other rows, so it must not be skipped."""
-    if write.number is None:
-        return
-    for batch_id in _committed_ids(lake, table):
-        distance = write.distance_to(batch_id)
-        if distance is None:
-            continue
-        if distance > 0:
-            message = (
-                f"table {table}: the query is at micro-batch {write.number}, "
-                f"but has already committed micro-batch {write.number + distance}"
-            )
-            hint = "its checkpoint was restored or partly deleted; start the query with a new checkpoint location"
-            raise TidegateError("ALREADY_APPLIED", message, hint)
-        return
-
-
-def _committed_ids(lake: Connection, table: str) -> Iterator[str]:
-    """Latest first."""
-    token = ""
-    while True:
-        page = lake._cluster.call("BatchService", "ListBatches", table=table, page_token=token)
-        yield from (batch.batch_id for batch in page.batches if batch.HasField("result"))
-        if not (token := page.next_page_token):
-            return
 
 
 def _sweep(lake: Connection, options: Options, staging: Staging, write: WriteId, is_committed: bool) -> None:

@@ -7,9 +7,11 @@ from typing import Any
 import pyarrow as pa
 
 from . import _task
-from ._commit import WriteId, commit, discard
+from ._commit import commit, discard
 from ._options import Options
 from ._staging import Staging
+from ._variants import Variants
+from ._write_id import WriteId
 
 _MESSAGE = pa.schema([("query_id", pa.string()), ("run_id", pa.string()), ("file", pa.string())])
 
@@ -30,9 +32,11 @@ def foreach_batch(table: str, *, staging: str, **options: str | float | None) ->
     Staging(parsed.staging, table)
 
     def write(frame: Any, number: int) -> None:
+        variants = Variants.choose(parsed, frame.schema.jsonValue())
+
         def stage(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
             batch_id = WriteId.of_query(_task.query_id(), parsed.name, number).batch_id
-            file = Staging(parsed.staging, table).write(batch_id, batches)
+            file = Staging(parsed.staging, table).write(batch_id, map(variants.as_text, batches))
             yield pa.record_batch([[_task.query_id()], [_task.run_id()], [file]], schema=_MESSAGE)
 
         # Spark returns the result of one attempt for each partition.

@@ -30,6 +30,7 @@ class Options:
     name: str | None = None
     retry_timeout: float = 300
     orphan_hours: float = 168
+    on_replay_mismatch: str = "warn"
 
     @classmethod
     def parse(cls, given: Mapping[str, object]) -> "Options":
@@ -49,6 +50,8 @@ class Options:
                 raise ValueError(f"option {key}: expected 1 to 128 letters, digits, dots, hyphens or underscores")
         if "token" in values and not re.fullmatch("(env|file):.+", values["token"]):
             raise ValueError("option token: expected env:VARIABLE or file:PATH, because Spark can log options")
+        if values.get("on_replay_mismatch", "warn") not in ("warn", "fail"):
+            raise ValueError("option on_replay_mismatch: expected warn or fail")
         values |= {key: _number(key, values[key]) for key in _NUMBERS if key in values}
         return cls(**values)
 

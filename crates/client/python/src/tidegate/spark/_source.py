@@ -3,13 +3,16 @@
 import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import pyarrow as pa
 
 from . import _task
-from ._commit import WriteId, commit, discard
+from ._commit import commit, discard
 from ._options import Options
 from ._staging import Staging
+from ._variants import Variants
+from ._write_id import WriteId
 
 try:
     from pyspark.sql import datasource
@@ -24,11 +27,11 @@ class TidegateDataSource(datasource.DataSource):
     def name(cls) -> str:
         return "tidegate"
 
-    def writer(self, schema: object, overwrite: bool) -> "_BatchWriter":
-        return _BatchWriter(self._parse(overwrite, unsupported="name"))
+    def writer(self, schema: Any, overwrite: bool) -> "_BatchWriter":
+        return _BatchWriter(self._parse(overwrite, unsupported="name"), schema)
 
-    def streamWriter(self, schema: object, overwrite: bool) -> "_StreamWriter":
-        return _StreamWriter(self._parse(overwrite, unsupported="batch_id"))
+    def streamWriter(self, schema: Any, overwrite: bool) -> "_StreamWriter":
+        return _StreamWriter(self._parse(overwrite, unsupported="batch_id"), schema)
 
     def _parse(self, overwrite: bool, unsupported: str) -> Options:
         if overwrite:
@@ -48,11 +51,13 @@ class _Staged(datasource.WriterCommitMessage):
 
 
 class _Writer:
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, schema: Any) -> None:
         self._options = options
+        self._variants = Variants.choose(options, schema.jsonValue())
 
     def _stage(self, write: WriteId, batches: Iterator[pa.RecordBatch]) -> _Staged:
-        return _Staged(write, Staging(self._options.staging, self._options.table).write(write.batch_id, batches))
+        staging = Staging(self._options.staging, self._options.table)
+        return _Staged(write, staging.write(write.batch_id, map(self._variants.as_text, batches)))
 
     def _abort(self, messages: Sequence[_Staged | None]) -> None:
         # Spark also aborts after `commit` has failed, when a node may be reading the files. A task without a
@@ -64,8 +69,8 @@ class _Writer:
 class _BatchWriter(_Writer, datasource.DataSourceArrowWriter):
     """Spark creates one instance for a write, and copies it to the tasks and the commit."""
 
-    def __init__(self, options: Options) -> None:
-        super().__init__(options)
+    def __init__(self, options: Options, schema: Any) -> None:
+        super().__init__(options, schema)
         self._write = WriteId(options.batch_id or f"spark-{uuid.uuid4()}")
 
     def write(self, iterator: Iterator[pa.RecordBatch]) -> _Staged:

@@ -1,19 +1,26 @@
 """The staged files of one table. A file's name contains its batch id, so any driver can ask whether it is in use."""
 
+import json
 import os
 import re
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import chain
+from itertools import chain, islice
+from typing import TypeVar
 
 import pyarrow as pa
 from pyarrow import fs, parquet
 
-_FILE_NAME = re.compile(r"spark-[0-9a-f]{32}\.(.+)\.parquet")
+_FILE_NAME = re.compile(r"spark-[0-9a-f]{32}\.(.+)\.(?:parquet|json)")
 _ROW_GROUP_BYTES = 32 << 20
+_CONCURRENT_REQUESTS = 32
+_QUEUED_REQUESTS = 1024
+
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True)
@@ -58,6 +65,13 @@ class Staging:
             raise
         return name
 
+    def write_manifest(self, batch_id: str, names: Iterable[str]) -> str:
+        """Writes a list of files, which a node reads as the sources of a batch. Returns its name."""
+        manifest = f"spark-{uuid.uuid4().hex}.{batch_id}.json"
+        with self._store.open_output_stream(f"{self._path}/{manifest}") as file:
+            file.write(json.dumps({"format": "parquet", "urls": [self.url(name) for name in names]}).encode())
+        return manifest
+
     def files(self) -> list[StagedFile]:
         """Lists the files that the connector wrote, and no others."""
         return [
@@ -66,11 +80,29 @@ class Staging:
             if entry.is_file and (match := _FILE_NAME.fullmatch(entry.base_name))
         ]
 
+    def count_rows(self, names: Iterable[str]) -> int:
+        """Reads only the footers."""
+        store = self._store
+        return sum(self._map(lambda path: parquet.read_metadata(path, filesystem=store).num_rows, names))
+
     def remove(self, names: Iterable[str]) -> None:
-        for name in names:
+        store = self._store
+
+        def delete(path: str) -> None:
             # Another driver may clean up concurrently.
             with suppress(FileNotFoundError):
-                self._store.delete_file(f"{self._path}/{name}")
+                store.delete_file(path)
+
+        self._map(delete, names)
+
+    def _map(self, request: Callable[[str], _T], names: Iterable[str]) -> list[_T]:
+        """Makes one request for the path of each file, concurrently."""
+        paths = (f"{self._path}/{name}" for name in names)
+        results: list[_T] = []
+        with ThreadPoolExecutor(_CONCURRENT_REQUESTS) as threads:
+            while queued := list(islice(paths, _QUEUED_REQUESTS)):
+                results += threads.map(request, queued)
+        return results
 
     @cached_property
     def _store(self) -> fs.FileSystem:

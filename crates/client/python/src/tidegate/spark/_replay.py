@@ -1,0 +1,86 @@
+"""Decides whether a write whose id is already committed can be skipped without losing rows."""
+
+import logging
+from collections.abc import Iterator, Sequence
+
+from .._connection import Connection
+from .._errors import TidegateError
+from ._options import Options
+from ._staging import Staging
+from ._write_id import WriteId
+
+_log = logging.getLogger("tidegate.spark")
+
+
+def skip_replay(lake: Connection, options: Options, write: WriteId, names: Sequence[str]) -> None:
+    """Reports a replay with these files, or raises an error if it must not be skipped."""
+    _require_latest(lake, options.table, write)
+    committed = _committed_rows(lake, options.table, write)
+    replayed = _staged_rows(options, names)
+    if committed is None or replayed is None:
+        _log.warning("table %s: the rows of batch %s can no longer be compared", options.table, write.batch_id)
+    elif committed != replayed:
+        _report_mismatch(lake, options, write, committed, replayed)
+    _log.warning("table %s: batch %s is already committed, so it is skipped", options.table, write.batch_id)
+
+
+def _committed_rows(lake: Connection, table: str, write: WriteId) -> int | None:
+    """None if the commit has left the Delta log. Its counts are then missing or 0, and no write is empty."""
+    batch = lake.batch(table, write.batch_id)
+    if batch is None or batch.result is None:
+        return None
+    return batch.result.events + sum(batch.result.other.values()) or None
+
+
+def _staged_rows(options: Options, names: Sequence[str]) -> int | None:
+    """None if a concurrent driver has committed the same id, and removed all files of that id."""
+    try:
+        return Staging(options.staging, options.table).count_rows(names)
+    except FileNotFoundError:
+        return None
+
+
+def _report_mismatch(lake: Connection, options: Options, write: WriteId, committed: int, replayed: int) -> None:
+    message = f"table {options.table}: batch {write.batch_id} has {committed} rows, but its replay has {replayed}"
+    if options.on_replay_mismatch == "fail":
+        identity = "batch_id" if write.number is None else "checkpoint location"
+        hint = f"write the missing rows with a new {identity}, or set on_replay_mismatch to warn to skip the replay"
+        raise TidegateError("BATCH_CONTENT_MISMATCH", message, hint)
+    _log.warning("REPLAY_MISMATCH: %s", message)
+    report = {"batch_id": write.batch_id, "committed_rows": committed, "replayed_rows": replayed}
+    try:
+        lake._cluster.retry(
+            lambda node: node.call("TableService", "ReportReplayMismatch", table=options.table, **report)
+        )
+    except TidegateError as error:
+        if error.code != "UNSUPPORTED":
+            raise
+        _log.warning("table %s: the node is too old to keep this warning", options.table)
+
+
+def _require_latest(lake: Connection, table: str, write: WriteId) -> None:
+    """Spark replays only its latest micro-batch. An earlier number may hold other rows, so it must not be skipped."""
+    if write.number is None:
+        return
+    for batch_id in _committed_ids(lake, table):
+        distance = write.distance_to(batch_id)
+        if distance is None:
+            continue
+        if distance > 0:
+            message = (
+                f"table {table}: the query is at micro-batch {write.number}, "
+                f"but has already committed micro-batch {write.number + distance}"
+            )
+            hint = "its checkpoint was restored or partly deleted; start the query with a new checkpoint location"
+            raise TidegateError("ALREADY_APPLIED", message, hint)
+        return
+
+
+def _committed_ids(lake: Connection, table: str) -> Iterator[str]:
+    """Latest first."""
+    token = ""
+    while True:
+        page = lake._cluster.call("BatchService", "ListBatches", table=table, page_token=token)
+        yield from (batch.batch_id for batch in page.batches if batch.HasField("result"))
+        if not (token := page.next_page_token):
+            return
