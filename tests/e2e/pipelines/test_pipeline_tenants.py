@@ -33,7 +33,11 @@ def warnings(cli):
     return [own["code"] for own in cli.json("table", "describe", "a")["warnings"]]
 
 
-@pytest.mark.parametrize("entry", [{"match": "t_*.a", "name": "a"}, {"merge": True}])
+WILDCARD = {"match": "t_*.a", "name": "a"}
+SCHEMA = [{"name": "id", "type": "long"}, {"name": "v", "type": "long"}]
+
+
+@pytest.mark.parametrize("entry", [WILDCARD, WILDCARD | {"schema": SCHEMA}, {"merge": True}])
 def test_equal_keys_deletes_and_truncates_stay_with_their_tenant(cli, db, deliver, entry):
     deliver([db.change("a", key, 1, "t_1") for key in (1, 2)], entry)
     late = db.change("a", 3, 2, "t_2")

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
 use tidegate_change::spec::{
-    OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, SourceFormat, TableMode,
+    ColumnSpec, OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, SourceFormat, TableMode,
 };
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, yaml};
 
@@ -530,6 +530,20 @@ fn add_source_column(spec: &mut TableSpec) {
     if names_its_table(spec.source.format) {
         let columns = &mut spec.source.metadata_columns;
         columns.insert("source_table".to_owned(), SOURCE_TABLE.to_owned());
+        // A table with a schema is created before its first event, so the schema must have the whole key.
+        if spec.mode != TableMode::Append
+            && !spec.declares(SOURCE_TABLE)
+            && let Some(schema) = spec.schema.as_mut().filter(|schema| !schema.is_empty())
+        {
+            schema.push(ColumnSpec {
+                name: SOURCE_TABLE.to_owned(),
+                type_name: "string".to_owned(),
+                default: None,
+                encoding: None,
+                scale: None,
+                format: None,
+            });
+        }
     }
 }
 
