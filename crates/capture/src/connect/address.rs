@@ -229,8 +229,13 @@ impl Address {
         matches!(value.as_str(), "1" | "true" | "on" | "y" | "yes")
     }
 
+    /// As in libpq, a negative number means the same as zero.
     pub(super) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
-        let number = self.get(name).map(str::parse).transpose();
+        let parse = |text: &str| match text.parse::<i32>() {
+            Ok(..0) => "0".parse(),
+            _ => text.parse(),
+        };
+        let number = self.get(name).map(parse).transpose();
         number.map_err(|_| invalid(&format!("{name}: expected a number")))
     }
 
@@ -409,6 +414,13 @@ mod tests {
         ] {
             assert_eq!(parse(url).unwrap().to_string(), expected);
         }
+    }
+
+    #[test]
+    fn values_that_libpq_accepts_are_accepted() {
+        let url = "postgres://me@db/shop?connect_timeout=-1&replication=false&sslkeylogfile=keys";
+        assert_eq!(parse(url).unwrap().timeout.as_secs(), TIMEOUT_SECONDS);
+        assert!(parse("postgres://me@db/shop?connect_timeout=-x").is_err());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 mod defaults;
 pub(crate) mod input;
+mod known_hosts;
 pub(crate) mod socket;
 pub(crate) mod tls;
 mod tunnel;

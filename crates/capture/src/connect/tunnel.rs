@@ -5,10 +5,11 @@ use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use ssh2::{BlockDirections, Channel, CheckResult, KnownHostFileKind, MethodType, Session};
+use ssh2::{BlockDirections, Channel, MethodType, Session};
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest};
 
+use super::known_hosts::known_keys;
 use super::sleep;
 use super::socket::open_tcp;
 use super::url::{invalid, split_port};
@@ -81,46 +82,13 @@ pub(super) async fn open(
     Ok(near)
 }
 
-/// The type and the bytes of each key that a `known_hosts` file has for a server, and has not revoked.
-fn known_keys(session: &Session, text: &str, server: &Server) -> Result<Vec<(String, Vec<u8>)>> {
-    let (mut keys, mut revoked) = (Vec::new(), Vec::new());
-    for line in text.lines() {
-        let decode = |key| openssl::base64::decode_block(key).ok();
-        match Vec::from_iter(line.split_whitespace())[..] {
-            ["@revoked", _, _, key, ..] => revoked.extend(decode(key)),
-            [hosts, kind, key, ..] if !hosts.starts_with(['#', '@']) => {
-                let mut known = session.known_hosts().map_err(failed)?;
-                let is_read = known.read_str(line, KnownHostFileKind::OpenSSH).is_ok();
-                let is_own = |key: &Vec<u8>| {
-                    matches!(
-                        known.check_port(&server.host, server.port, key),
-                        CheckResult::Match
-                    )
-                };
-                keys.extend(
-                    decode(key)
-                        .filter(|_| is_read)
-                        .filter(is_own)
-                        .map(|key| (kind.to_owned(), key)),
-                );
-            }
-            _ => {}
-        }
-    }
-    keys.retain(|(_, key)| !revoked.contains(key));
-    Ok(keys)
-}
-
 /// Agrees on a type of host key that is known, and checks the key.
 fn shake_hands(session: &mut Session, address: &Address, server: &Server) -> Result<()> {
     let read =
         |path: &Path| std::fs::read_to_string(path).map_err(|e| Error::io(path.display(), e));
     let file = address.file("ssh_known_hosts", Some(".ssh/known_hosts"));
-    let keys = known_keys(
-        session,
-        &file.as_deref().map(read).transpose()?.unwrap_or_default(),
-        server,
-    )?;
+    let text = file.as_deref().map(read).transpose()?.unwrap_or_default();
+    let keys = known_keys(&text, &server.host, server.port).map_err(failed)?;
     let denied = |message| {
         Error::new(Code::PermissionDenied, message).with_hint(format!(
             "check the key that `ssh-keyscan -p {} {}` prints, and add it to ~/.ssh/known_hosts or the file in ssh_known_hosts",
@@ -130,7 +98,7 @@ fn shake_hands(session: &mut Session, address: &Address, server: &Server) -> Res
     if keys.is_empty() {
         return Err(denied("its host key is not known"));
     }
-    let kinds = keys.iter().map(|(kind, _)| match kind.as_str() {
+    let kinds = keys.iter().map(|key| match key.kind {
         "ssh-rsa" => "rsa-sha2-512,rsa-sha2-256",
         kind => kind,
     });
@@ -139,7 +107,7 @@ fn shake_hands(session: &mut Session, address: &Address, server: &Server) -> Res
         .map_err(failed)?;
     session.handshake().map_err(failed)?;
     match session.host_key() {
-        Some((found, _)) if keys.iter().any(|(_, key)| key == found) => Ok(()),
+        Some((found, _)) if keys.iter().any(|key| key.bytes == found) => Ok(()),
         _ => Err(denied("its host key differs from the known one")),
     }
 }

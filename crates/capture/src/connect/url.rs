@@ -15,7 +15,7 @@ const POSTGRES: &str = "hostaddr passfile service require_auth channel_binding o
     fallback_application_name requiressl sslnegotiation sslcertmode sslsni ssl_min_protocol_version \
     ssl_max_protocol_version requirepeer gssencmode target_session_attrs \
     client_encoding sslcompression load_balance_hosts krbsrvname gsslib gssdelegation min_protocol_version \
-    max_protocol_version";
+    max_protocol_version replication sslkeylogfile";
 const MYSQL: &str = "ssl_capath ssl_cipher tls_ciphersuites tls_version get_server_public_key server_public_key_path \
     enable_cleartext_plugin";
 const SECRETS: [&str; 3] = ["password", "sslpassword", "ssh_passphrase"];
