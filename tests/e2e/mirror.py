@@ -156,6 +156,9 @@ class Mirror:
     def warnings(self, table):
         return [warning["code"] for warning in self.cli.json("table", "describe", table)["warnings"]]
 
+    def pipeline_warnings(self):
+        return [warning["code"] for warning in self.cli.json("pipeline", "status", "shop")["warnings"]]
+
     def total(self, versions):
         """The sum of `balance` over the tables in a result of `pipeline versions`, as delta-rs reads it."""
         tables = (deltalake.DeltaTable(own["location"], version=own["version"]) for own in versions)

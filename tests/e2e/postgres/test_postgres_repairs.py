@@ -126,6 +126,21 @@ def test_text_that_the_server_cannot_convert_stops_nothing(postgres, cli, encodi
     assert [row["v"] for row in cli.rows("shop.t")] == [*expected, "plain"] * 2
 
 
+def test_an_existing_mirror_warns_while_it_can_become_a_synchronous_standby(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY)")
+    db.sync()
+    db.sql("INSERT INTO t VALUES (1)")
+    db.admin("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf()")
+    try:
+        db.sync()
+        assert db.cli.rows("shop.t") == [{"id": 1}]
+        assert db.pipeline_warnings() == ["SYNCHRONOUS_STANDBY"]
+    finally:
+        db.admin("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
+    db.sync()
+    assert db.pipeline_warnings() == []
+
+
 def test_it_refuses_to_become_a_synchronous_standby(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY)")
     db.admin("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (replica, *)'; SELECT pg_reload_conf()")

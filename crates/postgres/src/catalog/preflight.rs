@@ -25,6 +25,9 @@ const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(cu
     ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT active AND slot_name LIKE 'tidegate\\_%' \
         AND database = current_database()) AS idle_slots";
 
+const STANDBY_FIX: &str = "/* use the application_name of each real standby in pg_stat_replication */ \
+    ALTER SYSTEM SET synchronous_standby_names = 'STANDBY_NAME'; SELECT pg_reload_conf();";
+
 /// What the role may do with a table. Names are quoted for SQL.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Access {
@@ -137,11 +140,7 @@ impl Preflight {
                 grant,
             ),
         ];
-        problems
-            .into_iter()
-            .chain([self.standby_problem()])
-            .flatten()
-            .collect()
+        problems.into_iter().flatten().collect()
     }
 
     /// What prevents a new mirror of some tables. A role that cannot publish them is better served by an
@@ -191,8 +190,21 @@ impl Preflight {
             .collect()
     }
 
+    /// What prevents a new mirror, if commits could wait for it.
+    #[must_use]
+    pub fn standby_problem(&self) -> Option<Problem> {
+        Problem::when(true, self.standby_risk()?, STANDBY_FIX)
+    }
+
+    /// The warning for an existing mirror, if commits could wait for it. Stopping it would make its slot retain WAL.
+    #[must_use]
+    pub fn standby_warning(&self) -> Option<Warning> {
+        let message = format!("{}; run: {STANDBY_FIX}", self.standby_risk()?);
+        Some(Warning::new(WarningCode::SynchronousStandby, message))
+    }
+
     /// Any replication client that this setting names can become the synchronous standby, for which every commit waits.
-    fn standby_problem(&self) -> Option<Problem> {
+    fn standby_risk(&self) -> Option<String> {
         let names = self
             .standby_names
             .split_once('(')
@@ -200,17 +212,16 @@ impl Preflight {
         let mut names = names
             .split([',', ')'])
             .map(|name| name.trim().trim_matches('"'));
-        Problem::when(
-            names.any(|name| {
-                name == "*" || (!name.is_empty() && name.eq_ignore_ascii_case(&self.application))
-            }),
+        let is_named = names.any(|name| {
+            name == "*" || (!name.is_empty() && name.eq_ignore_ascii_case(&self.application))
+        });
+        // Replication from a standby is always asynchronous.
+        (is_named && !self.is_standby).then(|| {
             format!(
                 "synchronous_standby_names is '{}', so commits could wait for the mirror instead of a standby",
                 self.standby_names
-            ),
-            "/* use the application_name of each real standby in pg_stat_replication */ \
-             ALTER SYSTEM SET synchronous_standby_names = 'STANDBY_NAME'; SELECT pg_reload_conf();",
-        )
+            )
+        })
     }
 
     /// What may fill the server's disk, or delay a new slot.

@@ -9,9 +9,10 @@ pub(crate) mod mysql;
 pub(crate) mod postgres;
 
 use tidegate_capture::mirror::{Database, SourceTable};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_stream::checkpoint::parts;
 use tidegate_stream::host::Host;
+use tidegate_stream::session::Session;
 use tidegate_stream::spec::{StreamSpec, invalid};
 
 /// About what the checkpoint holds for a mirrored table, apart from names and its source's definition.
@@ -20,6 +21,22 @@ const PROGRESS_BYTES: usize = 550;
 pub(crate) fn no_match() -> Error {
     invalid("no entry in `tables` matches a table of the database")
         .with_hint("`match` applies to schema.table, as in public.orders or public.*; in MySQL, to database.table")
+}
+
+/// Raises the pipeline's warning about a setting, or withdraws it if there is none.
+async fn set_warning(
+    session: &mut Session,
+    code: WarningCode,
+    warning: Option<Warning>,
+) -> Result<()> {
+    if let Some(warning) = warning {
+        return session.warn(None, warning).await;
+    }
+    session
+        .checkpoint
+        .warnings
+        .withdraw_if(|known| known.is(code));
+    Ok(())
 }
 
 /// Checks that the state of the cluster has room for a mirror of all these tables.

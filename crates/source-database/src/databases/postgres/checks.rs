@@ -66,6 +66,10 @@ pub(super) async fn check(
         )),
         false => problems.extend(logged.flat_map(table_problems)),
     }
+    // A mirror keeps its slot's name when it copies all tables again.
+    if slot.name.is_empty() {
+        problems.extend(preflight.standby_problem());
+    }
     Problem::check(&problems)?;
     connection.check_replicates(address).await?;
     Ok((preflight, tables, others))
@@ -99,7 +103,7 @@ pub(super) async fn check_again(
     connection: &mut Connection,
     spec: &StreamSpec,
     slot: &Slot,
-) -> Result<()> {
+) -> Result<Preflight> {
     if let Some(name) = spec
         .publication()
         .filter(|name| slot.shared_publication() != Some(name))
@@ -107,5 +111,7 @@ pub(super) async fn check_again(
         let message = format!("the mirror began with another publication than {name}");
         return Err(Error::new(Code::SourceReset, message));
     }
-    Problem::check(&Preflight::read(connection).await?.problems(false))
+    let preflight = Preflight::read(connection).await?;
+    Problem::check(&preflight.problems(false))?;
+    Ok(preflight)
 }

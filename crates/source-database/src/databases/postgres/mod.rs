@@ -11,7 +11,7 @@ use tidegate_capture::mirror::{
     Database, Distances, Followed, Mirror, Phase, Span, TableCopy, Verdict,
 };
 use tidegate_capture::{Address, Changes, CopyPlan, Lsn, PROMPT_SILENCE_MAX};
-use tidegate_change::Result;
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_postgres::{
     self as pg, Barrier, Connection, Descriptions, Moves, Relations, Route, Slot, Spool, Stream,
     Table, table_warnings,
@@ -47,6 +47,8 @@ pub(crate) struct Postgres {
     unseen: Vec<u32>,
     /// The tables that were published since the catalog was read.
     published: BTreeSet<u32>,
+    /// What this run last reported, so that an acknowledgement holds until the next run.
+    standby_warning: Option<Warning>,
 }
 
 /// Checks the slot, and notes what it retains.
@@ -230,6 +232,7 @@ impl Database for Postgres {
                 descriptions: Descriptions::default(),
                 unseen: Vec::new(),
                 published: BTreeSet::new(),
+                standby_warning: None,
             })
         })
     }
@@ -363,7 +366,12 @@ impl Database for Postgres {
                 &mut session.checkpoint.database_mut().postgres,
             );
             capture.log.retention = Some(self.slot.check(connection, capture.needed()).await?);
-            check_again(connection, &session.spec, &self.slot).await?;
+            let preflight = check_again(connection, &session.spec, &self.slot).await?;
+            let warning = preflight.standby_warning();
+            if warning.is_none() || warning != self.standby_warning {
+                self.standby_warning.clone_from(&warning);
+                super::set_warning(session, WarningCode::SynchronousStandby, warning).await?;
+            }
             pg::forget_visible(connection, &mut self.unseen).await?;
             let (tables, others) = select(
                 connection,
@@ -378,6 +386,7 @@ impl Database for Postgres {
             self.slot.unpublish_others(connection, &oids).await?;
             self.published.clear();
             let oids = skipped.iter().map(|table| table.shape.oid).collect();
+            let capture = &mut session.checkpoint.database_mut().postgres;
             let reported = std::mem::replace(&mut capture.log.skipped, oids);
             let new = skipped.iter().filter(|t| !reported.contains(&t.shape.oid));
             for warning in Vec::from_iter(new.flat_map(|table| table_warnings(table, true))) {
