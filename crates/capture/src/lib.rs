@@ -27,4 +27,4 @@ pub use rows::ranges::{Ranges, Scope, ValueRange};
 pub use rows::references::{KeyValue, ParentChanges, Reference, RowsWith, Tuple};
 pub use rows::staged::{RemoteFile, Staged, StagedWriter};
 pub use rows::values::{Cell, Values, array_elements, json_value, write_uuid};
-pub use spool::SpoolFile;
+pub use spool::{SpoolFile, SpoolMark};

@@ -1,7 +1,7 @@
 //! Keeps messages of a log on disk, so that a transaction may exceed memory.
 
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Read, Seek, Write};
+use std::io::{BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use tidegate_change::{Error, Result};
@@ -13,6 +13,13 @@ const BYTES_MAX: u64 = 256 << 20;
 #[derive(Debug, Default)]
 pub struct SpoolFile {
     file: Option<BufWriter<File>>,
+    bytes: u64,
+    messages: u64,
+}
+
+/// A boundary between the messages of a [`SpoolFile`].
+#[derive(Clone, Copy, Debug)]
+pub struct SpoolMark {
     bytes: u64,
     messages: u64,
 }
@@ -46,6 +53,29 @@ impl SpoolFile {
         file.write_all(&(message.len() as u32).to_be_bytes())
             .and_then(|()| file.write_all(message))
             .map_err(failed)
+    }
+
+    /// Its current end.
+    #[must_use]
+    pub fn mark(&self) -> SpoolMark {
+        SpoolMark {
+            bytes: self.bytes,
+            messages: self.messages,
+        }
+    }
+
+    /// Discards the messages after a mark.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn discard_after(&mut self, mark: SpoolMark) -> Result<()> {
+        if let Some(file) = &mut self.file {
+            let offset = mark.bytes + mark.messages * size_of::<u32>() as u64;
+            file.seek(SeekFrom::Start(offset)).map_err(failed)?;
+        }
+        self.bytes = mark.bytes;
+        self.messages = mark.messages;
+        Ok(())
     }
 
     /// Reads the messages back.

@@ -47,7 +47,7 @@ pub(crate) fn table(definitions: &[&str]) -> Table {
         name: "t".to_owned(),
         columns: definitions.iter().map(column).collect(),
         key: vec![0],
-        is_unordered: false,
+        ..Shape::default()
     };
     Table {
         shape,
@@ -103,22 +103,32 @@ pub(crate) fn spool(start: Bookmark, events: &[Vec<u8>]) -> Result<Spool> {
     Ok(spooler.cut())
 }
 
-/// The events that a spool has for `shop.t (id int)`.
-pub(crate) fn changes(spool: Spool) -> Result<Vec<Value>> {
-    let route = Route {
+/// The route of a table of `shop` with the column `id int`.
+pub(crate) fn route(name: &str) -> Route {
+    Route {
         has_column_grants: false,
-        shape: table(&["id int"]).shape,
+        shape: Shape {
+            name: name.to_owned(),
+            ..table(&["id int"]).shape
+        },
         former: None,
         epoch: 1,
         from: Lsn(1),
         watches: Vec::new(),
-    };
+    }
+}
+
+/// The events that a spool has for `shop.t (id int)`.
+pub(crate) fn changes(spool: Spool) -> Result<Vec<Value>> {
     let mut changes = translate(
         spool,
-        vec![route],
+        vec![route("t")],
         &Reading::default(),
         &std::env::temp_dir(),
     )?;
+    if let Some(error) = changes[0].failure.take() {
+        return Err(error);
+    }
     let mut lines = Vec::new();
     if let (Some(file), _) = changes.remove(0).finish()? {
         for batch in StreamReader::try_new(File::open(&file.path).unwrap(), None).unwrap() {

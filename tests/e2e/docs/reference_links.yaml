@@ -70,6 +70,7 @@ warnings:
   AMBIGUOUS_DIALECT: {may not mean what you intended: python.md#the-dialect-of-conditions}
   AMBIGUOUS_EXPORT: {export's: snapshots.md#a-landing-zone-of-exports}
   BEYOND_DEDUP_HORIZON: {deduplication horizon: deduplication.md}
+  BINLOG_FILTERED: {binlog filter: mysql.md#binlog-filters}
   CASCADE_NOT_LOGGED: {without logging them: mysql.md#cascades}
   COLUMN_NOT_FILLED: {changed its type or has a computed default: mirrors.md#in-tables-with-history}
   COLUMN_SKIPPED: {generated column: postgres.md#types}

@@ -1,5 +1,10 @@
 """What only MariaDB has. Its binlog is compressed here."""
 
+import os
+import shutil
+
+import pytest
+
 ADDRESSES = ["::", "::1", "1::", "::1.2.3.4", "::ffff:1.2.3.4", "1:0:2:3:4:5:6:7", "1:0:0:2:0:0:3:4", "1:2:3:4:5:6:7:8"]
 UUIDS = ["123e4567-e89b-12d3-a456-426655440000", "f47ac10b-58cc-4372-a567-0e02b2c3d479", "0" * 32]
 
@@ -57,9 +62,81 @@ def test_its_own_defaults_and_a_table_that_becomes_a_partition(db):
 
 def test_a_system_versioned_table_is_polled(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, v int) WITH SYSTEM VERSIONING; INSERT INTO t VALUES (1, 1), (2, 2)")
-    assert "poll it instead" in db.sync(code=1)
     db.pipeline(f"[{{match: {db.name}.t, name: shop.t, poll: {{}}}}]")
     for statement in ("UPDATE t SET v = 3", "DELETE FROM t WHERE id = 1"):
         db.sql(statement)
         db.sync()
         db.assert_mirrored("t")
+
+
+PERIOD = "s {0} AS ROW START, e {0} AS ROW END, PERIOD FOR SYSTEM_TIME (s, e)"
+
+
+@pytest.mark.parametrize("metadata", ["FULL", "NO_LOG"])
+def test_system_versioned_tables_have_their_current_rows(db, metadata):
+    db.sql(f"""
+        SET GLOBAL binlog_row_metadata = {metadata};
+        CREATE TABLE t (id int PRIMARY KEY, v bigint, note text UNIQUE) WITH SYSTEM VERSIONING;
+        CREATE TABLE declared (id int PRIMARY KEY, {PERIOD.format("timestamp(6)")}, v int) WITH SYSTEM VERSIONING;
+        CREATE TABLE keyless (id int, v int) WITH SYSTEM VERSIONING;
+        CREATE TABLE child (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)""")
+    tables = ["t", "declared", "keyless"]
+
+    def run(statements):
+        db.sql("SET system_versioning_alter_history = KEEP;" + ";".join(map(statements.format, tables)))
+        db.sync()
+        db.assert_mirrored(*tables, "child")
+
+    run("INSERT INTO {0} (id, v) VALUES (1, 1), (2, 2), (3, 3); UPDATE {0} SET v = 0; REPLACE child VALUES (2)")
+    run("UPDATE {0} SET v = 5; DELETE FROM {0} WHERE id = 2; UPDATE {0} SET id = 4 WHERE id = 3")
+    run("REPLACE {0} (id, v) VALUES (1, 6), (2, 7); DELETE HISTORY FROM {0}")
+    assert db.recopies() == {}
+    run("UPDATE {0} SET v = 8; ALTER TABLE {0} ADD w int DEFAULT 9; DELETE FROM {0} WHERE id = 4")
+    assert list(db.recopies()) == ["shop.keyless"]
+    tables = ["keyless"]
+    run("UPDATE {0} SET v = 10; ALTER TABLE {0} DROP SYSTEM VERSIONING; UPDATE {0} SET w = 11")
+    run("ALTER TABLE {0} WITH SYSTEM VERSIONING; UPDATE {0} SET v = 12")
+
+
+def test_a_table_that_is_versioned_by_transaction_fails_alone(db):
+    db.sql(f"""
+        CREATE TABLE precise (id int PRIMARY KEY, {PERIOD.format("bigint unsigned")}) WITH SYSTEM VERSIONING;
+        CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)""")
+    assert "poll it instead" in db.sync(code=1)
+    db.assert_mirrored("t")
+
+
+def test_wide_scales_and_two_phase_alters(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, a decimal(38, 38), b decimal(65, 31), x int, y int)")
+    db.sync()
+    db.sql(f"INSERT INTO t VALUES (1, -0.{'7' * 38}, 12.{'3' * 31}, 1, 2)")
+    for clause, is_copied in [("ADD z int DEFAULT 1", False), ("RENAME COLUMN x TO y, RENAME COLUMN y TO x", True)]:
+        db.sql(f"SET binlog_alter_two_phase = ON; ALTER TABLE t {clause}")
+        assert ("copying" in db.sync()) == is_copied
+        db.assert_mirrored("t")
+
+
+@pytest.mark.parametrize(("event", "written"), [("Xid", 0), ("Xid", 5), ("Xid", 22), ("Gtid", 22)])
+def test_a_transaction_that_a_crash_left_unfinished_is_discarded(own_db, cli, tmp_path, event, written):
+    db = own_db
+    server = db.server
+    db.sql("CREATE TABLE t (id int PRIMARY KEY)")
+    db.pipeline("[{match: shop.t, name: shop.t}, {match: shop.t, name: log, mode: append}]")
+    db.sync()
+    db.sql("INSERT INTO t VALUES (1)")
+    # The data from before a transaction, with a binlog that ends within it. A new .frm would mean a new table.
+    crashed = shutil.copytree(server.data, tmp_path / "crashed", ignore=shutil.ignore_patterns("*.sock", "*.frm"))
+    db.sql("INSERT INTO t VALUES (2)")
+    file = db.sql(server.status).split()[0]
+    events = [line.split("\t") for line in db.sql(f"SHOW BINLOG EVENTS IN '{file}'").splitlines()]
+    offsets = {kind: int(offset) for _, offset, kind, *_ in events}
+    server.stop()
+    os.truncate(shutil.copy(server.data / file, crashed), offsets[event] + written)
+    shutil.copytree(crashed, server.data, dirs_exist_ok=True)
+    server.start()
+    assert "the server crashed" in db.sync()
+    db.sql("INSERT INTO t VALUES (3)")
+    assert "the server crashed" not in db.sync()
+    db.assert_mirrored("t")
+    assert [row["id"] for row in cli.rows("log")] == [1, 3]
+    assert db.recopies() == {}

@@ -11,7 +11,7 @@ from mysql_server import Server
 CASES = {
     None: [
         ("me", "", False),
-        ("me", "ssl-mode=DISABLED", False),
+        ("me", "ssl-mode=DISABLED get-server-public-key=0", False),
         ("me", "get-server-public-key=1", True),
         ("me", "server-public-key-path=mysqldata/public_key.pem", True),
         ("me", "get-server-public-key=1 ssl-ca=ca.crt", False),

@@ -217,6 +217,9 @@ impl<D: Database> Driver<'_, D> {
             self.recopy(table, &reason);
             return Ok(None);
         }
+        if let Some(error) = changes.failure.take() {
+            return Err(error);
+        }
         if (lookups.is_some() || changes.needs_rows())
             && self
                 .mirrors()

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use tidegate_change::Result;
 use tidegate_change::source::SourceOperation;
+use tidegate_change::{Error, Result};
 
 use super::multiset::{self, Multiset};
 use crate::ParentChanges;
@@ -18,6 +18,8 @@ pub struct Changes {
     multiset: Multiset,
     /// Why the table must be copied again instead.
     pub doubt: Option<String>,
+    /// Why its changes could not be read. The other tables continue.
+    pub failure: Option<Error>,
     /// What happened to the rows that its foreign keys refer to.
     pub parents: ParentChanges,
 }
@@ -31,6 +33,7 @@ impl Changes {
             layout,
             multiset: Multiset::default(),
             doubt: None,
+            failure: None,
             parents: ParentChanges::default(),
         }
     }

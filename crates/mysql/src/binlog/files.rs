@@ -27,6 +27,12 @@ pub(super) fn parts(position: Lsn) -> (u64, u64) {
     (bits >> OFFSET_BITS, bits & ((1 << OFFSET_BITS) - 1))
 }
 
+/// The position of the first event in the following file.
+pub(super) fn next_file(position: Lsn) -> Lsn {
+    let (number, _) = parts(position);
+    Lsn(((number + 1) << OFFSET_BITS | FIRST_OFFSET).cast_signed())
+}
+
 /// The transactions between two positions, which is an estimate without GTIDs.
 #[must_use]
 pub fn distance(from: Lsn, to: Lsn) -> u64 {

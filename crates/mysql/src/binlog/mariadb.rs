@@ -17,10 +17,16 @@ const COMPRESSED_ROWS_V1: u8 = 166;
 const STANDALONE: u8 = 1;
 const HAS_COMMIT_ID: u8 = 2;
 const PREPARES_XA: u8 = 64;
+const COMPLETES_XA: u8 = 128;
+/// The extra flags of `binlog_alter_two_phase`.
+const STARTS_ALTER: u8 = 2;
+const ROLLS_BACK_ALTER: u8 = 8;
 
 /// What a GTID event says about its transaction. It takes the place of `BEGIN` and `XA START`.
 pub(super) struct Start {
     pub(super) is_explicit: bool,
+    /// Whether it is the start or the rollback of an `ALTER`, of which only the commit counts.
+    pub(super) is_uncommitted_alter: bool,
     /// The id of an XA transaction, as `XA COMMIT` prints it.
     pub(super) xa: Option<Vec<u8>>,
 }
@@ -28,8 +34,8 @@ pub(super) struct Start {
 pub(super) fn start(mut body: Fields<'_>) -> Result<Start> {
     let (_, flags) = (body.bytes(12)?, body.u8()?);
     let mut xa = None;
-    if flags & PREPARES_XA != 0 {
-        body.bytes(if flags & HAS_COMMIT_ID == 0 { 0 } else { 8 })?;
+    body.bytes(if flags & HAS_COMMIT_ID == 0 { 0 } else { 8 })?;
+    if flags & (PREPARES_XA | COMPLETES_XA) != 0 {
         let (format, global, branch) = (body.uint(4)?, body.u8()?, body.u8()?);
         let mut hex = |size: u8| -> Result<String> {
             let digits = body
@@ -42,9 +48,11 @@ pub(super) fn start(mut body: Fields<'_>) -> Result<Start> {
         };
         xa = Some(format!("X'{}',X'{}',{format}", hex(global)?, hex(branch)?).into_bytes());
     }
+    let extra_flags = body.0.first().copied().unwrap_or(0);
     Ok(Start {
         is_explicit: flags & STANDALONE == 0,
-        xa,
+        is_uncommitted_alter: extra_flags & (STARTS_ALTER | ROLLS_BACK_ALTER) != 0,
+        xa: xa.filter(|_| flags & PREPARES_XA != 0),
     })
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod events;
 pub(crate) mod files;
 pub(crate) mod gtid;
 pub(crate) mod mariadb;
+mod replica;
 pub(crate) mod spool;
 pub(crate) mod stream;
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
-use tidegate_capture::{Lsn, SpoolFile, Stamp};
+use tidegate_capture::{Lsn, SpoolFile, SpoolMark, Stamp};
 use tidegate_change::{Code, Error, Result};
 
 use super::bookmark::{Bookmark, diverged};
@@ -96,6 +96,10 @@ struct Transaction {
     is_repeat: bool,
     /// Whether it began with `BEGIN` or `XA START`. Otherwise it is one statement.
     is_explicit: bool,
+    /// See [`mariadb::Start`].
+    is_uncommitted_alter: bool,
+    /// The end of the spool's file before it.
+    mark: SpoolMark,
     /// The id of an XA transaction, and what it has done.
     xa: Option<(Vec<u8>, Held)>,
 }
@@ -114,7 +118,7 @@ pub(crate) struct Spooler {
     /// The position of the current or next transaction.
     pub(super) position: Lsn,
     /// Without GTIDs: the position of the current event, which is earlier while transactions are repeated.
-    offset: Option<Lsn>,
+    pub(super) offset: Option<Lsn>,
     /// Whether a transaction is repeated that shows the files to be those that were read, and has yet to arrive.
     pub(super) is_unconfirmed: bool,
     current: Option<Transaction>,
@@ -169,6 +173,10 @@ impl Spooler {
 
     /// Handles an event as the server sends it.
     pub(crate) fn accept(&mut self, event: &[u8]) -> Result<()> {
+        // No transaction continues in the next file.
+        if self.is_in_transaction() && event.get(TYPE_AT) == Some(&events::ROTATE) {
+            self.abandon_file()?;
+        }
         self.verify(event)?;
         self.offset = self
             .offset
@@ -185,6 +193,28 @@ impl Spooler {
             self.spool.end.executed.extend_to(offset.0);
         }
         Ok(())
+    }
+
+    /// Discards the unfinished transaction at the end of a file. MariaDB's crash recovery rolls it back, but leaves it
+    /// there. A server with MySQL's GTIDs removes it.
+    pub(super) fn abandon_file(&mut self) -> Result<()> {
+        let offset = self
+            .offset
+            .ok_or_else(|| malformed("transaction, which has no end"))?;
+        if let Some(transaction) = self.current.take() {
+            let last = self.spool.end.last.as_ref();
+            // The file once had all of it, and it was mirrored.
+            if last.is_some_and(|(last, _)| last.contains(&transaction.gtid)) {
+                return Err(diverged());
+            }
+            self.spool.file.discard_after(transaction.mark)?;
+        }
+        // An earlier stream has passed this file, and has noted the crash.
+        if files::next_file(offset) <= self.position {
+            return Ok(());
+        }
+        tracing::warn!(%offset, "skipped the unfinished end of a binlog file");
+        self.note(Scope::All, Action::Crash)
     }
 
     fn verify(&mut self, event: &[u8]) -> Result<()> {
@@ -217,14 +247,15 @@ impl Spooler {
                 self.begin(events::gtid(kind, body)?)
             }
             mariadb::GTID if self.offset.is_some() => {
-                let mariadb::Start { is_explicit, xa } = mariadb::start(body)?;
+                let start = mariadb::start(body)?;
                 self.begin((
                     Gtid::default(),
                     Fields(event).uint(4)?.cast_signed() * 1_000_000,
                 ))?;
                 let transaction = self.transaction()?;
-                (transaction.is_explicit, transaction.xa) =
-                    (is_explicit, xa.map(|id| (id, Held::default())));
+                transaction.is_explicit = start.is_explicit;
+                transaction.is_uncommitted_alter = start.is_uncommitted_alter;
+                transaction.xa = start.xa.map(|id| (id, Held::default()));
                 Ok(())
             }
             events::TABLE_MAP
@@ -294,6 +325,8 @@ impl Spooler {
             time_micros,
             is_repeat,
             is_explicit: false,
+            is_uncommitted_alter: false,
+            mark: self.spool.file.mark(),
             xa: None,
         });
         self.push(&message)
@@ -359,7 +392,7 @@ impl Spooler {
             return self.decide(id, true);
         } else if let Some(id) = sql.strip_prefix(b"XA ROLLBACK ") {
             return self.decide(id, false);
-        } else if sql == b"COMMIT" {
+        } else if sql == b"COMMIT" || transaction.is_uncommitted_alter {
             return self.commit();
         } else if sql == b"ROLLBACK" {
             return self.push(&[ROLLBACK]).and_then(|()| self.commit());

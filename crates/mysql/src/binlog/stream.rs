@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::BufMut;
 use tidegate_capture::{Address, Dialect, Lsn};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -11,15 +10,10 @@ use tokio::task::JoinSet;
 
 use super::bookmark::{Bookmark, History, diverged, executed};
 use super::files;
+use super::replica::Replica;
 use super::spool::{Spool, Spooler};
 use crate::wire::{Connection, is_end, malformed};
 
-const DUMP: u8 = 0x12;
-const DUMP_GTID: u8 = 0x1e;
-/// Asks for checksums, for a heartbeat every five seconds, and for MariaDB's own events.
-const SETTINGS: &str = "SET @source_binlog_checksum = @@global.binlog_checksum, @source_heartbeat_period = 5000000000, \
-    @master_binlog_checksum = @@global.binlog_checksum, @master_heartbeat_period = 5000000000, \
-    @mariadb_slave_capability = 4";
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 /// An open stream of the binlog. Dropping it closes the connection.
@@ -50,32 +44,20 @@ impl Stream {
         directory: PathBuf,
         events_max: usize,
     ) -> Result<Self> {
-        let mut connection = Connection::open(address).await?;
-        connection.query(SETTINGS).await?;
-        let (skipped, position, mut request) =
-            (start.skipped(history), start.position(), Vec::new());
+        let replica = Replica {
+            address: address.clone(),
+            server_id,
+        };
+        let skipped = start.skipped(history);
+        let position = start.position();
         let first = skipped
             .first_gap()
             .map_or(position, |gap| Lsn(gap.number.cast_signed()));
         let in_file = start.in_file(first);
-        if let Some((file, offset)) = &in_file {
-            request.put_u32_le(u32::try_from(*offset).map_err(|_| malformed("binlog offset"))?);
-            request.put_u16_le(0);
-            request.put_u32_le(server_id);
-            request.put_slice(file.as_bytes());
-        } else {
-            let skipped = skipped.encode();
-            // No flags, no file name, and the offset of a file's first event.
-            request.put_u16_le(0);
-            request.put_u32_le(server_id);
-            request.put_u32_le(0);
-            request.put_u64_le(files::FIRST_OFFSET);
-            request.put_u32_le(skipped.len() as u32);
-            request.extend(skipped);
-        }
-        connection
-            .command(if in_file.is_some() { DUMP } else { DUMP_GTID }, &request)
-            .await?;
+        let connection = match &in_file {
+            Some((file, offset)) => replica.request_file(file, *offset).await?,
+            None => replica.request_gtids(&skipped).await?,
+        };
         let mut spooler = Spooler::new(start, directory, events_max);
         spooler.is_unconfirmed = in_file.is_some() && first < position;
         let ((cuts, inbox), (publisher, progress)) = (
@@ -84,7 +66,7 @@ impl Stream {
         );
         let mut task = JoinSet::new();
         task.spawn(async move {
-            let ended = receive(connection, &mut spooler, inbox, publisher).await;
+            let ended = receive(&replica, connection, &mut spooler, inbox, publisher).await;
             // In other files of the same name, the offset is seldom that of an event.
             let is_misplaced = |error: &Error| {
                 error.code() == Code::InvalidRecord || error.to_string().contains("(error 1236)")
@@ -142,7 +124,30 @@ impl Stream {
     }
 }
 
+/// Continues with the next file if the server failed at an event that a crash left unfinished. Returns any other error.
+async fn skip_partial_event(
+    replica: &Replica,
+    spooler: &mut Spooler,
+    error: Error,
+) -> Result<Connection> {
+    let is_partial = error
+        .to_string()
+        .contains("binlog truncated in the middle of event");
+    // An unconfirmed offset may not be that of an event, which causes the same error.
+    if is_partial
+        && !spooler.is_unconfirmed
+        && let Some(next) = spooler.offset.map(files::next_file)
+        && let Some((file, offset)) = spooler.spool.end.in_file(next)
+        && next <= replica.end_of_files().await?
+    {
+        spooler.abandon_file()?;
+        return replica.request_file(&file, offset).await;
+    }
+    Err(error)
+}
+
 async fn receive(
+    replica: &Replica,
     mut connection: Connection,
     spooler: &mut Spooler,
     mut inbox: mpsc::UnboundedReceiver<oneshot::Sender<Spool>>,
@@ -161,7 +166,14 @@ async fn receive(
             let _ = reply.send(spooler.cut());
         }
         let is_full = spooler.spool.is_full;
-        if !is_full && let Some(message) = connection.buffered()? {
+        if !is_full && let Some(received) = connection.buffered().transpose() {
+            let message = match received {
+                Ok(message) => message,
+                Err(error) => {
+                    connection = Box::pin(skip_partial_event(replica, spooler, error)).await?;
+                    continue;
+                }
+            };
             match message.split_first() {
                 Some((0, event)) => spooler.accept(event)?,
                 _ if is_end(&message) => return Err(ended()),

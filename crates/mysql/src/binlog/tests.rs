@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use tidegate_change::{Code, capture};
 
 use super::bookmark::Bookmark;
-use super::events;
 use super::gtid::{Gtid, GtidSet};
-use crate::samples::{Dice, changes, commit, event, gtid, insert, query, spool, table};
-use crate::{Spool, Verdict, compare};
+use super::{events, mariadb};
+use crate::samples::{Dice, changes, commit, event, gtid, insert, query, route, spool, table};
+use crate::wire::Fields;
+use crate::{Reading, Spool, Verdict, compare, translate};
 
 fn transaction(number: u64, id: i32) -> Vec<Vec<u8>> {
     [
@@ -158,4 +159,47 @@ fn malformed_events_are_errors() {
         run(&log).is_err()
     };
     assert!((0..1_500).filter(fails).count() > 500);
+}
+
+#[test]
+fn an_unreadable_table_fails_alone() {
+    let id = [8, 0, 0, 0, 0, 0, 0, 0];
+    // An unknown column type, and an integer that is too short.
+    for column_type in [99, 3] {
+        let map = [&id[..], b"\x04shop\0\x01u\0\x01", &[column_type, 0, 0]].concat();
+        let rows = [&id[..], &[2, 0, 1, 1, 0, 7]].concat();
+        let mut log = transaction(1, 10);
+        log.insert(2, event(events::TABLE_MAP, &map));
+        log.insert(3, event(events::WRITE_ROWS, &rows));
+        let spool = spool(Bookmark::default(), &log).unwrap();
+        let routes = vec![route("u"), route("t")];
+        let mut changes =
+            translate(spool, routes, &Reading::default(), &std::env::temp_dir()).unwrap();
+        assert!(
+            changes
+                .remove(0)
+                .failure
+                .unwrap()
+                .to_string()
+                .contains("shop.u")
+        );
+        assert!(changes[0].failure.is_none());
+        assert!(changes.remove(0).finish().unwrap().0.is_some());
+    }
+}
+
+#[test]
+fn only_the_commit_of_a_two_phase_alter_counts() {
+    // The GTID events of MariaDB 10.11 after the domain, for a plain ALTER, a start, a commit and a rollback.
+    let flags: [&[u8]; 4] = [
+        b"\x29\0\0\0\0\0\0",
+        b"\x29\x02\0\0\0\0\0",
+        b"\x29\x04\x0d\0\0\0\0\0\0\0",
+        b"\x29\x08\x14\0\0\0\0\0\0\0",
+    ];
+    let skipped = flags.map(|flags| {
+        let body = [&[0; 12], flags].concat();
+        mariadb::start(Fields(&body)).unwrap().is_uncommitted_alter
+    });
+    assert_eq!(skipped, [false, true, false, true]);
 }

@@ -55,7 +55,11 @@ impl Former {
             {
                 Some(Some(text.as_str()))
             }
-            (Stated::Text(text), Kind::Text) if !text.ends_with(' ') => Some(Some(text.as_str())),
+            (Stated::Text(text), Kind::Text)
+                if !text.ends_with(' ') && !may_discard(column, text) =>
+            {
+                Some(Some(text.as_str()))
+            }
             _ if *is_changed => None,
             _ => {
                 self.reads_defaults = true;
@@ -66,6 +70,7 @@ impl Former {
             }
         };
         let name = &column.name;
+        let default = default.filter(|value| *is_changed || !contradicts(table, column, *value));
         let fill = default.and_then(|default| fill(column, default));
         let fill = fill.ok_or_else(|| {
             format!("column {name} was added with values that are not in the log")
@@ -128,6 +133,7 @@ pub fn compare(known: &Shape, effects: &[&Effect], table: &Table) -> Verdict {
             | Action::Truncate
             | Action::Partitions(_)
             | Action::Rebuild
+            | Action::Crash
             | Action::Cascade => {}
             Action::Alter(edits) => statements.push((effect.lsn, edits.as_slice())),
             Action::Write => {
@@ -244,6 +250,9 @@ fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result
     let lineages = lineages
         .filter(|own| own.len() == columns.len())
         .ok_or_else(unexplained)?;
+    if known.is_versioned != live.is_versioned {
+        return Err(unexplained());
+    }
     let key = live.key.iter().map(|at| lineages.get(*at)?.known);
     if !key.eq(known.key_columns().map(Some)) {
         return Err("its key changed".to_owned());
@@ -293,6 +302,26 @@ fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result
         former.steps.push((*lsn, names.collect()));
     }
     Ok(Verdict::Alter { renames, former })
+}
+
+/// Whether existing rows may have NULL instead of a stated default. Without a strict mode, MySQL discards the empty
+/// default of a `text` column, which MariaDB keeps.
+fn may_discard(column: &Column, default: &str) -> bool {
+    default.is_empty() && !column.is_required && column.type_parts().0.ends_with("text")
+}
+
+/// Whether the catalog shows another default. A missing one may have been dropped by a statement that has yet to arrive.
+fn contradicts(table: &Table, column: &Column, default: Option<&str>) -> bool {
+    let Some(shown) = table.defaults.get(&column.name) else {
+        return false;
+    };
+    let Some((shown, default)) = shown.as_deref().zip(default) else {
+        return true;
+    };
+    match column.kind() {
+        Kind::Integer { .. } | Kind::Decimal { .. } => shown.parse::<f64>() != default.parse(),
+        _ => shown.trim_end_matches(' ') != default.trim_end_matches(' '),
+    }
 }
 
 /// The text of a new column's value in existing rows, which is none for NULL. The outer none means that it is unknown.

@@ -186,3 +186,52 @@ fn a_garbled_statement_is_a_shortcut_only_if_it_still_has_the_rename() {
         }
     }
 }
+
+#[test]
+fn a_statement_that_writes_only_to_the_mysql_database_has_no_effect() {
+    for (sql, has_effect) in [
+        ("DELETE FROM mysql.info WHERE name = 'a'", false),
+        (
+            "DELETE QUICK FROM mysql.info i ORDER BY name LIMIT 1",
+            false,
+        ),
+        ("UPDATE IGNORE mysql.info AS t SET t.a = 1", false),
+        ("UPDATE mysql.info, t SET t.a = 1", true),
+        ("UPDATE mysql.info i JOIN t SET t.a = 1", true),
+        ("DELETE FROM mysql.info, x USING mysql.info, t x", true),
+        ("DELETE x FROM t x", true),
+        ("DELETE FROM shop.t LIMIT 1", true),
+    ] {
+        let statement = Statement {
+            sql: sql.as_bytes(),
+            database: "shop",
+            ..Statement::default()
+        };
+        assert_eq!(statement.effects().is_empty(), !has_effect, "{sql}");
+        assert_eq!(effects(&[sql]).is_empty(), !has_effect, "{sql}");
+    }
+}
+
+#[test]
+fn a_stated_default_is_checked_against_the_catalog() {
+    for (column, stated, shown, expected) in [
+        ("c text", "''", None, "NULL"),
+        ("c text", "''", Some(""), ""),
+        ("c int", "NULL DEFAULT 4", Some("4"), "4"),
+        ("c decimal(4,2)", "1.5", Some("1.50"), "1.5"),
+        ("c int", "3", None, "3"),
+        ("c int", "3", Some("4"), "copy"),
+    ] {
+        let effects = effects(&[&format!("ALTER TABLE t ADD {column} DEFAULT {stated}")]);
+        let mut after = table(&[&BEFORE[..], &[column]].concat());
+        after
+            .defaults
+            .extend(shown.map(|text| ("c".to_owned(), Some(text.to_owned()))));
+        let verdict = compare(&table(&BEFORE).shape, &Vec::from_iter(&effects), &after);
+        let found = match &verdict {
+            Verdict::Alter { former, .. } => former.fills.get("c").map_or("NULL", String::as_str),
+            _ => "copy",
+        };
+        assert_eq!(found, expected, "{column} DEFAULT {stated}");
+    }
+}

@@ -6,8 +6,10 @@ pub(crate) mod preflight;
 pub(crate) mod references;
 pub(crate) mod shape;
 pub(crate) mod statement;
+pub(crate) mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use tidegate_capture::source_name;
 use tidegate_change::{Code, Result};
@@ -46,8 +48,10 @@ pub struct Table {
     /// Its unique indexes over `NOT NULL` columns, each with whether it is unordered.
     pub(crate) unique_keys: Vec<(Vec<usize>, bool)>,
     pub(crate) engine: String,
-    /// Whether MariaDB keeps the earlier versions of its rows in it.
-    pub(crate) is_versioned: bool,
+    /// Whether a filter keeps its database out of the binlog.
+    pub is_excluded: bool,
+    /// The least and the greatest of InnoDB's ids for it or its partitions, if they were read.
+    pub storage_ids: Option<RangeInclusive<u64>>,
     /// By column name: the text of its default, which is none for an expression. It has no entry for NULL.
     pub(crate) defaults: BTreeMap<String, Option<String>>,
     /// The account, if it may not read every column.
@@ -146,7 +150,6 @@ pub async fn describe(connection: &mut Connection, names: &[Name]) -> Result<Vec
             partitions: partitions_of(partitions.get(&id).map_or(&[], Vec::as_slice))?,
             created: Some((cell(size, 4)?, cell(size, 5)?)),
             engine: cell(size, 2)?,
-            is_versioned: cell::<u8>(size, 6)? == 1,
             ..Table::default()
         };
         columns
@@ -154,6 +157,7 @@ pub async fn describe(connection: &mut Connection, names: &[Name]) -> Result<Vec
             .try_for_each(|row| table.add_column(row, connection.server))?;
         table.set_keys(keys.get(&id).map_or(&[], Vec::as_slice))?;
         [table.shape.database, table.shape.name] = id;
+        table.shape.is_versioned = cell::<u8>(size, 6)? == 1;
         found.push(table);
     }
     note_column_grants(connection, &mut found).await?;
@@ -223,7 +227,7 @@ impl Table {
             type_text: cell(row, 3)?,
             charset: text(4),
             is_required: cell::<u8>(row, 5)? == 1,
-            generation: generation.map(|own| xxhash_rust::xxh3::xxh3_64(own.as_bytes()) as u32),
+            generation: generation.as_deref().map(shape::generation_hash),
         });
         Ok(())
     }

@@ -6,6 +6,7 @@ use tidegate_capture::Problem;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::Table;
+use super::shape::Kind;
 use crate::wire::{Connection, Server, cell, identifier, literal};
 
 /// Settings that can be changed while the server runs, each with the value that is needed if the server has it.
@@ -202,25 +203,39 @@ impl Preflight {
         problems
     }
 
+    /// Whether a filter keeps a table's rows out of the binlog.
+    #[must_use]
+    pub fn excludes(&self, table: &Table) -> bool {
+        let [only, ignored] = &self.filters;
+        let shape = &table.shape;
+        let is_listed = |list: &str| list.split(',').any(|database| database == shape.database);
+        if only.is_empty() {
+            is_listed(ignored)
+        } else {
+            !is_listed(only)
+        }
+    }
+
+    /// The warning for a server with a binlog filter.
+    #[must_use]
+    pub fn filter_warning(&self) -> Option<Warning> {
+        let mut options = ["binlog-do-db", "binlog-ignore-db"]
+            .into_iter()
+            .zip(&self.filters);
+        let (option, databases) = options.find(|(_, databases)| !databases.is_empty())?;
+        let message = format!(
+            "the server has {option}={databases}, which filters statements by the session's default database, so a \
+             TRUNCATE may be missing from the binlog and its rows remain in the mirror; remove the filter, or grant the \
+             account PROCESS so that most truncates are noticed; `tidegate pipeline verify --repair` removes such rows"
+        );
+        Some(Warning::new(WarningCode::BinlogFiltered, message))
+    }
+
     /// What prevents mirroring a table on this server.
     #[must_use]
     pub fn problems_of(&self, table: &Table) -> Vec<Problem> {
         let (shape, account) = (&table.shape, &self.account);
-        let [only, ignored] = &self.filters;
-        let has = |list: &str| list.split(',').any(|own| own == shape.database);
         let problems = [
-            Problem::when(
-                if only.is_empty() {
-                    has(ignored)
-                } else {
-                    !has(only)
-                },
-                format!(
-                    "binlog-do-db or binlog-ignore-db keeps database {} out of the binlog",
-                    shape.database
-                ),
-                "",
-            ),
             Problem::when(
                 !shape.has_ordered_key() && !self.has_grant("LOCK TABLES", " ON "),
                 format!(
@@ -293,7 +308,7 @@ impl Preflight {
     }
 }
 
-/// What prevents mirroring a table.
+/// What prevents reading a table.
 #[must_use]
 pub fn table_problems(table: &Table) -> Vec<Problem> {
     let (name, relation) = (table.shape.source(), table.shape.relation());
@@ -305,10 +320,29 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
             format!("GRANT SELECT ON {relation} TO {account};"),
         )
     });
-    let versioned = Problem::when(
-        table.is_versioned,
+    Vec::from_iter(denied)
+}
+
+/// Why the binlog cannot keep a table current. That fails only this table.
+#[must_use]
+pub fn log_problems(table: &Table) -> Vec<Problem> {
+    let shape = &table.shape;
+    let name = shape.source();
+    let relation = shape.relation();
+    let excluded = Problem::when(
+        table.is_excluded,
         format!(
-            "{name} is system-versioned, and the binlog mixes its history with its rows; poll it instead"
+            "binlog-do-db or binlog-ignore-db keeps database {} out of the binlog",
+            shape.database
+        ),
+        "",
+    );
+    let versioned = Problem::when(
+        shape
+            .row_end()
+            .is_some_and(|at| shape.columns[at].kind() != Kind::Timestamp),
+        format!(
+            "{name} is system-versioned by transaction id, so the binlog lacks its rows; poll it instead"
         ),
         "",
     );
@@ -324,7 +358,7 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
         ),
         format!("ALTER TABLE {relation} FORCE;"),
     );
-    [denied, versioned, old_times]
+    [excluded, versioned, old_times]
         .into_iter()
         .flatten()
         .collect()

@@ -19,6 +19,7 @@ struct ForeignKey {
     columns: Vec<String>,
     parent_columns: Vec<String>,
     parent_order: (Vec<usize>, usize),
+    is_parent_versioned: bool,
     delete_rule: String,
     update_rule: String,
 }
@@ -26,7 +27,7 @@ struct ForeignKey {
 /// Changes of another table, or of the same one, that may change rows of a table without a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watch {
-    /// Only the names of the watched table.
+    /// The watched table, without its columns.
     pub(crate) table: Shape,
     /// Its columns that are referred to.
     pub(crate) columns: Vec<String>,
@@ -63,6 +64,7 @@ impl Watch {
             table: Shape {
                 database,
                 name,
+                is_versioned: key.is_parent_versioned,
                 ..Shape::default()
             },
             columns: key.parent_columns.clone(),
@@ -289,6 +291,9 @@ pub async fn add_watches(connection: &mut Connection, tables: &mut [Table]) -> R
         let columns = shapes
             .get(&key.parent)
             .map_or(&[][..], |shape| &shape.columns);
+        key.is_parent_versioned = shapes
+            .get(&key.parent)
+            .is_some_and(|shape| shape.is_versioned);
         key.parent_order.1 = columns.len();
         for name in &mut key.parent_columns {
             if let Some(at) = columns.iter().position(|own| is_same_name(name, &own.name)) {

@@ -69,6 +69,14 @@ pub struct Shape {
     /// Whether no index supplies the order of the key: it has prefixes or descending parts, or was chosen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unordered: bool,
+    /// Whether MariaDB keeps the earlier versions of its rows in it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_versioned: bool,
+}
+
+/// The value of [`Column::generation`] for an expression.
+pub(super) fn generation_hash(expression: &str) -> u32 {
+    xxhash_rust::xxh3::xxh3_64(expression.as_bytes()) as u32
 }
 
 impl Column {
@@ -237,6 +245,14 @@ impl Shape {
     pub(crate) fn is_named(&self, database: &str, table: &str, folds_names: bool) -> bool {
         let is = |one: &str, other: &str| one == other || (folds_names && is_same_name(one, other));
         is(table, &self.name) && is(database, &self.database)
+    }
+
+    /// The position of the column with the end of each row version, if a system-versioned table declares one.
+    pub(crate) fn row_end(&self) -> Option<usize> {
+        let generation = Some(generation_hash("ROW END"));
+        self.columns
+            .iter()
+            .position(|column| self.is_versioned && column.generation == generation)
     }
 
     pub(crate) fn key_columns(&self) -> impl Iterator<Item = &Column> {

@@ -62,6 +62,8 @@ pub(crate) enum Action {
     Cascade,
     /// Rows were written by a statement that was logged instead of them.
     Write,
+    /// The server stopped while it wrote a transaction. After a power loss, committed ones may be missing too.
+    Crash,
     /// With the reason.
     Recopy(&'static str),
 }
@@ -80,6 +82,12 @@ impl Effect {
     #[must_use]
     pub fn is_write(&self) -> bool {
         self.action == Action::Write
+    }
+
+    /// Whether it is the end of a binlog file that a crash left unfinished.
+    #[must_use]
+    pub fn is_crash(&self) -> bool {
+        self.action == Action::Crash
     }
 
     /// Whether it adds a foreign key that changes rows. The catalog may never show that key.
@@ -228,15 +236,13 @@ impl Statement<'_> {
         let all = cursor.0;
         let targets = if cursor.take("INSERT REPLACE") {
             while cursor.take("LOW_PRIORITY HIGH_PRIORITY DELAYED IGNORE INTO") {}
-            let is_qualified = cursor.0.get(1) == Some(&Token::Symbol('.'));
-            cursor
-                .0
-                .get(..if is_qualified { 3 } else { 1 })
-                .unwrap_or(all)
+            leading_name(cursor).unwrap_or(all)
         } else if cursor.take("UPDATE") {
-            cursor.before("SET")
+            while cursor.take("LOW_PRIORITY IGNORE") {}
+            only_table(cursor).unwrap_or_else(|| cursor.before("SET"))
         } else if cursor.take("DELETE") {
-            cursor.before("WHERE")
+            while cursor.take("LOW_PRIORITY QUICK IGNORE FROM") {}
+            only_table(cursor).unwrap_or_else(|| cursor.before("WHERE"))
         } else {
             all
         };
@@ -308,6 +314,20 @@ impl Statement<'_> {
     }
 }
 
+/// The tokens of the table name that comes next.
+fn leading_name(cursor: Cursor<'_>) -> Option<&[Token]> {
+    let is_qualified = cursor.0.get(1) == Some(&Token::Symbol('.'));
+    cursor.0.get(..if is_qualified { 3 } else { 1 })
+}
+
+/// The table of an `UPDATE` or `DELETE`, if at most an alias follows it.
+fn only_table(cursor: Cursor<'_>) -> Option<&[Token]> {
+    let name = leading_name(cursor)?;
+    let mut rest = Cursor(&cursor.0[name.len()..]);
+    rest.take("AS");
+    (rest.before("SET WHERE ORDER LIMIT").len() <= 1).then_some(name)
+}
+
 /// The partitions whose rows an `ALTER TABLE` may remove; no names for all. None for any other statement.
 fn emptied_partitions(cursor: Cursor<'_>) -> Option<Vec<String>> {
     let is_start =
@@ -336,6 +356,7 @@ fn stated_default(definition: Cursor<'_>) -> Stated {
     let (sign, value) = match after {
         [] => return Stated::Nothing,
         [keyword, ..] if keyword.is("REFERENCES") => return Stated::Other,
+        [_, rest @ ..] if rest.iter().any(|token| token.is("DEFAULT")) => return Stated::Other,
         [_, Token::Symbol('-'), value @ ..] => ("-", value),
         [_, value @ ..] => ("", value),
     };
@@ -383,7 +404,8 @@ fn names_primary_key(cursor: Cursor<'_>) -> bool {
 
 /// Adds the edits of one clause of `ALTER TABLE`. None if it may change rows in another way.
 fn read_clause(mut cursor: Cursor<'_>, edits: &mut Vec<Edit>) -> Option<()> {
-    if names_primary_key(cursor) {
+    let is_versioning = |pair: &[Token]| pair[0].is("SYSTEM") && pair[1].is("VERSIONING");
+    if names_primary_key(cursor) || cursor.0.windows(2).any(is_versioning) {
         return None;
     }
     if cursor.take("ADD") {

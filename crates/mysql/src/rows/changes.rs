@@ -4,17 +4,17 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
 use tidegate_capture::{Cell, Changes, Lsn, Stamp};
-use tidegate_change::Result;
+use tidegate_change::{Code, Error, Result};
 
-use super::charset::{Charset, Charsets};
+use super::binding::{Binding, Origin, decode};
+use super::charset::Charsets;
 use super::parents::ParentEvent;
-use super::stored::Stored;
 use super::table_map::{TableMap, table_name};
-use super::value::{Value, cells};
+use super::value::cells;
 use crate::Watch;
 use crate::binlog::events::{DELETE_ROWS, PARTIAL_UPDATE_ROWS, TABLE_MAP, WRITE_ROWS};
 use crate::binlog::spool::{Message, Spool};
-use crate::catalog::shape::{Kind, is_same_name};
+use crate::catalog::shape::Kind;
 use crate::wire::{Fields, Server, has_bit, malformed};
 use crate::{Former, Shape};
 
@@ -49,19 +49,12 @@ pub struct Reading {
     pub folds_names: bool,
 }
 
-/// Where a column's value is in logged rows.
-enum Origin {
-    Logged(usize, Stored, Kind, Charset),
-    /// The column was added later, with this value.
-    Fill(Option<String>),
-}
-
-/// A table map, and the routes of its table, each with the origins of its columns if those fit.
+/// A table map, and the routes of its table, each with a binding if its columns fit.
 struct Mapping {
     /// The server repeats it for each statement.
     event: Vec<u8>,
-    map: TableMap,
-    routes: Vec<(usize, Option<Vec<Origin>>)>,
+    map: Result<TableMap>,
+    routes: Vec<(usize, Option<Binding>)>,
     /// The routes that watch its table, each with the number of the watch.
     watches: Vec<(usize, usize)>,
 }
@@ -84,7 +77,7 @@ struct Translation<'a> {
 /// Returns the changes of each route, in order.
 ///
 /// # Errors
-/// `INVALID_RECORD` for malformed events, or `IO`.
+/// `IO`, or `INVALID_RECORD` for a malformed event of no particular table. Others set [`Changes::failure`].
 pub fn translate(
     spool: Spool,
     routes: Vec<Route>,
@@ -162,54 +155,6 @@ pub fn translate(
     Ok(own.targets.into_iter().map(|own| own.changes).collect())
 }
 
-/// The origin of each column in the rows of a transaction; none unless the table map has them all.
-fn bind(route: &Route, map: &TableMap, lsn: Lsn, reading: &Reading) -> Result<Option<Vec<Origin>>> {
-    let (former, columns) = (route.former.as_ref(), &route.shape.columns);
-    let step = former.and_then(|own| Some((own, own.steps.iter().position(|(at, _)| lsn < *at)?)));
-    let by_position = |index: usize| {
-        let (width, position) = match step {
-            Some((former, step)) => former
-                .orders
-                .get(step)
-                .map(|(width, own)| (*width, own.get(index).copied().flatten()))?,
-            None => (columns.len(), Some(index)),
-        };
-        Some(map.first_visible(width, reading.server)? + position?)
-    };
-    let mut origins = Vec::new();
-    for (index, column) in columns.iter().enumerate() {
-        let Some(name) = step.map_or(Some(&column.name), |(former, step)| {
-            former.steps[step].1.get(index)?.as_ref()
-        }) else {
-            origins.push(Origin::Fill(
-                former.and_then(|own| own.fills.get(&column.name).cloned()),
-            ));
-            continue;
-        };
-        let found = match map.names.is_empty() {
-            true => by_position(index).filter(|_| !route.has_column_grants),
-            false => map.names.iter().position(|own| is_same_name(own, name)),
-        };
-        let (kind, found) = (
-            column.kind(),
-            found.and_then(|at| Some((at, map.columns.get(at)?))),
-        );
-        let Some((at, stored)) = found.filter(|(_, stored)| stored.fits(kind)) else {
-            return Ok(None);
-        };
-        origins.push(match stored.lacks_labels() {
-            true => Origin::Logged(at, stored.labelled(column), kind, Charset::Utf8),
-            false => Origin::Logged(
-                at,
-                stored.clone(),
-                kind,
-                reading.charsets.get(column.charset.as_deref())?,
-            ),
-        });
-    }
-    Ok(Some(origins))
-}
-
 /// Takes the bytes of each value of the next row.
 pub(super) fn split<'a>(
     map: &TableMap,
@@ -228,26 +173,6 @@ pub(super) fn split<'a>(
     Ok(())
 }
 
-/// The values of a row; if `only` has positions, the others are NULL.
-fn decode<'a>(
-    origins: &'a [Origin],
-    row: &[Option<&'a [u8]>],
-    only: &[usize],
-) -> Result<Vec<Value<'a>>> {
-    let mut values = Vec::with_capacity(origins.len());
-    for (index, origin) in origins.iter().enumerate() {
-        values.push(match origin {
-            _ if !only.is_empty() && !only.contains(&index) => Value::NULL,
-            Origin::Fill(text) => Value::Cell(Cell::of(text.as_deref())),
-            Origin::Logged(at, column, kind, charset) => match row.get(*at) {
-                Some(Some(bytes)) => column.decode(bytes, *kind, charset)?,
-                _ => Value::NULL,
-            },
-        });
-    }
-    Ok(values)
-}
-
 impl Translation<'_> {
     fn map(&mut self, mut body: Fields<'_>) -> Result<()> {
         let (id, event, folds_names) = (body.uint(6)?, body.0, self.reading.folds_names);
@@ -257,15 +182,17 @@ impl Translation<'_> {
         let (database, table) = table_name(&mut body)?;
         let mut mapping = Mapping {
             event: event.to_vec(),
-            map: TableMap::default(),
+            map: TableMap::parse(body),
             routes: Vec::new(),
             watches: Vec::new(),
         };
         for (index, Target { route, .. }) in self.targets.iter().enumerate() {
             if route.shape.is_named(database, table, folds_names) {
-                mapping.map = TableMap::parse(body)?;
-                let origins = bind(route, &mapping.map, self.stamp.lsn, self.reading)?;
-                mapping.routes.push((index, origins));
+                let binding = match &mapping.map {
+                    Ok(map) => Binding::new(route, map, self.stamp.lsn, self.reading)?,
+                    Err(_) => None,
+                };
+                mapping.routes.push((index, binding));
             }
             let watches = route.watches.iter().enumerate();
             let watches =
@@ -274,24 +201,62 @@ impl Translation<'_> {
                 .watches
                 .extend(watches.map(|(number, _)| (index, number)));
         }
-        if mapping.routes.is_empty() && !mapping.watches.is_empty() {
-            mapping.map = TableMap::parse(body)?;
-        }
         self.mappings.insert(id, mapping);
         Ok(())
     }
 
     fn rows(&mut self, kind: u8, mut body: Fields<'_>) -> Result<()> {
         let mapping = self.mappings.get(&body.uint(6)?);
-        let Mapping {
-            map,
-            routes,
-            watches,
-            ..
-        } = mapping.ok_or_else(|| malformed("change of an unknown table"))?;
-        if routes.is_empty() && watches.is_empty() {
+        let mapping = mapping.ok_or_else(|| malformed("change of an unknown table"))?;
+        if mapping.routes.is_empty() && mapping.watches.is_empty() {
             return Ok(());
         }
+        let mut receivers = Receivers {
+            mapping,
+            targets: &mut self.targets,
+            reading: self.reading,
+            stamp: self.stamp,
+        };
+        match &mapping.map {
+            Ok(map) => match receivers.deliver(map, kind, body) {
+                Err(error) if error.code() == Code::InvalidRecord => receivers.fail(&error),
+                outcome => return outcome,
+            },
+            Err(error) => receivers.fail(error),
+        }
+        Ok(())
+    }
+}
+
+/// The targets that one rows event concerns.
+struct Receivers<'a> {
+    mapping: &'a Mapping,
+    targets: &'a mut [Target],
+    reading: &'a Reading,
+    stamp: Stamp,
+}
+
+impl Receivers<'_> {
+    /// Fails the targets of an unreadable event, and has the tables that watch its table compared.
+    fn fail(&mut self, cause: &Error) {
+        for (index, _) in &self.mapping.routes {
+            let Target { route, changes, .. } = &mut self.targets[*index];
+            if self.stamp.lsn >= route.from && changes.failure.is_none() {
+                let context = format!("the changes of {}", route.shape.source());
+                let hint = "copy the table again with `tidegate pipeline recopy`; if the error returns, poll it instead";
+                changes.failure = Some(cause.duplicate().context(context).with_hint(hint));
+            }
+        }
+        for (index, _) in &self.mapping.watches {
+            let Target { route, changes, .. } = &mut self.targets[*index];
+            changes.parents.is_unknown |= self.stamp.lsn >= route.from;
+        }
+    }
+
+    fn deliver(&mut self, map: &TableMap, kind: u8, mut body: Fields<'_>) -> Result<()> {
+        let Mapping {
+            routes, watches, ..
+        } = self.mapping;
         let (has_old, has_new) = (kind != WRITE_ROWS, kind != DELETE_ROWS);
         let (flags, extra) = (body.uint(2)?, body.uint(2)? as usize);
         let (_, count) = (body.bytes(extra.saturating_sub(2))?, body.packed()?);
@@ -320,7 +285,7 @@ impl Translation<'_> {
                 )?;
             }
         }
-        for (index, origins) in routes {
+        for (index, binding) in routes {
             let Some(Target {
                 route,
                 changes,
@@ -329,10 +294,10 @@ impl Translation<'_> {
             else {
                 continue;
             };
-            if self.stamp.lsn < route.from || changes.doubt.is_some() {
+            if self.stamp.lsn < route.from || changes.doubt.is_some() || changes.failure.is_some() {
                 continue;
             }
-            let Some(origins) = origins.as_ref().filter(|_| is_whole) else {
+            let Some(binding) = binding.as_ref().filter(|_| is_whole) else {
                 changes.doubt = Some(doubt(is_whole).to_owned());
                 continue;
             };
@@ -340,7 +305,7 @@ impl Translation<'_> {
                 *latest = self.stamp;
             }
             add_rows(
-                (map, origins),
+                (map, binding),
                 body,
                 (has_old, has_new),
                 (&route.shape.key, latest),
@@ -353,20 +318,27 @@ impl Translation<'_> {
 
 /// Adds the rows of an event, which has old images, new ones or both.
 fn add_rows(
-    (map, origins): (&TableMap, &[Origin]),
+    (map, binding): (&TableMap, &Binding),
     mut rows: Fields<'_>,
     (has_old, has_new): (bool, bool),
     (key, latest): (&[usize], &mut Stamp),
     changes: &mut Changes,
 ) -> Result<()> {
+    let origins = &binding.origins;
     let mut row = Vec::with_capacity(map.columns.len());
     while !rows.is_empty() {
         let mut image = |only: &[usize]| {
             split(map, &mut rows, &mut row)?;
-            decode(origins, &row, only)
+            binding
+                .is_current(&row)
+                .then(|| decode(origins, &row, only))
+                .transpose()
         };
-        let old = has_old.then(|| image(key)).transpose()?;
-        let new = has_new.then(|| image(&[])).transpose()?;
+        let old = if has_old { image(key)? } else { None };
+        let new = if has_new { image(&[])? } else { None };
+        if old.is_none() && new.is_none() {
+            continue;
+        }
         let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
         let is_unknown = |(origin, cell): (&Origin, &Cell<'_>)| {
             *cell == Cell::Unrepresentable
@@ -383,7 +355,7 @@ fn add_rows(
             return Ok(());
         }
         latest.ordinal += 1;
-        changes.change(*latest, old.as_deref(), new.as_deref(), has_old)?;
+        changes.change(*latest, old.as_deref(), new.as_deref(), old.is_some())?;
     }
     Ok(())
 }

@@ -146,10 +146,11 @@ impl TableCopy {
         let clauses = self
             .chunks
             .clauses(&[after, until, within], &keys.join(", "));
-        // Outdated statistics make the server scan the table instead of looking up a few keys.
+        // Outdated statistics make the server scan the table instead of looking up a few keys. This hint forces
+        // range access, also with one index; `INDEX` still allows a scan of an index that has all columns.
         let is_lookup = plan.ranges.is_some() && plan.filter.is_some();
         let (hint, alias) = if is_lookup {
-            ("/*+ INDEX(t) */ ", " t")
+            ("/*+ INDEX_MERGE(t) */ ", " t")
         } else {
             ("", "")
         };

@@ -1,5 +1,6 @@
 //! Decodes rows. A value is the same whether it was copied or logged.
 
+mod binding;
 pub(crate) mod changes;
 pub(crate) mod charset;
 pub(crate) mod copy;

@@ -26,6 +26,11 @@ impl<'a> ParentEvent<'a> {
         (child, charsets): (&Shape, &Charsets),
         parents: &mut ParentChanges,
     ) -> Result<()> {
+        if watch.table.is_versioned {
+            // Its deletes are logged as updates that keep the key.
+            parents.is_unknown = true;
+            return Ok(());
+        }
         if !(if self.is_update {
             watch.effects.1
         } else {

@@ -45,7 +45,7 @@ fn stored(code: u8, metadata: &mut Fields<'_>) -> Result<Stored> {
         4 | 5 => Stored::Float(number(8)?),
         246 => Stored::Decimal {
             precision: number(65)? as u8,
-            scale: number(30)? as u8,
+            scale: number(38)? as u8,
         },
         16 => Stored::Bit(number(7)?.div_ceil(8) + number(8)?),
         10 | 14 => Stored::Date,
@@ -78,6 +78,16 @@ impl TableMap {
             false => (&self.columns[..count], count),
         };
         (first <= 1 && hidden.iter().all(|own| *own == Stored::Integer(8))).then_some(first)
+    }
+
+    /// The position of the hidden `row_end` of a system-versioned table. It follows `row_start`, and precedes any hashes.
+    pub(super) fn hidden_row_end(&self) -> Option<usize> {
+        let at = self
+            .columns
+            .iter()
+            .rposition(|column| *column != Stored::Integer(8))?;
+        let period = [Stored::Timestamp(3), Stored::Timestamp(3)];
+        self.columns[..=at].ends_with(&period).then_some(at)
     }
 
     /// Parses what follows [`table_name`].

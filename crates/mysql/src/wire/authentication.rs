@@ -1,8 +1,8 @@
 //! Answers the server's authentication requests, with the precautions of the MySQL client.
 
 use mysql_common::scramble::{scramble_native, scramble_sha256};
-use tidegate_capture::Address;
-use tidegate_change::{Code, Error, Result};
+use tidegate_capture::{Address, SslMode};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::{Connection, END, Fields, OK, malformed, utf8};
 
@@ -17,6 +17,29 @@ const REQUEST_SHA256_KEY: u8 = 1;
 const REQUEST_SHA2_KEY: u8 = 2;
 const FAST_SUCCESS: u8 = 3;
 const FULL_AUTHENTICATION: u8 = 4;
+
+/// Whether a URL disables TLS without saying where the server's key comes from.
+fn fetches_key_by_default(address: &Address) -> bool {
+    matches!(address.ssl_mode, SslMode::Disable)
+        && address.get("get_server_public_key").is_none()
+        && address.get("server_public_key_path").is_none()
+}
+
+/// The warning for a login that trusts the server's key although its URL does not ask for that.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn login_warning(address: &Address) -> Result<Option<Warning>> {
+    if !fetches_key_by_default(address) {
+        return Ok(None);
+    }
+    let connection = Connection::open(address).await?;
+    let needs_key = connection.needs_server_key;
+    connection.close().await;
+    let message = "the URL disables TLS, so the password is encrypted with whichever public key the server sends; use TLS \
+        or server-public-key-path=FILE, or add get-server-public-key=1 to accept that";
+    Ok(needs_key.then(|| Warning::new(WarningCode::UnverifiedServerKey, message)))
+}
 
 pub(super) struct Exchange<'a> {
     pub(super) address: &'a Address,
@@ -63,6 +86,7 @@ impl Exchange<'_> {
 
     /// Continues after the first answer, until the server accepts or rejects the login.
     pub(super) async fn finish(mut self, connection: &mut Connection) -> Result<()> {
+        let is_private = self.has_tls || self.is_local;
         loop {
             let answer = match &*connection.receive().await? {
                 [OK, ..] => return Ok(()),
@@ -72,15 +96,17 @@ impl Exchange<'_> {
                     self.nonce = fields.0.iter().copied().take(NONCE_BYTES).collect();
                     self.prove(plugin)?
                 }
-                [MORE_DATA, FAST_SUCCESS] => continue,
-                [MORE_DATA, FULL_AUTHENTICATION] if self.has_tls || self.is_local => {
-                    self.terminated()
+                [MORE_DATA, FAST_SUCCESS] => {
+                    connection.needs_server_key = !is_private;
+                    continue;
                 }
-                [MORE_DATA, FULL_AUTHENTICATION] => self.without_tls(
-                    self.address
-                        .is_on("get_server_public_key")
-                        .then_some(REQUEST_SHA2_KEY),
-                )?,
+                [MORE_DATA, FULL_AUTHENTICATION] if is_private => self.terminated(),
+                [MORE_DATA, FULL_AUTHENTICATION] => {
+                    connection.needs_server_key = true;
+                    let may_fetch = self.address.is_on("get_server_public_key")
+                        || fetches_key_by_default(self.address);
+                    self.without_tls(may_fetch.then_some(REQUEST_SHA2_KEY))?
+                }
                 [MORE_DATA, key @ ..] if self.awaits_key => self.encrypted(key)?,
                 _ => return Err(malformed("authentication request")),
             };

@@ -19,6 +19,7 @@ use tokio::io::AsyncWriteExt;
 
 use self::cancel::{Canceller, RECOGNIZED_CHARS};
 
+pub use authentication::login_warning;
 pub(crate) use fields::{Fields, big_endian, has_bit, little_endian, utf8};
 pub use server::Server;
 
@@ -58,6 +59,8 @@ pub struct Connection {
     canceller: Option<Box<Canceller>>,
     /// The start of the statement whose result has not ended.
     running: Option<String>,
+    /// Whether its login needs the server's public key whenever the server has not cached the password.
+    needs_server_key: bool,
 }
 
 impl fmt::Debug for Connection {
@@ -136,6 +139,7 @@ impl Connection {
             server: Server::default(),
             canceller: None,
             running: None,
+            needs_server_key: false,
             socket,
             input: Input::default(),
             partial: BytesMut::new(),

@@ -47,6 +47,9 @@ pub(crate) struct Tracked {
     /// The end of the binlog when another creation time was found. A statement before it must explain that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) recreated: Option<Lsn>,
+    /// The greatest of InnoDB's ids for it, if the binlog has a filter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) storage_id: Option<u64>,
     /// The end of the binlog when a new column was last filled with the default in the catalog.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) defaults_read: Option<Lsn>,

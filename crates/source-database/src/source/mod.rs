@@ -125,6 +125,9 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
     if !has_log && session.spec.polls() {
         postgres::remove_unused_slot(session, &address).await?;
     }
+    if address.dialect == Dialect::Mysql {
+        Box::pin(mysql::check_login(session, &address)).await?;
+    }
     let mut background = Background::open(session, &address).await?;
     let is_complete = !has_log && Box::pin(background.run_without_log(session)).await?;
     let outcome = match address.dialect {

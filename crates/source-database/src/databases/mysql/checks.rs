@@ -3,9 +3,15 @@
 use std::collections::BTreeSet;
 
 use tidegate_capture::{Address, Lsn, Problem};
-use tidegate_change::Result;
-use tidegate_mysql::{self as my, Connection, Name, Preflight, Table, table_problems};
+use tidegate_change::{Result, WarningCode};
+use tidegate_cluster::format::Feature;
+use tidegate_mysql::{
+    self as my, Connection, Name, Preflight, Table, log_problems, table_problems,
+};
+use tidegate_stream::session::Session;
 use tidegate_stream::spec::StreamSpec;
+
+use crate::databases::set_warning;
 
 /// The table that gh-ost or pt-online-schema-change would be altering with one of this name.
 fn shadowed(name: &str) -> Option<&str> {
@@ -24,6 +30,7 @@ fn shadowed(name: &str) -> Option<&str> {
 /// The tables that the pipeline file selects, and the names of the others.
 pub(super) async fn select(
     connection: &mut Connection,
+    preflight: &Preflight,
     spec: &StreamSpec,
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let mut names = my::list(connection).await?;
@@ -42,10 +49,16 @@ pub(super) async fn select(
     let (selected, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_selected);
     let mut tables = my::describe(connection, &selected).await?;
     my::add_watches(connection, &mut tables).await?;
+    if preflight.filter_warning().is_some() {
+        my::add_storage_ids(connection, &mut tables).await?;
+        for table in &mut tables {
+            table.is_excluded = preflight.excludes(table);
+        }
+    }
     Ok((tables, others.iter().map(Name::source).collect()))
 }
 
-/// Fails with every problem of the server and the tables.
+/// Fails with every problem of the server and the grants, or if the binlog can follow none of the tables.
 pub(super) fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table]) -> Result<()> {
     let mut problems = preflight.problems(reached.is_some_and(|own| !my::is_in_file(own)));
     for table in tables {
@@ -55,7 +68,28 @@ pub(super) fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table
                 .chain(preflight.problems_of(table)),
         );
     }
+    if tables.iter().all(|table| !log_problems(table).is_empty()) {
+        problems.extend(tables.iter().flat_map(log_problems));
+    }
     Problem::check(&problems)
+}
+
+/// Checks that the binlog can keep one table current.
+pub(super) fn check_table(session: &Session, table: &Table) -> Result<()> {
+    if table.shape.is_versioned {
+        Feature::VERSIONED_SOURCES.require(session.host.sink.local_state().protocol)?;
+    }
+    Problem::check(&log_problems(table))
+}
+
+/// Warns for as long as the login trusts a key that nothing verifies.
+pub(crate) async fn check_login(session: &mut Session, address: &Address) -> Result<()> {
+    let warning = session
+        .options
+        .stop
+        .guard(my::login_warning(address))
+        .await?;
+    set_warning(session, WarningCode::UnverifiedServerKey, warning).await
 }
 
 /// Runs all checks. Returns the selected tables, and the names of the others.
@@ -65,7 +99,7 @@ pub(crate) async fn survey(
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let mut connection = Connection::open(address).await?;
     let preflight = Preflight::read(&mut connection, address.database()).await?;
-    let (tables, others) = select(&mut connection, spec).await?;
+    let (tables, others) = select(&mut connection, &preflight, spec).await?;
     connection.close().await;
     check(&preflight, None, &tables).map(|()| (tables, others))
 }

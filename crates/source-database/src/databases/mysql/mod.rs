@@ -22,9 +22,9 @@ use tidegate_stream::host::{blocking, sleep};
 use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
 
-pub(crate) use self::checks::survey;
+pub(crate) use self::checks::{check_login, survey};
 
-use self::checks::{check, select};
+use self::checks::{check, check_table, select};
 use super::divided::Divider;
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
@@ -67,7 +67,7 @@ async fn begin(
     connection: &mut Connection,
     preflight: &Preflight,
 ) -> Result<()> {
-    let (tables, _) = select(connection, &session.spec).await?;
+    let (tables, _) = select(connection, preflight, &session.spec).await?;
     check(preflight, None, &tables)?;
     if tables.is_empty() {
         return Err(super::no_match());
@@ -128,6 +128,22 @@ async fn open_stream(
 
 fn fingerprints(source: &Table) -> BTreeSet<u32> {
     source.watches.iter().map(my::Watch::fingerprint).collect()
+}
+
+fn storage_id(source: &Table) -> Option<u64> {
+    source.storage_ids.as_ref().map(|ids| *ids.end())
+}
+
+/// Why the binlog may lack changes of a table. Notes its current storage.
+fn suspicion(known: &mut Tracked, source: &Table, effects: &[&Effect]) -> Option<&'static str> {
+    let before = known.storage_id;
+    known.storage_id = storage_id(source).or(before);
+    let ids = before.zip(source.storage_ids.as_ref());
+    if ids.is_some_and(|(before, now)| before < *now.start()) {
+        return Some("it was truncated or rebuilt, and the binlog has a filter");
+    }
+    let has_crashed = effects.iter().any(|effect| effect.is_crash());
+    has_crashed.then_some("the server crashed while it wrote the binlog")
 }
 
 impl Mysql {
@@ -206,6 +222,9 @@ impl Database for Mysql {
             match session.checkpoint.database().mysql.position {
                 None => begin(session, &mut connection, &preflight).await?,
                 reached => check(&preflight, reached, &[])?,
+            }
+            if let Some(warning) = preflight.filter_warning() {
+                session.warn(None, warning).await?;
             }
             connection.silence_max = PROMPT_SILENCE_MAX;
             let position = session.checkpoint.database().mysql.needed();
@@ -391,7 +410,9 @@ impl Database for Mysql {
         Box::pin(async move {
             let preflight = Preflight::read(&mut self.connection, "").await?;
             check(&preflight, Some(self.stream.position), &[])?;
-            Ok(select(&mut self.connection, &session.spec).await?.0)
+            Ok(select(&mut self.connection, &preflight, &session.spec)
+                .await?
+                .0)
         })
     }
 
@@ -414,7 +435,10 @@ impl Database for Mysql {
         table: &'a str,
         source: Table,
     ) -> BoxFuture<'a, Result<Table>> {
-        Box::pin(super::adapt::to_table(session, table, source))
+        Box::pin(async move {
+            check_table(session, &source)?;
+            super::adapt::to_table(session, table, source).await
+        })
     }
 
     fn follow<'a>(
@@ -429,7 +453,8 @@ impl Database for Mysql {
             };
             let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
             let verdict = my::compare(&known.shape, &effects, source);
-            let has_statements = !effects.is_empty();
+            let has_statements = effects.iter().any(|effect| !effect.is_crash());
+            let suspicion = suspicion(known, source, &effects);
             let adds_cascade = effects.iter().any(|effect| effect.adds_cascade());
             let emptied = effects.iter().filter_map(|effect| effect.partitions());
             let emptied = emptied
@@ -485,7 +510,7 @@ impl Database for Mysql {
             Ok(Followed {
                 verdict,
                 unlogged,
-                suspicion: None,
+                suspicion,
                 has_lost_cascades,
             })
         })
@@ -520,6 +545,7 @@ impl Database for Mysql {
             partitions: source.partitions.clone(),
             created: source.created,
             recreated: None,
+            storage_id: storage_id(source),
             defaults_read: None,
         }
     }

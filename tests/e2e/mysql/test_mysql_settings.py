@@ -1,0 +1,66 @@
+"""A server with a binlog filter, a login without TLS, and outdated statistics."""
+
+import pytest
+from mysql_server import Server
+
+
+@pytest.fixture(scope="module")
+def mysql(tmp_path_factory, mysql_template):
+    server = Server(tmp_path_factory.mktemp("filtered"), mysql_template, binlog_ignore_db="ignored")
+    server.sql("CREATE DATABASE ignored; CREATE TABLE ignored.u (id int PRIMARY KEY)")
+    yield server
+    server.close()
+
+
+def test_a_filter_warns_and_a_hidden_truncate_is_noticed(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
+    assert "binlog-ignore-db=ignored" in db.sync()
+    assert db.pipeline_warnings() == ["BINLOG_FILTERED"]
+    db.sql(f"GRANT PROCESS ON *.* TO {db.name}")
+    db.sync()
+    assert db.comparisons() == {}
+    db.server.sql(f"TRUNCATE {db.name}.t", "ignored")
+    db.sync()
+    db.assert_mirrored("t")
+
+
+def test_a_table_that_is_not_in_the_binlog_fails_alone(db):
+    db.sql(f"CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); GRANT SELECT ON ignored.* TO {db.name}")
+    db.pipeline("[{match: '*.*', name: 'shop.{table}'}]")
+    assert "keeps database ignored out of the binlog" in db.sync(code=1)
+    db.assert_mirrored("t")
+
+
+def test_a_url_that_disables_tls_fetches_the_key_with_a_warning(db, cli):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY)")
+    # MariaDB's accounts need no key.
+    needs_key = not db.server.is_mariadb
+    for option, fails, warns in [
+        ("", False, needs_key),
+        ("&get-server-public-key=0", needs_key, needs_key),
+        ("&get-server-public-key=1", False, False),
+    ]:
+        # Like a restart, this empties the server's cache of passwords.
+        db.sql("FLUSH PRIVILEGES")
+        cli.env["MYSQL_URL"] = f"{db.url}?ssl-mode=DISABLED{option}"
+        assert ("PERMISSION_DENIED" in db.sync(code=None)) == fails
+        assert ("UNVERIFIED_SERVER_KEY" in db.pipeline_warnings()) == warns
+
+
+@pytest.mark.parametrize("other", ["", "note text,"])
+def test_dropping_a_partition_scans_no_other_despite_outdated_statistics(db, other):
+    def rows_read():
+        return int(db.sql(f"SHOW GLOBAL STATUS LIKE '{counter}'").split()[1])
+
+    counter = "Handler_read_next" if db.server.is_mariadb else "Innodb_rows_read"
+    rows = ", ".join(f"({key}, {key % 1000})" for key in range(5000))
+    db.sql(f"""
+        CREATE TABLE t (id int, day int, {other} PRIMARY KEY (id, day)) STATS_AUTO_RECALC = 0
+            PARTITION BY RANGE (day) (PARTITION a VALUES LESS THAN (1), PARTITION b VALUES LESS THAN (1000));
+        INSERT INTO t (id, day) VALUES {rows}""")
+    db.sync()
+    db.sql("ALTER TABLE t DROP PARTITION a")
+    before = rows_read()
+    db.sync()
+    assert rows_read() - before < 1000
+    db.assert_mirrored("t")
