@@ -80,3 +80,15 @@ def test_a_table_with_encoded_variants_keeps_each_column_type(options):
     chosen = Variants.choose(options, struct(id="long", encoded="variant", text="variant"))
     rows = write(options, "later", chosen.as_text(pa.record_batch({"id": [2], "encoded": variants, "text": variants})))
     assert rows == [{"id": number, "encoded": VALUE, "text": TEXT} for number in (1, 2)]
+
+
+def test_a_null_struct_with_required_fields_is_written(options):
+    children = [pa.array([part, None]) for part in VALUE.values()]
+    structs = pa.StructArray.from_arrays(children, fields=list(VARIANT), mask=pa.array([False, True]))
+    items = pa.ListArray.from_arrays([0, 1, 2], structs)
+    tags = pa.MapArray.from_arrays([0, 1, 2], ["k", "k"], structs)
+    rows = write(options, "nulls", pa.record_batch({"id": [0, 1], "v": structs, "items": items, "tags": tags}))
+    assert rows == [
+        {"id": number, "v": value, "items": [value], "tags": [("k", value)]}
+        for number, value in enumerate([VALUE, None])
+    ]

@@ -149,11 +149,13 @@ def test_replays_variants_and_many_tasks(cli, serve, repo):
         node.create({"name": table, "mode": "append", "schema": columns[:1]})
     for table in ("streamed", "each"):
         node.create({"name": table, "keys": ["id"], "sequence_by": "id"})
+    node.create({"name": "typed", "keys": ["id"], "sequence_by": "seq"})
     spark = Spark("spark-python", cli, repo)
     spark.env["ETL_TOKEN"] = "unused"
-    with spark.driver(node.endpoint, staging, "variants", "replay", "many-tasks") as driver:
+    with spark.driver(node.endpoint, staging, "types", "variants", "replay", "many-tasks") as driver:
         assert driver.wait() == 0, spark.log.read_text()
 
+    assert read(node, "typed") == [TYPED]
     text = '{"a":[1,"é"]}'
     for table in ("streamed", "each"):
         assert read(node, table) == [

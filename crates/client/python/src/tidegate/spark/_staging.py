@@ -51,15 +51,16 @@ class Staging:
         if first is None:
             return None
         name = f"spark-{uuid.uuid4().hex}.{batch_id}.parquet"
+        schema = pa.schema(field.with_type(_with_nullable_fields(field.type)) for field in first.schema)
         if self._scheme == "file":
             self._store.create_dir(self._path)
         try:
             with (
                 self._store.open_output_stream(f"{self._path}/{name}") as file,
-                parquet.ParquetWriter(file, first.schema, store_schema=False) as writer,
+                parquet.ParquetWriter(file, schema, store_schema=False) as writer,
             ):
                 for group in chain([first], groups):
-                    writer.write_table(group)
+                    writer.write_table(group if group.schema == schema else group.cast(schema))
         except Exception:
             self.remove([name])
             raise
@@ -117,6 +118,17 @@ class Staging:
 
 def _variable(*names: str) -> str | None:
     return next(filter(None, map(os.environ.get, names)), None)
+
+
+def _with_nullable_fields(parent: pa.DataType) -> pa.DataType:
+    """Spark sets the required fields of a NULL struct to NULL too, which the Parquet writer rejects."""
+    if pa.types.is_struct(parent):
+        return pa.struct((field.name, _with_nullable_fields(field.type)) for field in parent)
+    if pa.types.is_map(parent):
+        return pa.map_(parent.key_type, _with_nullable_fields(parent.item_type))
+    if pa.types.is_list(parent):
+        return pa.list_(_with_nullable_fields(parent.value_type))
+    return parent
 
 
 def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.Table]:
