@@ -67,6 +67,8 @@ pub(crate) struct BatchProgress {
     #[serde(skip_serializing_if = "Option::is_none")]
     phase: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    waiting_for: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     events_read: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<String>,
@@ -82,6 +84,7 @@ impl BatchProgress {
             state: word(BatchState::Running),
             job_id: None,
             phase: None,
+            waiting_for: None,
             events_read: None,
             code: None,
             message: None,
@@ -94,6 +97,7 @@ impl BatchProgress {
             state: word(batch.state()),
             job_id: Some(batch.job_id.clone()).filter(|id| !id.is_empty()),
             phase: progress.map(|progress| progress.phase.clone()),
+            waiting_for: Some(batch.waiting_for.clone()).filter(|text| !text.is_empty()),
             events_read: progress.map(|progress| progress.events_read_count),
             code: error.map(|error| error.code.clone()),
             message: error.map(|error| error.message.clone()),
