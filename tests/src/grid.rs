@@ -182,6 +182,7 @@ impl Grid {
             bytes_per_worker: 1,
             keep_every: KEEP_EVERY,
             task_timeout: tidegate_cluster::remote::TASK_TIMEOUT_DEFAULT,
+            end_overdue_tasks: false,
         };
         Arc::new(SharingWorkers {
             workers: RemoteWorkers::new(parts),

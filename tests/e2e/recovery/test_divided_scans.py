@@ -139,7 +139,8 @@ def test_workers_write_the_files_of_an_export_where_they_may(start, cli, aws):
 
 
 def test_an_only_worker_that_hangs_does_not_hold_its_table(start, cli, eventually):
-    cluster = start({}, TIDEGATE_CLUSTER_TASK_TIMEOUT="200ms", TIDEGATE_CLUSTER_BYTES_PER_WORKER="64KiB")
+    deadline = {"TIDEGATE_CLUSTER_TASK_TIMEOUT": "200ms", "TIDEGATE_CLUSTER_END_OVERDUE_TASKS": "true"}
+    cluster = start({}, **deadline, TIDEGATE_CLUSTER_BYTES_PER_WORKER="64KiB")
     node = cluster.nodes[0]
     node.create(spec())
     url = cli.write("rows.jsonl", [up(key, 1, "a") for key in range(500)]).as_uri()

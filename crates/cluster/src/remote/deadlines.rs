@@ -1,7 +1,8 @@
 //! The deadline of a call to the cluster's only worker, whose task no other can repeat.
 //!
-//! The attempt then ends, so that it does not hold its table permanently. The task may simply be long, so each missed deadline
-//! doubles the next. That outlives the job, because the retry of an upload is a new one.
+//! By default a missed deadline is only logged. Otherwise the attempt ends, so that it does not hold its table permanently.
+//! The task may simply be long, so each missed deadline doubles the next. That outlives the job, because the
+//! retry of an upload is a new one.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,14 +16,16 @@ use crate::placement::{Placements, Seat};
 #[derive(Debug)]
 pub(super) struct Deadlines {
     first: Duration,
+    ends_tasks: bool,
     /// The latest process that has missed a deadline, and its next one.
     extended: Mutex<Option<(Seat, Duration)>>,
 }
 
 impl Deadlines {
-    pub(super) fn new(first: Duration) -> Self {
+    pub(super) fn new(first: Duration, ends_tasks: bool) -> Self {
         Self {
             first,
+            ends_tasks,
             extended: Mutex::default(),
         }
     }
@@ -33,6 +36,14 @@ impl Deadlines {
         loop {
             pause(timeout).await;
             if placements.known().seats().iter().all(|other| other == seat) {
+                if !self.ends_tasks {
+                    tracing::warn!(
+                        worker = seat.endpoint,
+                        "a task has exceeded cluster.task_timeout on the only worker; if it hangs, restart that worker, \
+                         add another, or set cluster.end_overdue_tasks"
+                    );
+                    continue;
+                }
                 self.extend(seat, timeout);
                 let message = format!(
                     "a task did not finish within {timeout:?}, and there is no other worker"
@@ -72,7 +83,7 @@ mod tests {
             incarnation,
             endpoint: String::new(),
         };
-        let deadlines = Deadlines::new(Duration::from_secs(10));
+        let deadlines = Deadlines::new(Duration::from_secs(10), true);
         for missed in [10, 10, 20, 10] {
             deadlines.extend(&seat(1), Duration::from_secs(missed));
         }

@@ -54,6 +54,8 @@ pub struct RemoteParts {
     pub keep_every: Duration,
     /// How long a task may run before it is repeated on another worker.
     pub task_timeout: Duration,
+    /// Whether such a task fails if there is no other worker.
+    pub end_overdue_tasks: bool,
 }
 
 /// Runs jobs on the workers of the cluster.
@@ -71,7 +73,7 @@ impl RemoteWorkers {
     #[must_use]
     pub fn new(parts: RemoteParts) -> Self {
         Self {
-            deadlines: Arc::new(Deadlines::new(parts.task_timeout)),
+            deadlines: Arc::new(Deadlines::new(parts.task_timeout, parts.end_overdue_tasks)),
             parts: Arc::new(parts),
             capacities: Arc::default(),
             retried_tasks: Arc::default(),

@@ -28,6 +28,8 @@ pub struct Cluster {
     pub bytes_per_worker: Bytes,
     /// Time before a task that has not finished is repeated on another worker.
     pub task_timeout: Span,
+    /// Whether a task that exceeds `cluster.task_timeout` fails if there is no other worker. Otherwise it logs a warning and continues.
+    pub end_overdue_tasks: bool,
     /// How long a job waits for workers or for the store before it fails, also on a single node. With 0s it does not start again.
     pub job_wait_timeout: Span,
 }
@@ -40,6 +42,7 @@ impl Default for Cluster {
             election: Span::from_ms(900),
             gone_after: Span::from_ms(3_000),
             bytes_per_worker: Bytes(BYTES_PER_WORKER_DEFAULT),
+            end_overdue_tasks: false,
             task_timeout: Span::from_ms(TASK_TIMEOUT_DEFAULT.as_secs() * 1_000),
             job_wait_timeout: Span::from_ms(3_600_000),
         }

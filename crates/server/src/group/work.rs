@@ -57,6 +57,7 @@ pub(crate) struct NodeWork {
     random: Arc<dyn Random>,
     bytes_per_worker: u64,
     task_timeout: Duration,
+    end_overdue_tasks: bool,
     lake_check: LakeCheck,
     /// None on a node with the log, which cleans up by itself.
     cache: Option<WorkerCache>,
@@ -128,6 +129,7 @@ impl NodeWork {
             random: Arc::clone(&options.random),
             bytes_per_worker: config.cluster.bytes_per_worker.0,
             task_timeout: config.cluster.task_timeout.duration(),
+            end_overdue_tasks: config.cluster.end_overdue_tasks,
             lake_check,
             cache,
         })
@@ -159,6 +161,7 @@ impl NodeWork {
             bytes_per_worker: self.bytes_per_worker,
             keep_every: KEEP_EVERY,
             task_timeout: self.task_timeout,
+            end_overdue_tasks: self.end_overdue_tasks,
         })
     }
 
