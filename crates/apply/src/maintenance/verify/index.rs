@@ -109,6 +109,17 @@ async fn sum_tombstones(
 
 /// Sorts all keys of the table by hash, and lists those on which the index differs.
 pub(super) async fn compare(table: &TableView, limits: &Limits) -> Result<TableCheck> {
+    match list_differences(table, limits).await {
+        Err(error) if is_finding(&error) => {
+            let mut check = TableCheck::default();
+            check.differ(error.to_string());
+            Ok(check)
+        }
+        listed => listed,
+    }
+}
+
+async fn list_differences(table: &TableView, limits: &Limits) -> Result<TableCheck> {
     let directory = SpillDirectory::new(limits, table.attempt);
     let spill = index_rebuild::sorting_place(limits, &directory)?;
     let rows = index_rebuild::rows_of(table);
@@ -122,18 +133,15 @@ pub(super) async fn compare(table: &TableView, limits: &Limits) -> Result<TableC
             .merge(&truncated);
     }
     let is_forgotten = |position: &Position| is_purged(&forgotten, &position.file, position.row);
-    let mut check = TableCheck::default();
-    match tidegate_index::verify(&table.index, rows, spill, &presence, &is_forgotten).await {
-        Ok(report) => {
-            check.rows = Some(report.live);
-            check.tombstones = Some(report.tombstones);
-            check.differences = report.differences.iter().map(describe).collect();
-            check.differences_count = report.difference_count;
-        }
-        Err(error) if is_finding(&error) => check.differ(error.to_string()),
-        Err(error) => return Err(error),
-    }
-    Ok(check)
+    let report =
+        tidegate_index::verify(&table.index, rows, spill, &presence, &is_forgotten).await?;
+    Ok(TableCheck {
+        rows: Some(report.live),
+        tombstones: Some(report.tombstones),
+        differences: report.differences.iter().map(describe).collect(),
+        differences_count: report.difference_count,
+        ..TableCheck::default()
+    })
 }
 
 fn is_purged(purged: &Purged, file: &FileRef, row: u32) -> bool {
