@@ -251,3 +251,60 @@ def test_a_job_that_only_inserts_stays_an_append_for_other_readers(paused_worker
     run.finish(job)
     changes = pyarrow.table(deltalake.DeltaTable(run.node.location("t")).load_cdf(starting_version=3).read_all())
     assert [(row["id"], row["_change_type"]) for row in changes.to_pylist()] == [(2, "insert")]
+
+
+def waiting_writers(node):
+    return node.log.read_text().count("a writer waits for a job")
+
+
+def test_an_erasure_reaches_the_rows_of_an_earlier_job(slow_source, eventually):
+    run = slow_source
+    run.node.create(spec())
+    run.upload("t", [up(1, 1, "bob"), up(2, 1, "ann"), up(3, 1, "eve")])
+    run.node.run("erase", "t", "--key", 1)
+    run.submit("t", [up(1, 2, "bob"), up(4, 2, "ann")])
+    repeated = run.node.json("erase", "t", "--key", 1, "--no-wait")["job_id"]
+    with ThreadPoolExecutor() as threads:
+        try:
+            by_condition = threads.submit(run.node.run, "erase", "t", "--where", "v = 'ann'")
+            eventually(lambda: waiting_writers(run.node) == 2)
+        finally:
+            run.finish(repeated)
+    by_condition.result()
+    assert values(run.node) == {3: "eve"}
+
+
+def test_waiting_statements_and_uploads_stay_ahead_of_a_later_job(slow_source, eventually):
+    run = slow_source
+    run.node.create(spec(ties="later_batch"))
+    run.upload("t", [up(key, 1, "stored") for key in range(4)])
+    run.submit("t", [up(key, 1, "first job") for key in range(4)])
+    merge = """MERGE WITH SCHEMA EVOLUTION INTO t USING (SELECT 0 AS id, 1 AS seq, 'U' AS op, 'merge' AS v, 1 AS n) s
+        ON t.id = s.id WHEN MATCHED THEN UPDATE SET *"""
+    with ThreadPoolExecutor() as threads:
+        try:
+            writers = [threads.submit(run.node.run, "sql", merge)]
+            for value, keys in (("older", (1, 2, 3)), ("newer", (1, 2))):
+                eventually(lambda: waiting_writers(run.node) == len(writers))
+                writers.append(threads.submit(run.upload, "t", [up(key, 1, value) for key in keys]))
+            eventually(lambda: waiting_writers(run.node) == len(writers))
+            last = run.submit("t", [up(0, 5, "last job"), up(1, 1, "last job")])
+        finally:
+            run.finish()
+    for writer in writers:
+        writer.result()
+    run.finish(last)
+    assert values(run.node) == {0: "last job", 1: "last job", 2: "newer", 3: "older"}
+
+
+def test_forgetting_a_source_keeps_the_order_of_a_job(slow_source):
+    run = slow_source
+    run.node.create(spec(ties="later_batch"))
+    run.node.apply("t", [up(1, 1, "stored")], "--sequence", "old:1:1")
+    jobs = [run.submit("t", [up(1, 1, "job")]) for _ in range(2)]
+    for events in ([up(1, 1, "stream")], [up(2, 1, "older")], [up(2, 2, "newer")]):
+        run.upload("t", events)
+    run.node.run("table", "forget-sources", "t", "old")
+    results = json.dumps(run.finish(*jobs))
+    assert "REORDERED" not in results and "ALL_LATE" not in results
+    assert values(run.node) == {1: "stream", 2: "newer"}

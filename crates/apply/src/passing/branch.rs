@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidegate_change::{BatchResult, Code, Error, Result, Warnings};
+use tidegate_change::{BatchResult, Code, Error, Result, WarningCode, Warnings};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 
@@ -92,7 +92,11 @@ impl Branch {
         }
         for warning in replay.warnings {
             let mut known = results.iter().flat_map(|result| &result.warnings);
-            if warning.is_lasting() && !known.any(|known| known.code == warning.code) {
+            // Events that are late only in their replay say nothing about their source.
+            if warning.is_lasting()
+                && !warning.is(WarningCode::AllLate)
+                && !known.any(|known| known.code == warning.code)
+            {
                 self.replay_warnings.push(warning);
             }
         }

@@ -94,7 +94,7 @@ impl Coordinator {
     where
         F: Future<Output = Result<Option<T>>>,
     {
-        let arrival = self.parts.consensus.known_state().last_applied;
+        let arrival = self.arrival(None);
         let place = WriterPlace::of_edit(id, arrival, JobRun::current().map(|run| run.job));
         self.retry_at(&place, name, may_repeat, one_try).await
     }
@@ -125,7 +125,7 @@ impl Coordinator {
     {
         let id = &place.table;
         let mut writer = Writer::new(self, NO_SHARE);
-        writer.lock(id).await?;
+        writer.add_table(id);
         let mut result = Err(contended(name));
         for _ in 0..TRIES_MAX {
             let tried = match writer.take_table_in_order(place, Stake::High).await {

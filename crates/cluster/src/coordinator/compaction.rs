@@ -125,11 +125,6 @@ impl Coordinator {
             if !turns.has_work(&snapshot, scope, bounds)? {
                 return Ok(None);
             }
-            // It waits without the lanes, which the batches that pass a job need.
-            let place = WriterPlace::of_compaction(&id);
-            if !is_automatic(scope) && self.parts.consensus.known_state().must_wait(&place) {
-                Writer::new(self, NO_SHARE).wait_for_jobs(&place).await?;
-            }
             let Some(mut turn) = turns.take(scope).await else {
                 return Ok(None);
             };

@@ -10,7 +10,7 @@
 //! - `right`: the epoch under which it works, and proposals whose answer was lost.
 //! - `recover`, `take_over`, `clean_up`: what dead coordinators left; `removal`: the files of a dropped table;
 //!   `hold`: whether a place is still the table's.
-//! - `writer`: the locks and the turn by which one coordinator at a time writes a table.
+//! - `writer`: the locks and the turn by which one coordinator at a time writes a table; `arrival`: its place among jobs.
 //! - `jobs`: long work that another coordinator can take over; `passing`: small batches that commit before it.
 //! - `vacuum`: what no version inside retention needs; `erasure`: the commits that erase keys.
 //! - `adopt`: the state of a table from its log alone; `catch_up`: the same for stale metadata.
@@ -25,6 +25,7 @@
 
 mod adopt;
 pub mod answer;
+mod arrival;
 mod attempt;
 mod background;
 mod batch_ids;
@@ -88,8 +89,8 @@ pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
 pub use jobs::JobRun;
 pub use observer::CommitObserver;
-pub use replacement::Replacement;
 pub use passing::PASSING_BYTES_MAX;
+pub use replacement::Replacement;
 pub use replay::CommittedBatch;
 pub use restore::{Restored, is_undone, restore_versions};
 pub use schema::DeriveSpec;

@@ -14,12 +14,13 @@ use tidegate_delta::actions::SPEC_DOMAIN;
 
 use super::attempt::{TRIES_MAX, contended};
 use super::execution::Executed;
+use super::passing::Clearance;
 use super::right::LOSSES_MAX;
 use super::writer::{MemoryShare, Stake, Writer};
 use super::{Coordinator, JobRun, ViewCounts};
 use crate::cancellation::Cancellation;
 use crate::metadata::limits::ATTEMPT_AGE_MS_MAX;
-use crate::metadata::{BatchKey, OffsetRange, Refusal, TableId, WriterPlace};
+use crate::metadata::{Arrival, BatchKey, OffsetRange, Refusal, Standing, TableId, WriterPlace};
 
 /// The most input of a batch that starts without a turn.
 const SHORT_BATCH_BYTES: u64 = 1 << 20;
@@ -76,8 +77,7 @@ pub(super) struct Submitted<'a> {
     /// The warnings of the commit that changed the table's columns for this batch.
     pub(super) column_warnings: OnceLock<Vec<Warning>>,
     pub(super) rebuild_index: bool,
-    /// The jobs up to this log index were submitted before it.
-    pub(super) arrival: u64,
+    pub(super) arrival: Arrival,
     /// Set after [`Try::NeedsTable`].
     pub(super) cannot_pass: bool,
     /// Set if the next try must wait for a job.
@@ -132,14 +132,14 @@ impl Coordinator {
         memory: &'a dyn MemoryShare,
     ) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
-            let mut batch = self.accept(request).await?;
+            let mut batch = self.accept(request, self.arrival(request.arrival)).await?;
             let tables = BTreeSet::from([batch.id.clone()]);
             let mut writer = Writer::new(self, memory);
             let _job = match JobRun::current() {
                 Some(_) => Some(self.job_locks.of(&batch.id).lock_owned().await),
                 None => None,
             };
-            request.cancellation.guard(writer.lock(&batch.id)).await?;
+            writer.add_table(&batch.id);
             let result = loop {
                 let begun = async {
                     if let Some(place) = batch.blocked.take() {
@@ -163,29 +163,39 @@ impl Coordinator {
         })
     }
 
-    pub(super) async fn accept<'a>(&self, request: &'a BatchRequest) -> Result<Submitted<'a>> {
-        let (id, _) = self.known_table_named(&request.table).await?;
+    pub(super) async fn accept<'a>(
+        &self,
+        request: &'a BatchRequest,
+        arrival: Arrival,
+    ) -> Result<Submitted<'a>> {
+        let (id, table) = self.known_table_named(&request.table).await?;
         if request.table_id.as_ref().is_some_and(|meant| *meant != id) {
             // Its offsets and ids are those of the one that was dropped.
             return Err(Refusal::TableUnknown
                 .into_error(&request.table)
                 .with_hint("the table was dropped and recreated while the batch was queued"));
         }
-        Ok(Submitted {
+        let mut batch = Submitted {
             rebuild_index: self.background.take_damaged(&id),
             id,
             request,
             memory_bytes: self.options.limits.memory_bytes,
             column_warnings: OnceLock::new(),
-            arrival: request
-                .arrival
-                .unwrap_or_else(|| self.parts.consensus.known_state().last_applied),
+            arrival,
             cannot_pass: false,
             blocked: None,
             tries_count: 0,
             losses_count: 0,
             started_ns: None,
-        })
+        };
+        // A job may hold the table, so a batch takes its place before it waits for the lock.
+        if table.require_active().is_ok()
+            && table.standing(&request.key) == Standing::New
+            && let Clearance::Blocked(place) = self.clearance(&batch, &table).await?
+        {
+            batch.blocked = Some(Box::new(place));
+        }
+        Ok(batch)
     }
 
     /// The final result of a batch after a try; None if it is to be tried again.

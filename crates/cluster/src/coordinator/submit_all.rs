@@ -41,8 +41,9 @@ impl Coordinator {
         Box::pin(async move {
             let mut results = BTreeMap::new();
             let mut tables = BTreeMap::new();
+            let arrival = self.arrival(requests.first().and_then(|request| request.arrival));
             for (position, request) in requests.iter().enumerate() {
-                match self.accept(request).await {
+                match self.accept(request, arrival).await {
                     Ok(batch) if tables.contains_key(&batch.id) => {
                         let message =
                             format!("table {}: appears twice in one commit", request.table);
@@ -58,16 +59,8 @@ impl Coordinator {
             }
             let mut writer = Writer::new(self, memory);
             let mut waiting = Vec::new();
-            // ORDER: tables are locked by ascending id, so concurrent calls cannot deadlock.
             for (id, (position, batch)) in tables {
-                if let Err(error) = writer.lock(&id).await {
-                    // An interruption must not commit only the tables that happened to be free.
-                    let remaining = (0..requests.len()).map(|position| {
-                        let known = results.remove(&position);
-                        known.unwrap_or_else(|| Err(error.duplicate()))
-                    });
-                    return remaining.collect();
-                }
+                writer.add_table(&id);
                 waiting.push((position, batch));
             }
             while !waiting.is_empty() {

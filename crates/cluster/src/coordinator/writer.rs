@@ -16,8 +16,8 @@ use super::attempt::TRIES_MAX;
 use super::{Coordinator, JobRun};
 use crate::format::Feature;
 use crate::metadata::{
-    Entry, NodeId, Outcome, Passage, Refusal, Role, State, TableId, Ticket, Turn, TurnChange,
-    WriterPlace,
+    Arrival, Entry, NodeId, Outcome, Passage, Refusal, Role, State, TableId, Ticket, Turn,
+    TurnChange, WriterPlace,
 };
 
 /// A batch's share of its node's memory.
@@ -30,6 +30,9 @@ pub trait MemoryShare: Send + Sync {
 
     /// Returns the share until the next [`Self::acquire`].
     fn release(&self) {}
+
+    /// Lets the batches behind this one leave its node's queue. It has a place in the cluster, and waits for a job.
+    fn leave_queue(&self) {}
 
     /// Completes when the batch must stop waiting, for example because its node shuts down.
     fn interrupted(&self) -> BoxFuture<'_, Error> {
@@ -66,6 +69,10 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
+    pub(super) fn next_number(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
     fn in_use(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -79,8 +86,8 @@ pub(super) struct Writer<'a> {
     /// A paused writer holds none of them.
     locks: BTreeMap<TableId, Option<OwnedMutexGuard<()>>>,
     ticket: Option<Ticket>,
-    /// They keep later writers behind this one while it waits for a job.
-    reservations: Vec<Ticket>,
+    /// Keeps later writers behind this one while it waits for a job.
+    reservation: Option<Ticket>,
 }
 
 impl<'a> Writer<'a> {
@@ -90,8 +97,13 @@ impl<'a> Writer<'a> {
             memory,
             locks: BTreeMap::new(),
             ticket: None,
-            reservations: Vec::new(),
+            reservation: None,
         }
+    }
+
+    /// Adds a table that the next try locks. It locks them by ascending id, so writers cannot deadlock.
+    pub(super) fn add_table(&mut self, table: &TableId) {
+        self.locks.insert(table.clone(), None);
     }
 
     /// Takes the lock of a table. Callers lock tables by ascending id, and before the first turn.
@@ -116,7 +128,7 @@ impl<'a> Writer<'a> {
         self.locks.values_mut().for_each(|guard| *guard = None);
     }
 
-    /// Takes the locks again after a pause.
+    /// Takes the locks that it does not hold.
     pub(super) async fn relock(&mut self) -> Result<()> {
         let released = self.locks.iter().filter(|(_, guard)| guard.is_none());
         let released: Vec<TableId> = released.map(|(table, _)| table.clone()).collect();
@@ -126,7 +138,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Waits until this writer may commit to the tables that it has locked before.
+    /// Waits until this writer may commit to some of its tables.
     pub(super) async fn take_tables(
         &mut self,
         tables: &BTreeSet<TableId>,
@@ -149,25 +161,35 @@ impl<'a> Writer<'a> {
             let tables = BTreeSet::from([place.table.clone()]);
             let consensus = &self.coordinator.parts.consensus;
             loop {
+                if consensus.known_state().must_wait(place) {
+                    self.wait_for_jobs(place).await?;
+                }
                 self.take_tables(&tables, stake).await?;
+                // A later job may have started a branch meanwhile.
                 if !consensus.known_state().must_wait(place) {
                     return Ok(());
                 }
-                self.wait_for_jobs(place).await?;
             }
         })
     }
 
-    /// Waits until no job is ahead of this writer. It pauses first, because those jobs need the table.
-    pub(super) async fn wait_for_jobs(&mut self, place: &WriterPlace) -> Result<()> {
+    /// Keeps later writers of all its tables behind this one, until it finishes.
+    pub(super) async fn reserve(&mut self, place: &WriterPlace) -> Result<()> {
         // A job has its place already, and a compaction has none.
-        let keeps_place = matches!(place.passage, Passage::None | Passage::Edit);
-        if keeps_place && place.job.is_none() && place.arrival > 0 {
-            let ticket = self.new_ticket().await?;
-            self.reservations.push(ticket);
-            let tables = BTreeSet::from([place.table.clone()]);
-            self.request(ticket, tables, Some(place.arrival)).await?;
+        if self.reservation.is_some() || place.job.is_some() || place.arrival == Arrival::default()
+        {
+            return Ok(());
         }
+        let ticket = self.new_ticket().await?;
+        self.reservation = Some(ticket);
+        let tables = self.locks.keys().cloned().collect();
+        self.request(ticket, tables, Some(place.arrival)).await
+    }
+
+    /// Waits until no job is ahead of this writer. It holds nothing meanwhile that those jobs need.
+    pub(super) async fn wait_for_jobs(&mut self, place: &WriterPlace) -> Result<()> {
+        self.reserve(place).await?;
+        self.memory.leave_queue();
         self.pause().await;
         self.without_memory(self.watch_jobs(place)).await
     }
@@ -248,7 +270,7 @@ impl<'a> Writer<'a> {
 
     /// Ends the work, so that the next writer can start.
     pub(super) async fn finish(mut self) {
-        for ticket in &self.reservations {
+        if let Some(ticket) = &self.reservation {
             self.coordinator.release_turn(*ticket).await;
         }
         self.pause().await;
@@ -266,7 +288,7 @@ impl<'a> Writer<'a> {
         let tickets = &self.coordinator.tickets;
         let ticket = Ticket {
             epoch: self.coordinator.live_epoch().await?,
-            number: tickets.next.fetch_add(1, Ordering::Relaxed),
+            number: tickets.next_number(),
         };
         tickets.in_use().insert(ticket.number);
         Ok(ticket)
@@ -276,7 +298,7 @@ impl<'a> Writer<'a> {
         &self,
         ticket: Ticket,
         tables: BTreeSet<TableId>,
-        reserved_at: Option<u64>,
+        reserved_at: Option<Arrival>,
     ) -> Result<()> {
         let request = Entry::Turn(TurnChange::Request(Turn {
             ticket,
@@ -333,7 +355,7 @@ impl<'a> Writer<'a> {
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
         self.forget_turn();
-        for ticket in &self.reservations {
+        if let Some(ticket) = &self.reservation {
             self.coordinator.tickets.in_use().remove(&ticket.number);
         }
     }

@@ -59,8 +59,8 @@ pub use found::Found;
 pub use gc_floor::{GcFloor, Vacuumed};
 pub use grant::Grant;
 pub use jobs::{
-    Job, JobChange, JobFailure, JobNumber, JobOrder, JobOutage, JobOutcome, JobRequest, JobType,
-    Jobs, Passable, Passage, WORK_BYTES_MAX, WriterPlace,
+    Arrival, Job, JobChange, JobFailure, JobNumber, JobOrder, JobOutage, JobOutcome, JobRequest,
+    JobType, Jobs, Passable, Passage, WORK_BYTES_MAX, WriterPlace,
 };
 pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;

@@ -10,8 +10,8 @@ use super::limits::{
     ATTEMPT_AGE_MS_MAX, INLINE_COMMIT_BYTES_MAX, NAME_BYTES_MAX, OFFSETS_MAX, WATERMARK_BYTES_MAX,
 };
 use super::{
-    Attempt, CommitBytes, CommitKind, LogProgress, OpenedAttempt, Outcome, Pending, Refusal, Standing, State,
-    TableId, TableState, Watermark, producers,
+    Attempt, CommitBytes, CommitKind, LogProgress, OpenedAttempt, Outcome, Pending, Refusal,
+    Standing, State, TableId, TableState, Watermark, producers,
 };
 
 /// Offsets of one partition of a source.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::limits::TURNS_MAX;
-use super::{Epoch, JobNumber, Outcome, Refusal, State, TableId};
+use super::{Arrival, Epoch, JobNumber, Outcome, Refusal, State, TableId};
 
 /// Identifies a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -32,9 +32,9 @@ pub struct Turn {
     pub tables: BTreeSet<TableId>,
     /// The job that it belongs to.
     pub job: Option<JobNumber>,
-    /// Set for a reservation, which is never granted: the writers that arrived after this log index wait until it ends.
+    /// Set for a reservation, which is never granted: the writers that arrived later wait until it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reserved_at: Option<u64>,
+    pub reserved_at: Option<Arrival>,
 }
 
 /// A change to the queue. Repeating one has no further effect.
@@ -91,7 +91,7 @@ impl State {
 
     /// Whether a writer that arrived earlier has reserved the table.
     #[must_use]
-    pub fn is_reserved_before(&self, table: &TableId, arrival: u64) -> bool {
+    pub fn is_reserved_before(&self, table: &TableId, arrival: Arrival) -> bool {
         self.turns_and_reservations().any(|turn| {
             turn.reserved_at.is_some_and(|reserved| reserved < arrival)
                 && turn.tables.contains(table)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidegate_change::TableVersion;
 use tidegate_cluster::format::PROTOCOL;
 use tidegate_cluster::metadata::{
-    Entry, JobChange, Passage, Ticket, Turn, TurnChange, WriterPlace,
+    Arrival, Entry, JobChange, Passage, Ticket, Turn, TurnChange, WriterPlace,
 };
 
 use crate::actions::Successors;
@@ -80,7 +80,7 @@ impl World {
             }
         }
         self.state.jobs.active(JOB)?;
-        let mut later = WriterPlace::of_edit(&table, JOB.0, None);
+        let mut later = WriterPlace::of_edit(&table, Arrival::of_job(JOB), None);
         if self.state.job_ahead(&later).is_none() {
             return Some("an edit may pass a job");
         }

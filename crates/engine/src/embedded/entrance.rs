@@ -10,9 +10,9 @@ use tidegate_apply::SourceFile;
 use tidegate_apply::job::Activity;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::coordinator::PASSING_BYTES_MAX;
-use tidegate_cluster::metadata::{JobNumber, TableId};
+use tidegate_cluster::metadata::{Passage, TableId};
 use tidegate_cluster::{BatchRequest, Cancellation, JobRun, MemoryShare};
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::OwnedMutexGuard;
 
 use super::Embedded;
 use crate::batches::Records;
@@ -25,35 +25,8 @@ use crate::monitoring::BatchTimer;
 pub struct Entrance {
     pub records: Records,
     /// Batches of one table run in the order of their arrival, and hold no memory while they wait.
-    queues: Mutex<BTreeMap<TableId, TableQueue>>,
+    queues: Mutex<BTreeMap<TableId, Arc<tokio::sync::Mutex<()>>>>,
     closed: Cancellation,
-}
-
-/// The batches of one table that have no job.
-#[derive(Clone, Debug, Default)]
-struct TableQueue {
-    lock: Arc<tokio::sync::Mutex<()>>,
-    /// The log index at which the latest holder of the lock arrived.
-    holder_arrival: watch::Sender<u64>,
-}
-
-impl TableQueue {
-    async fn enter(&self, arrival: u64) -> OwnedMutexGuard<()> {
-        let guard = Arc::clone(&self.lock).lock_owned().await;
-        self.holder_arrival.send_replace(arrival);
-        guard
-    }
-
-    /// Waits for the batches that arrived before a job. The job stays out of the queue, because later batches either pass
-    /// it or wait for it there.
-    async fn follow_earlier_batches(&self, job: JobNumber) {
-        let mut arrivals = self.holder_arrival.subscribe();
-        tokio::select! {
-            biased;
-            _ = self.lock.lock() => {}
-            _ = arrivals.wait_for(|arrival| *arrival >= job.0) => {}
-        }
-    }
 }
 
 /// Who submits a batch.
@@ -82,10 +55,10 @@ impl Entrance {
         drop(self.closed.guard(pending::<Result<()>>()).await);
     }
 
-    fn queue_of(&self, table: &TableId) -> TableQueue {
+    fn queue_of(&self, table: &TableId) -> Arc<tokio::sync::Mutex<()>> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        queues.retain(|_, queue| Arc::strong_count(&queue.lock) > 1);
-        queues.entry(table.clone()).or_default().clone()
+        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        Arc::clone(queues.entry(table.clone()).or_default())
     }
 
     /// Completes when a batch must stop waiting.
@@ -109,11 +82,17 @@ struct Share<'a> {
     origin: Origin<'a>,
     demand: Demand,
     grant: Mutex<Option<Grant>>,
+    /// Its places at the head of its tables' queues.
+    queues: Mutex<Vec<OwnedMutexGuard<()>>>,
 }
 
 impl Share<'_> {
     fn grant(&self) -> MutexGuard<'_, Option<Grant>> {
         self.grant.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn queues(&self) -> MutexGuard<'_, Vec<OwnedMutexGuard<()>>> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn unless_interrupted<T>(&self, wait: impl Future<Output = Result<T>>) -> Result<T> {
@@ -142,6 +121,10 @@ impl MemoryShare for Share<'_> {
         *self.grant() = None;
     }
 
+    fn leave_queue(&self) {
+        self.queues().clear();
+    }
+
     fn interrupted(&self) -> BoxFuture<'_, Error> {
         Box::pin(self.embedded.entrance.interruption(self.origin))
     }
@@ -167,15 +150,18 @@ impl Embedded {
                 origin,
                 demand: self.demand(&requests, origin),
                 grant: Mutex::default(),
+                queues: Mutex::default(),
             };
             let admitted = self.admit(&requests, &share).await;
             let time = |request| BatchTimer::attach(request, &self.options.clock);
             let timers: Vec<_> = requests.iter_mut().map(time).collect();
             let results = match admitted {
-                Ok(_tables) => {
+                Ok(queues) => {
+                    *share.queues() = queues;
                     tracked.iter().for_each(Tracked::start);
                     let results = self.execute(&requests, &share).await;
                     share.release();
+                    share.leave_queue();
                     results
                 }
                 Err(error) => {
@@ -202,6 +188,24 @@ impl Embedded {
         })
     }
 
+    /// Runs work that reads a table before it writes, or that commits several times, at one place among the table's jobs.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or those of the work.
+    pub fn in_order<'a, T: Send + 'a>(
+        &'a self,
+        table: &'a str,
+        passage: Passage,
+        work: BoxFuture<'a, Result<T>>,
+    ) -> BoxFuture<'a, Result<T>> {
+        Box::pin(async move {
+            let (id, _) = self.coordinator.table_named(table).await?;
+            let queued = self.entrance.queue_of(&id).lock_owned();
+            let queued = Box::pin(async { drop(Activity::wait_for_table(queued).await) });
+            self.coordinator.in_order(&id, passage, queued, work).await
+        })
+    }
+
     /// Waits for the tables, then for a turn and a share of memory.
     async fn admit(
         &self,
@@ -211,20 +215,14 @@ impl Embedded {
         let waiting = share.unless_interrupted(async {
             // ORDER: tables are taken by ascending id and before memory, so batches cannot deadlock.
             let ids: BTreeSet<_> = requests.iter().flat_map(|r| &r.table_id).collect();
-            // A job must not wait for a batch of several tables, which may be waiting for a later writer of another.
-            let arrival = match requests {
-                [only] => only.arrival.unwrap_or_default(),
-                _ => u64::MAX,
-            };
             let mut tables = Vec::new();
             for id in ids {
-                let queue = self.entrance.queue_of(id);
-                match JobRun::current() {
-                    Some(run) => {
-                        Activity::wait_for_table(queue.follow_earlier_batches(run.job)).await;
-                    }
-                    None => tables.push(Activity::wait_for_table(queue.enter(arrival)).await),
-                }
+                let queued = self.entrance.queue_of(id).lock_owned();
+                tables.push(Activity::wait_for_table(queued).await);
+            }
+            // A job only follows the batches before it. Its coordinator decides which later ones may pass.
+            if JobRun::current().is_some() {
+                tables.clear();
             }
             share.acquire().await?;
             Ok(tables)

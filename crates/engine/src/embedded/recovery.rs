@@ -8,6 +8,7 @@ use serde::Serialize;
 use tidegate_change::{BatchResult, Code, Error, Result, TableVersion};
 use tidegate_cluster::catalog::Catalog;
 use tidegate_cluster::coordinator::is_undone;
+use tidegate_cluster::metadata::Passage;
 use tidegate_cluster::{Restored, Stores};
 use tidegate_delta::DeltaLog;
 use tidegate_query::LoggedBatch;
@@ -83,7 +84,8 @@ impl Embedded {
         version: TableVersion,
     ) -> BoxFuture<'a, Result<Restored>> {
         Box::pin(async move {
-            let restored = self.coordinator.restore(table, version).await;
+            let restore = self.coordinator.restore(table, version);
+            let restored = self.in_order(table, Passage::Edit, restore).await;
             self.after_commit(table).await;
             restored
         })

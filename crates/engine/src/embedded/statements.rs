@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_apply::edit::RowEditor;
 use tidegate_change::{BatchResult, Digest, Error, Result, TableSpec};
+use tidegate_cluster::metadata::Passage;
 
 use crate::embedded::apply::{ApplyOptions, IdentifiedBatch, Submission};
 use crate::embedded::host_node::HostNode;
@@ -40,6 +41,18 @@ impl Embedded {
             edit.editor.replacement().map_or(Ok(()), check_spec)?;
             self.run(&self.batch_of(table, edit).await?).await
         })
+    }
+
+    /// Runs a statement that commits more than once, so that no later job comes between its commits.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or those of the statement.
+    pub fn as_one_statement<'a, T: Send + 'a>(
+        &'a self,
+        table: &'a str,
+        statement: BoxFuture<'a, Result<T>>,
+    ) -> BoxFuture<'a, Result<T>> {
+        self.in_order(table, Passage::Edit, statement)
     }
 
     /// Creates the table that the editor defines. Version 0 has its rows, and a failure leaves no table.

@@ -16,7 +16,7 @@ use tidegate_apply::{Limits, VerifyWork};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::format::Feature;
-use tidegate_cluster::metadata::{NodeId, Scrub};
+use tidegate_cluster::metadata::{NodeId, Passage, Scrub};
 use tidegate_rpc::v1;
 
 use self::consumers::Consumer;
@@ -181,7 +181,10 @@ impl Embedded {
         order: &'a Order,
     ) -> BoxFuture<'a, Result<Value>> {
         Box::pin(async move {
-            let (work, examined) = (self.latest(table).await?, Examined::default());
+            // An earlier job may still bring the keys, even if they were erased before.
+            let latest = Box::pin(self.latest(table));
+            let work = self.in_order(table, Passage::None, latest).await?;
+            let examined = Examined::default();
             let estimate = Box::pin(erasure::estimate(&work, &order.selection, &examined)).await?;
             let mut receipt = Receipt::new(table, order, &estimate);
             let (before, reader) = (Erasures::of(&work.snapshot)?, self.current_reader().await?);

@@ -8,7 +8,7 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::limits::NAME_BYTES_MAX;
-use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, WORK_BYTES_MAX};
+use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, Passage, WORK_BYTES_MAX};
 use tidegate_engine::VerifyOptions;
 use tidegate_engine::export::{Export, ExportPieces};
 use tidegate_engine::memory::Demand;
@@ -63,7 +63,15 @@ pub(crate) async fn start(
         Some(Work::Verify(_)) => JobType::Verify,
         Some(Work::Erase(erasure)) => {
             let erasure = std::mem::take(erasure);
-            let order = serving.embedded.order_erasure(&asked.table, &erasure);
+            let embedded = &serving.embedded;
+            let mut order = embedded.order_erasure(&asked.table, &erasure);
+            // A condition must see the rows of earlier jobs. It may identify a person, so it cannot wait in the job.
+            let is_known = embedded
+                .member()
+                .with_state(|state| state.jobs.named(&id).is_some());
+            if !erasure.condition.is_empty() && !is_known {
+                order = embedded.in_order(&asked.table, Passage::None, order);
+            }
             basis = serde_json::json!(order.await?).to_string();
             JobType::Erase
         }

@@ -1,7 +1,8 @@
 //! What an unfinished job waits for, as far as the replicated state shows. Pure.
 
 use tidegate_cluster::metadata::{
-    CommitKind, Job, JobNumber, JobOutage, JobType, NodeId, Passage, State, TableId, WriterPlace,
+    Arrival, CommitKind, Job, JobNumber, JobOutage, JobType, NodeId, Passage, State, TableId,
+    WriterPlace,
 };
 
 /// Why a job is not making progress.
@@ -33,7 +34,11 @@ impl<'a> Wait<'a> {
         if let Some(outage) = &job.outage {
             return Some(Self::Outage(outage));
         }
-        let mut place = WriterPlace::of_edit(&job.request.table, job.number.0, Some(job.number));
+        let mut place = WriterPlace::of_edit(
+            &job.request.table,
+            Arrival::of_job(job.number),
+            Some(job.number),
+        );
         if job.request.kind == JobType::Batch {
             place.passage = Passage::Queued;
         }

@@ -57,7 +57,13 @@ pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome
     if let DmlKind::Merge(merge) = &mut statement.kind {
         merge.evolves_schema |= context.session.flag(EVOLVES_SCHEMA) == Some(true);
         if merge.evolves_schema {
-            evolution::evolve(context, &table, merge).boxed().await?;
+            let merge = merge.clone();
+            let commits = async {
+                evolution::evolve(context, &table, &merge).boxed().await?;
+                edit(context, &table, statement).await
+            };
+            let writer = context.engine.host.writer().await?;
+            return writer.as_one_statement(&table, commits.boxed()).await;
         }
     }
     edit(context, &table, statement).await

@@ -9,7 +9,7 @@ use tidegate_delta::names;
 use super::rules::OrderEffect;
 use crate::coordinator::references::attempt_of_commit;
 use crate::coordinator::watermark::domain;
-use crate::coordinator::{compaction, sources};
+use crate::coordinator::{compaction, marks, sources};
 use crate::metadata::JobNumber;
 
 /// The domain of [`PassingNote`]. Only the commit that sets it is read.
@@ -57,6 +57,7 @@ impl Change {
             Action::Domain(domain) => {
                 domain.domain == LastingWarnings::DOMAIN
                     || domain.domain.starts_with(sources::domains::PREFIX)
+                    || domain.domain.starts_with(marks::BATCHES_PREFIX)
             }
             other => matches!(other, Action::CommitInfo(_)),
         };

@@ -69,12 +69,7 @@ impl Coordinator {
     ) -> Result<Clearance> {
         let request = batch.request;
         let consensus = &self.parts.consensus;
-        let is_alone = {
-            let state = consensus.known_state();
-            state.writing_jobs(&batch.id).count() == 0
-                && !state.is_reserved_before(&batch.id, batch.arrival)
-        };
-        if request.dry_run || is_alone {
+        if request.dry_run || !consensus.known_state().has_order(&batch.id, batch.arrival) {
             return Ok(Clearance::Free);
         }
         let passage = if JobRun::current().is_some() {
@@ -116,16 +111,16 @@ impl Coordinator {
             .parts
             .consensus
             .known_state()
-            .unpassed_jobs(open.id, batch.arrival);
+            .unpassed_jobs(open.id, batch.arrival.index);
         if !unpassed.is_empty() {
             let pass = JobChange::Pass {
                 table: open.id.clone(),
-                arrival: batch.arrival,
+                arrival: batch.arrival.index,
             };
             self.require(&open.table.name, Entry::Job(pass)).await?;
         }
         let note = PassingNote {
-            arrival: batch.arrival,
+            arrival: batch.arrival.index,
             now_ms,
             bytes: batch.input_bytes().unwrap_or_default(),
             shape: manifest.shape,

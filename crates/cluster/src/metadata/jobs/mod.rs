@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{BatchId, Code, Digest, Error, TableVersion};
 
 pub use change::JobChange;
-pub use order::{JobOrder, Passable, Passage, WriterPlace};
+pub use order::{Arrival, JobOrder, Passable, Passage, WriterPlace};
 
 use super::{Attempt, CommitKind, Epoch, Refusal, State, TableId};
 

@@ -43,9 +43,9 @@ impl JobOrder {
 /// How a writer relates to the batch jobs that were submitted before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Passage {
-    /// A batch that waits for all of them.
+    /// A batch or an erasure that waits for all of them.
     None,
-    /// A statement, spec change, restore or erasure. It waits for all of them, unless they wait for the end of an outage.
+    /// A statement, spec change or restore. It waits for all of them, unless they wait for the end of an outage.
     Edit,
     /// A batch that is not replayed, and whose result does not depend on its order. It may commit between them.
     Between,
@@ -57,13 +57,35 @@ pub enum Passage {
     Queued,
 }
 
+/// When a writer was submitted. The default is before everything.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct Arrival {
+    /// The jobs up to this log index were submitted before it.
+    pub index: u64,
+    /// Orders the writers of one node that have the same index.
+    pub serial: u64,
+}
+
+impl Arrival {
+    /// That of a job.
+    #[must_use]
+    pub fn of_job(job: JobNumber) -> Self {
+        Self {
+            index: job.0,
+            serial: 0,
+        }
+    }
+}
+
 /// A writer's place among the jobs of its table.
 #[derive(Clone, Debug)]
 pub struct WriterPlace {
     /// The table.
     pub table: TableId,
-    /// The jobs up to this log index were submitted before it.
-    pub arrival: u64,
+    /// When it was submitted.
+    pub arrival: Arrival,
     /// Its own job.
     pub job: Option<JobNumber>,
     /// Its batch id. A job with the same id is the same batch.
@@ -77,10 +99,10 @@ pub struct WriterPlace {
 impl WriterPlace {
     /// The place of a writer without a batch.
     #[must_use]
-    pub fn of_edit(table: &TableId, arrival: u64, job: Option<JobNumber>) -> Self {
+    pub fn of_edit(table: &TableId, arrival: Arrival, job: Option<JobNumber>) -> Self {
         Self {
             table: table.clone(),
-            arrival: job.map_or(arrival, |job| job.0),
+            arrival,
             job,
             batch_id: None,
             sources: BTreeSet::new(),
@@ -91,7 +113,7 @@ impl WriterPlace {
     /// The place of a compaction. It changes no row, so it waits only for a branch, whose commit would undo it.
     #[must_use]
     pub fn of_compaction(table: &TableId) -> Self {
-        Self::of_edit(table, 0, None)
+        Self::of_edit(table, Arrival::default(), None)
     }
 
     /// The place of a commit that changes nothing of a branch, such as a warning. It waits for no job.
@@ -155,6 +177,12 @@ impl State {
         first.outage.as_deref()
     }
 
+    /// Whether a writer may have to keep its order with a job, or with a writer that has waited for one.
+    #[must_use]
+    pub fn has_order(&self, table: &TableId, arrival: Arrival) -> bool {
+        self.writing_jobs(table).next().is_some() || self.is_reserved_before(table, arrival)
+    }
+
     /// Whether a writer must wait, for a job or for an earlier writer that has waited for one.
     #[must_use]
     pub fn must_wait(&self, writer: &WriterPlace) -> bool {
@@ -176,7 +204,8 @@ impl State {
     pub fn job_ahead(&self, writer: &WriterPlace) -> Option<&Arc<Job>> {
         let ahead = || {
             self.writing_jobs(&writer.table).filter(|job| {
-                let is_ahead = job.number.0 <= writer.arrival || self.branch_of(job).is_some();
+                let is_ahead =
+                    job.number.0 <= writer.arrival.index || self.branch_of(job).is_some();
                 is_ahead && !writer.is_same_work(job)
             })
         };

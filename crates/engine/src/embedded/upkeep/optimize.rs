@@ -123,13 +123,15 @@ impl Embedded {
                     false => CompactionScope::Asked,
                 };
                 bounds.batches_before = since.filter(|_| !full);
-                let _turn = self.scheduling.long_job(self.jobs_at_once()).await;
-                let has_batch_job = self.member().with_state(|state| {
-                    let named = state.table_named(table);
-                    named.is_some_and(|(id, _)| state.passing_key(id).is_some())
-                });
+                self.coordinator.wait_for_branch(table).await?;
+                let turn = self.scheduling.long_job(self.jobs_at_once()).await;
+                let has_batch_job = self.has_batch_job(table);
                 let finished = match self.begin_compaction(table, scope, bounds).await {
-                    Ok(Some(job)) => self.finish_compaction(job).await,
+                    Ok(Some(job)) => {
+                        // Its commit may wait for a batch job, which must not stop the compaction of other tables.
+                        let _turn = (!self.has_batch_job(table)).then_some(turn);
+                        self.finish_compaction(job).await
+                    }
                     Ok(None) => {
                         self.publish(table).await;
                         return Ok(Optimized::of(table, version, &counts));
@@ -188,6 +190,13 @@ impl Embedded {
             let compacted = self.coordinator.finish_compaction(job).await?;
             self.note_heads();
             Ok(compacted)
+        })
+    }
+
+    fn has_batch_job(&self, table: &str) -> bool {
+        self.member().with_state(|state| {
+            let named = state.table_named(table);
+            named.is_some_and(|(id, _)| state.passing_key(id).is_some())
         })
     }
 
