@@ -164,10 +164,11 @@ def test_a_job_replays_its_stream_after_maintenance_and_a_restart(paused_worker,
     inputs = list(root.glob("_tidegate/inputs/*"))
     assert len(inputs) == len(streamed) and not any(b"excluded" in path.read_bytes() for path in inputs)
 
+    assert run.node.json("job", "show", job)["finished_at"] is None
     stop(run.node)
     run.node = run.cluster.start(0, "--roles", "meta,coordinator")
     [finished] = run.finish(job)
-    assert finished["takeovers"] == 1 and "REORDERED" not in json.dumps(finished)
+    assert finished["state"] == "succeeded" and "REORDERED" not in json.dumps(finished)
     run.upload("t", [delete(49, 2)])
     run.node.run("vacuum", "t")
     expected = {key: (streamed[key], None) if key in streamed else ("job", 7) for key in range(49)}

@@ -27,6 +27,6 @@ def test_an_upload_names_the_job_that_it_waits_for(aws, serve, eventually):
         waiting = threads.submit(node.json, "batch", "wait", "t", "upload")
         reason = eventually(lambda: node.json("batch", "show", "t", "upload").get("waiting_for"))
         is_released.set()
-    assert reason == f"its table, which the erase job {job} is writing"
+    assert reason == f"the earlier job {job}"
     assert waiting.result()["inserted"] == 1
     assert values(node) == {2: "b", 3: "c"}
