@@ -1,7 +1,7 @@
 //! The memory pool as one sort sees it.
 //!
 //! DataFusion's sort fills the pool, and then merges its batches in order to spill them. That merge takes over batches that are
-//! already in memory, but reserves them anew, and cannot spill. Refusing it would fail the sort as it is about to free memory.
+//! already in memory, but reserves them again, and cannot spill. Refusing it would fail the sort as it is about to free memory.
 
 use std::fmt;
 use std::sync::Arc;

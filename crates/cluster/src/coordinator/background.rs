@@ -213,7 +213,7 @@ impl Background {
         locked(&self.damaged).insert(id.clone());
     }
 
-    /// Whether a job found the table's index damaged; the caller makes it anew.
+    /// Whether a job found the table's index damaged; the caller rebuilds it.
     pub(super) fn take_damaged(&self, id: &TableId) -> bool {
         locked(&self.damaged).remove(id)
     }

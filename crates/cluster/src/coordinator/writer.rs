@@ -207,7 +207,7 @@ impl<'a> Writer<'a> {
             let job = state.job_ahead(place).or_else(first_job).cloned();
             if let Some(job) = job.filter(|job| Some(job.number) != place.job) {
                 let request = &job.request;
-                // A batch without a job needs the workers too, and its caller is told at once that there are none.
+                // A batch without a job needs the workers too, so it fails immediately if there are none.
                 if place.job.is_none()
                     && place.passage != Passage::Edit
                     && let Some(outage) = state.batch_outage(&place.table)

@@ -390,11 +390,9 @@ impl Pool for JobPool {
 
     async fn fetch(&self, worker: &Peer, what: Fetched) -> Called<Rows> {
         let seat = Seat::from(worker);
-        let (link, secret, mut left) = (
-            self.link(&seat)?,
-            self.secret,
-            Box::pin(self.given_up(&seat)),
-        );
+        let link = self.link(&seat)?;
+        let secret = self.secret;
+        let mut left = Box::pin(self.given_up(&seat));
         let rows = tokio::select! {
             rows = link.fetch(Fetch { secret, what }) => rows?,
             left = &mut left => return Err(left),

@@ -54,7 +54,7 @@ fn evolved(stored: &ResolvedSpec, merge: &Merge, source: &Schema) -> Result<Tabl
     for field in source
         .fields()
         .iter()
-        .filter(|own| is_assigned(merge, own, stored))
+        .filter(|field| is_assigned(merge, field, stored))
     {
         let data_type = stored_type(field.data_type());
         match columns

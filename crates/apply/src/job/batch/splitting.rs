@@ -141,9 +141,10 @@ async fn outlines(
     let mut remote = job.run_all(remote.collect()).await?.into_iter();
     let mut outlines = Vec::with_capacity(sources.len());
     for source in sources {
-        let outcome = match is_here(source) {
-            true => Some(job.run_here(task(source)).await?),
-            false => remote.next(),
+        let outcome = if is_here(source) {
+            Some(job.run_here(task(source)).await?)
+        } else {
+            remote.next()
         };
         let Some(Outcome::Outline(outline)) = outcome else {
             return Err(unexpected());
