@@ -96,7 +96,8 @@ pub trait Pool: Debug + Send + Sync {
     /// Bytes of input that are worth one more worker.
     fn bytes_per_worker(&self) -> u64;
 
-    /// Whether all workers can run the tasks of sweeps and verifications, and write the files of exports.
+    /// Whether all workers can run the tasks of sweeps and verifications, write the files of exports, and read with
+    /// only their own sources' deliveries.
     fn divides_scans(&self) -> bool {
         true
     }

@@ -41,6 +41,17 @@ pub(super) struct Reads {
     pub splitters: Splitters,
 }
 
+/// The spec without the deliveries of other tasks' sources, which would make a batch's traffic quadratic in its files.
+fn narrowed_spec(spec: &ReadSpec, sources: &[TaskSource]) -> Option<ReadSpec> {
+    let numbers = sources.iter().map(|source| source.number);
+    let first = numbers.clone().min()?;
+    let deliveries = spec.deliveries.for_sources(first..=numbers.max()?)?;
+    Some(ReadSpec {
+        deliveries,
+        ..spec.clone()
+    })
+}
+
 impl Reads {
     /// Reads all sources until their columns are known. Returns the quarantined events too.
     ///
@@ -78,9 +89,11 @@ impl Reads {
                 splitters: Splitters::default(),
             });
             let partitioning = partitioning.map(Arc::new);
-            let task = |sources| {
+            let may_narrow = job.divides_scans();
+            let task = |sources: Vec<TaskSource>| {
+                let narrowed = may_narrow.then(|| narrowed_spec(&spec, &sources)).flatten();
                 Task::Read(ReadTask {
-                    spec: Arc::clone(&spec),
+                    spec: narrowed.map_or_else(|| Arc::clone(&spec), Arc::new),
                     sources,
                     partitioning: partitioning.clone(),
                 })

@@ -112,6 +112,11 @@ impl Job {
         }
     }
 
+    /// [`Pool::divides_scans`]; false without workers.
+    pub(super) fn divides_scans(&self) -> bool {
+        self.pool.as_ref().is_some_and(|pool| pool.divides_scans())
+    }
+
     /// The same job on a committed version of a table.
     pub(super) fn on(mut self, table: &JobTable) -> Self {
         self.table_at = self.pool.as_ref().map(|_| Arc::new(TableAt::of(table)));

@@ -17,6 +17,7 @@ mod stored;
 pub(crate) mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BinaryBuilder};
@@ -37,6 +38,9 @@ use crate::work::Work;
 pub(crate) struct Deliveries {
     /// The name id of each source. Empty unless the table is an append table.
     names: Vec<u64>,
+    /// The number of the source that `names` starts with.
+    #[serde(default)]
+    first_source: u32,
     /// By name id: record numbers at which checksums are split, for comparison with earlier files.
     cuts: BTreeMap<u64, BTreeSet<u64>>,
     /// By source.
@@ -75,9 +79,34 @@ impl Deliveries {
         Ok(Self {
             cuts: cuts.collect(),
             names,
+            first_source: 0,
             salts: BTreeMap::new(),
             former_columns: work.snapshot.domain(identity::DOMAIN)?,
             known: Arc::new(known),
+        })
+    }
+
+    fn name(&self, source: u32) -> Option<&u64> {
+        let position = source.checked_sub(self.first_source)?;
+        self.names.get(position as usize)
+    }
+
+    /// The part that a reader of these sources needs; None unless the table is an append table.
+    pub(crate) fn for_sources(&self, sources: RangeInclusive<u32>) -> Option<Self> {
+        let names = sources.clone().map(|source| self.name(source).copied());
+        let names: Vec<u64> = names.collect::<Option<_>>()?;
+        let cuts = names
+            .iter()
+            .filter_map(|name| Some((*name, self.cuts.get(name)?.clone())));
+        let salts = self.salts.range(sources.clone());
+        let salts = salts.map(|(source, salts)| (*source, salts.clone()));
+        Some(Self {
+            cuts: cuts.collect(),
+            names,
+            first_source: *sources.start(),
+            salts: salts.collect(),
+            former_columns: self.former_columns.clone(),
+            known: Arc::default(),
         })
     }
 
@@ -88,7 +117,7 @@ impl Deliveries {
         keys: &mut [ArrayRef],
         fingerprint: &mut Fingerprint,
     ) {
-        let (Some(name), [keys]) = (self.names.get(source as usize), keys) else {
+        let (Some(name), [keys]) = (self.name(source), keys) else {
             return;
         };
         let Some(unsalted) = keys.as_binary_opt::<i32>() else {
@@ -124,7 +153,7 @@ impl Deliveries {
         // Shorter files first, so that a longer one in the same batch can extend them.
         files.sort_by_key(|(source, file)| (file.end(), *source));
         for (source, file) in files.iter().filter(|(_, file)| file.end() > 0) {
-            let Some(name) = self.names.get(*source as usize) else {
+            let Some(name) = self.name(*source) else {
                 continue;
             };
             let history = histories.entry(*name);
