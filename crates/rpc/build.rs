@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .btree_map(".")
+        .enum_attribute(".tidegate.v1.SubmitJobRequest.work", "#[non_exhaustive]")
         .compile_fds(descriptors)?;
     Ok(())
 }

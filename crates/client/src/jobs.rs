@@ -31,17 +31,32 @@ impl Client {
         work: Work,
         job_id: Option<&str>,
     ) -> Result<v1::Job> {
+        self.submit_job(table, work.into(), job_id).await
+    }
+
+    /// Like [`Self::start_job`], with further kinds of work.
+    ///
+    /// # Errors
+    /// As [`Self::start_job`].
+    pub async fn submit_job(
+        &self,
+        table: &str,
+        work: v1::submit_job_request::Work,
+        job_id: Option<&str>,
+    ) -> Result<v1::Job> {
         let generated = || format!("job-{:016x}", self.options.random.next_u64());
-        let message = v1::StartJobRequest {
+        let message = v1::SubmitJobRequest {
             table: table.to_owned(),
             job_id: job_id.map_or_else(generated, str::to_owned),
             work: Some(work),
         };
         let message = &message;
         let response = self.call(Repeat::Always, |channel| async move {
-            JobServiceClient::new(channel)
-                .start_job(self.request(message.clone()))
-                .await
+            let mut service = JobServiceClient::new(channel);
+            match message.to_start_request() {
+                Some(start) => service.start_job(self.request(start)).await,
+                None => service.submit_job(self.request(message.clone())).await,
+            }
         });
         job_in(response.await?.into_inner().job)
     }

@@ -1,6 +1,6 @@
 //! The two forms of an erasure's request. One without options uses the form that every release accepts.
 
-use crate::v1::start_job_request::Work;
+use crate::v1::submit_job_request::Work;
 use crate::v1::{Erasure, ErasureJob};
 
 impl ErasureJob {

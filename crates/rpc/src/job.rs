@@ -1,14 +1,60 @@
-//! The states of jobs, and the headers that concern them.
+//! The requests and states of jobs, and the headers that concern them.
 
 use serde_json::{Value, json};
 
-use crate::v1::{JobActivity, JobRetry, JobState};
+use crate::v1::start_job_request::Work as StartWork;
+use crate::v1::submit_job_request::Work;
+use crate::v1::{JobActivity, JobRetry, JobState, StartJobRequest, SubmitJobRequest};
 
 /// On a retry: the milliseconds since the first attempt. A job that was cancelled in that time is not submitted again.
 pub const RETRY_HEADER: &str = "tidegate-retry-ms";
 
 /// On `WatchBatch`: the watch continues while the batch's job waits for the end of an outage, instead of reporting it.
 pub const WAIT_HEADER: &str = "tidegate-wait-through-outages";
+
+impl From<StartWork> for Work {
+    fn from(work: StartWork) -> Self {
+        match work {
+            StartWork::Optimize(job) => Self::Optimize(job),
+            StartWork::Vacuum(job) => Self::Vacuum(job),
+            StartWork::Verify(job) => Self::Verify(job),
+            StartWork::Export(job) => Self::Export(job),
+            StartWork::Alter(job) => Self::Alter(job),
+            StartWork::Erase(job) => Self::Erase(job),
+        }
+    }
+}
+
+impl From<StartJobRequest> for SubmitJobRequest {
+    fn from(request: StartJobRequest) -> Self {
+        Self {
+            table: request.table,
+            job_id: request.job_id,
+            work: request.work.map(Work::from),
+        }
+    }
+}
+
+impl SubmitJobRequest {
+    /// The same request for `StartJob`, which older nodes have too. None if that lacks this kind of work.
+    #[must_use]
+    pub fn to_start_request(&self) -> Option<StartJobRequest> {
+        let work = match self.work.clone()? {
+            Work::Optimize(job) => StartWork::Optimize(job),
+            Work::Vacuum(job) => StartWork::Vacuum(job),
+            Work::Verify(job) => StartWork::Verify(job),
+            Work::Export(job) => StartWork::Export(job),
+            Work::Alter(job) => StartWork::Alter(job),
+            Work::Erase(job) => StartWork::Erase(job),
+            Work::EraseWith(_) | Work::AllowColumn(_) => return None,
+        };
+        Some(StartJobRequest {
+            table: self.table.clone(),
+            job_id: self.job_id.clone(),
+            work: Some(work),
+        })
+    }
+}
 
 /// A state as the command line and the console name it.
 #[must_use]

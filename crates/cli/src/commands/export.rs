@@ -4,7 +4,7 @@ use clap::Args;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_client::flight::ExportRequest;
 use tidegate_client::v1;
-use tidegate_client::v1::start_job_request::Work;
+use tidegate_client::v1::submit_job_request::Work;
 
 use super::job::Detach;
 use super::read::signed_version;

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_change::{Error, Result};
 use tidegate_client::v1::job::Result as Done;
-use tidegate_client::v1::start_job_request::Work;
+use tidegate_client::v1::submit_job_request::Work;
 use tidegate_client::{job_activity_json, job_state_word, result_from, timestamp_ms, v1};
 
 use super::apply::span;
@@ -79,7 +79,7 @@ impl Detach {
         show(
             context,
             client
-                .start_job(table, work, self.job_id.as_deref())
+                .submit_job(table, work, self.job_id.as_deref())
                 .await?,
         )
     }

@@ -4,7 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use tidegate_change::{Code, Error, Result, json};
 use tidegate_client::v1;
-use tidegate_client::v1::start_job_request::Work;
+use tidegate_client::v1::submit_job_request::Work;
 use tidegate_server::TableCheck;
 
 use super::job::Detach;

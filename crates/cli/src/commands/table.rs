@@ -10,7 +10,7 @@ use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{BatchId, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::v1;
 use tidegate_client::v1::column_change::Change;
-use tidegate_client::v1::start_job_request::Work;
+use tidegate_client::v1::submit_job_request::Work;
 use tidegate_server::{HistoryLine, with_column_change};
 
 use super::{connect, hide, sources, warnings};
@@ -227,13 +227,10 @@ fn column_change(arguments: &AlterArguments) -> v1::ColumnChange {
         ([name, to], ..) => (name.clone(), Change::RenameTo(to.clone())),
         (_, [name, type_name], _) => (name.clone(), Change::AddType(type_name.clone())),
         (.., [name, text]) => (name.clone(), Change::SetDefault(text.clone())),
-        _ => match &arguments.allow_column {
-            Some(name) => (name.clone(), Change::Allow(true)),
-            None => (
-                arguments.drop_column.clone().unwrap_or_default(),
-                Change::Drop(true),
-            ),
-        },
+        _ => (
+            arguments.drop_column.clone().unwrap_or_default(),
+            Change::Drop(true),
+        ),
     };
     v1::ColumnChange {
         name,
@@ -248,16 +245,17 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
         arguments.file.as_deref().map(read_spec_text).transpose()?,
         column_change(arguments),
     );
-    let work = Work::Alter(match &given {
-        Some((_, text)) => v1::AlterJob {
+    let work = match (&given, &arguments.allow_column) {
+        (Some((_, text)), _) => Work::Alter(v1::AlterJob {
             spec: text.clone(),
             column: None,
-        },
-        None => v1::AlterJob {
+        }),
+        (None, Some(name)) => Work::AllowColumn(name.clone()),
+        (None, None) => Work::Alter(v1::AlterJob {
             spec: String::new(),
             column: Some(column.clone()),
-        },
-    });
+        }),
+    };
     if arguments.detach.no_wait {
         return arguments
             .detach
@@ -269,7 +267,7 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
     }
     // A spec that is derived here would undo an alter that is still queued.
     if let Some(client) = context.node()? {
-        match client.start_job(table, work, None).await {
+        match client.submit_job(table, work, None).await {
             // The cluster has no jobs yet.
             Err(error) if error.code() == Code::Unsupported => {}
             started => {
@@ -286,7 +284,15 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
             }
         }
     }
-    let spec = with_column_change(&backend.describe_table(table).await?.spec, &column)?;
+    let stored = backend.describe_table(table).await?.spec;
+    let spec = match &arguments.allow_column {
+        Some(name) => {
+            let mut spec = stored.spec;
+            spec.allow(name);
+            spec
+        }
+        None => with_column_change(&stored, &column)?,
+    };
     let text = spec.to_json()?;
     backend.alter_table(table, spec, &text).await.map(Some)
 }

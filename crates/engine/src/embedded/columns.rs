@@ -37,12 +37,7 @@ pub fn with_column_change(
                 ..column.clone()
             }))
         }
-        Some(Change::Allow(true)) => {
-            let mut spec = stored.spec.clone();
-            spec.allow(name);
-            Ok(spec)
-        }
-        Some(Change::Drop(false) | Change::Allow(false)) | None => Err(Error::new(
+        Some(Change::Drop(false)) | None => Err(Error::new(
             Code::InvalidArgument,
             "column: expected a change",
         )),

@@ -84,6 +84,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
 
         ("MaintenanceService", "Optimize" | "Vacuum" | "Verify" | "VerifyErasures") => MAINTAIN,
         ("JobService", "StartJob") => Custom(start_job),
+        ("JobService", "SubmitJob") => Custom(submit_job),
         ("JobService", "GetJob" | "ListJobs" | "CancelJob") => Authenticated,
         ("MaintenanceService", "ExplainKey") => READ,
         ("MaintenanceService", "ReplayRejects") => WRITE,
@@ -147,17 +148,28 @@ fn create_table(caller: &Caller, message: &[u8]) -> Result<()> {
     }
 }
 
-/// A job needs what the RPC for the same work needs. An export also copies rows.
 fn start_job(caller: &Caller, message: &[u8]) -> Result<()> {
-    use tidegate_rpc::v1::start_job_request::Work;
-    let tidegate_rpc::v1::StartJobRequest { table, work, .. } = first_field(message)?;
+    require_for_job(
+        caller,
+        first_field::<tidegate_rpc::v1::StartJobRequest>(message)?.into(),
+    )
+}
+
+fn submit_job(caller: &Caller, message: &[u8]) -> Result<()> {
+    require_for_job(caller, first_field(message)?)
+}
+
+/// A job needs what the RPC for the same work needs. An export also copies rows.
+fn require_for_job(caller: &Caller, request: tidegate_rpc::v1::SubmitJobRequest) -> Result<()> {
+    use tidegate_rpc::v1::submit_job_request::Work;
+    let tidegate_rpc::v1::SubmitJobRequest { table, work, .. } = request;
     if let Some(Work::Erase(_) | Work::EraseWith(_)) = work {
         return caller.require_on(Admin, &table);
     }
     if let Some(Work::Export(_)) = work {
         caller.require(Read(&table))?;
     }
-    caller.require(if let Some(Work::Alter(_)) = work {
+    caller.require(if let Some(Work::Alter(_) | Work::AllowColumn(_)) = work {
         Write(&table)
     } else {
         Maintain(&table)

@@ -18,7 +18,7 @@ use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::ExportRequest;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job::Result as Done;
-use tidegate_rpc::v1::start_job_request::Work;
+use tidegate_rpc::v1::submit_job_request::Work;
 
 use super::{Run, status, stored};
 use crate::jobs::messages::{check_message, optimized_message, vacuum_message};
@@ -33,7 +33,7 @@ const BASIS_SEPARATOR: char = ' ';
 /// `UNSUPPORTED` before the cluster is upgraded, `TABLE_NOT_FOUND`, or what is wrong with the request.
 pub(crate) async fn start(
     serving: &Serving,
-    mut asked: v1::StartJobRequest,
+    mut asked: v1::SubmitJobRequest,
     retried_since: Option<i64>,
 ) -> Result<Arc<Job>> {
     let invalid = |message: String| Error::new(Code::InvalidArgument, message);
@@ -62,11 +62,6 @@ pub(crate) async fn start(
     };
     let mut basis = String::new();
     let kind = match &mut asked.work {
-        None => {
-            return Err(invalid(
-                "work: expected optimize, vacuum, verify, export, alter or erase".into(),
-            ));
-        }
         Some(Work::Optimize(_)) => JobType::Optimize,
         Some(Work::Vacuum(_)) => JobType::Vacuum,
         Some(Work::Verify(_)) => JobType::Verify,
@@ -100,6 +95,8 @@ pub(crate) async fn start(
             basis = spec_digest(serving, &asked.table).await?;
             JobType::Alter
         }
+        Some(Work::AllowColumn(_)) => JobType::Alter,
+        _ => return Err(unknown_work()),
     };
     let request = JobRequest {
         id: id.clone(),
@@ -117,6 +114,13 @@ pub(crate) async fn start(
         true => Ok(job),
         false => Err(invalid(format!("job {id}: the id was used for other work"))),
     }
+}
+
+fn unknown_work() -> Error {
+    Error::new(
+        Code::InvalidArgument,
+        "work: expected optimize, vacuum, verify, export, alter or erase",
+    )
 }
 
 /// What the job of an erasure stores instead of its request, which identifies a person.
@@ -157,7 +161,7 @@ pub(crate) async fn complete(
     work: Work,
     retried_since: Option<i64>,
 ) -> Result<Done> {
-    let asked = v1::StartJobRequest {
+    let asked = v1::SubmitJobRequest {
         table: table.clone(),
         job_id: String::new(),
         work: Some(work.clone()),
@@ -199,7 +203,7 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
         .work
         .split_once(BASIS_SEPARATOR)
         .unwrap_or_default();
-    let v1::StartJobRequest { table, work, .. } = stored::decode(request)?;
+    let v1::SubmitJobRequest { table, work, .. } = stored::decode(request)?;
     let work = work.ok_or_else(|| Error::corrupt("a stored job has no work"))?;
     // A job can outlive its node by days, and must not undo what was changed since.
     let is_resumed = run.job.owner != Some(run.claim.owner);
@@ -263,6 +267,17 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
                 version: version_message(version),
             })
         }
+        Work::AllowColumn(name) => {
+            let derive = |stored: &ResolvedSpec| {
+                let mut spec = stored.spec.clone();
+                spec.allow(&name);
+                Ok(spec)
+            };
+            Done::Alter(v1::AlterTableResponse {
+                version: version_message(embedded.alter_table_with(table, &derive).await?),
+            })
+        }
+        _ => return Err(unknown_work()),
     })
 }
 

@@ -93,6 +93,13 @@ impl JobApi {
         &self,
         request: Request<v1::StartJobRequest>,
     ) -> Result<Response<v1::StartJobResponse>, Status> {
+        Box::pin(self.submit_job(request.map(Into::into))).await
+    }
+
+    async fn submit_job(
+        &self,
+        request: Request<v1::SubmitJobRequest>,
+    ) -> Result<Response<v1::StartJobResponse>, Status> {
         let (metadata, extensions, mut asked) = request.into_parts();
         respond(&metadata, async {
             let (caller, serving) = (Caller::of(&extensions)?, self.serving.clone());
@@ -172,6 +179,7 @@ impl JobService for JobApi {
     grpc_methods! {
         JobApi:
         fn start_job(v1::StartJobRequest) -> v1::StartJobResponse;
+        fn submit_job(v1::SubmitJobRequest) -> v1::StartJobResponse;
         fn get_job(v1::GetJobRequest) -> v1::GetJobResponse;
         fn list_jobs(v1::ListJobsRequest) -> v1::ListJobsResponse;
         fn cancel_job(v1::CancelJobRequest) -> v1::CancelJobResponse;

@@ -6,7 +6,7 @@ use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job::Result as Done;
 use tidegate_rpc::v1::maintenance_service_server::MaintenanceService;
-use tidegate_rpc::v1::start_job_request::Work;
+use tidegate_rpc::v1::submit_job_request::Work;
 use tonic::{Request, Response, Status};
 
 use super::{change, complete, other_result};

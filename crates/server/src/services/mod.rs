@@ -40,7 +40,7 @@ async fn complete(
     serving: &Serving,
     metadata: &MetadataMap,
     table: &str,
-    work: tidegate_rpc::v1::start_job_request::Work,
+    work: tidegate_rpc::v1::submit_job_request::Work,
 ) -> Result<tidegate_rpc::v1::job::Result, Status> {
     let since = crate::jobs::retried_since(serving, metadata);
     let work = crate::jobs::maintenance::complete(serving.clone(), table.to_owned(), work, since);

@@ -216,7 +216,7 @@ class JobClient(Client):
         erasure = _erasure(keys, where, block, force)
         if require_match or cascade:
             job = {"erasure": erasure, "require_match": require_match, "cascade": cascade}
-            return self._start(table, job_id, erase_with=job)
+            return self._start(table, job_id, method="SubmitJob", erase_with=job)
         return self._start(table, job_id, erase=erasure)
 
     def job(self, job_id: str) -> Job[JobResult] | None:
@@ -252,9 +252,9 @@ class JobClient(Client):
             raise
         return batch_from_message(response.batch)
 
-    def _start(self, table: str, job_id: str | None, **work: Any) -> Job[Any]:
+    def _start(self, table: str, job_id: str | None, method: str = "StartJob", **work: Any) -> Job[Any]:
         # With an id from the client, a retry after a lost response finds the job of the first attempt.
-        response = self._cluster.call("JobService", "StartJob", table=table, job_id=job_id or str(uuid.uuid4()), **work)
+        response = self._cluster.call("JobService", method, table=table, job_id=job_id or str(uuid.uuid4()), **work)
         return Job(self._cluster, response.job)
 
 

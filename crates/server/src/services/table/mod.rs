@@ -85,7 +85,7 @@ impl TableApi {
     ) -> Result<Response<v1::AlterTableResponse>, Status> {
         let asked = request.get_ref();
         spec_of(&asked.spec)?;
-        let work = v1::start_job_request::Work::Alter(v1::AlterJob {
+        let work = v1::submit_job_request::Work::Alter(v1::AlterJob {
             column: None,
             spec: asked.spec.clone(),
         });
