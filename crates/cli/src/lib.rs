@@ -63,6 +63,9 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Serve(arguments) => {
                 return commands::serve::run(context, arguments).await;
             }
+            Command::Demo(arguments) if arguments.cluster => {
+                commands::demo::cluster::run(context, &arguments).await
+            }
             Command::Demo(arguments) if arguments.serve => {
                 return commands::demo::live::run(context, arguments.http).await;
             }

@@ -20,6 +20,9 @@ const EXTENSIONS: &[Install] = &[super::pipeline::install, tidegate_sql::install
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) node: NodeOptions,
+    /// Exit when stdin closes, so that the node does not outlive the process that started it.
+    #[arg(long, hide = true)]
+    exit_with_stdin: bool,
 }
 
 /// Values of the configuration that have a flag.
@@ -76,14 +79,37 @@ pub(crate) enum Served {
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<Served> {
-    serve(context, load(context, arguments.node)?, &[]).await
+    let config = load(context, arguments.node)?;
+    tokio::select! {
+        served = Box::pin(serve(context, config, &[])) => served,
+        closed = stdin_closed(), if arguments.exit_with_stdin => closed.map(|()| Served::Stopped),
+    }
+}
+
+async fn stdin_closed() -> Result<()> {
+    let drain = || std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+    let drained = tokio::task::spawn_blocking(drain)
+        .await
+        .map_err(|e| Error::internal("failed to read stdin").with_source(e))?;
+    drained.map(drop).map_err(|e| Error::io("stdin", e))
+}
+
+/// Installs handlers for SIGTERM and SIGINT, and returns a future that waits for either.
+pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>> {
+    let failed = |e| Error::io("signal handlers", e);
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
 }
 
 /// Runs a node, with further extensions, until it fails or the process gets a signal.
 pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) -> Result<Served> {
-    let failed = |e| Error::io("signal handlers", e);
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    let stopped = stop_signal()?;
     let (warnings, extensions) = (config.warnings(), [EXTENSIONS, extra].concat());
     let mut node = Node::start_with(config, context.open_options(), &extensions).await?;
     context.say(&format!("serving on {}", node.endpoint()));
@@ -92,8 +118,7 @@ pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) 
     }
     warn(&warnings);
     tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+        () = stopped => {}
         end = node.failed() => return match end {
             NodeEnd::Failed(error) => Ok(Served::Failed(error)),
             NodeEnd::Refused(error) => Err(error),

@@ -81,10 +81,8 @@ fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
     let client = Client::new(ClientOptions::new(node.endpoint()))?;
     let (landing, node) = (node.config().data.join(LANDING), node.clone());
     extensions.tasks.push(Box::pin(async move {
-        if std::io::stderr().is_terminal()
-            && let Some(address) = node.config().http.listen
-        {
-            std::thread::spawn(move || open_browser(address));
+        if let Some(address) = node.config().http.listen {
+            show_console(address);
         }
         tokio::select! {
             generated = generate(&client, &landing) => generated,
@@ -92,6 +90,13 @@ fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
         }
     }));
     Ok(())
+}
+
+/// Opens the console in a browser if the demo runs on a terminal.
+pub(super) fn show_console(address: SocketAddr) {
+    if std::io::stderr().is_terminal() {
+        std::thread::spawn(move || open_browser(address));
+    }
 }
 
 /// The URL is printed too, so a machine without a desktop loses nothing.

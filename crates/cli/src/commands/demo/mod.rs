@@ -3,6 +3,7 @@
 //! It runs what a user would run: a spec, two files of events, reads. Run again it applies the same
 //! batches, which changes nothing, and shows the same.
 
+pub(crate) mod cluster;
 pub(crate) mod live;
 
 use std::net::SocketAddr;
@@ -26,14 +27,27 @@ pub(crate) struct Arguments {
     /// Open the web console on live demo data, until interrupted.
     #[arg(long)]
     pub(crate) serve: bool,
-    /// Address of the console.
+    /// Address of the console. With --cluster, the default is a free port.
     #[arg(
         long,
         value_name = "ADDRESS",
         requires = "serve",
-        default_value = "127.0.0.1:7480"
+        default_value = "127.0.0.1:7480",
+        default_value_if("cluster", "true", "127.0.0.1:0")
     )]
     pub(crate) http: SocketAddr,
+    /// Start a local cluster under a stream of changes, kill a worker during a backfill, and verify the tables.
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    /// Rows of the backfill.
+    #[arg(
+        long,
+        value_name = "COUNT",
+        requires = "cluster",
+        default_value_t = 500_000,
+        value_parser = clap::value_parser!(u32).range(10_000..=10_000_000)
+    )]
+    rows: u32,
 }
 
 const TABLE: &str = "customers";
