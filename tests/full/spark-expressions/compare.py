@@ -11,12 +11,6 @@ from typing import Any
 
 from spark_cases import NO_ANSI, TABLE, differences, load
 
-# Tidegate's answers where docs/sql-functions.md states a difference without ANSI mode. None is an error.
-DOCUMENTED = {
-    "CAST((try_cast('0001-01-01' AS DATE)) AS BIGINT)": None,
-    "timestamp_seconds(1234567890123456789012.5)": [[None]] * 5,
-}
-
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
@@ -43,9 +37,6 @@ def main() -> None:
             sys.exit(message)
         count = 0
         for answer, found in differences(run, answers):
-            if options.no_ansi and (answer.get("expression"), found) in DOCUMENTED.items():
-                print(f"differs as documented: {answer['expression']}")
-                continue
             count += 1
             print(answer.get("expression") or answer["query"])
             print(f"  Spark:    {answer.get('rows', answer.get('error'))}\n  Tidegate: {found or message}", flush=True)

@@ -3,10 +3,49 @@
 use arrow::datatypes::DataType;
 
 use super::text::scientific_decimal;
+use crate::spark::types::{self, map_parts};
 use crate::spark::value::Value;
 
+/// The cast of a value that has no parts. None if it is that of `TRY_CAST`.
+pub(super) fn atomic(value: &Value, from: &DataType, to: &DataType) -> Option<Value> {
+    Some(match (value, to) {
+        (Value::Date(_), _) if to.is_numeric() || *to == DataType::Boolean => Value::Null,
+        (Value::Timestamp(micros), DataType::Boolean) => (*micros != 0).into(),
+        (Value::Bool(flag), DataType::Timestamp(..)) => Value::Timestamp((*flag).into()),
+        (Value::Float(_) | Value::Double(_), DataType::Timestamp(..)) => {
+            saturated_timestamp(value.double())
+        }
+        (Value::Decimal(unscaled, scale), DataType::Timestamp(..)) => {
+            let factor = 10_i128.checked_pow((scale - 6).unsigned_abs().into())?;
+            let micros = if *scale < 6 {
+                unscaled.wrapping_mul(factor)
+            } else {
+                unscaled / factor
+            };
+            Value::Timestamp(micros as i64)
+        }
+        (Value::Int(whole), DataType::Binary) => {
+            let bytes = whole.to_be_bytes();
+            bytes[bytes.len() - from.primitive_width()?..]
+                .to_vec()
+                .into()
+        }
+        _ if to.is_integer() => integer(value, to)?,
+        _ => return None,
+    })
+}
+
+/// The nearest timestamp to a number of seconds; NULL unless that is finite.
+pub(in crate::spark) fn saturated_timestamp(seconds: f64) -> Value {
+    if seconds.is_finite() {
+        Value::Timestamp((seconds * 1e6) as i64)
+    } else {
+        Value::Null
+    }
+}
+
 /// A number or a string as an integer of type `to`. None for other values.
-pub(super) fn integer(value: &Value, to: &DataType) -> Option<Value> {
+fn integer(value: &Value, to: &DataType) -> Option<Value> {
     let whole = match value {
         Value::Text(text) => {
             let parsed = integral_part(text).and_then(|whole| Value::Int(whole).fit(to).ok());
@@ -57,5 +96,29 @@ pub(super) fn with_decimal_text(value: &Value) -> Value {
             Value::Map(entries.collect())
         }
         other => other.clone(),
+    }
+}
+
+/// Whether `CAST` accepts the pair of types without ANSI mode.
+pub(in crate::spark) fn can_cast(from: &DataType, to: &DataType) -> bool {
+    use DataType as T;
+    match (from, to) {
+        _ if types::can_cast(from, to) => true,
+        (T::Date32 | T::Timestamp(_, Some(_)), T::Boolean)
+        | (T::Boolean, T::Timestamp(_, Some(_))) => true,
+        (T::Date32, _) => to.is_numeric(),
+        (_, T::Binary) => from.is_integer(),
+        (T::List(from), T::List(to)) => can_cast(from.data_type(), to.data_type()),
+        (T::Struct(from), T::Struct(to)) => {
+            from.len() == to.len()
+                && from
+                    .iter()
+                    .zip(to)
+                    .all(|(from, to)| can_cast(from.data_type(), to.data_type()))
+        }
+        // A key cannot become NULL.
+        _ => map_parts(from)
+            .zip(map_parts(to))
+            .is_some_and(|(from, to)| types::can_cast(from.0, to.0) && can_cast(from.1, to.1)),
     }
 }

@@ -34,6 +34,14 @@ pub enum CastMode {
 }
 
 impl CastMode {
+    /// Whether Spark has this kind of cast for the pair of types.
+    pub(super) fn accepts(self, from: &DataType, to: &DataType) -> bool {
+        match self {
+            Self::Lenient => lenient::can_cast(from, to),
+            _ => can_cast(from, to),
+        }
+    }
+
     fn gives_null(self) -> bool {
         matches!(self, Self::Try | Self::Lenient)
     }
@@ -57,7 +65,7 @@ pub fn convert(values: &ArrayRef, to: &DataType, mode: CastMode) -> Result<Array
     let is_checked_integer = to.is_integer() && mode != CastMode::Lenient;
     let arrow_agrees =
         from == to || (from.is_integer() && (is_checked_integer || to.is_floating()));
-    let is_spark_cast = can_cast(from, to)
+    let is_spark_cast = mode.accepts(from, to)
         || (is_interval(from) && *to == DataType::Utf8)
         || (mode == CastMode::Store
             && from.is_nested()
@@ -79,12 +87,7 @@ pub(super) fn cast(value: &Value, from: &DataType, to: &DataType, mode: CastMode
         (_, &VARIANT, _) if is_lenient => variant::get(value.text(), "$", to, CastMode::Try),
         (_, &VARIANT, _) => variant::get(value.text(), "$", to, mode),
         (_, _, &VARIANT) => to_variant(value, from),
-        _ if is_lenient
-            && to.is_integer()
-            && let Some(whole) = lenient::integer(value, to) =>
-        {
-            Ok(whole)
-        }
+        _ if is_lenient && let Some(converted) = lenient::atomic(value, from, to) => Ok(converted),
         (_, _, DataType::Utf8) if is_lenient => {
             return Ok(text::of(&lenient::with_decimal_text(value), from)?.into());
         }

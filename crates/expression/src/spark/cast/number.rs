@@ -87,7 +87,7 @@ pub(super) fn whole(value: f64) -> Result<i64> {
 }
 
 /// The integral part of a decimal.
-pub(super) fn truncate(unscaled: i128, scale: i8) -> Option<i64> {
+pub(in crate::spark) fn truncate(unscaled: i128, scale: i8) -> Option<i64> {
     let factor = 10_i128.checked_pow(scale.unsigned_abs().into())?;
     i64::try_from(if scale < 0 {
         unscaled.checked_mul(factor)?

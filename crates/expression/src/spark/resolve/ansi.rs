@@ -11,6 +11,7 @@ use datafusion_expr::Expr;
 use tidegate_change::TableSpec;
 use tidegate_change::types::{list_of, map_of};
 
+use super::conditionals::cast_target;
 use super::{Typed, call, comparison_operator};
 use crate::spark::cast::lenient::wrapped;
 use crate::spark::cast::{CastMode, convert};
@@ -104,6 +105,9 @@ impl AnsiMode {
         let null = Typed::literal(ScalarValue::Null);
         match (name, arguments) {
             (_, [left, right]) if comparison_operator(name).is_some() => compare(name, left, right),
+            (_, [value, ..]) if let Some(to) = cast_target(name, arguments)? => {
+                value.explicitly(&to, CastMode::Lenient)
+            }
             ("__between", [value, low, high]) => {
                 let is_above = compare(">=", value, low)?.expr;
                 Ok(Typed::boolean(

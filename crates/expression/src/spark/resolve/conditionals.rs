@@ -48,18 +48,15 @@ pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> 
         ("__number", [digits, kind]) => {
             number_literal(&digits.constant_text()?, &kind.constant_text()?)?
         }
-        ("__cast" | "__literal", [value, to]) => {
+        ("__literal", [value, to]) => {
             value.explicitly(&named_type(&to.constant_text()?)?, CastMode::Strict)?
         }
         ("__try_cast", [value, to]) => {
             value.explicitly(&named_type(&to.constant_text()?)?, CastMode::Try)?
         }
-        ("decimal", [value]) => value.explicitly(&DataType::Decimal128(10, 0), CastMode::Strict)?,
-        (
-            "string" | "boolean" | "tinyint" | "smallint" | "int" | "bigint" | "float" | "double"
-            | "binary" | "date" | "timestamp",
-            [value],
-        ) => value.explicitly(&named_type(name)?, CastMode::Strict)?,
+        (_, [value, ..]) if let Some(to) = cast_target(name, arguments)? => {
+            value.explicitly(&to, CastMode::Strict)?
+        }
         ("typeof", [value]) => Typed::literal(display(&value.data_type)),
         ("__boolean", [value]) => value.implicitly(&DataType::Boolean)?,
         ("not", [value]) => Typed::boolean(Expr::Not(Box::new(truth(value)?))),
@@ -383,4 +380,18 @@ pub(super) fn connect(is_and: bool, left: Expr, right: Expr, schema: &DFSchema) 
         }
     }
     Ok(binary_expr(left, operator, right))
+}
+
+/// The type that a call casts its first argument to, if it is `CAST` or a function with the name of a type.
+pub(super) fn cast_target(name: &str, arguments: &[Typed]) -> Result<Option<DataType>> {
+    Ok(Some(match (name, arguments) {
+        ("__cast", [_, to]) => named_type(&to.constant_text()?)?,
+        ("decimal", [_]) => DataType::Decimal128(10, 0),
+        (
+            "string" | "boolean" | "tinyint" | "smallint" | "int" | "bigint" | "float" | "double"
+            | "binary" | "date" | "timestamp",
+            [_],
+        ) => named_type(name)?,
+        _ => return Ok(None),
+    }))
 }

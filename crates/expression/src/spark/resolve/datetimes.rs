@@ -8,6 +8,8 @@ use tidegate_change::types::timestamp_utc;
 
 use super::{Typed, call, mismatch, native};
 use crate::spark::cast::CastMode;
+use crate::spark::cast::lenient::saturated_timestamp;
+use crate::spark::cast::number::truncate;
 use crate::spark::functions::dates::{add_interval, scale_interval};
 use crate::spark::functions::numbers::negate;
 use crate::spark::kernel::{Body, Row};
@@ -66,9 +68,7 @@ pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> 
         ("timestamp_seconds", [value]) if value.data_type.is_integer() => {
             call("__timestamp_seconds", arguments)?
         }
-        ("timestamp_seconds", [value]) => {
-            whole_microseconds(super::numeric::number(value)?).to(&timestamp_utc())?
-        }
+        ("timestamp_seconds", [value]) => from_fractional_seconds(super::numeric::number(value)?),
         ("timestampadd", [unit, count, start]) if is_ntz(start) => call(
             name,
             &[unit.clone(), count.clone(), start.to(&timestamp_utc())?],
@@ -91,20 +91,20 @@ pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> 
     }))
 }
 
-/// Fails for a decimal number of seconds that a timestamp would have to round.
-fn whole_microseconds(seconds: Typed) -> Typed {
-    let DataType::Decimal128(_, 7..) = seconds.data_type else {
-        return seconds;
-    };
+/// Unlike a cast, this is the same in both ANSI modes. It fails for a decimal that a timestamp cannot hold exactly.
+fn from_fractional_seconds(seconds: Typed) -> Typed {
     let body = Body::Strict(|a| {
-        let (unscaled, scale) = a[0].decimal();
+        let Value::Decimal(unscaled, scale) = a[0] else {
+            return Ok(saturated_timestamp(a[0].double()));
+        };
         match unscaled % 10_i128.pow(u32::from(scale.unsigned_abs()).saturating_sub(6)) {
-            0 => Ok(a[0].clone()),
+            0 => truncate(unscaled, scale - 6)
+                .map(Value::Timestamp)
+                .ok_or_else(overflow),
             _ => exec_err!("timestamp_seconds expects at most 6 fractional digits"),
         }
     });
-    let data_type = seconds.data_type.clone();
-    Typed::kernel("whole_microseconds", body, &[seconds], data_type)
+    Typed::kernel("timestamp_seconds", body, &[seconds], timestamp_utc())
 }
 
 fn parse(value: &Typed, pattern: &Typed, mode: CastMode, to: &DataType) -> Result<Typed> {

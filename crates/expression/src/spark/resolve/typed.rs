@@ -8,9 +8,7 @@ use datafusion_expr::{Expr, ExprSchemable, Operator, cast, lit};
 use crate::compiled::physical_of;
 use crate::spark::cast::{CastMode, convert};
 use crate::spark::kernel::{Body, Kernel};
-use crate::spark::types::{
-    can_cast, can_cast_implicitly, common_type, digits, display, working_type,
-};
+use crate::spark::types::{can_cast_implicitly, common_type, digits, display, working_type};
 use crate::spark::value::{Value, read};
 
 /// An expression and its type.
@@ -114,7 +112,7 @@ impl Typed {
 
     pub(super) fn cast(&self, to: &DataType, mode: CastMode) -> Result<Self> {
         let from = &self.data_type;
-        if !can_cast(from, to) {
+        if !mode.accepts(from, to) {
             return plan_err!("cannot cast {} to {}", display(from), display(to));
         }
         let widens = digits(from)
