@@ -466,10 +466,9 @@ impl Embedded {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
-            let name = self
-                .coordinator
-                .adopt(&self.lake.confine(location)?, name)
-                .await?;
+            let location = self.lake.confine(location)?;
+            self.check_outside_entries(&location).await?;
+            let name = self.coordinator.adopt(&location, name).await?;
             self.write_catalog()?;
             self.publish(&name).await;
             Ok(name)

@@ -27,7 +27,13 @@ impl Embedded {
         let location = self
             .lake()
             .confine(spec.location.as_deref().unwrap_or(&spec.name))?;
-        for table in self.tables_named_in(&location) {
+        self.check_outside_entries(&location).await?;
+        Ok(location)
+    }
+
+    /// Fails if purging another table's Iceberg entry would delete a table at this location.
+    pub(crate) async fn check_outside_entries(&self, location: &str) -> Result<()> {
+        for table in self.tables_named_in(location) {
             let snapshot = match self.coordinator.known_snapshot(&table).await {
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 snapshot => snapshot?,
@@ -36,7 +42,7 @@ impl Embedded {
                 continue;
             };
             let directory = EntryLocation::directory_of(&self.lake().confine(&base)?, &table);
-            if contains(&directory, &location) {
+            if contains(&directory, location) {
                 let message = format!(
                     "location {location}: purging the Iceberg entry of table {table} would delete it"
                 );
@@ -44,7 +50,7 @@ impl Embedded {
                     .with_hint(format!("choose a location outside {base}")));
             }
         }
-        Ok(location)
+        Ok(())
     }
 
     /// The tables whose entries could contain a location, because an entry's directory ends with its table's name.
