@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_stream::host::FLOW_PREFIX;
 use tidegate_stream::host::{Host, ViewReport};
 use tidegate_stream::run::{Event, Failure, Report, RunOptions};
 use tidegate_stream::spec::ViewSpec;
@@ -11,9 +12,6 @@ use tidegate_stream::status::stored;
 use super::run::run;
 use crate::derived::{declared, notify};
 use crate::spec::{PipelineSpec, empty_checkpoint};
-
-/// Starts the names of the pipelines of SQL flows.
-const FLOW_PREFIX: &str = "flow-";
 
 /// A view that fails becomes the report's error, unless the pipeline has failed itself.
 pub(crate) async fn finish(

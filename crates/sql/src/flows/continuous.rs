@@ -11,7 +11,9 @@ use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_pipeline::{Host, PipelineSpec, stored_names};
+use tidegate_stream::host::FLOW_PREFIX;
 
+use super::direct::store_rules;
 use super::feeds::warn_of_ignored_changes;
 use super::plain_name;
 use super::target::{Events, Target};
@@ -52,7 +54,7 @@ struct Input {
 }
 
 fn prefix(table: &str) -> String {
-    format!("flow-{table}-")
+    format!("{FLOW_PREFIX}{table}-")
 }
 
 async fn pipeline_host(context: &Context) -> Result<Host> {
@@ -94,6 +96,10 @@ pub(super) async fn run(
     });
     let mut pipelines: Vec<(PipelineSpec, String)> = Vec::new();
     for Input { source, transform } in inputs {
+        let direct_rules = match (&source, &transform) {
+            (StreamSource::Files(options), None) => Some(options.rules),
+            _ => None,
+        };
         let (origin, source) = match source {
             StreamSource::Table(from, _) if from == table => {
                 return Err(invalid("a flow cannot stream from its own target"));
@@ -118,6 +124,9 @@ pub(super) async fn run(
         };
         let taken: Vec<_> = pipelines.iter().map(|own| own.0.name()).collect();
         let name = pipeline_name(table, flow.name.as_deref(), &origin, &taken)?;
+        if let Some(rules) = direct_rules {
+            store_rules(&mut events, target, &name, rules);
+        }
         let text = definition(&name, &source, table, transform.as_deref());
         pipelines.push((PipelineSpec::from_yaml(&text)?, text));
     }

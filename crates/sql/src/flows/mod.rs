@@ -7,6 +7,7 @@
 mod batches;
 mod common_form;
 mod continuous;
+mod direct;
 mod erased;
 mod feeds;
 mod lineage;

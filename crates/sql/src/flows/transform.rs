@@ -15,10 +15,10 @@ use tidegate_query::Rows;
 use tidegate_server::Reader;
 use tidegate_server::access::Caller;
 use tidegate_server::statements::ViewCounts;
-use tidegate_stream::host::{Views, record_inputs, record_transform};
+use tidegate_stream::host::{DirectBatch, Views, record_inputs, record_transform};
 
-use super::erased;
 use super::lineage::inputs_of;
+use super::{direct, erased};
 use crate::engine::{Context, Engine};
 use crate::error::{at, from_datafusion, invalid, unsupported, without_value};
 use crate::execution::{session_state, spawn};
@@ -131,6 +131,11 @@ impl Transformer for SqlTransformer {
         self.views.as_ref().map(|views| views as &dyn Views)
     }
 
+    fn inspect(&self, reader: Reader, batch: DirectBatch) -> BoxFuture<'static, Result<()>> {
+        let context = self.context(reader, batch.view_counts.clone());
+        spawn(direct::compare(context, batch).boxed())
+    }
+
     fn transform<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
         &'a self,
         reader: &'b Reader,
@@ -143,6 +148,17 @@ impl Transformer for SqlTransformer {
 }
 
 impl SqlTransformer {
+    fn context(&self, reader: Reader, view_counts: ViewCounts) -> Context {
+        let engine = Engine {
+            host: Arc::new(reader),
+            state: Arc::clone(&self.state),
+        };
+        let mut context = engine.context(Caller::unrestricted());
+        context.warnings = StatementWarnings::of_batch(&view_counts);
+        context.view_counts = view_counts;
+        context
+    }
+
     fn start<'a>(
         &'a self,
         reader: &'a Reader,
@@ -151,13 +167,7 @@ impl SqlTransformer {
         view_counts: ViewCounts,
     ) -> BoxFuture<'a, Result<Rows>> {
         Box::pin(async move {
-            let engine = Engine {
-                host: Arc::new(reader.clone()),
-                state: Arc::clone(&self.state),
-            };
-            let mut context = engine.context(Caller::unrestricted());
-            context.warnings = StatementWarnings::of_batch(&view_counts);
-            context.view_counts = view_counts;
+            let context = self.context(reader.clone(), view_counts);
             let rows = spawn(run(context, sql.to_owned(), input).boxed());
             let rows = rows
                 .await

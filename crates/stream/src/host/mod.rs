@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_change::{Code, Error, Result};
@@ -33,11 +34,27 @@ pub trait Transformer: Debug + Send + Sync {
         view_counts: ViewCounts,
     ) -> Result<Rows>;
 
+    /// Adds the warnings about a batch of files that a SQL flow applies without a transform.
+    fn inspect(&self, reader: Reader, batch: DirectBatch) -> BoxFuture<'static, Result<()>>;
+
     /// The same engine's materialized views, if pipelines are to update them.
     fn views(&self) -> Option<&dyn Views> {
         None
     }
 }
+
+/// Files that a table decodes itself.
+#[derive(Debug)]
+pub struct DirectBatch {
+    pub pipeline: String,
+    pub table: String,
+    pub files: Vec<SourceFile>,
+    /// Receives the warnings.
+    pub view_counts: ViewCounts,
+}
+
+/// Starts the names of the pipelines of SQL flows.
+pub const FLOW_PREFIX: &str = "flow-";
 
 /// One batch of input to a transform.
 #[derive(Debug)]
@@ -107,6 +124,17 @@ impl Host {
 
     pub fn views(&self) -> Option<&dyn Views> {
         self.transformer.as_ref()?.views()
+    }
+
+    pub(crate) async fn inspect(&self, batch: DirectBatch) -> Result<()> {
+        match &self.transformer {
+            Some(transformer) => {
+                transformer
+                    .inspect(self.sink.tables().reader(), batch)
+                    .await
+            }
+            None => Ok(()),
+        }
     }
 
     pub async fn transform(

@@ -11,7 +11,7 @@ use tidegate_engine::TableBatch;
 use tidegate_engine::statements::ViewCounts;
 
 use super::{BATCH, Session};
-use crate::host::{TransformInput, blocking};
+use crate::host::{DirectBatch, FLOW_PREFIX, TransformInput, blocking};
 use crate::run::{Event, TableReport};
 use crate::staging;
 
@@ -158,6 +158,15 @@ impl Session {
             sources = vec![staging::stage(rows, &id, scratch.path()).await?.0];
         }
         if self.transform_of(table).is_none() {
+            if pipeline.starts_with(FLOW_PREFIX) {
+                let inspection = self.host.inspect(DirectBatch {
+                    pipeline: pipeline.to_owned(),
+                    table: table.to_owned(),
+                    files: sources.clone(),
+                    view_counts: delivery.view_counts.clone(),
+                });
+                self.options.stop.guard(inspection).await?;
+            }
             sources.extend(self.held_ddl(table));
         } else if self.spec.reads_database() {
             delivery.view_counts = self.host.lookups.of(table);

@@ -3,20 +3,24 @@
 use std::collections::BTreeSet;
 
 use arrow::datatypes::DataType;
+use futures::TryStreamExt;
 use tidegate_change::types::parse_sql_type;
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_decode::{Findings, evolve};
 use tidegate_expression::spark::{JsonColumns, TimeFormats};
 
 use super::TextFiles;
 use super::columns::Columns;
 use crate::error::from_datafusion;
 use crate::settings::FILE_RULES;
-use crate::sources::files::{FileOptions, Files};
+use crate::sources::files::{Decoder, FileOptions, Files};
 use crate::syntax::types::sql_name;
 
 /// The files and records that are compared. More are read only to confirm that a CSV type differs.
 const SAMPLED_FILES: usize = 1_000;
 const SAMPLED_RECORDS: usize = 250_000;
+
+const PARTIAL: &str = "only the start of the input was compared with Spark's rules";
 
 struct Comparison {
     files: TextFiles,
@@ -51,13 +55,7 @@ pub(in crate::sources::files) async fn warn_of_differences(
     };
     comparison.read(count).await?;
     if comparison.is_partial {
-        let message = format!(
-            "only the start of the input was compared with Spark's rules; \
-             SET {FILE_RULES} = spark for its result, or = tidegate to keep this one"
-        );
-        files
-            .warnings
-            .add_once(Warning::new(WarningCode::SparkDiffers, message));
+        files.warnings.add_once(general_warning(PARTIAL));
     }
     for (name, ours, sparks) in comparison.other_types() {
         let effect = if *sparks == DataType::Int32 && *ours == DataType::Int64 {
@@ -73,6 +71,56 @@ pub(in crate::sources::files) async fn warn_of_differences(
         files.warnings.add_once(warning(name, &difference));
     }
     Ok(())
+}
+
+impl Files {
+    /// Compares files that a table decodes itself. `options` has the table's columns.
+    pub(crate) async fn compare_with_spark(&self, mut options: FileOptions) {
+        let compared = async {
+            let inferred = self.sample_new_columns(&options).await?;
+            options.columns.extend_from_slice(&inferred);
+            warn_of_differences(self, &options, &inferred, self.len()).await
+        };
+        // The table decides whether a faulty file fails its batch. The message could quote a value.
+        if let Err(error) = compared.await {
+            let cause = format!(
+                "failed to compare the input with Spark's rules ({})",
+                error.code()
+            );
+            self.warnings.add_once(general_warning(&cause));
+        }
+    }
+
+    /// The names and types of the columns that the start of the CSV and JSON files adds.
+    async fn sample_new_columns(&self, options: &FileOptions) -> Result<Vec<(String, String)>> {
+        let decoder = Decoder::new(self, options)?;
+        let mut findings = Findings::default();
+        let mut records = 0;
+        'sample: for file in 0..self.len() {
+            if !decoder.is_text(file) {
+                continue;
+            }
+            let mut chunks = decoder.chunks(file);
+            while let Some(decoded) = chunks.try_next().await? {
+                if file >= SAMPLED_FILES || records >= SAMPLED_RECORDS {
+                    self.warnings.add_once(general_warning(PARTIAL));
+                    break 'sample;
+                }
+                for batch in &decoded.batches {
+                    records += batch.len() + batch.invalid.len();
+                }
+                findings.merge(decoded.findings)?;
+            }
+        }
+        let evolved = evolve(&options.spec(true)?, &findings, true)?;
+        let columns = evolved
+            .into_iter()
+            .flat_map(|spec| spec.columns)
+            .skip(options.columns.len());
+        Ok(columns
+            .map(|new| (new.column.name, new.column.type_name))
+            .collect())
+    }
 }
 
 impl Comparison {
@@ -211,8 +259,12 @@ fn types_differ(ours: &DataType, sparks: &DataType) -> bool {
 }
 
 fn warning(column: &str, difference: &str) -> Warning {
+    general_warning(difference).in_column(column)
+}
+
+fn general_warning(difference: &str) -> Warning {
     let message = format!(
         "{difference}; SET {FILE_RULES} = spark for its result, or = tidegate to keep this one"
     );
-    Warning::new(WarningCode::SparkDiffers, message).in_column(column)
+    Warning::new(WarningCode::SparkDiffers, message)
 }
