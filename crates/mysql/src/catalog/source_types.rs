@@ -57,6 +57,11 @@ fn source_type(column: &Column, collation: Option<&String>) -> SourceType {
         ),
         Kind::Binary => (TypeFamily::Binary, cast_to("BINARY")),
     };
+    let text_cast = match column.kind() {
+        Kind::Json => Some("CONVERT({} USING `utf8mb4`) COLLATE `utf8mb4_bin`".to_owned()),
+        _ if family == TypeFamily::Binary => Some(cast.clone()),
+        _ => text_cast,
+    };
     SourceType {
         family,
         cast,

@@ -2,9 +2,11 @@
 //!
 //! - `plan` splits it into conditions, and `comparison` decides which of them mirrored values cannot decide.
 //! - `translate` writes those in the database's SQL, with the operands that `scope` computes and `literals` prints.
+//! - `collation` finds how the text that casts and functions derive is compared.
 //! - `evaluator` has the database evaluate them.
 //! - `lossy` finds the events that need the database for further conditions, such as those with an infinite date.
 
+mod collation;
 mod comparison;
 mod evaluator;
 mod literals;

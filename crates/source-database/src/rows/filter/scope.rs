@@ -11,6 +11,7 @@ use tidegate_expression::ast::{
 };
 use tidegate_expression::{Compiled, SyntaxTree};
 
+use super::collation::TextCast;
 use super::comparison::{Comparison, compares_locally};
 use super::literals::Syntax;
 
@@ -51,18 +52,18 @@ pub(super) fn call(node: &Expr) -> Option<(String, Vec<&Expr>)> {
     ))
 }
 
-fn calls(node: &Expr, names: &[&str]) -> bool {
+pub(super) fn calls(node: &Expr, names: &[&str]) -> bool {
     call(node).is_some_and(|(name, _)| names.contains(&name.as_str()))
 }
 
-fn walk(root: &Expr, mut visit: impl FnMut(&Expr)) {
+pub(super) fn walk(root: &Expr, mut visit: impl FnMut(&Expr)) {
     let _ = visit_expressions(root, |node| {
         visit(node);
         ControlFlow::<()>::Continue(())
     });
 }
 
-fn count(root: &Expr, is_counted: impl Fn(&Expr) -> bool) -> usize {
+pub(super) fn count(root: &Expr, is_counted: impl Fn(&Expr) -> bool) -> usize {
     let mut total = 0;
     walk(root, |node| total += usize::from(is_counted(node)));
     total
@@ -78,7 +79,7 @@ pub(super) fn comparison_of(operator: &BinaryOperator) -> Option<Comparison> {
 }
 
 /// How a node compares its operands, if it does.
-fn comparison_in(node: &Expr) -> Option<Comparison> {
+pub(super) fn comparison_in(node: &Expr) -> Option<Comparison> {
     match node {
         Expr::BinaryOp { op, .. }
         | Expr::AnyOp { compare_op: op, .. }
@@ -134,7 +135,7 @@ fn matches_pattern(node: &Expr) -> bool {
     )
 }
 
-fn searches_text(node: &Expr) -> bool {
+pub(super) fn searches_text(node: &Expr) -> bool {
     let names = [
         "starts_with",
         "startswith",
@@ -275,9 +276,11 @@ impl<'a> Scope<'a> {
         rewritten
     }
 
-    /// Compiles a part in the filter's dialect. Text keeps the collation of the column that it comes from. None if the
-    /// part is invalid, or depends on how the database compares.
+    /// Compiles a part in the filter's dialect. None if the part is invalid, or depends on how the database compares.
     pub(super) fn compute(&self, part: &Expr) -> Option<Computed> {
+        if count(part, |node| self.mishandles_derived_text(node)) > 0 {
+            return None;
+        }
         let rewritten = self.unpadded(part);
         let is_rewritten = rewritten != *part;
         let compiled = self.tree.compile(rewritten, self.schema).ok()?;
@@ -291,20 +294,17 @@ impl<'a> Scope<'a> {
         let reads = |family| columns.values().any(|column| column.family == family);
         let (mut family, mut cast) = self.syntax.computed_type(compiled.data_type())?;
         if family == TypeFamily::Text {
-            let mut casts = BTreeSet::from_iter(
-                columns
-                    .values()
-                    .filter_map(|column| column.text_cast.clone()),
-            );
-            cast = casts.pop_first().unwrap_or(cast);
-            if !casts.is_empty() {
+            let mut collations = self.collations(part);
+            cast = collations.casts.pop_first().unwrap_or(cast);
+            if !collations.casts.is_empty() {
                 return None;
             }
-            if reads(TypeFamily::CollatedText) || reads(TypeFamily::Labels) {
+            if collations.decides_equality {
                 family = TypeFamily::CollatedText;
-            } else if columns
-                .values()
-                .any(|column| column.is_array && column.family == TypeFamily::Enum)
+            } else if TextCast::of(part).is_none()
+                && columns
+                    .values()
+                    .any(|column| column.is_array && column.family == TypeFamily::Enum)
             {
                 family = TypeFamily::Enum;
                 cast = columns

@@ -4,8 +4,9 @@ use tidegate_capture::{TypeFamily, fill_cast};
 use tidegate_expression::ast::{CaseWhen, Expr};
 
 use super::{Term, Translator, list};
+use crate::rows::filter::collation::TextCast;
 use crate::rows::filter::comparison::{
-    Comparison, Kind, compares_locally, is_temporal, needs_database,
+    Comparison, Kind, compares_locally, is_temporal, is_text, needs_database,
 };
 use crate::rows::filter::scope::call;
 
@@ -73,6 +74,34 @@ impl Translator<'_> {
             sql: format!("({} END)", parts.join(" ")),
             kind: self.common_kind(&results)?,
         })
+    }
+
+    /// A cast to text that changes the length or the collation, of a value that both sides print alike.
+    pub(super) fn text_cast(&mut self, node: &Expr) -> Option<Term> {
+        let cast = TextCast::of(node)?;
+        let is_mysql = self.scope.syntax.is_mysql;
+        let type_name = match cast.length {
+            Some(length) if is_mysql || cast.is_char => format!("CHAR({length})"),
+            Some(length) => format!("VARCHAR({length})"),
+            None if is_mysql => "CHAR".to_owned(),
+            None => return None,
+        };
+        let term = self.term(cast.value)?;
+        let prints_alike = |family| {
+            is_text(family)
+                || matches!(
+                    family,
+                    TypeFamily::Integer | TypeFamily::Enum | TypeFamily::Uuid
+                )
+        };
+        (matches!(term.kind, Kind::Literal(_)) || term.family().is_some_and(prints_alike)).then(
+            || {
+                Term::new(
+                    TypeFamily::CollatedText,
+                    format!("CAST({} AS {type_name})", term.sql),
+                )
+            },
+        )
     }
 
     pub(super) fn temporal(

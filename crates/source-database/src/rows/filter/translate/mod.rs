@@ -121,8 +121,17 @@ impl Translator<'_> {
         })
     }
 
+    /// Translates the operands of one operator.
     fn terms<'e>(&mut self, nodes: impl IntoIterator<Item = &'e Expr>) -> Option<Vec<Term>> {
-        nodes.into_iter().map(|node| self.term(node)).collect()
+        let nodes = Vec::from_iter(nodes);
+        let mut terms = nodes
+            .iter()
+            .map(|node| self.term(node))
+            .collect::<Option<Vec<_>>>()?;
+        if self.scope.syntax.is_mysql {
+            self.share_collation(&nodes, &mut terms);
+        }
+        Some(terms)
     }
 
     fn translated(&mut self, node: &Expr) -> Option<Term> {
@@ -194,6 +203,7 @@ impl Translator<'_> {
                 data_type: DataType::Date,
                 ..
             } => self.temporal(expr, "CAST({} AS DATE)", TypeFamily::Date),
+            Expr::Cast { .. } => self.text_cast(node),
             Expr::Extract {
                 field: DateTimeField::Year,
                 expr,

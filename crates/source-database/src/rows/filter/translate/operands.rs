@@ -63,6 +63,22 @@ impl Translator<'_> {
         })
     }
 
+    /// Gives text without a collation, such as a digest, that of the other operands. MySQL would do so itself, but
+    /// receives a computed operand as a column.
+    pub(super) fn share_collation(&self, nodes: &[&Expr], terms: &mut [Term]) {
+        for term in terms
+            .iter_mut()
+            .filter(|term| term.family() == Some(TypeFamily::Text))
+        {
+            if let Some(cast) = nodes
+                .iter()
+                .find_map(|node| self.scope.collations(node).casts.pop_first())
+            {
+                term.sql = fill_cast(&cast, &term.sql);
+            }
+        }
+    }
+
     /// A part that the filter's dialect computes. A constant is written into the SQL.
     pub(super) fn computed(&mut self, node: &Expr) -> Option<Term> {
         let computed = self.scope.compute(node)?;

@@ -114,7 +114,8 @@ impl Translator<'_> {
             .filter(|term| !matches!(term.kind, Kind::Literal(_)))
         {
             let family = term.family().filter(|family| is_text(*family))?;
-            self.needs_database |= ignores_case || family != TypeFamily::Text;
+            self.needs_database |=
+                ignores_case || self.scope.syntax.is_mysql || family != TypeFamily::Text;
         }
         let escape = match escape_char {
             Some(character) => format!(" ESCAPE {}", self.literal(&character.value)?.sql),
