@@ -4,6 +4,7 @@
 
 mod other_writers;
 mod restore;
+mod statistics;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,8 @@ use crate::schema::{
     follow_changes, forbidden_column, needs_mapping, remove_field_ids, uses_type, was_widened,
 };
 
+pub use statistics::statistics_columns;
+
 /// Names of the table properties that Tidegate sets.
 pub mod properties {
     /// Days that removed files stay.
@@ -31,6 +34,10 @@ pub mod properties {
     pub const CHECKPOINT_INTERVAL: &str = "delta.checkpointInterval";
     /// Columns with statistics.
     pub const STATS_COLUMNS: &str = "delta.dataSkippingStatsColumns";
+    /// How many of the first columns have statistics; -1 means all.
+    pub const INDEXED_COLUMNS: &str = "delta.dataSkippingNumIndexedCols";
+    /// The last [`STATS_COLUMNS`] that Tidegate set, unless those were only keys. Any other value is another writer's.
+    pub const GENERATED_STATS_COLUMNS: &str = "tidegate.generatedStatsColumns";
     /// Whether writers may use deletion vectors.
     pub const DELETION_VECTORS: &str = "delta.enableDeletionVectors";
     /// Whether commits hold their time.
@@ -150,6 +157,8 @@ impl TableDefinition {
         }
         let partition_columns = partition_columns(spec, &assigned.columns)?;
         let clustering = clustering(spec, &assigned.columns, &partition_columns);
+        let mut configuration = configuration(spec, &assigned, mapping.is_some(), from);
+        statistics::declare(spec, &arrow, &mut configuration);
         let metadata = Metadata {
             id: table_id.to_owned(),
             name: Some(name.clone()),
@@ -158,7 +167,7 @@ impl TableDefinition {
             schema_string: crate::schema::columns_json(&assigned.columns),
             partition_columns,
             created_time: created_ms,
-            configuration: configuration(spec, &assigned, mapping.is_some(), from),
+            configuration,
         };
         let json = serde_json::to_string(spec).map_err(|e| {
             Error::internal(format!("table {name}: spec has no JSON")).with_source(e)
@@ -421,14 +430,6 @@ fn configuration(
     if spec.spec.unity_catalog.is_some() {
         put(properties::UNITY_CATALOG, "true".into());
     }
-    if !spec.spec.keys.is_empty() {
-        // An older version may have named keys that have no bounds.
-        set.remove(properties::STATS_COLUMNS);
-        let keys = stats_columns(spec, assigned);
-        if !keys.is_empty() {
-            set.insert(properties::STATS_COLUMNS.into(), keys.join(","));
-        }
-    }
     set
 }
 
@@ -450,16 +451,6 @@ fn spec_properties(resolved: &ResolvedSpec) -> [(&'static str, String); 4] {
             spec.checkpoint.commits.max(1).to_string(),
         ),
     ]
-}
-
-/// The keys that files tell bounds of. Spark refuses each change of a table that names others there.
-fn stats_columns(spec: &ResolvedSpec, assigned: &Assigned) -> Vec<String> {
-    let keys = assigned.columns.iter().filter(|column| {
-        spec.spec.keys.contains(&column.name)
-            && !spec.spec.partition_by.contains(&column.name)
-            && has_bounds(&column.data_type.arrow(false))
-    });
-    keys.map(|column| quoted(&column.name)).collect()
 }
 
 /// A column name as Spark parses it in a list.

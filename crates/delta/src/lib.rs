@@ -29,7 +29,7 @@ pub mod store;
 mod table;
 mod upload;
 
-pub use definition::{TableDefinition, properties};
+pub use definition::{TableDefinition, properties, statistics_columns};
 pub use log::{CreateOutcome, DeltaLog, TableSnapshot};
 pub use schema::{PartitionValues, TableSchema, split_by_partition};
 pub use table::TableRoot;

@@ -31,6 +31,12 @@ pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
     let spec = &table.resolved.spec;
     let bounded = spec.properties.get(STATISTICS_COLUMNS).into_iter();
     let bounded = bounded.flat_map(|names| names.split(',').map(str::to_owned));
+    let properties = &table.snapshot.metadata.configuration;
+    let bounded = bounded.chain(tidegate_delta::statistics_columns(
+        &table.resolved,
+        table.schema.arrow(),
+        properties,
+    ));
     let keys = match spec.keys.is_empty() {
         true => clustering_columns(spec, &table.schema),
         false => spec.keys.clone(),
@@ -42,6 +48,7 @@ pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
     };
     let reads_replaced_rows = spec.change_data_feed == FeedMode::True
         || !spec.ignore_null_updates.is_off()
+        || spec.columns_to_update.is_some()
         || spec.is_soft_delete()
         || spec.keeps_history();
     match reads_replaced_rows {

@@ -156,6 +156,8 @@ pub mod tags {
     pub const ORDINARY: &str = "tidegate.ordinary";
     /// `true` on a file with Parquet field ids and partition columns. It is only in the log.
     pub const FIELD_IDS: &str = "tidegate.field_ids";
+    /// On a file with field ids, the timestamp bounds that its statistics round to milliseconds. It is only in the log.
+    pub const TIMESTAMP_BOUNDS: &str = "tidegate.timestamp_bounds";
     /// Where the floors stand that rows got after the file was written, see [`FloorsPart`](super::FloorsPart).
     pub const FLOORS: &str = "tidegate.floors";
 }
@@ -292,6 +294,16 @@ impl AddFile {
     #[must_use]
     pub fn has_field_ids(&self) -> bool {
         self.tag(tags::FIELD_IDS) == Some("true")
+    }
+
+    /// The least and the greatest value of timestamp columns in microseconds, by physical name.
+    ///
+    /// # Errors
+    /// `CORRUPT` if the tag [`tags::TIMESTAMP_BOUNDS`] is invalid.
+    pub fn timestamp_bounds(&self) -> Result<BTreeMap<String, (i64, i64)>> {
+        serde_json::from_str(self.tag(tags::TIMESTAMP_BOUNDS).unwrap_or("{}")).map_err(|e| {
+            Error::corrupt(format!("file {}: invalid timestamp bounds", self.path)).with_source(e)
+        })
     }
 
     /// The floors that its rows got later, if any did.

@@ -67,6 +67,9 @@ pub(crate) async fn write_for_scans(
     let failed = |e| error::parquet(format!("file {relative}"), e);
     let layout = Layout {
         zstd_level: zstd_level(batches.iter().map(RecordBatch::num_rows).sum()),
+        is_parallel: false,
+        is_for_scans: true,
+        keys: Vec::new(),
         page_bytes: usize::MAX,
         key_page_bytes: usize::MAX,
         has_plain_integers: false,

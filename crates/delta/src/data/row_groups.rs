@@ -1,8 +1,8 @@
-//! The bounds of a column in each row group of a data file. Only key columns have them.
+//! The statistics of columns in each row group of a data file. Files of earlier releases have them only for keys.
 
 use std::ops::Range;
 
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, UInt64Array};
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use tidegate_change::Result;
 
@@ -21,6 +21,8 @@ pub struct RowGroupBounds {
     pub min: ArrayRef,
     /// Upper bounds.
     pub max: ArrayRef,
+    /// The number of NULLs, including those of deleted rows.
+    pub nulls: UInt64Array,
 }
 
 /// Reads the bounds of a column, given by its physical name, from a file's footer. None if the file lacks the column.
@@ -47,7 +49,8 @@ pub async fn row_group_bounds(
     let corrupt = |e| error::parquet(format!("file {}", add.path), e);
     let converter =
         StatisticsConverter::try_new(column, file.schema(), file.metadata.parquet_schema())
-            .map_err(corrupt)?;
+            .map_err(corrupt)?
+            .with_missing_null_counts_as_zero(false);
     let groups = file.metadata.metadata().row_groups();
     let rows = groups.iter().scan(0_u32, |end, group| {
         let start = *end;
@@ -57,6 +60,7 @@ pub async fn row_group_bounds(
     Ok(Some(RowGroupBounds {
         rows: rows.collect(),
         min: converter.row_group_mins(groups).map_err(corrupt)?,
+        nulls: converter.row_group_null_counts(groups).map_err(corrupt)?,
         max: converter.row_group_maxes(groups).map_err(corrupt)?,
     }))
 }

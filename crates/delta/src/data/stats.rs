@@ -1,8 +1,8 @@
 //! Statistics of a data file, as its `add` action carries them.
 //!
-//! Bounds only of key columns: they are what files are sorted by, and what a commit must carry for each
-//! file that it touches. Source: Delta protocol, "Per-file Statistics".
+//! `definition::statistics` chooses the columns. Source: Delta protocol, "Per-file Statistics".
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -11,7 +11,7 @@ use arrow::array::{
 use arrow::compute::kernels::aggregate::{max, max_string, min, min_string};
 use arrow::datatypes::{DataType, Date32Type, Decimal128Type, TimeUnit, TimestampMicrosecondType};
 use arrow::downcast_primitive_array;
-use chrono::DateTime;
+use chrono::{DateTime, Datelike};
 use serde_json::{Map, Number, Value};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::{Error, Result};
@@ -20,6 +20,8 @@ use crate::definition::has_bounds;
 
 /// Characters of the longest string bound: a longer least value is cut, a longer greatest one left out.
 const BOUND_CHARS_MAX: usize = 64;
+/// The years that every reader parses.
+const YEARS: RangeInclusive<i32> = 1..=9999;
 
 /// Collects the statistics of a file, batch by batch.
 #[derive(Debug)]
@@ -67,17 +69,39 @@ impl StatsCollector {
         }
     }
 
+    /// The bounds of the timestamp columns in microseconds, as a JSON object of pairs. None if there are none.
+    pub(super) fn exact_timestamps(&self) -> Result<Option<String>> {
+        let micros = |bound: &ArrayRef| {
+            Some(
+                bound
+                    .as_primitive_opt::<TimestampMicrosecondType>()?
+                    .value(0),
+            )
+        };
+        let mut columns = Map::new();
+        for stats in &self.columns {
+            if let Some((low, high)) = fold(&stats.bounds)?
+                && let Some((low, high)) = micros(&low).zip(micros(&high))
+            {
+                columns.insert(stats.physical_name.clone(), vec![low, high].into());
+            }
+        }
+        Ok((!columns.is_empty()).then(|| Value::Object(columns).to_string()))
+    }
+
     /// The JSON of the statistics.
     pub(super) fn finish(self) -> Result<String> {
         let (mut least, mut greatest, mut nulls) = (Map::new(), Map::new(), Map::new());
         for stats in self.columns {
             nulls.insert(stats.physical_name.clone(), stats.nulls.into());
             if let Some((low, high)) = fold(&stats.bounds)? {
-                if let Some(value) = bound_json(&low, false) {
-                    least.insert(stats.physical_name.clone(), value);
-                }
-                if let Some(value) = bound_json(&high, true) {
-                    greatest.insert(stats.physical_name, value);
+                let upper = bound_json(&high, true);
+                // Readers may answer MIN and MAX from the bounds of other types than strings, so those come in pairs.
+                if let Some(lower) = bound_json(&low, false)
+                    && (upper.is_some() || *low.data_type() == DataType::Utf8)
+                {
+                    least.insert(stats.physical_name.clone(), lower);
+                    greatest.extend(upper.map(|upper| (stats.physical_name, upper)));
                 }
             }
         }
@@ -139,7 +163,9 @@ fn bound_json(array: &ArrayRef, is_upper: bool) -> Option<Value> {
         DataType::Utf8 => string_bound(array.as_string::<i32>().value(0), is_upper),
         DataType::Date32 => {
             let date = array.as_primitive::<Date32Type>().value_as_date(0)?;
-            Some(date.format("%Y-%m-%d").to_string().into())
+            YEARS
+                .contains(&date.year())
+                .then(|| date.format("%Y-%m-%d").to_string().into())
         }
         DataType::Timestamp(TimeUnit::Microsecond, zone) => {
             let micros = array.as_primitive::<TimestampMicrosecondType>().value(0);
@@ -152,7 +178,9 @@ fn bound_json(array: &ArrayRef, is_upper: bool) -> Option<Value> {
             } else {
                 "%Y-%m-%dT%H:%M:%S%.3f"
             };
-            Some(time.format(form).to_string().into())
+            YEARS
+                .contains(&time.year())
+                .then(|| time.format(form).to_string().into())
         }
         DataType::Decimal128(..) => {
             let text = array.as_primitive::<Decimal128Type>().value_as_string(0);
@@ -163,7 +191,9 @@ fn bound_json(array: &ArrayRef, is_upper: bool) -> Option<Value> {
             let value = wide
                 .as_primitive::<arrow::datatypes::Float64Type>()
                 .value(0);
-            Number::from_f64(value).map(Value::Number)
+            // Readers differ in whether the two zeros are equal, so a bound covers both.
+            let zero = if is_upper { 0.0 } else { -0.0 };
+            Number::from_f64(if value == 0.0 { zero } else { value }).map(Value::Number)
         }
         data_type if data_type.is_integer() => {
             let wide = arrow::compute::cast(array, &DataType::Int64).ok()?;

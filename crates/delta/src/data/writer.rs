@@ -27,7 +27,7 @@ use crate::upload::Upload;
 /// Columns that most rows leave NULL, so that files without any such row leave them out.
 pub const SPARSE_COLUMNS: [&str; 3] = [hidden::FLOOR, hidden::LEAVES, hidden::DELETES];
 
-/// Most rows of a row group, the unit that readers skip by key.
+/// Most rows of a row group, the unit that readers skip by its statistics.
 pub const ROW_GROUP_ROWS: usize = 128 << 10;
 
 /// Bytes of a dictionary at most: who reads a single row decodes it too.
@@ -41,9 +41,9 @@ const SINGLE_ROW_PAGE_BYTES: usize = 8 << 10;
 /// How a data file is written.
 #[derive(Clone, Debug)]
 pub struct WriterOptions {
-    /// Key columns by the user's names: those with bounds in the statistics of the file and its row groups.
+    /// Key columns by the user's names. They have statistics in the log.
     pub keys: Vec<String>,
-    /// Other columns with bounds in the statistics of the file.
+    /// Other columns with statistics in the log. Row groups have them for all flat, visible columns.
     pub bounded: Vec<String>,
     /// Whether the table is clustered.
     pub is_clustered: bool,
@@ -62,7 +62,11 @@ pub struct WriterOptions {
     /// Whether columns of few values get dictionaries: they cost time in small files, save space, and spare whoever reads
     /// single rows the unpacking of pages.
     pub has_dictionaries: bool,
-    /// Rows of a page at most, in columns other than flat integers, strings and binaries.
+    /// Whether visible columns get large pages, and dictionaries for integers too.
+    pub is_for_scans: bool,
+    /// Whether the columns of a large batch are encoded in parallel, for a job that writes one file at a time.
+    pub is_parallel: bool,
+    /// Rows of a small page at most, in columns other than flat integers, strings and binaries.
     pub page_rows_max: usize,
     /// Uncompressed bytes of the strings that are decompressed to read one of them, approximately.
     pub page_bytes: usize,
@@ -86,6 +90,8 @@ impl WriterOptions {
             is_sparse: true,
             zstd_level: Some(ZSTD_LEVEL),
             has_dictionaries: false,
+            is_for_scans: true,
+            is_parallel: false,
             page_rows_max: 1024,
             page_bytes: PAGE_BYTES,
             row_group_rows_max: ROW_GROUP_ROWS,
@@ -97,6 +103,7 @@ impl WriterOptions {
     #[must_use]
     pub fn for_single_rows(self) -> Self {
         Self {
+            is_for_scans: false,
             page_rows_max: 512,
             page_bytes: SINGLE_ROW_PAGE_BYTES,
             ..self
@@ -404,6 +411,9 @@ impl Encoder {
         tags.insert(tags::ORDINARY.to_owned(), Some(true.to_string()));
         if self.schema.has_field_ids() {
             tags.insert(tags::FIELD_IDS.to_owned(), Some(true.to_string()));
+            if let Some(bounds) = self.stats.exact_timestamps()? {
+                tags.insert(tags::TIMESTAMP_BOUNDS.to_owned(), Some(bounds));
+            }
         }
         let add = AddFile {
             path: path::encode(&self.relative_path),
@@ -458,14 +468,12 @@ impl WriterOptions {
         }
         // Page statistics would add a column index, with which Trino skips pages and then applies deletion vectors
         // to the wrong rows. The offset index, which point reads use, is written regardless.
-        // Parquet's bounds leave out NaN, so readers would skip the row group that has such a key.
-        let is_float = |key: &&String| {
-            schema
-                .field(key)
-                .is_some_and(|(field, _)| field.data_type().is_floating())
-        };
-        for key in self.keys.iter().filter(|key| !is_float(key)) {
-            let column = ColumnPath::new(vec![schema.physical_name(key).to_owned()]);
+        let visible = file_schema
+            .fields()
+            .iter()
+            .filter(|field| !field.name().starts_with(tidegate_change::HIDDEN_PREFIX));
+        for field in visible.filter(|field| !field.data_type().is_nested()) {
+            let column = ColumnPath::new(vec![field.name().clone()]);
             properties = properties.set_column_statistics_enabled(column, EnabledStatistics::Chunk);
         }
         let identified = schema.identify(&file_schema);
@@ -473,6 +481,13 @@ impl WriterOptions {
             ArrowSchemaConverter::new().convert(identified.as_ref().unwrap_or(&file_schema))?;
         let layout = Layout {
             zstd_level: self.zstd_level,
+            is_for_scans: self.is_for_scans,
+            is_parallel: self.is_parallel,
+            keys: self
+                .keys
+                .iter()
+                .map(|key| schema.physical_name(key).to_owned())
+                .collect(),
             has_plain_integers: schema.has_field_ids(),
             page_bytes: self.page_bytes,
             // A lookup knows the keys of its rows.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tidegate_change::Result;
 use tidegate_change::spec::{ResolvedSpec, TableMode};
 
-use super::{TableDefinition, properties, quoted, spec_properties};
+use super::{TableDefinition, properties, spec_properties};
 use crate::actions::{Action, CLUSTERING_DOMAIN, Metadata, Protocol, SPEC_DOMAIN, domain_value};
 use crate::log::TableSnapshot;
 use crate::schema::{FIELD_IDS, columns_json};
@@ -77,7 +77,7 @@ impl TableDefinition {
                 .ok()
         };
         let stays = |name: &str| {
-            !name.starts_with(RESERVED)
+            (!name.starts_with(RESERVED) && name != properties::GENERATED_STATS_COLUMNS)
                 || (name == properties::MAPPING_MAX_ID
                     && max_id(target).is_some()
                     && max_id(target) < max_id(current))
@@ -131,18 +131,6 @@ impl TableDefinition {
                     .filter(|(now, before)| now == before)
                     .map(|((name, _), _)| name),
             );
-        }
-        let is_key = |column: &str| {
-            spec.spec
-                .keys
-                .iter()
-                .any(|key| quoted(key) == column.trim())
-        };
-        if from
-            .property(properties::STATS_COLUMNS)
-            .is_some_and(|columns| !columns.split(',').all(is_key))
-        {
-            kept.push(properties::STATS_COLUMNS);
         }
         for name in kept {
             if let Some(value) = from.property(name) {

@@ -8,6 +8,7 @@ use tidegate_apply::not_null_property;
 use tidegate_change::spec::{ColumnSpec, FeedMode, TableMode};
 use tidegate_change::variant::{UNORDERED, has_variant};
 use tidegate_change::{Code, Error, Result, TableSpec, types, yaml};
+use tidegate_delta::properties::{INDEXED_COLUMNS, STATS_COLUMNS};
 
 use crate::error::{invalid, unknown_column, unsupported};
 use crate::syntax::statement::{ColumnDefinition, TableDefinition};
@@ -47,17 +48,24 @@ fn is_always_on(name: &str, value: &str) -> bool {
     ALWAYS_ON.contains(&name) && value.eq_ignore_ascii_case("true")
 }
 
-/// Whether a lowercase property is stored, and nothing more.
+/// Whether a lowercase property is stored as it is, and sets no field of the spec.
 fn is_inert(name: &str) -> bool {
     (name.starts_with("pipelines.") && name != TOMBSTONE_RETENTION)
         || TUNING.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether a property validly selects the columns that have statistics in the log.
+fn selects_statistics(name: &str, value: &str) -> bool {
+    let is_count = value.trim().parse::<i64>().is_ok_and(|count| count >= -1);
+    name.eq_ignore_ascii_case(STATS_COLUMNS)
+        || (name.eq_ignore_ascii_case(INDEXED_COLUMNS) && is_count)
 }
 
 /// A warning if some properties have no effect.
 pub(crate) fn without_effect(definition: &TableDefinition) -> Vec<String> {
     let properties = definition.properties.iter().filter(|(key, value)| {
         let name = key.to_ascii_lowercase();
-        is_inert(&name) && !is_always_on(&name, value)
+        is_inert(&name) && !is_always_on(&name, value) && !selects_statistics(&name, value)
     });
     let keys: Vec<_> = properties.map(|(key, _)| key.as_str()).collect();
     match keys.is_empty() {

@@ -192,6 +192,7 @@ mod tests {
     fn a_row_group_is_skipped_only_if_its_bounds_exclude_every_value() {
         let bounds = RowGroupBounds {
             rows: vec![0..10, 10..20, 20..30, 30..40],
+            nulls: vec![0_u64; 4].into(),
             min: Arc::new(Int64Array::from(vec![Some(1), Some(6), None, Some(9)])),
             max: Arc::new(Int64Array::from(vec![Some(5), Some(8), None, Some(12)])),
         };

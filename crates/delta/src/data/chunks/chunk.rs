@@ -75,30 +75,44 @@ impl Chunk {
         self.valid.len()
     }
 
+    pub(super) fn null_count(&self) -> u64 {
+        self.nulls as u64
+    }
+
+    /// Removes the open rows for a later [`Self::put_page`]. Returns their number, and which have a value.
+    pub(super) fn take_rows(&mut self) -> (usize, Option<NullBuffer>) {
+        (self.valid.len(), self.valid.finish())
+    }
+
     pub(super) fn has_pages(&self) -> bool {
         !self.locations.is_empty()
     }
 
     pub(super) fn end_page(&mut self, encoding: Encoding, values: &[u8]) -> Result<()> {
-        let (count, nulls) = (self.valid.len(), self.valid.finish());
+        let (count, nulls) = self.take_rows();
         self.put_page(encoding, (count, nulls.as_ref()), values)
     }
 
     /// Ends the open rows, whose values are plain byte arrays, as pages of about so many bytes.
     pub(super) fn end_pages(&mut self, mut values: &[u8], page_bytes: usize) -> Result<()> {
-        let (rows, nulls) = (self.valid.len(), self.valid.finish());
+        let (rows, nulls) = self.take_rows();
         let each = rows.div_ceil((values.len() / page_bytes).max(1)).max(1);
         for first in (0..rows).step_by(each) {
             let count = each.min(rows - first);
             let nulls = nulls.as_ref().map(|all| all.slice(first, count));
             let present = count - nulls.as_ref().map_or(0, NullBuffer::null_count);
-            let page = plain::take_values(&mut values, present).ok_or_else(|| invalid("value"))?;
+            let page = match first + count == rows {
+                true => values,
+                false => {
+                    plain::take_values(&mut values, present).ok_or_else(|| invalid("value"))?
+                }
+            };
             self.put_page(Encoding::PLAIN, (count, nulls.as_ref()), page)?;
         }
         Ok(())
     }
 
-    fn put_page(
+    pub(super) fn put_page(
         &mut self,
         encoding: Encoding,
         (count, nulls): (usize, Option<&NullBuffer>),
@@ -150,8 +164,8 @@ impl Chunk {
         }
     }
 
-    /// Ends the chunk, whose last page has ended. `bounds` are its least and greatest value.
-    pub(super) fn close<T>(self, bounds: Option<(T, T)>) -> Result<Closed>
+    /// Ends the chunk, whose last page has ended.
+    pub(super) fn close<T>(self, statistics: ValueStatistics<T>) -> Result<Closed>
     where
         Statistics: From<ValueStatistics<T>>,
     {
@@ -172,9 +186,6 @@ impl Chunk {
             .set_dictionary_page_offset((self.dictionary_bytes > 0).then_some(0))
             .set_data_page_offset(self.dictionary_bytes as i64);
         if self.has_statistics {
-            let (least, greatest) = bounds.unzip();
-            let statistics =
-                ValueStatistics::new(least, greatest, None, Some(self.nulls as u64), false);
             let statistics = statistics.with_backwards_compatible_min_max(is_signed);
             metadata = metadata.set_statistics(statistics.into());
         }

@@ -1,15 +1,19 @@
 //! Encodes record batches as the row groups of a Parquet file.
 //!
 //! Flat integer columns (`integers`) and byte arrays (`strings`) are encoded here, because the `parquet` crate neither
-//! fits its pages to the values nor writes checksums. It encodes all other columns, and the footer.
+//! fits its pages to the values nor writes checksums. It encodes all other columns (`general`), and the footer.
 
 #![expect(
     clippy::as_conversions,
     reason = "sizes are bounded by a row group, and values by their type"
 )]
 
+mod byte_bounds;
+mod byte_value;
 mod chunk;
 mod dictionary;
+mod general;
+mod integer_dictionary;
 mod integers;
 mod strings;
 
@@ -17,31 +21,44 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{DataType, FieldRef, SchemaRef};
+use arrow::datatypes::{DataType, SchemaRef};
 use bytes::Bytes;
-use parquet::arrow::arrow_writer::{
-    ArrowColumnChunk, ArrowColumnWriter, ArrowRowGroupWriterFactory, compute_leaves,
-};
+use parquet::arrow::arrow_writer::ArrowColumnChunk;
 use parquet::column::writer::ColumnCloseResult;
 use parquet::errors::Result;
 use parquet::file::metadata::KeyValue;
-use parquet::file::properties::WriterProperties;
+use parquet::file::properties::{WriterProperties, WriterPropertiesPtr};
 use parquet::file::writer::SerializedFileWriter;
-use parquet::schema::types::{ColumnDescPtr, SchemaDescriptor};
+use parquet::schema::types::SchemaDescriptor;
 use rayon::iter::{IndexedParallelIterator, IntoParallelIterator, ParallelIterator};
+use tidegate_change::HIDDEN_PREFIX;
 
+use general::GeneralColumn;
 use integers::IntegerColumn;
 pub(super) use integers::is_stored_as_integer;
 use strings::StringColumn;
 
 /// Rows between two checks of a row group's size, unless they are large.
-const STEP_ROWS: usize = 8 << 10;
+const STEP_ROWS: usize = 32 << 10;
+/// Fewer rows are not worth waking other threads.
+const PARALLEL_ROWS_MIN: usize = 4 << 10;
+/// Rows of a page for scans, which pay for each page. Larger ones gain little, and a point read verifies a whole page.
+const SCAN_PAGE_ROWS: usize = 16 << 10;
+const SCAN_PAGE_ROWS_MIN: usize = 2 << 10;
+/// Most values in the open pages of all columns, which are not encoded yet. Wide tables get smaller pages.
+const OPEN_VALUES_MAX: usize = 1 << 20;
 
 /// The limits of a file that its [`WriterProperties`] do not hold.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Layout {
     pub(super) zstd_level: Option<i32>,
-    /// Uncompressed bytes of a plain page of byte arrays, and the same in columns with statistics, which are keys.
+    /// Whether visible columns get large pages. Hidden ones never do: every batch reads them by position.
+    pub(super) is_for_scans: bool,
+    /// Whether the columns of a large batch are encoded in parallel.
+    pub(super) is_parallel: bool,
+    /// The physical names of the key columns.
+    pub(super) keys: Vec<String>,
+    /// Uncompressed bytes of a plain page of byte arrays, and the same in key columns.
     pub(super) page_bytes: usize,
     pub(super) key_page_bytes: usize,
     /// Whether visible integers avoid the delta encoding, which Spark's vectorized Iceberg reader rejects.
@@ -53,7 +70,8 @@ pub(super) struct Layout {
 /// A Parquet file that is written to memory. The caller may remove the bytes written so far.
 pub(super) struct FileWriter {
     file: SerializedFileWriter<Vec<u8>>,
-    factory: ArrowRowGroupWriterFactory,
+    /// The file's properties with the page size for scans.
+    scan_properties: WriterPropertiesPtr,
     schema: SchemaRef,
     layout: Layout,
     /// The open row group; empty if there is none.
@@ -64,12 +82,12 @@ pub(super) struct FileWriter {
 enum Column {
     Integers(IntegerColumn),
     Strings(StringColumn),
-    Other(FieldRef, Vec<ArrowColumnWriter>),
+    General(GeneralColumn),
 }
 
 enum Closed {
     Own(Bytes, Box<ColumnCloseResult>),
-    Other(Vec<ArrowColumnChunk>),
+    General(Vec<ArrowColumnChunk>),
 }
 
 impl FileWriter {
@@ -79,10 +97,17 @@ impl FileWriter {
         properties: WriterProperties,
         layout: Layout,
     ) -> Result<Self> {
+        let page_rows = (OPEN_VALUES_MAX / stored.num_columns().next_power_of_two())
+            .clamp(SCAN_PAGE_ROWS_MIN, SCAN_PAGE_ROWS);
+        let scan_properties = properties
+            .clone()
+            .into_builder()
+            .set_data_page_row_count_limit(page_rows)
+            .set_data_page_size_limit(page_rows * size_of::<f64>());
         let root = stored.root_schema_ptr();
         let file = SerializedFileWriter::new(Vec::new(), root, Arc::new(properties))?;
         Ok(Self {
-            factory: ArrowRowGroupWriterFactory::new(&file, Arc::clone(&schema)),
+            scan_properties: Arc::new(scan_properties.build()),
             file,
             schema,
             layout,
@@ -106,8 +131,20 @@ impl FileWriter {
             }
             let room = self.layout.row_group_rows_max.saturating_sub(self.rows);
             let rows = (batch.num_rows() - start).min(room.clamp(1, step));
-            for (column, values) in self.columns.iter_mut().zip(batch.columns()) {
-                column.write(&values.slice(start, rows))?;
+            let write = |(column, values): (&mut Column, &ArrayRef)| {
+                column.write(&values.slice(start, rows))
+            };
+            if self.layout.is_parallel && rows >= PARALLEL_ROWS_MIN {
+                let columns = self.columns.as_mut_slice().into_par_iter();
+                columns
+                    .zip(batch.columns())
+                    .with_max_len(1)
+                    .try_for_each(write)?;
+            } else {
+                self.columns
+                    .iter_mut()
+                    .zip(batch.columns())
+                    .try_for_each(write)?;
             }
             (start, self.rows) = (start + rows, self.rows + rows);
             if rows >= room || self.open_bytes() >= self.layout.row_group_bytes_max {
@@ -178,30 +215,42 @@ impl FileWriter {
 
     fn new_columns(&self) -> Result<Vec<Column>> {
         let stored = self.file.schema_descr();
-        let group = self.file.flushed_row_groups().len();
-        let writers = self.factory.create_column_writers(group)?.into_iter();
-        let mut leaves = writers.zip(stored.columns()).enumerate().peekable();
-        let columns = self
-            .schema
-            .fields()
-            .iter()
-            .enumerate()
-            .map(|(root, field)| {
-                let is_own = |(leaf, _): &(usize, _)| stored.get_column_root_idx(*leaf) == root;
-                let own = std::iter::from_fn(|| leaves.next_if(is_own)).map(|(_, leaf)| leaf);
-                let (writers, descriptors): (Vec<_>, Vec<&ColumnDescPtr>) = own.unzip();
-                let properties = self.file.properties();
-                match (field.data_type(), descriptors.as_slice()) {
-                    (DataType::Utf8 | DataType::Binary, [leaf]) => {
-                        Column::Strings(StringColumn::new(leaf, properties, self.layout))
-                    }
-                    (other, [leaf]) if is_stored_as_integer(other) => {
-                        Column::Integers(IntegerColumn::new(leaf, properties, self.layout))
-                    }
-                    _ => Column::Other(Arc::clone(field), writers),
-                }
+        let mut columns = Vec::with_capacity(self.schema.fields().len());
+        for (number, leaf) in stored.columns().iter().enumerate() {
+            // The first leaf of a nested column stands for all of them.
+            let root = stored.get_column_root_idx(number);
+            if root < columns.len() {
+                continue;
+            }
+            let field = &self.schema.fields()[root];
+            let is_scanned = self.layout.is_for_scans && !field.name().starts_with(HIDDEN_PREFIX);
+            let properties = if is_scanned {
+                &self.scan_properties
+            } else {
+                self.file.properties()
+            };
+            let scan_page_rows = is_scanned.then(|| properties.data_page_row_count_limit());
+            columns.push(match field.data_type() {
+                DataType::Utf8 | DataType::Binary => Column::Strings(StringColumn::new(
+                    leaf,
+                    properties,
+                    &self.layout,
+                    scan_page_rows,
+                )),
+                other if is_stored_as_integer(other) => Column::Integers(IntegerColumn::new(
+                    leaf,
+                    properties,
+                    &self.layout,
+                    scan_page_rows,
+                )),
+                _ => Column::General(GeneralColumn::new(
+                    field,
+                    &stored.get_column_root_ptr(number),
+                    properties,
+                )?),
             });
-        Ok(columns.collect())
+        }
+        Ok(columns)
     }
 
     fn append(&mut self, columns: impl IntoIterator<Item = Result<Closed>>) -> Result<()> {
@@ -209,7 +258,7 @@ impl FileWriter {
         for column in columns {
             match column? {
                 Closed::Own(bytes, result) => group.append_column(&bytes, *result)?,
-                Closed::Other(chunks) => {
+                Closed::General(chunks) => {
                     let mut chunks = chunks.into_iter();
                     chunks.try_for_each(|chunk| chunk.append_to_row_group(&mut group))?;
                 }
@@ -239,11 +288,7 @@ impl Column {
         match self {
             Self::Integers(column) => column.write(values),
             Self::Strings(column) => column.write(values),
-            Self::Other(field, writers) => {
-                let leaves = compute_leaves(field, values)?;
-                let mut pairs = writers.iter_mut().zip(&leaves);
-                pairs.try_for_each(|(writer, leaf)| writer.write(leaf))
-            }
+            Self::General(column) => column.write(values),
         }
     }
 
@@ -251,10 +296,7 @@ impl Column {
         match self {
             Self::Integers(column) => column.sizes(),
             Self::Strings(column) => column.sizes(),
-            Self::Other(_, writers) => Sizes {
-                encoded: writers.iter().map(|w| w.get_estimated_total_bytes()).sum(),
-                memory: writers.iter().map(ArrowColumnWriter::memory_size).sum(),
-            },
+            Self::General(column) => column.sizes(),
         }
     }
 
@@ -262,10 +304,7 @@ impl Column {
         match self {
             Self::Integers(column) => column.close(),
             Self::Strings(column) => column.close(),
-            Self::Other(_, writers) => {
-                let chunks = writers.into_iter().map(ArrowColumnWriter::close);
-                chunks.collect::<Result<_>>().map(Closed::Other)
-            }
+            Self::General(column) => column.close(),
         }
     }
 }

@@ -1,19 +1,21 @@
 //! A column of strings or binaries: a dictionary while values repeat, and otherwise small plain pages.
 
 use arrow::array::{Array, AsArray, BinaryArray};
-use parquet::basic::Encoding;
-use parquet::data_type::ByteArray;
+use parquet::basic::{ConvertedType, Encoding};
 use parquet::errors::{ParquetError, Result};
 use parquet::file::properties::WriterProperties;
 use parquet::schema::types::ColumnDescPtr;
 
 use super::super::pages::frames::{self, Effort};
 use super::super::pages::{hybrid, plain};
+use super::byte_bounds::ByteBounds;
+use super::byte_value::ByteValue;
 use super::chunk::Chunk;
 use super::dictionary::Dictionary;
 use super::{Closed, Layout, Sizes};
 
-const PAGE_ROWS_MAX: usize = 4096;
+/// Most rows of a page for point reads.
+const POINT_PAGE_ROWS: usize = 4096;
 /// Plain values are collected up to this size, and then divided into pages.
 const PAGE_BYTES: usize = 64 << 10;
 /// Long values need neighbours to compress well, so their pages grow to this many rows or bytes.
@@ -27,8 +29,9 @@ const GROWTH_PARTS: usize = 5;
 const QUICK_GROWTH_PARTS: usize = 10;
 /// A smaller page says too little about its chunk.
 const FITTED_BYTES_MIN: usize = 8 << 10;
-/// Statistics omit longer bounds.
-const BOUND_BYTES_MAX: usize = 1 << 10;
+/// Longer bounds are truncated. Files are sorted by key, so neighbouring keys may share a long prefix.
+const BOUND_BYTES_MAX: usize = 64;
+const KEY_BOUND_BYTES_MAX: usize = 1 << 10;
 
 pub(super) struct StringColumn {
     chunk: Chunk,
@@ -38,31 +41,36 @@ pub(super) struct StringColumn {
     indices: Vec<u32>,
     values: Vec<u8>,
     page_bytes: usize,
+    page_rows: usize,
     /// Whether the page size and the compression were fitted to the values of this chunk.
     is_fitted: bool,
-    bounds: Option<(Vec<u8>, Vec<u8>)>,
+    /// The values of a dictionary are added when it ends.
+    bounds: ByteBounds,
 }
 
 impl StringColumn {
     pub(super) fn new(
         column: &ColumnDescPtr,
         properties: &WriterProperties,
-        layout: Layout,
+        layout: &Layout,
+        scan_page_rows: Option<usize>,
     ) -> Self {
         let chunk = Chunk::new(column, properties, layout.zstd_level);
         let has_dictionary = properties.dictionary_enabled(column.path());
+        let (page_bytes, bound_bytes) = match layout.keys.iter().any(|key| key == column.name()) {
+            true => (layout.key_page_bytes, KEY_BOUND_BYTES_MAX),
+            false => (layout.page_bytes, BOUND_BYTES_MAX),
+        };
         Self {
-            page_bytes: match chunk.has_statistics {
-                true => layout.key_page_bytes,
-                false => layout.page_bytes,
-            },
+            page_bytes,
+            page_rows: scan_page_rows.unwrap_or(POINT_PAGE_ROWS),
             chunk,
             dictionary: has_dictionary.then(Dictionary::default),
             dictionary_bytes_max: properties.dictionary_page_size_limit(),
             indices: Vec::new(),
             values: Vec::new(),
             is_fitted: false,
-            bounds: None,
+            bounds: ByteBounds::new(bound_bytes, column.converted_type() == ConvertedType::UTF8),
         }
     }
 
@@ -75,14 +83,11 @@ impl StringColumn {
                 return Err(ParquetError::General(message));
             }
         };
-        if self.chunk.has_statistics {
-            self.widen_bounds(&values);
-        }
         let mut start = 0;
         while let [first, ends @ ..] = &values.value_offsets()[start..]
             && !ends.is_empty()
         {
-            let room = STEP_ROWS.min(PAGE_ROWS_MAX - self.chunk.open_rows());
+            let room = STEP_ROWS.min(self.page_rows - self.chunk.open_rows());
             let ends = &ends[..ends.len().min(room)];
             let rows = ends
                 .partition_point(|end| (end - first) as usize <= PAGE_BYTES)
@@ -107,39 +112,23 @@ impl StringColumn {
     pub(super) fn close(mut self) -> Result<Closed> {
         self.end_page()?;
         self.end_dictionary()?;
-        let bounds = self
-            .bounds
-            .filter(|(a, b)| a.len().max(b.len()) <= BOUND_BYTES_MAX);
-        self.chunk
-            .close(bounds.map(|(a, b)| (ByteArray::from(a), ByteArray::from(b))))
-    }
-
-    fn widen_bounds(&mut self, values: &BinaryArray) {
-        let mut bounds = self.bounds.as_ref().map(|(a, b)| (&a[..], &b[..]));
-        // Keys mostly ascend, and then take one comparison each.
-        for value in values.iter().flatten() {
-            let (least, greatest) = bounds.get_or_insert((value, value));
-            if value > *greatest {
-                *greatest = value;
-            } else if value < *least {
-                *least = value;
-            }
-        }
-        self.bounds = bounds.map(|(a, b)| (a.to_vec(), b.to_vec()));
+        let statistics = self.bounds.statistics(self.chunk.null_count());
+        self.chunk.close(statistics)
     }
 
     fn push(&mut self, values: &BinaryArray) -> Result<()> {
         self.chunk.add_rows(values)?;
-        let valid = values.iter().flatten();
+        let valid = ByteValue::all(values);
         match &mut self.dictionary {
             Some(dictionary) => {
-                self.indices
-                    .extend(valid.map(|value| dictionary.index_of(value)));
+                valid.for_each(|value| self.indices.push(dictionary.index_of(value)));
                 if dictionary.bytes() > self.dictionary_bytes_max {
                     self.end_dictionary()?;
                 }
             }
-            None => valid.for_each(|value| plain::put_value(value, &mut self.values)),
+            None => self
+                .bounds
+                .add(valid.inspect(|value| plain::put_value(value.bytes, &mut self.values))),
         }
         let (rows, bytes) = (self.chunk.open_rows(), self.values.len());
         let bytes_max = if rows < LONG_PAGE_ROWS {
@@ -147,7 +136,7 @@ impl StringColumn {
         } else {
             PAGE_BYTES
         };
-        if rows >= PAGE_ROWS_MAX || bytes >= bytes_max {
+        if rows >= self.page_rows || bytes >= bytes_max {
             self.end_page()?;
         }
         Ok(())
@@ -164,9 +153,10 @@ impl StringColumn {
         let Some(dictionary) = self.dictionary.take() else {
             return Ok(());
         };
+        self.bounds.add(dictionary.values());
         if self.is_useless(&dictionary) {
             for index in std::mem::take(&mut self.indices) {
-                plain::put_value(dictionary.value(index), &mut self.values);
+                plain::put_value(dictionary.value(index).bytes, &mut self.values);
             }
             return Ok(());
         }
@@ -193,9 +183,7 @@ impl StringColumn {
     }
 
     fn end_indexed_page(&mut self, entries: usize) -> Result<()> {
-        let width = entries.next_power_of_two().ilog2().max(1);
-        let mut encoded = vec![width as u8];
-        hybrid::encode(&self.indices, width as usize, &mut encoded);
+        let encoded = hybrid::encode_indices(&self.indices, entries);
         self.indices.clear();
         self.chunk.end_page(Encoding::RLE_DICTIONARY, &encoded)
     }

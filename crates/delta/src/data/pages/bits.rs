@@ -1,5 +1,8 @@
 //! Variable-length and bit-packed integers.
 
+/// The number of values that [`pack_block`] takes.
+pub(super) const BLOCK_VALUES: usize = 32;
+
 pub(super) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -46,6 +49,34 @@ pub(super) fn pack(values: impl Iterator<Item = u64>, width: usize, out: &mut Ve
         }
     }
     out.extend(word.to_le_bytes().into_iter().take(used.div_ceil(8)));
+}
+
+/// A faster [`pack`] for a block of values.
+pub(super) fn pack_block(values: &[u64; BLOCK_VALUES], width: usize, out: &mut Vec<u8>) {
+    macro_rules! by_width {
+        ($($width:literal)*) => {
+            match width {
+                $($width => pack_of_width::<$width>(values, out),)*
+                _ => pack(values.iter().copied(), width, out),
+            }
+        };
+    }
+    by_width!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32);
+}
+
+/// Eight values fill whole bytes. With a constant width, every offset and shift among them is constant too.
+fn pack_of_width<const WIDTH: usize>(values: &[u64; BLOCK_VALUES], out: &mut Vec<u8>) {
+    for group in values.as_chunks::<8>().0 {
+        let mut words = [0_u64; 4];
+        for (index, value) in group.iter().enumerate() {
+            let bit = index * WIDTH;
+            words[bit / 64] |= value << (bit % 64);
+            if bit % 64 + WIDTH > 64 {
+                words[bit / 64 + 1] |= value >> (64 - bit % 64);
+            }
+        }
+        out.extend_from_slice(&words.map(u64::to_le_bytes).as_flattened()[..WIDTH]);
+    }
 }
 
 /// One of the values of at most 64 bits that [`pack`] wrote. Missing bytes count as zeros.

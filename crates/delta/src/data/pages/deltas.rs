@@ -1,6 +1,8 @@
 //! `DELTA_BINARY_PACKED`: integers as bit-packed differences.
 
-use super::bits::{pack, put_varint, put_zigzag, sum_groups, take_count, take_zigzag, unpack};
+use super::bits::{
+    pack_block, put_varint, put_zigzag, sum_groups, take_count, take_zigzag, unpack,
+};
 
 const BLOCK_VALUES: usize = 128;
 const MINIBLOCK_VALUES: usize = 32;
@@ -13,7 +15,7 @@ pub(crate) fn encode(values: &[i64], is_32_bit: bool, out: &mut Vec<u8>) {
     let (mut previous, rest) = values.split_first().map_or((0, values), |(a, b)| (*a, b));
     put_zigzag(previous, out);
     for block in rest.chunks(BLOCK_VALUES) {
-        let (mut deltas, mut least) = ([0; BLOCK_VALUES], i64::MAX);
+        let (mut deltas, mut least) = ([0_i64; BLOCK_VALUES], i64::MAX);
         for (delta, value) in deltas.iter_mut().zip(block) {
             let wide = value.wrapping_sub(previous);
             *delta = if is_32_bit {
@@ -27,14 +29,12 @@ pub(crate) fn encode(values: &[i64], is_32_bit: bool, out: &mut Vec<u8>) {
         put_zigzag(least, out);
         let widths = out.len();
         out.extend([0; BLOCK_VALUES / MINIBLOCK_VALUES]);
-        for (number, miniblock) in deltas.chunks_exact(MINIBLOCK_VALUES).enumerate() {
-            let packed = miniblock
-                .iter()
-                .map(|delta| delta.wrapping_sub(least) as u64);
-            let width = 64 - packed.clone().fold(0, |a, b| a | b).leading_zeros();
+        for (number, miniblock) in deltas.as_chunks::<MINIBLOCK_VALUES>().0.iter().enumerate() {
+            let packed = miniblock.map(|delta| delta.wrapping_sub(least) as u64);
+            let width = 64 - packed.iter().fold(0_u64, |a, b| a | b).leading_zeros();
             if width > 0 {
                 out[widths + number] = width as u8;
-                pack(packed, width as usize, out);
+                pack_block(&packed, width as usize, out);
             }
         }
     }

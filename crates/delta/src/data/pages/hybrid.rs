@@ -3,21 +3,32 @@
 use arrow::array::BooleanBufferBuilder;
 use arrow::buffer::NullBuffer;
 
-use super::bits::{pack, put_varint, take_count, unpack};
+use super::bits::{BLOCK_VALUES, pack, pack_block, put_varint, take_count, unpack};
 
 /// Fewer repeated values than this stay in a bit-packed run.
 const REPEATS_MIN: usize = 24;
 
+/// The values of a page as indices into a dictionary of so many entries.
+pub(crate) fn encode_indices(indices: &[u32], entries: usize) -> Vec<u8> {
+    let width = entries.next_power_of_two().ilog2().max(1);
+    let mut encoded = vec![width as u8];
+    encode(indices, width as usize, &mut encoded);
+    encoded
+}
+
 /// Appends values of `width` bits.
-pub(crate) fn encode(values: &[u32], width: usize, out: &mut Vec<u8>) {
+fn encode(values: &[u32], width: usize, out: &mut Vec<u8>) {
     let (mut written, mut next) = (0, 0);
     while let Some(rest @ [first, ..]) = values.get(next..) {
-        let repeats = rest.iter().take_while(|value| *value == first).count();
-        if repeats < REPEATS_MIN {
+        // Without a branch for each value, which would be unpredictable.
+        let differences =
+            |run: &[u32; REPEATS_MIN]| run.iter().fold(0, |bits, value| bits | (value ^ first));
+        if rest.first_chunk().map(differences) != Some(0) {
             // Only the last bit-packed run may be padded, so the others end with a group of eight.
             next += 8;
             continue;
         }
+        let repeats = rest.iter().take_while(|value| *value == first).count();
         put_packed(&values[written..next], width, out);
         put_repeated(*first, repeats, width, out);
         next += repeats;
@@ -31,7 +42,12 @@ fn put_packed(values: &[u32], width: usize, out: &mut Vec<u8>) {
     if groups > 0 {
         put_varint((groups as u64) << 1 | 1, out);
         let end = out.len() + groups * width;
-        pack(values.iter().copied().map(u64::from), width, out);
+        out.reserve(groups * width);
+        let (blocks, rest) = values.as_chunks::<BLOCK_VALUES>();
+        for block in blocks {
+            pack_block(&block.map(u64::from), width, out);
+        }
+        pack(rest.iter().copied().map(u64::from), width, out);
         out.resize(end, 0);
     }
 }

@@ -1,5 +1,6 @@
 //! `PLAIN` byte arrays: each value follows its length.
 
+#[inline]
 pub(crate) fn put_value(value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&(value.len() as u32).to_le_bytes());
     out.extend_from_slice(value);

@@ -49,7 +49,12 @@ impl PageReader {
         };
         let mut values = self.new_values(0);
         let bytes = bytes.filter(|_| header.is_dictionary);
-        let read = bytes.and_then(|bytes| self.read_plain(bytes, 0..header.count, &mut values));
+        let read = bytes.and_then(|bytes| match values.width() {
+            Some(width) if self.column.physical_type() != Type::BOOLEAN => {
+                values.push(bytes.get(..header.count * width)?)
+            }
+            _ => self.read_plain(bytes, 0..header.count, &mut values),
+        });
         self.dictionary = Some(values);
         read.ok_or_else(|| invalid("dictionary"))
     }

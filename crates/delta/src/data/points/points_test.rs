@@ -139,6 +139,9 @@ impl Random {
         let layout = Layout {
             zstd_level: self.pick(&[Some(1), Some(1), Some(1), None]),
             has_plain_integers: self.pick(&[true, false]),
+            is_parallel: true,
+            is_for_scans: self.pick(&[true, true, false]),
+            keys: vec!["c17".to_owned()],
             page_bytes: 1 << 10,
             key_page_bytes: self.pick(&[16, 4 << 10]),
             row_group_rows_max: self.pick(&[5_000, 1 << 20]),
@@ -154,7 +157,7 @@ impl Random {
             FileWriter::new(rows.schema(), &stored, properties.build(), layout).unwrap();
         let mut start = 0;
         while start < rows.num_rows() {
-            let count = (1 + self.below(3_000)).min(rows.num_rows() - start);
+            let count = (1 + self.below(6_000)).min(rows.num_rows() - start);
             writer.write(&rows.slice(start, count)).unwrap();
             start += count;
         }
@@ -209,9 +212,9 @@ async fn point_columns(file: &Bytes, columns: &[usize]) -> Vec<usize> {
 
 #[tokio::test]
 async fn point_reads_equal_the_general_reader_and_the_written_rows() {
-    for seed in 0..48 {
+    for seed in 0..32 {
         let mut random = Random(seed);
-        let count = random.pick(&[1, 129, 2_049, 4_096, 11_000, 11_000]);
+        let count = random.pick(&[1, 129, 2_049, 4_096, 11_000, 35_000]);
         let rows = random.table(count);
         let file = match seed % 4 {
             0 => random.library_file(&rows),
