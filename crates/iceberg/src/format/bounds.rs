@@ -1,4 +1,4 @@
-//! The column statistics of a data file: key bounds from the Delta statistics, and its partition values.
+//! The column statistics of a data file: those of the Delta log, and its partition values.
 //!
 //! The Iceberg table is unpartitioned, so that one delete file can cover all partitions. Equal lower and upper bounds
 //! let readers prune files all the same.
@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Int8Type, Int16Type, Int32Type, Int64Type, Schema,
-    TimestampMicrosecondType,
+    DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type,
+    Int64Type, Schema, TimestampMicrosecondType,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -47,26 +47,42 @@ pub(crate) fn of_file(
         serde_json::from_str(file.stats.as_deref().unwrap_or("{}")).map_err(|e| {
             Error::corrupt(format!("file {}: invalid statistics", file.path)).with_source(e)
         })?;
+    let timestamps = file.timestamp_bounds()?;
     let mut all = Vec::new();
     for field in columns.fields() {
         let name = schema.physical_name(field.name());
-        let (nulls, lower, upper) = match file.partition_values.get(name) {
-            Some(None) => (Some(stats.num_records), None, None),
-            Some(value) => (Some(0), value.clone(), value.clone()),
+        let data_type = field.data_type();
+        let logged =
+            |bounds: &BTreeMap<String, Value>| bound(data_type, &text_of(bounds.get(name)?));
+        let nulls = match file.partition_values.get(name) {
+            Some(None) => Some(stats.num_records),
+            Some(Some(_)) => Some(0),
             None if !stats.null_count.contains_key(name) => continue,
+            None => stats.null_count.get(name).and_then(Value::as_u64),
+        };
+        let (lower, upper) = match file.partition_values.get(name) {
+            // A partition value does not cover both zeros.
+            Some(_) if data_type.is_floating() => (None, None),
+            Some(text) => {
+                let value = text.as_deref().and_then(|text| bound(data_type, text));
+                (value.clone(), value)
+            }
             // Delta rounds these bounds to milliseconds, and Spark answers MIN and MAX from Iceberg's.
-            None if matches!(field.data_type(), DataType::Timestamp(..)) => continue,
-            None => (
-                stats.null_count.get(name).and_then(Value::as_u64),
-                stats.min_values.get(name).map(text_of),
-                stats.max_values.get(name).map(text_of),
-            ),
+            None if matches!(data_type, DataType::Timestamp(..)) => timestamps
+                .get(name)
+                .map(|(low, high)| (low.to_le_bytes().to_vec(), high.to_le_bytes().to_vec()))
+                .unzip(),
+            // A file with NaN lacks at least one bound.
+            None if data_type.is_floating() => logged(&stats.min_values)
+                .zip(logged(&stats.max_values))
+                .unzip(),
+            None => (logged(&stats.min_values), logged(&stats.max_values)),
         };
         all.push(ColumnStats {
             field_id: id_of(field)?,
             nulls,
-            lower: lower.and_then(|text| bound(field.data_type(), &text)),
-            upper: upper.and_then(|text| bound(field.data_type(), &text)),
+            lower,
+            upper,
         });
     }
     Ok(all)
@@ -88,7 +104,7 @@ fn bound(data_type: &DataType, text: &str) -> Option<Vec<u8>> {
     value.is_valid(0).then(|| single_value(&value))?
 }
 
-/// Iceberg spec: "Binary single-value serialization". Floats have no bounds, because those of Delta ignore NaN.
+/// Iceberg spec: "Binary single-value serialization".
 fn single_value(value: &ArrayRef) -> Option<Vec<u8>> {
     let int = |value: i32| value.to_le_bytes().to_vec();
     let long = |value: i64| value.to_le_bytes().to_vec();
@@ -100,6 +116,16 @@ fn single_value(value: &ArrayRef) -> Option<Vec<u8>> {
         DataType::Date32 => int(value.as_primitive::<Date32Type>().value(0)),
         DataType::Int64 => long(value.as_primitive::<Int64Type>().value(0)),
         DataType::Timestamp(..) => long(value.as_primitive::<TimestampMicrosecondType>().value(0)),
+        DataType::Float32 => value
+            .as_primitive::<Float32Type>()
+            .value(0)
+            .to_le_bytes()
+            .to_vec(),
+        DataType::Float64 => value
+            .as_primitive::<Float64Type>()
+            .value(0)
+            .to_le_bytes()
+            .to_vec(),
         DataType::Decimal128(..) => {
             let unscaled = value.as_primitive::<Decimal128Type>().value(0);
             let sign_bits = unscaled.leading_zeros().max(unscaled.leading_ones());
@@ -138,6 +164,6 @@ mod tests {
         for (data_type, text, bytes) in cases {
             assert_eq!(bound(data_type, text).as_deref(), Some(bytes), "{text}");
         }
-        assert_eq!(bound(&DataType::Float64, "1.5"), None);
+        assert_eq!(bound(&DataType::Float32, "-0.0"), Some(vec![0, 0, 0, 0x80]));
     }
 }
