@@ -1,10 +1,12 @@
 //! The scan that `read` and SQL share: which rows of which files may satisfy a predicate, in independent units.
 //!
-//! `pruning` skips files by partition values and statistics, and `lookup` finds rows through the key index. Both
-//! return a superset of the matching rows, so the caller still applies the predicate.
+//! `pruning` skips files by partition values and statistics, `row_groups` skips parts of a file when it is read, and
+//! `lookup` finds rows through the key index. All return a superset of the matching rows, so the caller
+//! still applies the predicate.
 
 mod lookup;
 pub(crate) mod pruning;
+mod row_groups;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,12 +14,13 @@ use std::sync::Arc;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use datafusion_physical_expr::PhysicalExpr;
+use datafusion_pruning::PruningPredicate;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::AddFile;
-use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_file};
-use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_rest};
+use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot, dv};
 
 use crate::expiry::{expired, has_file};
 
@@ -50,6 +53,8 @@ pub struct ScanUnit {
     /// An estimate of the number of rows.
     pub rows: u64,
     selection: RowSelection,
+    /// Row groups that cannot satisfy it are skipped.
+    predicate: Option<Arc<PruningPredicate>>,
 }
 
 impl ScanUnit {
@@ -60,6 +65,7 @@ impl ScanUnit {
             file,
             rows: positions.len() as u64,
             selection: RowSelection::Positions(positions),
+            predicate: None,
         }
     }
 
@@ -70,6 +76,7 @@ impl ScanUnit {
             file,
             rows: rows.len() as u64,
             selection: RowSelection::Range(rows),
+            predicate: None,
         }
     }
 
@@ -93,16 +100,22 @@ impl Scan {
         predicate: Option<(&Arc<dyn PhysicalExpr>, &SchemaRef)>,
     ) -> Result<ScanPlan> {
         let mut files: Vec<_> = self.snapshot.files.iter().cloned().collect();
-        if let Some((predicate, schema)) = predicate {
-            if let Some(keys) = lookup::required_keys(&self.indexed_keys()?, predicate)
-                && let Some(plan) = self.plan_keys(&keys).await?
-            {
-                return Ok(plan);
-            }
-            files = pruning::matching(files, self.snapshot.schema(), predicate, schema);
+        if let Some((predicate, _)) = predicate
+            && let Some(keys) = lookup::required_keys(&self.indexed_keys()?, predicate)
+            && let Some(plan) = self.plan_keys(&keys).await?
+        {
+            return Ok(plan);
+        }
+        let predicate =
+            predicate.and_then(|(predicate, schema)| pruning::compile(predicate, schema));
+        if let Some(predicate) = &predicate {
+            files = pruning::matching_compiled(files, self.snapshot.schema(), predicate);
         }
         Ok(ScanPlan {
-            units: files.iter().flat_map(units_of).collect(),
+            units: files
+                .iter()
+                .flat_map(|file| units_of(file, predicate.as_ref()))
+                .collect(),
             uses_index: false,
         })
     }
@@ -126,15 +139,7 @@ impl Scan {
         unit: &ScanUnit,
         projection: &SchemaRef,
     ) -> BoxStream<'static, Result<FileBatch>> {
-        let options = ReadOptions {
-            rows: unit.selection.clone(),
-            ..ReadOptions::live(Arc::clone(projection))
-        };
-        let (scan, file) = (self.clone(), Arc::clone(&unit.file));
-        let opened = async move {
-            let rows = read_file(&scan.root, scan.snapshot.schema(), &file, &options).await;
-            rows.map(|rows| rows.into_stream())
-        };
+        let opened = Box::pin(self.clone().open(unit.clone(), Arc::clone(projection)));
         let (scan, file) = (self.clone(), Arc::clone(&unit.file));
         stream::once(opened)
             .try_flatten()
@@ -143,6 +148,39 @@ impl Scan {
                 async move { Err(scan.explained(&file, error).await) }
             })
             .boxed()
+    }
+
+    async fn open(
+        self,
+        unit: ScanUnit,
+        projection: SchemaRef,
+    ) -> Result<BoxStream<'static, Result<FileBatch>>> {
+        let parts = row_groups::matching(&self, &unit).await?;
+        if parts.is_empty() {
+            return Ok(stream::empty().boxed());
+        }
+        let deleted = Arc::new(dv::of_file(&self.root, &unit.file).await?);
+        let opened = stream::iter(parts).then(move |rows| {
+            let options = ReadOptions {
+                rows,
+                ..ReadOptions::live(Arc::clone(&projection))
+            };
+            let scan = self.clone();
+            let file = Arc::clone(&unit.file);
+            let deleted = Arc::clone(&deleted);
+            async move {
+                let rows = read_rest(
+                    &scan.root,
+                    scan.snapshot.schema(),
+                    &file,
+                    &options,
+                    &deleted,
+                )
+                .await;
+                rows.map(|rows| rows.into_stream())
+            }
+        });
+        Ok(opened.try_flatten().boxed())
     }
 
     /// A missing file has expired, unless the latest version needs it too.
@@ -160,11 +198,12 @@ impl Scan {
     }
 }
 
-fn units_of(file: &Arc<AddFile>) -> Vec<ScanUnit> {
+fn units_of(file: &Arc<AddFile>, predicate: Option<&Arc<PruningPredicate>>) -> Vec<ScanUnit> {
     let unit = |selection, rows: u32| ScanUnit {
         file: Arc::clone(file),
         rows: rows.into(),
         selection,
+        predicate: predicate.cloned(),
     };
     // Other engines need not write statistics.
     let rows = file
@@ -189,10 +228,13 @@ mod tests {
     #[test]
     fn units_cover_a_large_file_exactly() {
         let stats = Some(format!("{{\"numRecords\":{}}}", 2 * UNIT_ROWS + 5));
-        let units = units_of(&Arc::new(AddFile {
-            stats,
-            ..AddFile::default()
-        }));
+        let units = units_of(
+            &Arc::new(AddFile {
+                stats,
+                ..AddFile::default()
+            }),
+            None,
+        );
         let mut next = 0;
         for unit in &units {
             let RowSelection::Range(range) = &unit.selection else {

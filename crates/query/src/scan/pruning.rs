@@ -11,7 +11,9 @@ use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, SchemaRef, TimestampMicrosecondType};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_physical_expr::PhysicalExpr;
-use datafusion_pruning::{PruningPredicateBuilder, PruningStatistics};
+use datafusion_physical_expr::expressions::{CastExpr, NegativeExpr, TryCastExpr};
+use datafusion_physical_expr::utils::{conjunction, split_conjunction};
+use datafusion_pruning::{PruningPredicate, PruningPredicateBuilder, PruningStatistics};
 use serde_json::Value;
 use tidegate_delta::TableSchema;
 use tidegate_delta::actions::AddFile;
@@ -24,23 +26,71 @@ pub fn matching(
     predicate: &Arc<dyn PhysicalExpr>,
     schema: &SchemaRef,
 ) -> Vec<Arc<AddFile>> {
-    let builder = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema));
-    let Some(pruning) = builder.build(Arc::clone(predicate)) else {
-        return files;
-    };
-    let statistics = FileStatistics::new(table, &files);
-    match pruning.prune(&statistics) {
-        Ok(keep) => files
-            .iter()
-            .zip(keep)
-            .filter(|(_, keep)| *keep)
-            .map(|(file, _)| Arc::clone(file))
-            .collect(),
-        Err(error) => {
-            tracing::debug!(%error, "failed to evaluate a predicate on statistics; reading all files");
-            files
-        }
+    match compile(predicate, schema) {
+        Some(predicate) => matching_compiled(files, table, &predicate),
+        None => files,
     }
+}
+
+pub(super) fn matching_compiled(
+    files: Vec<Arc<AddFile>>,
+    table: &TableSchema,
+    predicate: &PruningPredicate,
+) -> Vec<Arc<AddFile>> {
+    let keep = evaluate(predicate, &FileStatistics::new(table, &files));
+    files
+        .into_iter()
+        .zip(keep)
+        .filter_map(|(file, keep)| keep.then_some(file))
+        .collect()
+}
+
+/// A predicate on rows as one on statistics. None if it can exclude nothing.
+pub(super) fn compile(
+    predicate: &Arc<dyn PhysicalExpr>,
+    schema: &SchemaRef,
+) -> Option<Arc<PruningPredicate>> {
+    let terms = split_conjunction(predicate)
+        .into_iter()
+        .filter(|term| !changes_order(term, schema));
+    PruningPredicateBuilder::new()
+        .with_file_schema(Arc::clone(schema))
+        .build(conjunction(terms.cloned()))
+}
+
+/// DataFusion applies any cast or negation to the bounds. But -1 and 1 as booleans do not enclose 0, and negation wraps.
+fn changes_order(expression: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> bool {
+    let is_cast = expression.downcast_ref::<CastExpr>().is_some()
+        || expression.downcast_ref::<TryCastExpr>().is_some();
+    let is_time = |own: &DataType| matches!(own, DataType::Date32 | DataType::Timestamp(..));
+    let keeps_order = |input: &Arc<dyn PhysicalExpr>| match (
+        input.data_type(schema),
+        expression.data_type(schema),
+    ) {
+        (Ok(from), Ok(to)) => {
+            (from.is_numeric() && to.is_numeric())
+                || (from.is_string() && to.is_string())
+                || (is_time(&from) && is_time(&to))
+        }
+        _ => false,
+    };
+    expression.downcast_ref::<NegativeExpr>().is_some()
+        || expression
+            .children()
+            .into_iter()
+            .any(|child| (is_cast && !keeps_order(child)) || changes_order(child, schema))
+}
+
+/// For each file or row group, whether it may hold a matching row.
+pub(super) fn evaluate(
+    predicate: &PruningPredicate,
+    statistics: &dyn PruningStatistics,
+) -> Vec<bool> {
+    // The error is not logged, because it may quote a bound.
+    predicate.prune(statistics).unwrap_or_else(|_| {
+        tracing::debug!("failed to evaluate a predicate on statistics; skipping nothing");
+        vec![true; statistics.num_containers()]
+    })
 }
 
 /// For each file, whether one of the keys is within the bounds of all key columns.
