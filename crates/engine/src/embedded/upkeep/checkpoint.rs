@@ -12,6 +12,10 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 const FOLLOWED_MAX: u64 = 16;
 /// Checkpoint bytes for each of the spec's intervals: a checkpoint of twice this size waits for two of them.
 const BYTES_PER_INTERVAL: u64 = 2 << 20;
+/// With the default interval, a small checkpoint is replaced after one commit for each of this many bytes: a reader pays
+/// far more for a commit than for that much checkpoint.
+const BYTES_PER_EARLY_COMMIT: u64 = 4 << 10;
+const EARLY_COMMITS_MIN: u64 = 10;
 /// Tables whose size is known; others are measured anew.
 const TABLES_MAX: usize = 10_000;
 
@@ -31,8 +35,16 @@ impl Backlog {
         let intervals = (self.checkpoint.bytes / BYTES_PER_INTERVAL).max(1);
         let commits = self.until.0.saturating_sub(self.checkpoint.version.0);
         commits > 0
-            && (commits / intervals >= spec.commits.max(1)
+            && (commits / intervals >= self.interval(spec)
                 || self.bytes / intervals >= spec.log_bytes)
+    }
+
+    fn interval(&self, spec: &CheckpointSpec) -> u64 {
+        if spec.commits != CheckpointSpec::default().commits {
+            return spec.commits.max(1);
+        }
+        let early = (self.checkpoint.bytes / BYTES_PER_EARLY_COMMIT).max(EARLY_COMMITS_MIN);
+        early.min(spec.commits)
     }
 }
 
@@ -114,6 +126,22 @@ async fn measured(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_checkpoints_come_sooner_unless_the_spec_has_an_interval() {
+        let interval = |bytes, commits| {
+            let mut backlog = Backlog::default();
+            backlog.checkpoint.bytes = bytes;
+            backlog.interval(&CheckpointSpec {
+                commits,
+                ..CheckpointSpec::default()
+            })
+        };
+        assert_eq!(interval(0, 100), 10);
+        assert_eq!(interval(200 << 10, 100), 50);
+        assert_eq!(interval(1 << 20, 100), 100);
+        assert_eq!(interval(0, 500), 500);
+    }
 
     #[test]
     fn bytes_or_commits_bring_a_checkpoint() {
