@@ -25,6 +25,7 @@ ORDERED = [*NULL_TESTS, *COMPARISONS, *LISTS, "CASE WHEN {c} > {a} THEN 1 ELSE 0
 NUMBER = [*ORDERED, "{c} * 2 + 1 > {a}", "abs({c}) >= {a}", "-{c} < {a}", "coalesce({c}, 0) <= {a}"]
 TEXT = [*ORDERED, "{c} LIKE 'p%'", "{c} NOT LIKE '_a_d'", "coalesce({c}, {a}) = {b}", "nullif({c}, {a}) IS NULL"]
 TEXT += ["substr({c}, 1, 4) = {a}", "substr({c}, 2, 9) < {a}", "char_length({c}) = 4"]
+TEXT += ["CAST({c} AS char(4)) = {a}", "CAST({c} AS char(6)) < {a}"]
 LOCAL_FUNCTIONS = ("substr", "char_length")
 
 
@@ -105,6 +106,12 @@ def assert_filters_match(db: Mirror, columns: list[Column], round_number: int, s
             assert not wrong, f"{kind}, shift {shift}:\n" + "\n".join(details)
     assert not [entry["name"] for entry in entries if "INEXACT_FILTER" in db.warnings(entry["name"])]
     db.cli.run("pipeline", "verify", "shop")
+
+
+def assert_text_conditions_match(db: Mirror, conditions: dict[str, list[str]]) -> None:
+    """Tests every condition, on a column of the type that is its key."""
+    columns = [Column(name, ASCII_WORDS, [], [text]) for name, texts in conditions.items() for text in texts]
+    assert_filters_match(db, columns, 0)
 
 
 def ids(db: Mirror, table: str) -> list[int]:

@@ -15,6 +15,7 @@ from mirror_filters import (
     WORDS,
     Column,
     assert_filters_match,
+    assert_text_conditions_match,
     ids,
     quoted,
 )
@@ -72,6 +73,29 @@ def collated_columns(db, round_number):
 def test_seeded_filters_select_the_rows_of_the_database(db, round_number):
     columns = COLUMNS + collated_columns(db, round_number) + (MARIADB_COLUMNS if db.server.is_mariadb else [])
     assert_filters_match(db, columns, round_number, f"{LENIENT};")
+
+
+def test_derived_text_has_the_collation_that_the_database_gives_it(db):
+    casts = ["CAST({c} AS char) = 'paid'", "CAST({c} AS char) LIKE 'p%'", "substr(CAST({c} AS char), 1, 2) = 'pa'"]
+    derived = [
+        "substr({c}, 1, 2) = 'pa'",
+        "CAST(substr({c}, 1, 2) AS char) = 'pa'",
+        "CAST({c} AS char(2)) = 'pa'",
+        "md5({c}) LIKE '%A%'",
+        "concat('A', char_length({c})) = 'a4'",
+        "concat('A', char_length({c}) + 7) = {c}",
+        "lower(CASE WHEN {c} IS NULL THEN 'a' ELSE 'b' END) = 'B'",
+    ]
+    assert_text_conditions_match(db, {"varchar(9) COLLATE latin1_bin": casts + derived, "varbinary(9)": casts})
+
+
+def test_derived_text_that_only_the_dialect_can_compare_warns(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, name text, code varbinary(9))")
+    filters = {"cut": "upper(CAST(name AS char(2))) = 'PA'", "searched": "strpos(CAST(code AS char), 'a') > 0"}
+    entries = [{"match": db.pattern, "name": f"shop.{name}", "filter": text} for name, text in filters.items()]
+    db.pipeline(json.dumps(entries))
+    db.sync()
+    assert all("INEXACT_FILTER" in db.warnings(entry["name"]) for entry in entries)
 
 
 def test_each_merged_source_compares_by_its_own_collation(db, cli):

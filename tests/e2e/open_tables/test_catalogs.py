@@ -255,6 +255,15 @@ def test_no_table_is_created_inside_a_separate_location(cli, mock):
     cli.create(spec("inner", location="other/shop/orders/inner"))
 
 
+def test_no_table_is_adopted_inside_a_separate_location(cli, mock):
+    cli.create(spec("inner", location="_iceberg/shop/orders/inner"))
+    inside = Path(cli.location("inner"))
+    cli.run("table", "drop", "inner", "--keep-files", "--yes")
+    cli.create(SEPARATE)
+    assert "would delete it" in cli.fails("table", "adopt", str(inside), code=None)
+    cli.run("table", "adopt", str(inside.rename(inside.parents[3] / "inner")))
+
+
 def test_the_location_rules_of_polaris_accept_a_separate_location(cli, mock):
     cli.create(spec(NAME))
     mock.base_location = f"file://{Path(cli.location(NAME)).resolve().parent}/_iceberg"

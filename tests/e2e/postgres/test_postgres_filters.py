@@ -13,6 +13,7 @@ from mirror_filters import (
     WORDS,
     Column,
     assert_filters_match,
+    assert_text_conditions_match,
     ids,
     quoted,
 )
@@ -73,6 +74,18 @@ def filtered(db, settings=None, **filters):
 def test_seeded_filters_select_the_rows_of_the_database(db, round_number):
     db.admin(TYPES)
     assert_filters_match(db, COLUMNS, round_number, "SET TimeZone = 'UTC';")
+
+
+def test_derived_text_has_the_collation_that_the_database_gives_it(db):
+    db.admin(TYPES)
+    derived = [
+        "CAST({c} AS text) = 'paid'",
+        "CAST({c} AS varchar(2)) = 'pa'",
+        "CAST({c} AS char(9)) = 'paid'",
+        "concat('A', char_length({c})) = 'a4'",
+        "lower(CASE WHEN {c} IS NULL THEN 'a' ELSE 'b' END) = 'B'",
+    ]
+    assert_text_conditions_match(db, dict.fromkeys(["text COLLATE folded", "citext", "char(8)"], derived))
 
 
 def test_each_version_is_filtered_by_its_own_values(db, cli):

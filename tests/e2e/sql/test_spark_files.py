@@ -69,6 +69,27 @@ def test_a_stream_warns_of_a_later_header(cli):
     assert [warning["code"] for warning in cli.json("table", "describe", "t")["warnings"]] == ["SPARK_DIFFERS"]
 
 
+def test_a_plain_stream_compares_later_files_unless_its_rules_are_chosen(cli):
+    script = STREAM.format("in")
+    cli.write("in/1.csv", "id,name\n1,x\n")
+    assert "warning" not in cli.run("sql", script).stderr
+    cli.write("in/2.csv", 'id,name\n2,""\n')
+    assert "SPARK_DIFFERS" not in cli.run("sql", script, "--conf", "tidegate.fileRules=tidegate").stderr
+    cli.write("in/3.csv", 'id,name,zip,size\n3,"",01234,1.5\n')
+    assert "warning[SPARK_DIFFERS]" in cli.run("sql", script).stderr
+    warnings = cli.json("table", "describe", "t")["warnings"]
+    assert {warning["column"] for warning in warnings if warning["code"] == "SPARK_DIFFERS"} == {"name", "zip"}
+
+
+def test_a_running_plain_stream_compares_later_files(serve, eventually):
+    node = serve()
+    node.write("in/1.json", [{"id": 1}])
+    node.run("sql", STREAM.format(node.cwd / "in"))
+    node.write("next.json", '{"id": 2, "long": 0.12345678901234567890123}\n').rename(node.cwd / "in/2.json")
+    eventually(lambda: len(node.rows("t")) == 2)
+    assert "where Spark infers double" in str(node.json("table", "describe", "t")["warnings"])
+
+
 def test_the_setting_lets_a_stopped_stream_continue_with_its_types(cli):
     script = STREAM.format("in")
     cli.write("in/1.csv", "id,v\n1,1\n")

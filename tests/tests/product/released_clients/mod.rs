@@ -5,12 +5,13 @@
 mod release_0_1;
 mod release_0_2;
 mod release_0_3;
+mod release_0_4;
 
 use anyhow::{Result, ensure};
 use arrow::array::{AsArray, RecordBatch};
 use serde_json::json;
 use tidegate_client::flight::{PutRequest, to_json};
-use tidegate_client::{Client, ClientOptions, Snapshot};
+use tidegate_client::{Client, ClientOptions, Snapshot, v1};
 use tidegate_tests::served::Served;
 use tokio::runtime::Runtime;
 
@@ -43,6 +44,14 @@ fn the_program_of_release_0_3_applies_scoped_snapshots() -> Result<()> {
     let batches = Runtime::new()?.block_on(release_0_3::run(served.endpoint()))?;
     ensure!(strings(&batches) == ["b", "c"], "{batches:?}");
     ensure!(release_0_3::put_metadata()?.contains(r#""scope":"region = 'eu'""#));
+    Ok(())
+}
+
+#[test]
+fn the_program_of_release_0_4_runs_a_job() -> Result<()> {
+    let served = Served::start()?;
+    let job = Runtime::new()?.block_on(release_0_4::run(served.endpoint()))?;
+    ensure!(job.state() == v1::JobState::Succeeded, "{job:?}");
     Ok(())
 }
 
