@@ -53,6 +53,12 @@ def test_json_types_and_a_partial_comparison_warn(cli):
     assert "only the start" in cli.run("sql", "SELECT * FROM read_files('1.csv', schema => 'a INT') LIMIT 0").stderr
 
 
+def test_json_names_that_differ_only_in_case_warn(cli):
+    cli.write("1.json", [{"id": 1, "at": {"City": "Goa"}}, {"ID": 2}])
+    done = cli.run("sql", f"{SPARK} SELECT * FROM read_files('1.json', schemaHints => 'at STRUCT<city: STRING>')")
+    assert all(f"column {name}: some records spell" in done.stderr for name in ["ID", "at"])
+
+
 def test_a_node_logs_the_warnings_that_follow_its_response(serve, eventually):
     node = serve()
     path = node.write("1.csv", "a,b\n1\n")

@@ -2,7 +2,7 @@
 
 use arrow::datatypes::{DataType, Field};
 use tidegate_change::types::{list_of, parse_sql_type, sql_type_name};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_decode::Chunk;
 use tidegate_expression::spark::JsonColumns;
 
@@ -80,8 +80,15 @@ impl TextFiles {
             let is_rescued = options.rescued.as_ref() == Some(name);
             match (options.position(name), data_type) {
                 (Some(position), _) => {
-                    let (_, type_name) = &mut options.columns[position];
-                    *type_name = sql_type_name(&grown(&parse_sql_type(type_name)?, data_type))?;
+                    let (column, type_name) = &mut options.columns[position];
+                    let column_type = grown(&parse_sql_type(type_name)?, data_type);
+                    *type_name = sql_type_name(&column_type)?;
+                    if !self.is_csv(0)
+                        && (column.as_str() != name.as_str()
+                            || lacks_fields(&column_type, data_type))
+                    {
+                        self.warn_of_other_case(column);
+                    }
                 }
                 // A later batch with a value determines the type.
                 (None, DataType::Null) if inference == Inference::Later => {}
@@ -109,6 +116,14 @@ impl TextFiles {
                 .sort_by_cached_key(|(name, _)| place(name).unwrap_or(usize::MAX));
         }
         Ok(())
+    }
+
+    /// JSON names are case-sensitive, but a table cannot have both spellings.
+    fn warn_of_other_case(&self, column: &str) {
+        let message = "some records spell its name or a field's in another case, and those values are NULL; \
+            rescuedDataColumn keeps them";
+        let warning = Warning::new(WarningCode::MalformedRecords, message).in_column(column);
+        self.decoder.files.warnings.add_once(warning);
     }
 
     async fn columns(&self, count: usize) -> Result<Vec<(String, DataType)>> {
@@ -174,5 +189,20 @@ fn grown(known: &DataType, found: &DataType) -> DataType {
             DataType::Struct(fields.into())
         }
         _ => known.clone(),
+    }
+}
+
+/// Whether `found` has a struct field whose exact name is not in the known type.
+fn lacks_fields(known: &DataType, found: &DataType) -> bool {
+    match (known, found) {
+        (DataType::List(known), DataType::List(found)) => {
+            lacks_fields(known.data_type(), found.data_type())
+        }
+        (DataType::Struct(known), DataType::Struct(found)) => found.iter().any(|new| {
+            known
+                .find(new.name())
+                .is_none_or(|(_, field)| lacks_fields(field.data_type(), new.data_type()))
+        }),
+        _ => false,
     }
 }
