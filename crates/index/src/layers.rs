@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use tidegate_change::key::KeyRank;
+use tidegate_change::key::{KeyRank, KeySpan};
 
 use crate::manifest::{IndexManifest, RunDescriptor};
 use crate::tiers;
@@ -20,6 +20,8 @@ const SHARDS_MAX: u64 = 128;
 const UNSHARDED_ONE_IN: u64 = 8;
 /// Joining shards is due once it removes this many.
 const JOINED_SHARDS_MIN: usize = 16;
+/// A load's next shard has one entry for this many that the index has.
+const LOADED_PER_SHARD_ENTRY: u64 = 16;
 /// Runs from which a commit adds no shards.
 const RUNS_WITH_ROOM_MAX: usize = 512;
 
@@ -88,6 +90,31 @@ impl IndexManifest {
     #[must_use]
     pub fn has_room_for_runs(&self) -> bool {
         tiers::has_room(layers(&self.runs).len()) && self.runs.len() <= RUNS_WITH_ROOM_MAX
+    }
+
+    /// The entries of all runs that may hold a key of a span, including tombstones and removed keys.
+    #[must_use]
+    pub fn entries_near(&self, span: &KeySpan) -> u64 {
+        let overlaps = |keys: KeySpan| keys.first <= span.last && span.first <= keys.last;
+        let runs = self.runs.iter().filter(|run| run.keys.is_none_or(overlaps));
+        runs.map(|run| run.entries).sum()
+    }
+
+    /// Whether a span has so few stored keys that a large batch for it is mostly inserts.
+    #[must_use]
+    pub fn is_nearly_empty_in(&self, span: &KeySpan) -> bool {
+        let overlaps_shard = |run: &RunDescriptor| {
+            run.keys
+                .is_some_and(|keys| keys.first < span.last && span.first < keys.last)
+        };
+        let entries_max = tiers::LARGE_ENTRIES.max(self.entries() / UNSHARDED_ONE_IN);
+        !self.runs.iter().any(overlaps_shard) && self.entries_near(span) <= entries_max
+    }
+
+    /// The entries at which a load ends a shard, after so many keys. Shards grow, so that their number stays small.
+    #[must_use]
+    pub fn next_shard_entries(&self, loaded: u64) -> u64 {
+        ((self.entries() + loaded) / LOADED_PER_SHARD_ENTRY).max(SHARD_ENTRIES_MIN)
     }
 
     /// The number of shards for a table of so many keys.
@@ -171,6 +198,20 @@ mod tests {
             ["00", "02", "03", "06", "09", "0a"].map(shards),
             [0..0, 0..1, 0..3, 3..3, 3..4, 4..4]
         );
+    }
+
+    #[test]
+    fn a_span_is_new_only_outside_every_shard() {
+        let span = |first, last| run(0, Some((first, last))).keys.unwrap();
+        let mut manifest = index(&[layer(20, 1 << 20)]);
+        assert_eq!(manifest.job_due(None), None);
+        assert_eq!(manifest.entries_near(&span(40, 50)), 0);
+        assert_eq!(manifest.entries_near(&span(39, 50)), 1 << 20);
+        assert!(!manifest.is_nearly_empty_in(&span(38, 50)));
+
+        manifest.runs.push(run(7, None));
+        assert_eq!(manifest.entries_near(&span(40, 50)), 7);
+        assert!(manifest.is_nearly_empty_in(&span(40, 50)));
     }
 
     #[test]

@@ -112,7 +112,10 @@ impl Index {
             keys: changes.keys(),
             level: 0,
             entries_max: entries_of(&changes),
-            is_oldest: self.manifest().runs.is_empty(),
+            is_oldest: match changes.keys() {
+                Some(span) => self.manifest().entries_near(&span) == 0,
+                None => self.manifest().runs.is_empty(),
+            },
             inline_bytes_max: 0,
         };
         let merger = Merger::new(changes.into_sources().await?);

@@ -81,6 +81,14 @@ impl Sorter {
         }
     }
 
+    /// A sorter with the same settings and no entries.
+    pub(crate) fn emptied(&self) -> Self {
+        Self {
+            is_alone: self.is_alone,
+            ..Self::new(self.spill.clone())
+        }
+    }
+
     pub(crate) fn reserve(&mut self, additional: usize) {
         self.entries.reserve(additional);
     }

@@ -66,6 +66,17 @@ impl RunWriter {
         self
     }
 
+    /// Takes the changes, and leaves an empty writer with the same memory bound. Write them before it spills again,
+    /// because both use the same temporary files.
+    #[must_use]
+    pub fn take(&mut self) -> Self {
+        let empty = Self {
+            sorter: self.sorter.emptied(),
+            ..Self::default()
+        };
+        std::mem::replace(self, empty)
+    }
+
     /// The changes of a run that is written already; no others join them.
     pub(crate) fn of_prepared(prepared: Prepared) -> Self {
         Self {

@@ -43,6 +43,7 @@ pub use departure::{
 };
 pub use events::{EventKind, Events, PayloadColumn};
 pub use feed::CHANGE_TYPE;
+pub use group::key_order::KeyOrder;
 pub use group::order::key_rows;
 pub use group::{Grouped, group};
 pub use resolve::{Merged, resolve};

@@ -1,5 +1,7 @@
 //! Events that were read and wait for the merge. They stay in memory as they arrived until they exceed their share of
-//! it. Then they are partitioned by key range and written to a temporary file, as one run.
+//! it. Then they are partitioned by key range and written to temporary files, as one run.
+//!
+//! Events that arrive in key order need no partitioning, and may be taken out before the rest has arrived.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -10,15 +12,18 @@ use tidegate_change::{Error, Result};
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use crate::events::event_part::{EventPart, EventSchema};
+use crate::events::ranges::arrival::ArrivalOrder;
 use crate::events::ranges::key::Key;
-use crate::events::ranges::piece::{Piece, cut_run, spill_run};
+use crate::events::ranges::piece::{Piece, cut_run, cut_sorted_run, spill_run};
 use crate::events::ranges::queue::SliceQueue;
 use crate::events::ranges::splitters::{SAMPLES_PER_RANGE, Sampler, Splitters};
 use crate::resources::limits::Limits;
-use crate::resources::spill::{SpillDirectory, SpillFile, SpilledBatch};
+use crate::resources::spill::{SpillDirectory, SpillFile, SpillFiles, SpilledBatch};
 
 /// Events from which a batch is partitioned by key range even if it fits in memory.
 pub(crate) const RANGED_EVENTS_MIN: u64 = 100_000;
+/// Bytes from which fewer events count as many, if they fill half of their memory.
+const LARGE_BYTES_MIN: usize = 4 << 20;
 /// The ranges of a full run. A range of all runs together fits in a slice until a batch is about 16 times its memory.
 pub(crate) const RUN_RANGES: usize = 256;
 /// The least size of a range in a run, which keeps the overhead of a piece small.
@@ -37,6 +42,8 @@ pub(crate) struct Backlog {
     bytes: usize,
     /// In files, run by run.
     pieces: Vec<Piece>,
+    files: SpillFiles,
+    order: ArrivalOrder,
     splitters: Splitters,
     /// An upper bound of the arrival numbers of all runs so far.
     arrivals: usize,
@@ -140,6 +147,8 @@ impl Backlog {
             parts: Vec::new(),
             bytes: 0,
             pieces: Vec::new(),
+            files: SpillFiles::new(directory),
+            order: ArrivalOrder::default(),
             splitters: Splitters::default(),
             arrivals: 0,
             piece_bytes_max: limits.slice_bytes(limits.at_once()) / 4,
@@ -178,6 +187,7 @@ impl Backlog {
         if part.len() == 0 {
             return Ok(());
         }
+        self.order.add(&part)?;
         self.events += part.len() as u64;
         self.bytes = self.bytes.saturating_add(part.bytes());
         for (carried, column) in self.carried.iter_mut().zip(&part.payload) {
@@ -199,15 +209,88 @@ impl Backlog {
         Ok(())
     }
 
+    /// Whether it has enough events for a sorted file and an index shard of their own.
+    pub(crate) fn is_large(&self) -> bool {
+        self.events >= RANGED_EVENTS_MIN
+            || self.bytes > LARGE_BYTES_MIN.max(self.held_bytes_max / 2)
+    }
+
+    /// Whether all events are in memory and in key order, and are upserts that depend on no other key.
+    pub(crate) fn has_only_sorted_upserts(&self) -> bool {
+        self.order.is_sorted()
+            && !self.has_spilled()
+            && !self.has_key_changes
+            && !self.has_incomplete
+            && self.deletes == 0
+    }
+
+    /// Whether `later` is sorted, and starts at or above the last key in memory.
+    ///
+    /// # Errors
+    /// `INTERNAL` for keys without an order.
+    pub(crate) fn is_continued_by(&self, later: &[EventPart]) -> Result<bool> {
+        let mut order = ArrivalOrder::default();
+        for part in self.parts.last().into_iter().chain(later) {
+            if part.len() > 0 {
+                order.add(part)?;
+            }
+        }
+        Ok(order.is_sorted())
+    }
+
+    /// Moves out the events of the keys that are complete if the order holds. Requires [`Self::has_only_sorted_upserts`].
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub(crate) fn move_complete_range(&mut self, target: &mut Self) -> Result<()> {
+        let count = self.order.release(&self.parts)?;
+        for part in self.parts.drain(..count) {
+            self.bytes = self.bytes.saturating_sub(part.bytes());
+            self.events -= part.len() as u64;
+            target.take(part)?;
+        }
+        Ok(())
+    }
+
+    /// Whether some event may concern a key that [`Self::move_complete_range`] moved.
+    pub(crate) fn may_affect_moved_keys(&self) -> bool {
+        self.order.has_merged_key() || self.has_key_changes
+    }
+
     fn spill(&mut self) -> Result<()> {
         let (run, reader) = (self.cut_held()?, self.reader());
-        let pieces = spill_run(run, &self.layout, &reader, self.piece_bytes_max)?;
+        let pieces = spill_run(
+            run,
+            &self.layout,
+            &reader,
+            &self.files,
+            self.piece_bytes_max,
+        )?;
         self.pieces.extend(pieces);
         Ok(())
     }
 
     /// Takes the parts in memory as pieces, by range.
     fn cut_held(&mut self) -> Result<Vec<Vec<Piece>>> {
+        let is_sorted = self.order.is_sorted() && self.shuffle_ranges.is_none();
+        if !is_sorted {
+            self.refine_splitters()?;
+        }
+        let arrival = self.arrivals;
+        self.arrivals += self.held_rows() + self.parts.len();
+        let parts = std::mem::take(&mut self.parts);
+        self.bytes = 0;
+        if !is_sorted {
+            return cut_run(parts, &self.layout, &self.splitters, arrival);
+        }
+        let ranges = cut_sorted_run(parts, self.piece_bytes_max.max(RANGE_BYTES_MIN), arrival)?;
+        let starts = ranges.iter().filter_map(|range| range.first());
+        self.splitters
+            .add_bounds(starts.map(|piece| piece.first.clone()));
+        Ok(ranges)
+    }
+
+    fn refine_splitters(&mut self) -> Result<()> {
         let range_bytes = match self.shuffle_ranges {
             Some(ranges) => self.bytes / ranges,
             None => self.held_bytes_max / RUN_RANGES,
@@ -217,11 +300,7 @@ impl Backlog {
         let interval = (range_bytes / row_bytes / SAMPLES_PER_RANGE).max(SAMPLE_INTERVAL_MIN);
         let sample = self.sample_held(interval)?;
         self.splitters.refine(&sample);
-        let arrival = self.arrivals;
-        self.arrivals += self.held_rows() + self.parts.len();
-        let parts = std::mem::take(&mut self.parts);
-        self.bytes = 0;
-        cut_run(parts, &self.layout, &self.splitters, arrival)
+        Ok(())
     }
 
     fn held_rows(&self) -> usize {

@@ -277,6 +277,9 @@ impl Task {
         if let Self::Erase(task) = self {
             return task.writes_files();
         }
+        if let Self::Read(task) = self {
+            return task.may_load;
+        }
         self.needs_table()
             && !matches!(
                 self,
@@ -423,6 +426,9 @@ pub struct ReadTask {
     pub sources: Vec<TaskSource>,
     /// None if one task on the same worker merges all events.
     pub partitioning: Option<Arc<Partitioning>>,
+    /// Set only on the coordinator: whether it may merge a load while it reads.
+    #[serde(skip)]
+    pub(crate) may_load: bool,
 }
 
 /// The read tasks whose events one worker holds.

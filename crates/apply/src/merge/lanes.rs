@@ -21,7 +21,7 @@ use crate::merge::writing::slice_output::Output;
 use crate::resources::observer::{Progressing, WHOLE_SHARE};
 use crate::resources::threads::{died, start};
 
-/// The slice size for an empty table. Without lookups to share, larger slices would only miss the CPU's cache.
+/// The slice size for new keys. Without lookups to share, larger slices would only miss the CPU's cache.
 const LOAD_SLICE_BYTES: usize = 4 << 20;
 /// The slice size where lookups are cheap. With its stored rows and change feed, a slice takes up to eight times as much.
 const LOCAL_SLICE_BYTES: usize = 16 << 20;
@@ -34,6 +34,8 @@ struct Lane {
     /// The rest of a slice whose stored rows did not fit in memory.
     cut: VecDeque<Slice>,
     is_first_slice: bool,
+    /// Whether the table has few or none of the keys.
+    is_load: bool,
     slice_bytes: usize,
     stored_bytes: usize,
 }
@@ -53,6 +55,7 @@ impl Lane {
     fn new(means: SliceMeans, queue: SliceQueue, slice_bytes: usize) -> Box<Self> {
         Box::new(Self {
             stored_bytes: means.limits.stored_bytes(means.limits.at_once()),
+            is_load: means.table.index.manifest().runs.is_empty(),
             means,
             held: Vec::new(),
             queue,
@@ -96,7 +99,7 @@ impl Lane {
         let table = &self.means.table;
         // Only a lookup shows whether the index is local.
         let is_remote = !self.is_first_slice && table.index.asks_for_ranges();
-        if table.index.manifest().runs.is_empty() {
+        if self.is_load {
             LOAD_SLICE_BYTES
         } else if is_remote || !table.resolved.spec.partition_by.is_empty() {
             // Each slice downloads most of the index, or visits every partition.
@@ -163,16 +166,23 @@ pub(super) async fn run(
 pub(super) async fn run_range(
     means: SliceMeans,
     backlog: Backlog,
+    is_load: bool,
     merged: &mut Merged,
 ) -> Result<()> {
     let slice_bytes = means.limits.slice_bytes(means.limits.at_once());
     let (reader, layout) = (backlog.reader(), backlog.layout().clone());
-    let (queue, held) = match backlog.finish_within(slice_bytes)? {
+    let whole_bytes_max = if is_load {
+        LOAD_SLICE_BYTES.min(slice_bytes)
+    } else {
+        slice_bytes
+    };
+    let (queue, held) = match backlog.finish_within(whole_bytes_max)? {
         Waiting::Held(parts) => (SliceQueue::new(Vec::new(), reader, layout), parts),
         Waiting::Ranges(queue) => (queue, Vec::new()),
     };
     let mut lane = Lane::new(means, queue, slice_bytes);
     lane.held = held;
+    lane.is_load |= is_load;
     while let Some(output) = lane.merge_and_write().await? {
         if let Some(output) = output {
             merged.take(*output).await?;

@@ -1,10 +1,14 @@
 //! One merge task: all events of a batch at once, or consecutive key ranges that share their files.
+//!
+//! A load is a large range of sorted upserts for new keys. It fills one file at a time, and its index entries become
+//! shards, so that the next range needs no lookup and no merge of the index.
 
 use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_change::key::KeySpan;
 
+use super::key_changes::journal::Journal;
 use super::merged::Merged;
 use super::part::MergePart;
 use super::plan::{BatchTable, MergePlan, Numbers};
@@ -15,8 +19,9 @@ use super::writing::slice_output::Output;
 use super::{key_changes, lanes};
 use crate::events::backlog::Backlog;
 use crate::read::matches::Matches;
-use crate::resources::observer::Progressing;
+use crate::resources::observer::{Progressing, WHOLE_SHARE};
 use crate::resources::spill::SpillDirectory;
+use crate::table::key_span;
 use crate::work::PhaseMeans;
 
 /// A merge in progress.
@@ -31,6 +36,8 @@ pub(crate) struct Merger {
     merged: Merged,
     /// The files that consecutive key ranges share.
     files: Arc<OpenFiles>,
+    /// Events that were merged as a load.
+    loaded: u64,
 }
 
 impl Merger {
@@ -50,6 +57,7 @@ impl Merger {
             merged: Merged::new(limits, &directory)?,
             files: Arc::new(OpenFiles::sorted(limits, 1)),
             carried: plan.settled.carried.clone(),
+            loaded: 0,
             table: table.clone(),
             directory,
             progressing,
@@ -72,7 +80,7 @@ impl Merger {
         Ok(backlog)
     }
 
-    /// Merges all events of the batch, on all threads. `matches` are the rows of a snapshot that were left out.
+    /// Merges all remaining events of the batch. `matches` are the rows of a snapshot that were left out.
     ///
     /// # Errors
     /// Failures of storage; faults of the rules.
@@ -81,6 +89,14 @@ impl Merger {
         mut backlog: Backlog,
         matches: Arc<Matches>,
     ) -> Result<()> {
+        let is_large = self.has_loaded() || backlog.is_large();
+        let is_load = is_large && matches.files.is_empty() && self.is_load(&backlog)?;
+        if is_load {
+            Box::pin(self.load(backlog)).await?;
+            self.report(WHOLE_SHARE);
+            return Box::pin(self.end_load()).await;
+        }
+        Box::pin(self.end_load()).await?;
         backlog.settle(&self.carried)?;
         let count = backlog.events();
         let means = self.prepare(&mut backlog, matches, 0).await?;
@@ -110,10 +126,83 @@ impl Merger {
         let mut means = self.prepare(&mut backlog, matches, batch_deletes).await?;
         means.files = Arc::clone(&self.files);
         if is_shard {
-            let output = &mut self.merged.output;
-            backlog.visit(|part| KeySpan::of(&part.keys).map(|keys| output.cover(keys)))?;
+            self.merged.output.cover(span_of(&backlog)?);
         }
-        lanes::run_range(means, backlog, &mut self.merged).await
+        let is_load = self.is_load(&backlog)?;
+        lanes::run_range(means, backlog, is_load, &mut self.merged).await
+    }
+
+    /// Whether these events may be passed to [`Self::load`].
+    ///
+    /// # Errors
+    /// `CORRUPT` if the table's journal is invalid.
+    pub(crate) fn is_load(&self, backlog: &Backlog) -> Result<bool> {
+        let table = &self.table.view;
+        if !backlog.has_only_sorted_upserts() || table.resolved.spec.keys.is_empty() {
+            return Ok(false);
+        }
+        // An earlier key change may link keys of different ranges.
+        let journal = Journal::of(&table.snapshot)?;
+        if !journal.files.is_empty() || !journal.watched.is_empty() {
+            return Ok(false);
+        }
+        let index = table.index.manifest();
+        Ok(index.runs.is_empty()
+            || span_of(backlog)?.is_none_or(|span| index.is_nearly_empty_in(&span)))
+    }
+
+    /// Merges the next key range of a load.
+    ///
+    /// # Errors
+    /// As [`Self::merge_all`].
+    pub(crate) async fn load(&mut self, mut backlog: Backlog) -> Result<()> {
+        let index = self.table.view.index.manifest();
+        let is_shard = index.has_room_for_runs();
+        if is_shard && self.merged.output.index_changes() >= index.next_shard_entries(self.loaded) {
+            self.merged.output.write_shard(&self.table.view).await?;
+        }
+        backlog.settle(&self.carried)?;
+        self.loaded += backlog.events();
+        Box::pin(self.merge_range((backlog, Arc::default()), 0, is_shard)).await
+    }
+
+    pub(crate) fn has_loaded(&self) -> bool {
+        self.loaded > 0
+    }
+
+    /// Closes the last shard and the files of a load, because later keys may be outside their range.
+    async fn end_load(&mut self) -> Result<()> {
+        let table = &self.table.view;
+        if self.has_loaded() && table.index.manifest().has_room_for_runs() {
+            self.merged.output.write_shard(table).await?;
+        }
+        self.close_files().await
+    }
+
+    /// Deletes all that it has written.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn discard(mut self) -> Result<()> {
+        tracing::debug!(
+            events = self.loaded,
+            "later events contradict a load; reading it again"
+        );
+        let files = self.merged.output.files();
+        let mut paths = files.written;
+        paths.extend(files.runs.into_iter().map(|run| run.path));
+        for path in paths {
+            self.table.view.root.delete(&path).await?;
+        }
+        Ok(())
+    }
+
+    /// Continues the load that a read task began, and reports its progress from now on.
+    pub(crate) fn resume(self, begun: Self) -> Self {
+        Self {
+            progressing: self.progressing,
+            ..begun
+        }
     }
 
     /// Reports that one more share of the task is merged.
@@ -126,14 +215,18 @@ impl Merger {
     /// # Errors
     /// Failures of storage.
     pub(crate) async fn finish(mut self) -> Result<MergePart> {
-        let mut rest = Output::default();
-        rest.take_files(self.files.finish().await?)?;
-        self.merged.output.take(rest).await?;
+        self.close_files().await?;
         Ok(MergePart {
             wants_feed: self.means.rules.feed(),
             table: self.table,
             merged: self.merged,
         })
+    }
+
+    async fn close_files(&mut self) -> Result<()> {
+        let mut rest = Output::default();
+        rest.take_files(self.files.finish().await?)?;
+        self.merged.output.take(rest).await
     }
 
     /// Counts the matches and fills in the key changes. Returns the means for these events.
@@ -168,4 +261,10 @@ impl Merger {
         }
         Ok(means)
     }
+}
+
+fn span_of(backlog: &Backlog) -> Result<Option<KeySpan>> {
+    let mut spans = Vec::new();
+    backlog.visit(|part| key_span::span(&part.keys).map(|span| spans.extend(span)))?;
+    Ok(spans.into_iter().reduce(KeySpan::union))
 }

@@ -28,9 +28,9 @@ use std::sync::Arc;
 
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use serde::{Deserialize, Serialize};
-use tidegate_change::{AttemptId, Result, Warning, WarningCode};
+use tidegate_change::{AttemptId, Error, Result, Warning, WarningCode};
 use tidegate_decode::FilePart;
-use tidegate_decode::{DecodePlan, Findings, evolve};
+use tidegate_decode::{Chunks, DecodePlan, Findings, evolve};
 
 use crate::events::backlog::Backlog;
 use crate::events::ranges::splitters::Splitters;
@@ -72,57 +72,6 @@ pub(crate) struct ReadPart {
     pub(crate) rejects: KeptBatches,
 }
 
-/// Reads some sources of a batch once.
-///
-/// # Errors
-/// `TRUNCATE_REFUSED`, files that cannot be read or contradict their format; `STORAGE_FULL` and
-/// `RESOURCE_EXHAUSTED` where the events exceed memory.
-pub(crate) fn read(
-    attempt: AttemptId,
-    spec: &ReadSpec,
-    sources: &[NumberedSource<'_>],
-    means: &PhaseMeans,
-    partitioning: Option<&Partitioning>,
-) -> Result<ReadPart> {
-    let directory = SpillDirectory::new(&means.limits, attempt);
-    let (plan, classifying) = chunks::prepare(spec, sources, &directory)?;
-    let kept = classifying.as_ref().map(|classifying| {
-        let backlog = Backlog::new(&classifying.layout, &means.limits, &directory);
-        Kept {
-            classifying,
-            backlog: match partitioning {
-                Some(own) => backlog.for_shuffle(own.ranges, own.splitters.clone()),
-                None => backlog,
-            },
-        }
-    });
-    let progressing = Progressing::new(means.observer.clone(), source_bytes(sources));
-    progressing.begin_reading();
-    sources.iter().for_each(|own| own.source.prefetch());
-    let mut round = Round {
-        spec,
-        guard: crate::Guard::masking(&spec.resolved, spec.masks()?),
-        plan: &plan,
-        means,
-        directory: &directory,
-        progressing: &progressing,
-        findings: Findings::default(),
-        summaries: Vec::with_capacity(sources.len()),
-        rejects: KeptBatches::new(&directory, means.limits.list_bytes()),
-        kept,
-        events: 0,
-    };
-    round.read(sources).map_err(|e| {
-        mismatch::explain_missing_column(e, &spec.resolved.spec, sources, directory.path())
-    })?;
-    round.explain_invalid(sources);
-    Ok(ReadPart {
-        summaries: round.summaries,
-        backlog: round.kept.map(|kept| kept.backlog),
-        rejects: round.rejects,
-    })
-}
-
 /// Bytes of all sources; None if one has no size.
 fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
     let sizes = sources.iter().map(|own| match own.part {
@@ -133,70 +82,205 @@ fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
 }
 
 /// What a round classifies and keeps.
-struct Kept<'a> {
-    classifying: &'a Classifying,
+struct Kept {
+    classifying: Classifying,
     backlog: Backlog,
 }
 
-/// One reading of some sources.
-struct Round<'a> {
+/// One reading of some sources, a few chunks at a time.
+pub(crate) struct Round<'a> {
     spec: &'a ReadSpec,
+    sources: &'a [NumberedSource<'a>],
     guard: Option<crate::Guard>,
-    plan: &'a DecodePlan,
+    plan: DecodePlan,
     means: &'a PhaseMeans,
-    directory: &'a Arc<SpillDirectory>,
-    progressing: &'a Progressing,
+    directory: Arc<SpillDirectory>,
+    progressing: Arc<Progressing>,
+    /// The source that is being read.
+    open: Option<(NumberedSource<'a>, Chunks)>,
+    /// Of the sources before it.
+    bytes_before: u64,
+    is_finished: bool,
     /// Of all sources so far.
     findings: Findings,
+    /// One for each source that was opened.
     summaries: Vec<ReadSummary>,
     rejects: KeptBatches,
-    kept: Option<Kept<'a>>,
+    kept: Option<Kept>,
     events: u64,
 }
 
 impl<'a> Round<'a> {
-    fn read(&mut self, sources: &[NumberedSource<'_>]) -> Result<()> {
+    /// # Errors
+    /// A spec that no source can be read by.
+    pub(crate) fn new(
+        attempt: AttemptId,
+        spec: &'a ReadSpec,
+        sources: &'a [NumberedSource<'a>],
+        means: &'a PhaseMeans,
+        partitioning: Option<&Partitioning>,
+    ) -> Result<Self> {
+        let directory = SpillDirectory::new(&means.limits, attempt);
+        let (plan, classifying) = chunks::prepare(spec, sources, &directory)?;
+        let kept = classifying.map(|classifying| {
+            let backlog = Backlog::new(&classifying.layout, &means.limits, &directory);
+            Kept {
+                classifying,
+                backlog: match partitioning {
+                    Some(own) => backlog.for_shuffle(own.ranges, own.splitters.clone()),
+                    None => backlog,
+                },
+            }
+        });
+        let progressing = Progressing::new(means.observer.clone(), source_bytes(sources));
+        progressing.begin_reading();
+        sources.iter().for_each(|own| own.source.prefetch());
+        Ok(Self {
+            spec,
+            sources,
+            guard: crate::Guard::masking(&spec.resolved, spec.masks()?),
+            plan,
+            means,
+            progressing,
+            open: None,
+            bytes_before: 0,
+            is_finished: false,
+            findings: Findings::default(),
+            summaries: Vec::with_capacity(sources.len()),
+            rejects: KeptBatches::new(&directory, means.limits.list_bytes()),
+            directory,
+            kept,
+            events: 0,
+        })
+    }
+
+    /// Reads the next chunks, and returns whether more may follow.
+    ///
+    /// # Errors
+    /// `TRUNCATE_REFUSED`, files that cannot be read or contradict their format; `STORAGE_FULL` and
+    /// `RESOURCE_EXHAUSTED` where the events exceed memory.
+    pub(crate) fn advance(&mut self) -> Result<bool> {
+        if !self.is_finished {
+            self.read_chunks().map_err(|error| {
+                let spec = &self.spec.resolved.spec;
+                mismatch::explain_missing_column(error, spec, self.sources, self.directory.path())
+            })?;
+        }
+        Ok(!self.is_finished)
+    }
+
+    /// Reads the rest.
+    ///
+    /// # Errors
+    /// As [`Self::advance`].
+    pub(crate) fn finish(mut self) -> Result<ReadPart> {
+        while self.advance()? {}
+        self.explain_invalid(self.sources);
+        Ok(ReadPart {
+            summaries: self.summaries,
+            backlog: self.kept.map(|kept| kept.backlog),
+            rejects: self.rejects,
+        })
+    }
+
+    /// The events so far; None if the round keeps none.
+    pub(crate) fn backlog(&mut self) -> Option<&mut Backlog> {
+        self.kept.as_mut().map(|kept| &mut kept.backlog)
+    }
+
+    pub(crate) fn summaries(&self) -> &[ReadSummary] {
+        &self.summaries
+    }
+
+    /// Whether the first chunk of the last source continues the key order of the events so far. It predicts that no
+    /// changes follow a sorted export. A failure is reported when the round reaches that source.
+    pub(crate) fn last_source_continues_order(&self) -> bool {
+        let mut unread = self.sources.iter().skip(self.summaries.len());
+        let last = unread.rfind(|own| !self.plan.skips_file(&own.source.name));
+        last.is_none_or(|last| self.continues_order(last).unwrap_or(false))
+    }
+
+    fn continues_order(&self, source: &NumberedSource<'_>) -> Result<bool> {
+        let mut chunks =
+            chunks::of_source(&self.plan, source, &self.directory, &self.means.limits)?;
+        let (Some(kept), Some(chunk)) = (&self.kept, chunks.next()) else {
+            return Ok(true);
+        };
+        let chunk = SourceChunk {
+            source: source.number,
+            position: 0,
+            chunk: chunk?,
+        };
+        let classifying = Some(&kept.classifying);
+        let decoded = chunks::decode(
+            &self.plan,
+            &chunk,
+            classifying,
+            self.spec,
+            self.guard.as_ref(),
+        )?;
+        kept.backlog.is_continued_by(&decoded.parts)
+    }
+
+    fn read_chunks(&mut self) -> Result<()> {
         let limits = &self.means.limits;
         let at_once = limits.chunks_at_once(limits.at_once());
         let mut pending = Vec::with_capacity(at_once);
-        let mut bytes_before = 0;
-        let (spec, scratch) = (&self.spec.resolved.spec, self.directory.path());
-        for own in sources {
-            self.summaries.push(ReadSummary::new(own.number));
-            if self.plan.skips_file(&own.source.name) {
-                if let Some(summary) = self.summaries.last_mut() {
-                    summary.other.insert("other_table".to_owned(), 1);
-                    let message = "files were skipped because their directory is not source.table's; if they belong \
-                        to it, as the partitions of a parallel load do, set source.table to schema.table and apply \
-                        a directory above the table's";
-                    let warning = Warning::new(WarningCode::FilesSkipped, message);
-                    summary.warnings.push(warning.at(&own.source.name));
-                }
+        while pending.len() < at_once && !self.is_finished {
+            let Some((source, mut chunks)) = self.open.take() else {
+                self.open_next()?;
                 continue;
-            }
-            own.source.require_unchanged()?;
-            let explained = |error| {
-                mismatch::explained(error, || mismatch::format_hint(spec, own.source, scratch))
             };
-            let chunks = chunks::of_source(self.plan, own, self.directory, limits);
-            let mut chunks = chunks.map_err(explained)?;
-            while let Some(chunk) = chunks.next() {
-                pending.push(SourceChunk {
-                    source: own.number,
-                    position: self.summaries.len() - 1,
-                    chunk: chunk.map_err(explained)?,
-                });
-                if pending.len() >= at_once {
-                    self.decode(std::mem::take(&mut pending))?;
-                    self.tell(bytes_before + chunks.bytes_taken());
-                }
-            }
-            own.source.require_unchanged()?;
-            bytes_before += chunks.bytes_taken();
+            let Some(chunk) = chunks.next() else {
+                source.source.require_unchanged()?;
+                self.bytes_before += chunks.bytes_taken();
+                continue;
+            };
+            pending.push(SourceChunk {
+                source: source.number,
+                position: self.summaries.len() - 1,
+                chunk: chunk.map_err(|error| self.explained(error, source.source))?,
+            });
+            self.open = Some((source, chunks));
         }
         self.decode(pending)?;
-        self.tell(bytes_before);
+        let taken = self
+            .open
+            .as_ref()
+            .map_or(0, |(_, chunks)| chunks.bytes_taken());
+        self.progressing
+            .read(self.events, self.bytes_before + taken);
         Ok(())
+    }
+
+    fn open_next(&mut self) -> Result<()> {
+        let Some(&next) = self.sources.get(self.summaries.len()) else {
+            self.is_finished = true;
+            return Ok(());
+        };
+        let mut summary = ReadSummary::new(next.number);
+        if self.plan.skips_file(&next.source.name) {
+            summary.other.insert("other_table".to_owned(), 1);
+            let message = "files were skipped because their directory is not source.table's; if they belong \
+                to it, as the partitions of a parallel load do, set source.table to schema.table and apply \
+                a directory above the table's";
+            let warning = Warning::new(WarningCode::FilesSkipped, message);
+            summary.warnings.push(warning.at(&next.source.name));
+        } else {
+            next.source.require_unchanged()?;
+            let chunks = chunks::of_source(&self.plan, &next, &self.directory, &self.means.limits);
+            let chunks = chunks.map_err(|error| self.explained(error, next.source))?;
+            self.open = Some((next, chunks));
+        }
+        self.summaries.push(summary);
+        Ok(())
+    }
+
+    fn explained(&self, error: Error, source: &SourceFile) -> Error {
+        let spec = &self.spec.resolved.spec;
+        mismatch::explained(error, || {
+            mismatch::format_hint(spec, source, self.directory.path())
+        })
     }
 
     /// Checks the format of the first source that has events, none of them valid.
@@ -222,13 +306,9 @@ impl<'a> Round<'a> {
         }
     }
 
-    fn tell(&self, bytes: u64) {
-        self.progressing.read(self.events, bytes);
-    }
-
     fn decode(&mut self, chunks: Vec<SourceChunk>) -> Result<()> {
-        let classifying = self.kept.as_ref().map(|kept| kept.classifying);
-        let plan = self.plan;
+        let classifying = self.kept.as_ref().map(|kept| &kept.classifying);
+        let plan = &self.plan;
         let one = |chunk: SourceChunk| {
             chunks::decode(plan, &chunk, classifying, self.spec, self.guard.as_ref())
         };

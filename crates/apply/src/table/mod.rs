@@ -4,6 +4,7 @@ pub(crate) mod context;
 pub(crate) mod digests;
 pub(crate) mod erased;
 pub(crate) mod guard;
+pub(crate) mod key_span;
 pub(crate) mod masks;
 pub(crate) mod progress;
 pub(crate) mod reader_features;
@@ -22,8 +23,8 @@ use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::{TableRoot, TableSchema, TableSnapshot};
 use tidegate_index::{
-    FileKind, FileRef, Index, IndexHash, IndexManifest, KeyRank, Located, OpenIndexes, Presence,
-    RunNames,
+    FileKind, FileRef, Index, IndexHash, IndexManifest, KeyRank, Located, Location, OpenIndexes,
+    Presence, RunNames,
 };
 use tidegate_merge::FileBounds;
 
@@ -180,6 +181,15 @@ impl TableView {
     /// # Errors
     /// Storage failures; `CORRUPT` for a damaged index.
     pub(crate) async fn locate(&self, keys: &[ArrayRef], hashes: &[IndexHash]) -> Result<Located> {
+        if self.index.has_shards()
+            && let Some(span) = key_span::span_of_ends(keys)?
+            && self.index.manifest().entries_near(&span) == 0
+        {
+            return Ok(Located {
+                files: Vec::new(),
+                locations: vec![Location::Absent; hashes.len()],
+            });
+        }
         let (ranks, presence) = (self.ranks(keys)?, self.presence_of());
         self.index.locate_ranked(hashes, &ranks, &presence).await
     }

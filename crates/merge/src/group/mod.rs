@@ -5,6 +5,7 @@
 
 pub(crate) mod authored;
 pub(crate) mod instants;
+pub(crate) mod key_order;
 pub(crate) mod order;
 pub(crate) mod reduce;
 

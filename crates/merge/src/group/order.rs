@@ -9,7 +9,7 @@ use rayon::slice::ParallelSliceMut;
 use tidegate_change::digits::{DIGIT_BITS, scatter};
 
 use crate::sequences::{NONE, Pool, handle, position, words};
-use crate::{Error, Events, Result};
+use crate::{Error, Events, KeyOrder, Result};
 
 /// Below this many events one thread sorts as fast as several.
 const PARALLEL_EVENTS_MIN: usize = 1 << 15;
@@ -37,6 +37,13 @@ struct Entry<K> {
 
 /// Sorts the events and finds the distinct keys.
 pub(super) fn order(events: &Events, pool: &Pool) -> Result<Order> {
+    if !events.keys.is_empty() && KeyOrder::of(&events.keys)? == KeyOrder::Distinct {
+        let count = handle(events.len());
+        return Ok(Order {
+            rows: (0..count).collect(),
+            starts: (0..=count).collect(),
+        });
+    }
     if let [column] = events.keys.as_slice()
         && let Some(keys) = words(column)
     {
@@ -222,8 +229,9 @@ mod tests {
 
     #[test]
     fn keys_of_any_spread_are_sorted() {
-        let spreads: [fn(i64) -> i64; 9] = [
+        let spreads: [fn(i64) -> i64; 10] = [
             random,
+            |n| n,
             |n| random(n) % 3_000,
             |n| random(n) % (1 << 36),
             |n| (random(n) % 2) << 60,

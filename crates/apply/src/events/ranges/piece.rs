@@ -8,12 +8,13 @@ use tidegate_change::Result;
 use tidegate_change::spec::TableLayout;
 use tidegate_merge::key_rows;
 
+use super::arrival::{first_key, last_key};
 use super::key::Key;
 use super::splitters::Splitters;
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Picked, Regrouped};
-use crate::resources::spill::{SpillFile, SpilledBatch, batched};
+use crate::resources::spill::{SpillFile, SpillFiles, SpilledBatch, batched};
 
 /// Bytes of events that are reordered together: few enough that each column stays in the CPU's cache.
 const BLOCK_BYTES: usize = 4 << 20;
@@ -86,9 +87,38 @@ pub(crate) fn cut_run(
     Ok(ranges)
 }
 
+/// As [`cut_run`] for parts in key order, whose values stay where they are. A range has at most about `bytes_max`.
+///
+/// # Errors
+/// `INTERNAL` for keys without an order.
+pub(crate) fn cut_sorted_run(
+    parts: Vec<EventPart>,
+    bytes_max: usize,
+    arrival: usize,
+) -> Result<Vec<Vec<Piece>>> {
+    let bytes_max = bytes_max.min(BLOCK_BYTES);
+    let filled = parts.into_iter().filter(|part| part.len() > 0);
+    let mut pieces = Vec::new();
+    for (part, bytes) in filled.flat_map(|part| sliced(part, bytes_max)) {
+        let rows = part.len();
+        pieces.push(Piece {
+            first: first_key(&part)?,
+            last: last_key(&part)?,
+            arrival: arrival + pieces.len(),
+            bytes,
+            rows,
+            events: PieceEvents::Held(Arc::new(part), 0..rows),
+        });
+    }
+    Ok(batched(pieces, |piece| piece.bytes, bytes_max))
+}
+
 /// Groups parts into blocks, each with its size.
 pub(super) fn into_blocks(parts: Vec<EventPart>) -> Vec<(Vec<EventPart>, usize)> {
-    let parts = parts.into_iter().flat_map(within_blocks).collect();
+    let parts = parts
+        .into_iter()
+        .flat_map(|part| sliced(part, BLOCK_BYTES))
+        .collect();
     let sized = |block: Vec<(EventPart, usize)>| {
         let bytes = block.iter().map(|(_, bytes)| bytes).sum();
         (block.into_iter().map(|(part, _)| part).collect(), bytes)
@@ -99,13 +129,13 @@ pub(super) fn into_blocks(parts: Vec<EventPart>) -> Vec<(Vec<EventPart>, usize)>
         .collect()
 }
 
-/// Slices a part so that each slice fits in a block, and estimates their sizes.
-fn within_blocks(part: EventPart) -> Vec<(EventPart, usize)> {
+/// Slices a part so that each slice has at most about so many bytes, and estimates their sizes.
+fn sliced(part: EventPart, bytes_max: usize) -> Vec<(EventPart, usize)> {
     let (bytes, len) = (part.bytes(), part.len());
-    if bytes <= BLOCK_BYTES {
+    if bytes <= bytes_max {
         return vec![(part, bytes)];
     }
-    let step = len.div_ceil(bytes.div_ceil(BLOCK_BYTES)).max(1);
+    let step = len.div_ceil(bytes.div_ceil(bytes_max)).max(1);
     let slice = |start: usize| {
         let rows = start..len.min(start + step);
         (part.slice(rows.clone()), bytes * rows.len() / len)
@@ -177,7 +207,7 @@ fn by_range(ranges: &[Vec<usize>], mut next: Vec<usize>) -> Vec<(usize, usize)> 
     places
 }
 
-/// Writes the ranges of a run to a temporary file, joining small pieces of a range up to `bytes_max`.
+/// Writes the ranges of a run to temporary files, joining small pieces of a range up to `bytes_max`.
 ///
 /// # Errors
 /// `STORAGE_FULL` and other disk failures; `RESOURCE_EXHAUSTED` if the batch may not spill.
@@ -185,9 +215,9 @@ pub(crate) fn spill_run(
     ranges: Vec<Vec<Piece>>,
     layout: &TableLayout,
     reader: &EventReader,
+    files: &SpillFiles,
     bytes_max: usize,
 ) -> Result<Vec<Piece>> {
-    let file = Arc::new(reader.directory.file()?);
     let joined = |range| {
         batched(
             range,
@@ -196,7 +226,11 @@ pub(crate) fn spill_run(
         )
     };
     let groups: Vec<Vec<Piece>> = ranges.into_iter().flat_map(joined).collect();
-    let write = |pieces: Vec<Piece>| spill(&pieces, layout, reader, &file).transpose();
+    let write = |pieces: Vec<Piece>| {
+        files
+            .with_idle(|file| spill(&pieces, layout, reader, file))
+            .transpose()
+    };
     groups.into_par_iter().filter_map(write).collect()
 }
 

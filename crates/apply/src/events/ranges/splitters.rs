@@ -82,9 +82,7 @@ impl Splitters {
     ///
     /// The other bounds stay, so that the pieces of different runs line up and are merged without being split again.
     pub(crate) fn refine(&mut self, sample: &[Key]) {
-        if self.0.len() > BOUNDS_MAX {
-            self.0 = self.0.drain(..).step_by(2).collect();
-        }
+        self.limit_bounds();
         let is_first = self.0.is_empty();
         let mut added = Self::default();
         for own in sample.chunk_by(|a, b| self.range_of(a) == self.range_of(b)) {
@@ -94,6 +92,19 @@ impl Splitters {
         }
         self.0.append(&mut added.0);
         self.normalize();
+    }
+
+    /// Adds the bounds of a sorted run, so that the pieces of later runs line up with its own.
+    pub(crate) fn add_bounds(&mut self, bounds: impl Iterator<Item = Key>) {
+        self.limit_bounds();
+        self.0.extend(bounds);
+        self.normalize();
+    }
+
+    fn limit_bounds(&mut self) {
+        if self.0.len() > BOUNDS_MAX {
+            self.0 = self.0.drain(..).step_by(2).collect();
+        }
     }
 
     /// About `count` ranges for an ascending sample. `first` has a range of its own, so that a split always makes progress.

@@ -18,7 +18,7 @@ use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
 use crate::resources::observer::BatchProgress;
 use crate::resources::stage::{RowKind, Stage};
-use crate::work::Work;
+use crate::work::{BatchRole, Work};
 
 /// Read tasks whose samples give the bounds for the others.
 const SAMPLED_TASKS_MAX: usize = 8;
@@ -50,6 +50,19 @@ fn narrowed_spec(spec: &ReadSpec, sources: &[TaskSource]) -> Option<ReadSpec> {
         deliveries,
         ..spec.clone()
     })
+}
+
+/// Whether a merge may begin before this round has ended, which requires that the round can be repeated.
+fn may_load(work: &Work, spec: &ReadSpec) -> bool {
+    work.role == BatchRole::Ordinary
+        && !work.rebuild_index
+        && spec.may_skip
+        && spec.known_rows().is_none()
+        && !spec.resolved.spec.keys.is_empty()
+        && work
+            .sources
+            .iter()
+            .all(|source| source.input.bytes().is_some())
 }
 
 impl Reads {
@@ -89,6 +102,7 @@ impl Reads {
                 splitters: Splitters::default(),
             });
             let partitioning = partitioning.map(Arc::new);
+            let may_load = job.width()?.is_none() && may_load(work, &spec);
             let may_narrow = job.divides_scans();
             let task = |sources: Vec<TaskSource>| {
                 let narrowed = may_narrow.then(|| narrowed_spec(&spec, &sources)).flatten();
@@ -96,6 +110,7 @@ impl Reads {
                     spec: narrowed.map_or_else(|| Arc::clone(&spec), Arc::new),
                     sources,
                     partitioning: partitioning.clone(),
+                    may_load,
                 })
             };
             let mut rejects = job.stage();

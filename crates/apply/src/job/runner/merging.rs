@@ -265,9 +265,12 @@ impl Runner {
         let may_write_run = task.may_write_run && plan.settled.counts.events > entries_min;
         let (mut merger, mut stopped) = (Merger::new(&table, plan, means)?, None);
         if let MergeInput::Own(read) = &task.input {
-            let Some((Held::Backlog(backlog), _)) = self.state().held.remove(read) else {
+            let Some((Held::Backlog(backlog, begun), _)) = self.state().held.remove(read) else {
                 return Err(CallError::not_held(format!("read {read}")));
             };
+            if let Some(begun) = begun {
+                merger = merger.resume(*begun);
+            }
             let backlog = backlog.map_or_else(|| merger.backlog(), |own| Ok(*own))?;
             merger.merge_all(backlog, matches).await?;
         } else {

@@ -1,9 +1,11 @@
 //! Executes the tasks of one job on one node, and holds what later tasks or the coordinator fetch.
 //!
 //! - `sources`: tasks that read source files, and how their bytes get to a worker;
+//! - `loading`: a read task that merges sorted input as it arrives;
 //! - `merging`: tasks that fetch events; `serving`: the other side of a fetch;
 //! - `results`: what a merge or a sweep returns, and the change rows that it holds back.
 
+mod loading;
 mod merging;
 mod results;
 mod serving;
@@ -30,6 +32,7 @@ use crate::maintenance::compaction::rewrite::rewrite;
 use crate::maintenance::export::{ExportSink, ExportTask};
 use crate::maintenance::key_map;
 use crate::maintenance::reshape::Reshape;
+use crate::merge::merger::Merger;
 use crate::merge::part::MergePart;
 use crate::remote_object::{ObjectVersion, RemoteObject};
 use crate::resources::spill::SpillDirectory;
@@ -104,8 +107,8 @@ impl Drop for Reservation {
 /// What a try leaves on its node.
 #[derive(Debug)]
 enum Held {
-    /// All events of the batch, for one merge on this node; None if there are none.
-    Backlog(Option<Box<Backlog>>),
+    /// The events of the batch, for one merge on this node; None if there are none. A merger has begun with the others.
+    Backlog(Option<Box<Backlog>>, Option<Box<Merger>>),
     /// Events that other tasks fetch; None if there are none.
     Events(Option<Arc<HeldEvents>>),
     /// A merge on the coordinator, or only the change rows of one on a worker.
@@ -210,6 +213,9 @@ impl Runner {
             Task::Copy(task) => Outcome::Copy(self.host()?.copy(task).await?),
             Task::Outline(task) => self.outline(task, &directory).await?,
             Task::Count(task) => self.count(task, &directory).await?,
+            Task::Read(task) if task.may_load => {
+                Box::pin(self.read_and_load((order, task), table()?, means, &mut rows)).await?
+            }
             Task::Read(task) => {
                 self.read((order, task), means, &directory, &mut rows)
                     .await?

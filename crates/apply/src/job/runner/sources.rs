@@ -16,16 +16,18 @@ use tidegate_decode::{
     FileFormat, FileOutline, HEAD_BYTES, TextRange, count_text, footer_of, outline,
 };
 
+use super::loading::Loading;
 use super::{Held, Runner};
 use crate::events::held::{HeldEvents, HeldOutline};
 use crate::job::pool::Called;
 use crate::job::task::{
     Access, Fetched, HashTask, Order, Outcome, ReadTask, Segment, SplitTask, TaskSource,
 };
-use crate::read::{NumberedSource, chunks, read};
+use crate::read::{NumberedSource, Round, chunks};
 use crate::resources::spill::{SpillDirectory, SpillFile};
 use crate::resources::stage::{RowKind, Stage};
 use crate::resources::threads::died;
+use crate::table::context::JobTable;
 use crate::work::{PhaseMeans, SourceFile, SourceInput};
 
 /// Bytes of an object in one request.
@@ -193,16 +195,17 @@ impl Runner {
         let (attempt, number) = (order.attempt, order.number);
         let decode = move || {
             let sources: Vec<_> = staged.iter().map(Staged::numbered).collect();
-            let part = read(
+            let part = Round::new(
                 attempt,
                 &task.spec,
                 &sources,
                 &means,
                 task.partitioning.as_deref(),
-            )?;
+            )?
+            .finish()?;
             let (mut outline, mut reserved) = (HeldOutline::default(), None);
             let held = match (&task.partitioning, part.backlog) {
-                (None, backlog) => Held::Backlog(backlog.map(Box::new)),
+                (None, backlog) => Held::Backlog(backlog.map(Box::new), None),
                 (Some(_), None) => Held::Events(None),
                 (Some(partitioning), Some(backlog)) => {
                     let budget = runner.host()?.held_budget();
@@ -225,6 +228,37 @@ impl Runner {
         };
         rows.put(RowKind::Rejects, rejects);
         Ok(outcome)
+    }
+
+    /// Reads all sources on the coordinator, and may begin their merge.
+    pub(super) async fn read_and_load(
+        &self,
+        (order, task): (&Order, &ReadTask),
+        table: &JobTable,
+        means: &PhaseMeans,
+        rows: &mut Stage,
+    ) -> Result<Outcome> {
+        self.begin_round(task.spec.round);
+        let mut sources = Vec::with_capacity(self.sources.len());
+        for (number, source) in (0..).zip(&self.sources) {
+            sources.push(NumberedSource {
+                number,
+                source,
+                part: None,
+            });
+        }
+        let loading = Loading {
+            order,
+            spec: &task.spec,
+            sources: &sources,
+            table,
+            means,
+        };
+        let (part, merger) = Box::pin(loading.read()).await?;
+        let held = Held::Backlog(part.backlog.map(Box::new), merger);
+        self.state().held.insert(order.number, (held, None));
+        rows.put(RowKind::Rejects, part.rejects);
+        Ok(Outcome::Read(part.summaries, HeldOutline::default()))
     }
 
     fn begin_round(&self, round: u32) {

@@ -11,7 +11,7 @@ use tidegate_change::key::KeySpan;
 use tidegate_change::{Counters, Error, Result};
 use tidegate_delta::actions::{Action, AddFile, CdcFile};
 use tidegate_delta::dv::{self, DeletionVector, Remains};
-use tidegate_index::{Entry, FileRef, IndexHash, RunDescriptor, RunWriter};
+use tidegate_index::{Entry, FileRef, IndexHash, RunDescriptor, RunNames, RunWriter};
 
 use crate::merge::writing::dead_rows::DeadRows;
 use crate::merge::writing::feed_decision::FeedDecision;
@@ -218,6 +218,18 @@ impl AttemptOutput {
         let mut names = table.run_names.clone();
         let run = table.index.prepare(self.take_run(), &mut names).await?;
         self.runs.extend(run);
+        Ok(())
+    }
+
+    /// Writes the index changes so far as a shard. Later changes must have other keys.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn write_shard(&mut self, table: &TableView) -> Result<()> {
+        // The writer's first number is that of its last run.
+        let mut names = RunNames::new(table.attempt, table.next_file() + 1);
+        let shard = table.index.prepare(self.run.take(), &mut names).await?;
+        self.runs.extend(shard);
         Ok(())
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct OpenFiles {
     held_bytes_max: Option<usize>,
     /// Whether rows arrive in key order.
     is_sorted: bool,
+    /// Whether threads are left to encode the columns of a file in parallel.
+    is_parallel: bool,
     waiting: Mutex<Vec<OpenFile>>,
 }
 
@@ -65,6 +67,8 @@ impl OpenFiles {
         Self {
             held_bytes_max: Some(limits.open_files_bytes() / lanes),
             is_sorted: true,
+            // A load has one more thread that decodes.
+            is_parallel: limits.at_once() > 2 * lanes,
             ..Self::default()
         }
     }
@@ -185,6 +189,7 @@ impl OpenFiles {
             is_sparse: rows.iter().any(has_sparse_rows),
             // An append table's rows arrive by position, not by its clustering columns.
             is_sorted: self.is_sorted && !table.resolved.spec.keys.is_empty(),
+            is_parallel: self.is_parallel,
             zstd_level: zstd_level(rows_expected),
             has_dictionaries: self.held_bytes_max.is_some(),
             ..state_files::writer_options(table, table.now_ms)

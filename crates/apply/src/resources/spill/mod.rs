@@ -16,7 +16,7 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use rustix::buffer::spare_capacity;
 use rustix::io::{pread, retry_on_intr};
@@ -114,6 +114,41 @@ impl Drop for SpillDirectory {
         {
             tracing::warn!(path = %path.display(), %error, "failed to remove temporary files");
         }
+    }
+}
+
+/// One file for each concurrent writer, because the kernel locks a file for the duration of a write.
+#[derive(Debug)]
+pub(crate) struct SpillFiles {
+    directory: Arc<SpillDirectory>,
+    idle: Mutex<Vec<Arc<SpillFile>>>,
+}
+
+impl SpillFiles {
+    pub(crate) fn new(directory: &Arc<SpillDirectory>) -> Self {
+        Self {
+            directory: Arc::clone(directory),
+            idle: Mutex::default(),
+        }
+    }
+
+    /// Calls `write` with a file that no other thread is writing.
+    ///
+    /// # Errors
+    /// Those of `write` and of [`SpillDirectory::file`].
+    pub(crate) fn with_idle<T>(
+        &self,
+        write: impl FnOnce(&Arc<SpillFile>) -> Result<T>,
+    ) -> Result<T> {
+        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let reused = idle().pop();
+        let file = match reused {
+            Some(file) => file,
+            None => Arc::new(self.directory.file()?),
+        };
+        let written = write(&file);
+        idle().push(file);
+        written
     }
 }
 
@@ -262,6 +297,20 @@ mod tests {
         assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
         drop(other);
         assert!(fs::metadata(&path).is_err());
+    }
+
+    #[test]
+    fn only_concurrent_writers_get_different_files() {
+        let root = tempfile::tempdir().unwrap();
+        let limits = Limits {
+            spill_directory: Some(root.path().to_owned()),
+            ..Limits::default()
+        };
+        let files = SpillFiles::new(&SpillDirectory::new(&limits, attempt(1)));
+        let path = || files.with_idle(|file| Ok(file.path().to_owned()));
+        let first = path().unwrap();
+        assert_eq!(path().unwrap(), first);
+        assert_ne!(files.with_idle(|_| path()).unwrap(), first);
     }
 
     #[test]
