@@ -2,8 +2,9 @@
 
 import argparse
 import math
+import os
+import platform
 import re
-import sys
 from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from pathlib import Path
@@ -37,16 +38,27 @@ def profile_of(binary: Path) -> str:
     return profiles.get(binary.resolve().parent.name, "unknown")
 
 
+def machine() -> str:
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    name = re.sub(r"\((R|TM)\)| Processor| CPU", "", model[1]) if model else platform.machine()
+    return f"{len(os.sched_getaffinity(0))} cores ({name})"
+
+
 def publish(name: str, text: str, binary: Path, record: bool) -> None:
-    """Prints results. With `record`, they replace the lines between `<!-- name -->` and `<!-- /name -->`."""
-    text = f"{text}\n\nBuild profile: {profile_of(binary)}."
+    """Prints results with their build and machine. With `record`, they are also stored in docs/benchmarks.md."""
+    text = f"{text}\n\nProfile {profile_of(binary)}, {machine()}."
     print(f"\n{text}\n", flush=True)
     if record:
-        page, start, end = DOCS / "benchmarks.md", f"<!-- {name} -->\n", f"<!-- /{name} -->"
-        updated, count = re.subn(f"(?s){start}.*{end}", lambda _: f"{start}\n{text}\n\n{end}", page.read_text())
-        if not count:
-            sys.exit(f"{page} has no section for {name}")
-        page.write_text(updated)
+        record_section(DOCS / "benchmarks.md", name, text)
+
+
+def record_section(page: Path, name: str, text: str) -> None:
+    """Replaces the lines between `<!-- name -->` and `<!-- /name -->`, or appends them as a new section."""
+    start = f"<!-- {name} -->\n"
+    end = f"<!-- /{name} -->"
+    section = f"{start}\n{text}\n\n{end}"
+    updated, count = re.subn(f"(?s){start}.*{end}", lambda _: section, page.read_text())
+    page.write_text(updated if count else f"{updated}\n## {name.capitalize()}\n\n{section}\n")
 
 
 def record_chart(title: str, groups: Mapping[str, Mapping[str, float]]) -> None:

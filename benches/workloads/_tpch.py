@@ -13,6 +13,9 @@ KEYS = {
     "orders": "o_orderkey",
     "lineitem": "l_orderkey, l_linenumber",
 }
+ALL_KEYS = KEYS | {"part": "p_partkey", "partsupp": "ps_partkey, ps_suppkey"}
+# For each table that changes: the column that selects the rows, and the column that is updated.
+CHANGED_COLUMNS = {"lineitem": ("l_orderkey", "l_extendedprice"), "orders": ("o_orderkey", "o_totalprice")}
 REVENUE = "sum(l_extendedprice * (1 - l_discount)) AS revenue"
 ORDER_LINES = "customer JOIN orders ON c_custkey = o_custkey JOIN lineitem ON l_orderkey = o_orderkey"
 IS_URGENT = "o_orderpriority IN ('1-URGENT', '2-HIGH')"

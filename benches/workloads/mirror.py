@@ -17,10 +17,9 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from _mirror_tools import PEER_COPY, prepare
 from _report import add_record_option, publish, table
 
-TESTS = Path(__file__).resolve().parents[2] / "tests/e2e"
-APITAP = "apitap==0.63.0"
 TABLES = ["accounts", "tellers", "branches", "history"]
 SCHEMA = """
 CREATE TABLE accounts (id int PRIMARY KEY, branch int, balance int, filler char(84));
@@ -47,11 +46,6 @@ WIDE = f"""
 CREATE TABLE {{name}} (id {{key_type}} PRIMARY KEY, {WIDE_COLUMNS}, amount decimal(12, 2), created timestamp(6) NULL);
 INSERT INTO {{name}} SELECT {{key}}, {WIDE_VALUES}, id % 99991 / 7.0, now()
   FROM accounts WHERE id <= {{rows}} ORDER BY 1;
-"""
-PEER_COPY = """
-import sys, apitap, deltalake, pyarrow
-rows = pyarrow.RecordBatchReader.from_stream(apitap.read(sys.argv[1], table=sys.argv[3]))
-deltalake.write_deltalake(sys.argv[2], rows)
 """
 PEER_LOG = f"import sys, apitap; apitap.transfer(sys.argv[1], sys.argv[2], tables={TABLES}, mode='log_based')"
 
@@ -242,13 +236,6 @@ class Bench:
         return [json.loads(line) for line in output.splitlines()]
 
 
-def install_peer(build: Path) -> None:
-    directory = build / APITAP.replace("==", "-")
-    if not directory.exists():
-        subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--target", directory, APITAP], check=True)
-    os.environ.update(PYTHONPATH=str(directory), DO_NOT_TRACK="1")
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", required=True)
@@ -256,10 +243,7 @@ def main() -> None:
     parser.add_argument("--databases", nargs="+", choices=["postgres", "mysql"], default=["postgres", "mysql"])
     add_record_option(parser)
     options = parser.parse_args()
-    build = Path(os.environ["CARGO_TARGET_DIR"])
-    Path(os.environ.setdefault("TIDEGATE_TEST_TOOLS", str(build / "tools"))).mkdir(exist_ok=True)
-    sys.path[:0] = [str(TESTS / name) for name in ("", "postgres", "mysql")]
-    install_peer(build)
+    prepare()
     costs, delays, transactions = [], [], options.rows // 10
     for kind in options.databases:
         with tempfile.TemporaryDirectory() as scratch, ExitStack() as servers:
