@@ -25,6 +25,7 @@ nav:
   - Start:
       - Overview: index.md
       - getting-started.md
+      - comparison.md
       - migrating-from-databricks.md
   - Connect a source:
       - Databases:

@@ -3,9 +3,9 @@
 import os
 
 import pytest
-from transcript import follow
+from transcript import BLOCK, follow
 
-WALKTHROUGHS = [["README.md", "docs/table-format.md"], ["docs/python.md"]]
+WALKTHROUGHS = [["docs/python.md"]]
 WALKTHROUGHS += [["docs/warnings.md"], ["docs/expectations.md"], ["docs/python-pipelines.md"]]
 WALKTHROUGHS += [["docs/open-tables.md"], ["docs/jobs.md"], ["docs/views.md"]]
 
@@ -17,30 +17,46 @@ def test_commands_print_what_the_page_shows(pages, repo, tmp_path, binary, monke
     assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
 
 
-def test_getting_started_and_the_mirror_page(repo, tmp_path, binary, monkeypatch):
+@pytest.fixture
+def server(repo, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(repo / "tests/e2e/postgres")
-    monkeypatch.syspath_prepend(repo / "tests/interop")
     from postgres_server import Server
+
+    server = Server(tmp_path)
+    monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
+    yield server
+    server.close()
+
+
+def test_the_readme_and_the_first_page(repo, tmp_path, binary, server, monkeypatch):
+    server.sql("CREATE DATABASE shop")
+    server.sql("CREATE TABLE orders (id int PRIMARY KEY, item text, total numeric(8, 2))", "shop")
+    server.sql("INSERT INTO orders VALUES (1, 'lamp', 40), (2, 'desk', 250)", "shop")
+    monkeypatch.setenv("DATABASE_URL", server.url("shop"))
+    text = (repo / "README.md").read_text() + (repo / "docs/table-format.md").read_text()
+    assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
+    blocks = BLOCK.findall((repo / "docs/index.md").read_text())
+    [session] = [body for language, _, body in blocks if language == "console"]
+    assert session in text
+
+
+def test_getting_started_and_the_mirror_page(repo, tmp_path, binary, server, monkeypatch):
+    monkeypatch.syspath_prepend(repo / "tests/interop")
     from readers import open_duckdb
 
     def check(page):
         text = (repo / "docs" / page).read_text().replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
         assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
 
-    server = Server(tmp_path)
-    try:
-        monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
-        check("getting-started.md")
-        query = (repo / "docs/getting-started.md").read_text().partition("```sql\n")[2].partition("```")[0]
-        monkeypatch.chdir(tmp_path)
-        [(total,)] = open_duckdb(("delta",)).execute(query).fetchall()
-        assert str(total) == server.sql("SELECT sum(total) FROM orders", "shop")
-        assert server.sql("TABLE pg_replication_slots") == ""
-        monkeypatch.setenv("DATABASE_URL", server.url("shop"))
-        check("mirrors.md")
-        check("verification.md")
-    finally:
-        server.close()
+    check("getting-started.md")
+    query = (repo / "docs/getting-started.md").read_text().partition("```sql\n")[2].partition("```")[0]
+    monkeypatch.chdir(tmp_path)
+    [(total,)] = open_duckdb(("delta",)).execute(query).fetchall()
+    assert str(total) == server.sql("SELECT sum(total) FROM orders", "shop")
+    assert server.sql("TABLE pg_replication_slots") == ""
+    monkeypatch.setenv("DATABASE_URL", server.url("shop"))
+    check("mirrors.md")
+    check("verification.md")
 
 
 @pytest.mark.parametrize("session", ["$ tidegate read missing | cat", "$ tidegate --version\nanother program"])
