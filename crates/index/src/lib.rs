@@ -32,6 +32,7 @@ mod checksum;
 mod entry;
 mod error;
 mod format;
+mod hash_ranges;
 mod layers;
 mod locate;
 mod manifest;

@@ -5,12 +5,13 @@
 //! they are read, merged and handed on, and then the next ones. Every entry is written once and read once.
 
 use std::cmp::Ordering;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
-use rayon::slice::ParallelSliceMut;
+use rayon::iter::{IntoParallelRefMutIterator, ParallelIterator};
 use tidegate_change::Result;
 use tidegate_change::digits::{DIGIT_BITS, scatter};
 use tidegate_delta::Upload;
@@ -18,20 +19,21 @@ use tidegate_delta::Upload;
 use crate::entry::RawEntry;
 use crate::error;
 use crate::format::{Reader, put_hash, seal, unseal, wide};
+use crate::hash_ranges::HashRanges;
 
 /// Top bits of a hash that tell its cell.
 const CELL_BITS: u32 = 12;
 const CELLS: usize = 1 << CELL_BITS;
 /// Bytes of an entry in a piece: hash, code and row.
 const STORED_ENTRY_BYTES: usize = 20;
+/// Bytes of each piece that are read back at a time. More would only miss the CPU's cache.
+const READ_BYTES_PER_PIECE: u64 = 512 << 10;
 /// Fewest entries that are put aside at a time.
 const ENTRIES_MIN: usize = 16;
-/// More entries than these are sorted by several threads, where they are sorted in place.
+/// More entries than these are sorted by several threads.
 const ALONE_MAX: usize = 1 << 17;
 /// Fewer entries than these are sorted by comparing them alone.
 const SCATTERED_MIN: usize = 1 << 12;
-/// More entries than these are sorted in place: several threads are faster, and a copy takes much.
-const SCATTERED_MAX: usize = 1 << 21;
 
 /// Where sorting puts what does not fit into memory.
 #[derive(Clone, Debug)]
@@ -48,7 +50,7 @@ pub struct Spill {
 #[derive(Debug, Default)]
 pub(crate) struct Sorter {
     spill: Option<Spill>,
-    entries: Vec<RawEntry>,
+    entries: HashRanges,
     pieces: Vec<Piece>,
     spilled: usize,
     is_alone: bool,
@@ -98,7 +100,7 @@ impl Sorter {
     }
 
     pub(crate) fn extend(&mut self, entries: impl Iterator<Item = RawEntry>) {
-        self.entries.extend(entries);
+        entries.for_each(|entry| self.entries.push(entry));
     }
 
     /// Sorts on the thread that asks, and leaves the others to whom they are for.
@@ -130,36 +132,37 @@ impl Sorter {
         if !self.pieces.is_empty() {
             self.put_aside().await?;
         }
-        let mut held = std::mem::take(&mut self.entries);
-        if self.may_copy(held.len()) {
-            sort_by_hash(&mut held, |entry| entry.hash.high, Ord::cmp);
-        } else {
-            sort(&mut held, self.is_alone);
-        }
+        self.sort_ranges();
+        let mut entries = std::mem::take(&mut self.entries);
+        let filled = entries
+            .ranges_mut()
+            .iter_mut()
+            .filter(|range| !range.is_empty());
         Ok(Sorted {
-            held: (!held.is_empty()).then_some(held),
+            held: filled.map(std::mem::take).collect(),
             spill: self.spill.clone(),
             pieces: std::mem::take(&mut self.pieces),
             next_cell: 0,
         })
     }
 
-    /// Whether memory holds a copy of so many entries beside them.
-    fn may_copy(&self, entries: usize) -> bool {
-        let max = self.spill.as_ref().map(Spill::entries_max);
-        entries <= SCATTERED_MAX && max.is_none_or(|max| entries <= max / 2)
+    fn sort_ranges(&mut self) {
+        let shared_bits = self.entries.shared_bits();
+        let sort = |range: &mut Vec<RawEntry>| {
+            sort_by_hash(range, |entry| entry.hash.high << shared_bits, Ord::cmp);
+        };
+        if self.entries.len() > ALONE_MAX && !self.is_alone {
+            self.entries.ranges_mut().par_iter_mut().for_each(sort);
+        } else {
+            self.entries.ranges_mut().iter_mut().for_each(sort);
+        }
     }
 
     async fn put_aside(&mut self) -> Result<()> {
+        self.sort_ranges();
         let Some(spill) = &self.spill else {
             return Ok(());
         };
-        // In two halves, so that the radix sort's copy is no larger than what the merge of the halves takes.
-        let half = self.entries.len().div_ceil(2).max(1);
-        for entries in self.entries.chunks_mut(half) {
-            sort_by_hash(entries, |entry| entry.hash.high, Ord::cmp);
-        }
-        self.entries.sort();
         let name = format!("entries-{}", self.pieces.len());
         let path: Path = spill
             .prefix
@@ -172,7 +175,11 @@ impl Sorter {
             .with_errors(error::storage);
         let (mut out, mut drained) = (Vec::new(), 0);
         let mut ends = Vec::with_capacity(CELLS);
-        for cell in self.entries.chunk_by(|a, b| cell_of(a) == cell_of(b)) {
+        let mut cells = Vec::with_capacity(CELLS);
+        for range in &*self.entries.ranges_mut() {
+            cells.extend(range.chunk_by(|a, b| cell_of(a) == cell_of(b)));
+        }
+        for cell in cells {
             let number = cell.first().map_or(0, cell_of);
             ends.resize(number, drained + wide(out.len()));
             let start = out.len();
@@ -207,7 +214,7 @@ impl Spill {
 /// All entries in order, some at a time; those of one hash come together.
 #[derive(Debug)]
 pub(crate) struct Sorted {
-    held: Option<Vec<RawEntry>>,
+    held: VecDeque<Vec<RawEntry>>,
     spill: Option<Spill>,
     pieces: Vec<Piece>,
     next_cell: usize,
@@ -216,12 +223,12 @@ pub(crate) struct Sorted {
 impl Sorted {
     /// Whether nothing is left.
     pub(crate) fn is_done(&self) -> bool {
-        self.held.is_none() && (self.pieces.is_empty() || self.next_cell >= CELLS)
+        self.held.is_empty() && (self.pieces.is_empty() || self.next_cell >= CELLS)
     }
 
     /// The next entries; perhaps none.
     pub(crate) async fn next(&mut self) -> Result<Vec<RawEntry>> {
-        if let Some(held) = self.held.take() {
+        if let Some(held) = self.held.pop_front() {
             return Ok(held);
         }
         let Some(spill) = self.spill.as_ref().filter(|_| !self.is_done()) else {
@@ -270,6 +277,7 @@ impl Sorted {
         let mut end = first + 1;
         // Sorting takes half as much again, and whoever asks holds some besides.
         let most = wide(spill.entries_max() * size_of::<RawEntry>() / 2);
+        let most = most.min(READ_BYTES_PER_PIECE * wide(self.pieces.len()));
         while end < CELLS && self.bytes_of(first..end + 1) <= most {
             end += 1;
         }
@@ -326,13 +334,6 @@ fn decode(bytes: &[u8], offset: u64, entries: &mut Vec<RawEntry>) -> Option<()> 
     Some(())
 }
 
-fn sort(entries: &mut [RawEntry], is_alone: bool) {
-    match entries.len() > ALONE_MAX && !is_alone {
-        true => entries.par_sort_unstable(),
-        false => entries.sort_unstable(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tidegate_change::key::IndexHash;
@@ -370,6 +371,13 @@ mod tests {
                 let mut entries: Vec<RawEntry> = (0..count).map(entry).collect();
                 let mut expected = entries.clone();
                 expected.sort();
+                let mut sorter = Sorter::default();
+                sorter.extend(entries.iter().copied());
+                sorter.sort_ranges();
+                assert!(
+                    sorter.entries.ranges_mut().concat() == expected,
+                    "spread {number}"
+                );
                 sort_by_hash(&mut entries, |entry| entry.hash.high, Ord::cmp);
                 assert!(entries == expected, "spread {number}, {count} entries");
             }

@@ -30,6 +30,8 @@ enum Codes {
     /// Integer-like sequences: the value itself, see [`words`].
     Words(Vec<u64>),
     Rows(Rows),
+    /// One row for sequences that are all equal, like those of a copy.
+    Constant(Rows),
 }
 
 impl Pool {
@@ -50,6 +52,7 @@ impl Pool {
         }
         let codes = match words(&values) {
             Some(words) => Codes::Words(words),
+            None if is_constant(&values) => Codes::Constant(encoder.encode(&values.slice(0, 1))?),
             None => Codes::Rows(encoder.encode(&values)?),
         };
         Ok(Self { values, codes })
@@ -64,6 +67,7 @@ impl Pool {
             (false, false) => match &self.codes {
                 Codes::Words(words) => words[position(left)].cmp(&words[position(right)]),
                 Codes::Rows(rows) => compare_rows(rows, left, right),
+                Codes::Constant(_) => Ordering::Equal,
             },
         }
     }
@@ -73,6 +77,7 @@ impl Pool {
             _ if left == NONE => Ordering::Less,
             Codes::Words(words) => words[position(left)].cmp(&word_of_bytes(right)),
             Codes::Rows(rows) => rows.row(position(left)).data().cmp(&right.0),
+            Codes::Constant(rows) => rows.row(0).data().cmp(&right.0),
         }
     }
 
@@ -113,6 +118,7 @@ impl Pool {
         match &self.codes {
             Codes::Words(words) => (words.clone(), true),
             Codes::Rows(rows) => (rows.iter().map(|row| prefix(row.data())).collect(), false),
+            Codes::Constant(_) => (vec![0; self.values.len()], true),
         }
     }
 
@@ -147,6 +153,15 @@ impl Pool {
         let rows = encoder.encode(&self.values.slice(position(handle), 1))?;
         Ok(Some(SequenceBytes::from_row(rows.row(0))))
     }
+}
+
+/// Whether there are several values, each equal to the next.
+fn is_constant(values: &ArrayRef) -> bool {
+    let pairs = values.len().saturating_sub(1);
+    let are_equal = |distance, count| {
+        values.slice(0, count).to_data() == values.slice(distance, count).to_data()
+    };
+    pairs > 0 && are_equal(pairs, 1) && are_equal(1, pairs)
 }
 
 /// Out of line, so that comparing words is small enough to inline.

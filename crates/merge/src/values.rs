@@ -39,17 +39,21 @@ impl Comparable {
 
 /// Like `take`, without a copy if `rows` selects the whole array in order, as it does for sorted input.
 pub(crate) fn take_or_share(array: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef, ArrowError> {
-    let is_whole = rows.len() == array.len() && rows.null_count() == 0;
+    match rows.len() == array.len() && is_identity(rows) {
+        true => Ok(Arc::clone(array)),
+        false => take(array, rows, None),
+    }
+}
+
+/// Whether the positions count up from 0.
+pub(crate) fn is_identity(rows: &UInt32Array) -> bool {
     // Without a branch per row, so that it vectorizes.
     let is_in_order = |(start, rows): (u32, &[u32])| {
         let pairs = rows.iter().zip(0..handle(rows.len()));
         pairs.fold(true, |all, (row, at)| all & (*row == start + at))
     };
     let mut blocks = (0..).step_by(256).zip(rows.values().chunks(256));
-    match is_whole && blocks.all(is_in_order) {
-        true => Ok(Arc::clone(array)),
-        false => take(array, rows, None),
-    }
+    rows.null_count() == 0 && blocks.all(is_in_order)
 }
 
 /// Which rows of two arrays are equal, NULL = NULL.

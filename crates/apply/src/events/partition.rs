@@ -1,5 +1,6 @@
 //! The events of a batch, regrouped by key bucket: each slice is merged on its own.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -185,7 +186,7 @@ impl Regrouped<'_> {
         let sequence = sequence.unwrap_or(DataType::Int64);
         Ok(EventPart {
             keys,
-            hashes: self.each(picked, |part, event| part.hashes.get(event).copied())?,
+            hashes: self.each(picked, |part| Cow::Borrowed(part.hashes.as_slice()))?,
             sequence: self.column(picked, &sequence, |part| Some(Arc::clone(&part.sequence)))?,
             kinds: self.kinds(picked)?,
             payload,
@@ -196,41 +197,34 @@ impl Regrouped<'_> {
     }
 
     fn kinds(&self, picked: &Picked) -> Result<Vec<EventKind>> {
-        self.each(picked, |part, event| part.kinds.get(event).copied())
+        self.each(picked, |part| Cow::Borrowed(part.kinds.as_slice()))
     }
 
     fn places(&self, picked: &Picked) -> Result<Places> {
-        let source = |part: &EventPart, event| part.places.get(event).map(|place| place.0);
+        let sources = self.each(picked, |part| match &part.places.sources {
+            Sources::One(source) => Cow::Owned(vec![*source; part.len()]),
+            Sources::Each(sources) => Cow::Borrowed(sources.as_slice()),
+        })?;
         Ok(Places {
-            sources: Sources::Each(self.each(picked, source)?),
-            rows: self.each(picked, |part, event| part.places.rows.get(event).copied())?,
+            sources: Sources::Each(sources),
+            rows: self.each(picked, |part| Cow::Borrowed(part.places.rows.as_slice()))?,
         })
     }
 
-    /// One value of each event.
-    fn each<T>(
+    /// One value of each event, from a list of each part.
+    fn each<T: Copy + 'static>(
         &self,
         picked: &Picked,
-        of: impl Fn(&EventPart, usize) -> Option<T>,
+        of: impl Fn(&EventPart) -> Cow<'_, [T]>,
     ) -> Result<Vec<T>> {
-        let lacking = || Error::internal("an event of the batch is not there");
-        let mut values = Vec::new();
-        match picked {
-            Picked::All => {
-                values.reserve_exact(self.parts.iter().map(EventPart::len).sum());
-                for part in self.parts {
-                    for event in 0..part.len() {
-                        values.push(of(part, event).ok_or_else(lacking)?);
-                    }
-                }
-            }
-            Picked::Places(places) => {
-                values.reserve_exact(places.len());
-                for (part, event) in places {
-                    let value = self.parts.get(*part).and_then(|part| of(part, *event));
-                    values.push(value.ok_or_else(lacking)?);
-                }
-            }
+        let lists: Vec<Cow<'_, [T]>> = self.parts.iter().map(of).collect();
+        let Picked::Places(places) = picked else {
+            return Ok(lists.concat());
+        };
+        let mut values = Vec::with_capacity(places.len());
+        for (part, event) in places {
+            let value = lists.get(*part).and_then(|list| list.get(*event));
+            values.push(*value.ok_or_else(|| Error::internal("an event of the batch is missing"))?);
         }
         Ok(values)
     }

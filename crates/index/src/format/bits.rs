@@ -17,13 +17,13 @@ impl<'a> BitWriter<'a> {
     }
 
     /// Appends a number that `width` bits hold.
+    #[inline]
     pub(crate) fn put(&mut self, value: u64, width: u32) {
         self.pending |= u128::from(value) << self.bits;
         self.bits += width;
         if self.bits >= u64::BITS {
             let bytes = self.pending.to_le_bytes();
-            self.out
-                .extend(bytes.first_chunk::<8>().into_iter().flatten());
+            self.out.extend_from_slice(&bytes[..8]);
             self.pending >>= u64::BITS;
             self.bits -= u64::BITS;
         }

@@ -18,28 +18,30 @@ const NEAR_ENTRIES: usize = 16;
 /// run.
 pub(crate) fn encode(out: &mut Vec<u8>, entries: &[RawEntry], slots: SlotBits, offset: u64) {
     let start = out.len();
-    let columns: [fn(&RawEntry) -> u64; COLUMNS] = [
-        |entry| entry.hash.high,
-        |entry| u64::from(entry.hash.low),
-        |entry| u64::from(entry.code),
-        |entry| u64::from(entry.row),
-    ];
-    let mut masks = [u64::MAX; COLUMNS];
-    if let Some(tail) = masks.first_mut() {
-        *tail = slots.tail_mask();
+    let tail_mask = slots.tail_mask();
+    let columns = |entry: &RawEntry| -> [u64; COLUMNS] {
+        let RawEntry { hash, code, row } = *entry;
+        [
+            hash.high & tail_mask,
+            hash.low.into(),
+            code.into(),
+            row.into(),
+        ]
+    };
+    let mut used_bits = [0; COLUMNS];
+    for entry in entries {
+        for (used, value) in used_bits.iter_mut().zip(columns(entry)) {
+            *used |= value;
+        }
     }
-    let widths = columns.iter().zip(masks).map(|(value, mask)| {
-        let all = entries.iter().fold(0, |all, entry| all | value(entry));
-        bits::width_of(all & mask)
-    });
-    let widths: Vec<u32> = widths.collect();
+    let widths = used_bits.map(bits::width_of);
     let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&count.to_le_bytes());
     out.extend(widths.iter().map(|w| u8::try_from(*w).unwrap_or(u8::MAX)));
     let mut writer = BitWriter::new(out);
-    for ((value, mask), width) in columns.iter().zip(masks).zip(widths) {
+    for (column, width) in widths.into_iter().enumerate() {
         for entry in entries.iter().filter(|_| width > 0) {
-            writer.put(value(entry) & mask, width);
+            writer.put(columns(entry)[column], width);
         }
     }
     writer.finish();

@@ -16,11 +16,13 @@ use tidegate_change::{hidden, types};
 use crate::resolve::decide::{Outcome, Plan};
 use crate::resolve::state::{State, null_sequences};
 use crate::sequences::{NONE, position};
-use crate::values::take_or_share;
+use crate::values::{is_identity, take_or_share};
 use crate::{Error, Grouped, MergeRules, Result, Stored, StoredRef};
 
 /// Where the rows of an output come from, for one leaf or all of them.
 enum Sources {
+    /// Every event, in order of arrival.
+    AllEvents,
     /// Places of events' values.
     Events(UInt32Array),
     /// (0 event, 1 stored row, 2 unset; place of the value)
@@ -100,7 +102,7 @@ impl Gatherer<'_> {
             None => self.gather_leaf(leaf, &self.sources(outcomes, leaf)),
         };
         // Small batches are not worth waking other threads for.
-        if outcomes.len() < 1 << 13 {
+        if outcomes.len() < 1 << 13 || matches!(one, Some(Sources::AllEvents)) {
             leaves.into_iter().map(gather).collect()
         } else {
             leaves.into_par_iter().map(gather).collect()
@@ -116,7 +118,14 @@ impl Gatherer<'_> {
             .collect();
         if own.iter().all(|source| position(*source) < events) {
             let places = own.into_iter().map(payload_row);
-            return Sources::Events(UInt32Array::from_iter_values(places));
+            let places = UInt32Array::from_iter_values(places);
+            return match places.len() == events
+                && self.grouped.events.payload_rows.is_none()
+                && is_identity(&places)
+            {
+                true => Sources::AllEvents,
+                false => Sources::Events(places),
+            };
         }
         let place = |source: u32| match position(source) {
             _ if source == NONE => (2, 0),
@@ -134,6 +143,7 @@ impl Gatherer<'_> {
             Some(None) | None => own.nulls(0),
         };
         match sources {
+            Sources::AllEvents => Ok(events),
             Sources::Events(places) => take_or_share(&events, places).map_err(failed),
             Sources::Mixed(places) => {
                 let stored = self.state.rows.values.get(leaf).ok_or_else(missing)?;
