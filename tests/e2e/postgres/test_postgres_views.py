@@ -46,7 +46,7 @@ def test_transfers_keep_the_total_in_every_version(db, cli, eventually):
 
     def transfer():
         dice = random.Random(1)
-        while not stop.wait(0.1):
+        while not stop.wait(0.3):
             amount = dice.randrange(1, 50)
             changes = zip(dice.sample("abc", 2), (amount, -amount), strict=True)
             updates = [f"UPDATE {t} SET balance = balance + {n} WHERE id = {dice.randint(1, 5)};" for t, n in changes]

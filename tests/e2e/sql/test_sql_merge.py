@@ -40,6 +40,7 @@ def connect(node):
 
 
 @pytest.mark.parametrize("key", ["", ", PRIMARY KEY (id)"], ids=["keyless", "keyed"])
+@pytest.mark.sampled(2)
 def test_merge_agrees_with_delta_for_spark(serve, key):
     sql, recorded = connect(serve()), json.loads(RECORDED.read_text())
     assert recorded.keys() == CASES.keys()

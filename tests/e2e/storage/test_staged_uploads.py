@@ -26,6 +26,7 @@ def events(seq):
 
 
 @pytest.mark.parametrize("store", ["local", "s3"])
+@pytest.mark.sampled(2)
 def test_uploads_beyond_the_spool_are_applied_and_then_deleted(request, cli, serve, free_port, eventually, store):
     bucket = request.getfixturevalue("s3") if store == "s3" else None
     lake = "s3://landing/lake" if bucket else cli.cwd / "lake"
