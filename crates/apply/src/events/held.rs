@@ -10,6 +10,7 @@ use arrow::array::RecordBatch;
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
 use tidegate_change::spec::TableLayout;
+use tidegate_merge::key_rows;
 
 use super::backlog::{Backlog, EventReader};
 use super::event_part::EventPart;
@@ -22,6 +23,8 @@ use super::ranges::splitters::{Sampler, successor};
 
 /// Keys that are searched one by one in a block, for each of its events. With more, all its keys are compared.
 const EVENTS_PER_SEARCHED_KEY: usize = 64;
+/// Longer keys are not reported as a span, which keeps messages small.
+const SPAN_BYTES_MAX: usize = 1024;
 
 /// The events of one read task.
 #[derive(Debug)]
@@ -64,6 +67,9 @@ pub(crate) struct HeldOutline {
     pub deletes: u64,
     /// Their keys.
     pub keys: KeySample,
+    /// Their least and greatest key; None if that is unknown.
+    #[serde(default)]
+    pub span: Option<(Key, Key)>,
 }
 
 impl HeldEvents {
@@ -127,7 +133,24 @@ impl HeldEvents {
             bytes: bytes as u64,
             deletes: self.deletes,
             keys: KeySample::of(keys, count),
+            span: self.span()?,
         })
+    }
+
+    fn span(&self) -> Result<Option<(Key, Key)>> {
+        let spilled = self
+            .pieces
+            .iter()
+            .flat_map(|piece| [&piece.first, &piece.last]);
+        let mut ends: Vec<Key> = spilled.cloned().collect();
+        for block in self.blocks.iter().filter(|block| block.len() > 0) {
+            for position in [0, block.len() - 1] {
+                let event = block.load(position..position + 1)?;
+                ends.push(key_rows(&event.keys)?.row(0).data().into());
+            }
+        }
+        let span = ends.iter().min().cloned().zip(ends.iter().max().cloned());
+        Ok(span.filter(|(first, last)| first.len() + last.len() <= SPAN_BYTES_MAX))
     }
 
     pub(crate) fn layout(&self) -> &TableLayout {

@@ -7,9 +7,9 @@ use tidegate_change::Result;
 use tidegate_change::spec::TableMode;
 
 use super::feeds::{HeldFeeds, take_change_files};
-use super::ranges;
 use super::reading::Reads;
 use super::rounds::Rounds;
+use super::{aligned, ranges};
 use crate::compose::Composer;
 use crate::events::ranges::key::{Key, KeyRange};
 use crate::job::index;
@@ -110,6 +110,13 @@ impl<'a> Merging<'a> {
             (tasks, bounds) = (1, Vec::new());
             BTreeSet::new()
         });
+        let task_bounds =
+            aligned::task_bounds(&self.reads.extents, self.job.worker_count()?, tasks);
+        self.reads.is_aligned = task_bounds.is_some();
+        let shares = match task_bounds {
+            Some(task_bounds) => aligned::shares(&mut bounds, &task_bounds),
+            None => ranges::shares(bounds.len() + 1, tasks).collect(),
+        };
         let steps = self.steps(KeyRange::between(&bounds)).await?;
         let task = |steps: &[Step], linked| MergeTask {
             input: MergeInput::Ranges {
@@ -121,7 +128,7 @@ impl<'a> Merging<'a> {
             ..whole.clone()
         };
         let mut all = Vec::new();
-        for share in ranges::shares(steps.len(), tasks) {
+        for share in shares {
             let steps = &steps[share];
             let (start, last) = (&steps[0].keys.start, &steps[steps.len() - 1].keys);
             let own = linked

@@ -2,8 +2,10 @@
 //!
 //! - `splitting` cuts large sources into parts, and `reading` runs and repeats the read tasks;
 //! - `ranges` divides the keys among merge tasks, and `merging` runs those, in `rounds` if workers are lost or join;
+//! - `aligned` finds the reads whose events can be merged on the worker that holds them;
 //! - `sweeping` runs the tasks for rows without an event, and `feeds` has the change rows of both kinds written.
 
+mod aligned;
 mod feeds;
 mod merging;
 mod ranges;

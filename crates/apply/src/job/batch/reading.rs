@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use tidegate_change::{Code, Error, Result};
 
+use super::aligned::Extent;
 use super::ranges;
 use super::splitting::{self, Splits};
+use crate::events::ranges::key::KeyRange;
 use crate::events::ranges::sample::KeySample;
 use crate::events::ranges::splitters::Splitters;
 use crate::job::pool::Peer;
@@ -37,6 +39,10 @@ pub(super) struct Reads {
     pub bytes: u64,
     pub deletes: u64,
     pub keys: KeySample,
+    /// By task.
+    pub extents: Vec<Extent>,
+    /// Whether each merge task takes most of its events from one read.
+    pub is_aligned: bool,
     /// The bounds by which most tasks have partitioned their events.
     pub splitters: Splitters,
 }
@@ -131,6 +137,7 @@ impl Reads {
     ) -> Result<Vec<ReadSummary>> {
         let sampled_tasks = (tasks.len() / 4).clamp(1, SAMPLED_TASKS_MAX);
         self.held = vec![None; tasks.len()];
+        self.extents = vec![Extent::default(); tasks.len()];
         let (mut phase, mut summaries) = (job.start(tasks, Some(progress))?, BTreeMap::new());
         while let Some(mut done) = phase.next().await? {
             let Outcome::Read(own, outline) = done.outcome else {
@@ -141,6 +148,10 @@ impl Reads {
                 rejects.push(RowKind::Rejects, rows?)?;
             }
             self.held[done.task] = Some((done.worker, done.number));
+            self.extents[done.task] = Extent {
+                bytes: outline.bytes,
+                span: outline.span,
+            };
             self.bytes += outline.bytes;
             self.deletes += outline.deletes;
             self.keys.merge(outline.keys);
@@ -187,13 +198,26 @@ impl Reads {
         }
     }
 
-    /// Where the events are.
-    pub(super) fn holders(&self) -> Arc<Vec<Holder>> {
+    /// The worker, number and size of each read that may have events of a key range.
+    fn overlapping<'a>(&'a self, keys: &'a KeyRange) -> impl Iterator<Item = (&'a Peer, u32, u64)> {
+        let reads = self.held.iter().zip(&self.extents);
+        reads.filter_map(move |(held, extent)| {
+            let (worker, number) = held.as_ref().filter(|_| extent.may_overlap(keys))?;
+            Some((worker.as_ref()?, *number, extent.bytes))
+        })
+    }
+
+    /// The worker with the largest read that may have events of a key range.
+    pub(super) fn main_holder(&self, keys: &KeyRange) -> Option<Peer> {
+        let largest = self.overlapping(keys).max_by_key(|(.., bytes)| *bytes);
+        largest.map(|(worker, ..)| worker.clone())
+    }
+
+    /// Where the events of a key range are.
+    pub(super) fn holders(&self, keys: &KeyRange) -> Arc<Vec<Holder>> {
         let mut holders = BTreeMap::<&Peer, Vec<u32>>::new();
-        for (worker, number) in self.held.iter().flatten() {
-            if let Some(worker) = worker {
-                holders.entry(worker).or_default().push(*number);
-            }
+        for (worker, number, _) in self.overlapping(keys) {
+            holders.entry(worker).or_default().push(number);
         }
         let holder = |(worker, reads): (&Peer, _)| Holder {
             worker: worker.clone(),

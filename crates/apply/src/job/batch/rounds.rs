@@ -4,13 +4,12 @@
 //! are read again, and the remaining key ranges are divided for the current workers.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use tidegate_change::Result;
 
 use super::ranges;
 use super::reading::Reads;
-use crate::events::ranges::key::Key;
+use crate::events::ranges::key::{Key, KeyRange};
 use crate::job::pool::Peer;
 use crate::job::scheduler::{Done, Job, Phase, Width, unexpected};
 use crate::job::task::{MergeInput, MergeTask, Outcome, Step, Task};
@@ -93,14 +92,14 @@ impl<'a> Rounds<'a> {
         reads
             .restore(job, std::mem::take(&mut self.unreachable))
             .await?;
-        let current = reads.holders();
         for task in &mut tasks {
+            let current = reads.holders(&key_range(task));
             match task {
-                Task::Link(task) => task.holders = Arc::clone(&current),
+                Task::Link(task) => task.holders = current,
                 Task::Merge(MergeTask {
                     input: MergeInput::Ranges { holders, .. },
                     ..
-                }) => *holders = Arc::clone(&current),
+                }) => *holders = current,
                 _ => {}
             }
         }
@@ -117,6 +116,9 @@ impl<'a> Rounds<'a> {
         }
         let mut phase = job.start(tasks, self.progress.take())?;
         phase.cancel_at(cancel_slots);
+        if reads.is_aligned {
+            phase.prefer(|task| reads.main_holder(&key_range(task)));
+        }
         Ok(phase)
     }
 }
@@ -129,6 +131,15 @@ fn steps(task: &Task) -> &[Step] {
         }) => steps,
         _ => &[],
     }
+}
+
+/// The keys of all steps of a task; every key if it has no steps.
+fn key_range(task: &Task) -> KeyRange {
+    let ends = steps(task).first().zip(steps(task).last());
+    ends.map_or_else(KeyRange::default, |(first, last)| KeyRange {
+        start: first.keys.start.clone(),
+        end: last.keys.end.clone(),
+    })
 }
 
 /// A task without a key range of its own comes last, so that it does not shift the workers' shares.

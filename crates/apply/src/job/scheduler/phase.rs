@@ -132,6 +132,12 @@ impl<'a> Phase<'a> {
         }
     }
 
+    /// Offers each waiting task to a worker first. An idle worker may still take it.
+    pub(in crate::job) fn prefer(&mut self, worker_of: impl Fn(&Task) -> Option<Peer>) {
+        self.queue
+            .reassign(|task| worker_of(&self.tasks[task]).map(Some));
+    }
+
     /// Starts no more tasks, but lets those that run finish.
     pub(in crate::job) fn halt(&mut self) {
         self.is_halted = true;

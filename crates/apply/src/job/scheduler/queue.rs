@@ -66,6 +66,19 @@ impl<W: Clone + Ord> Queue<W> {
         self
     }
 
+    /// Moves each waiting task to the share of the given worker, unless it is pinned.
+    pub(super) fn reassign(&mut self, worker_of: impl Fn(usize) -> Option<W>) {
+        if self.is_pinned {
+            return;
+        }
+        for (former, tasks) in std::mem::take(&mut self.shares) {
+            for task in tasks {
+                let worker = worker_of(task).unwrap_or_else(|| former.clone());
+                self.shares.entry(worker).or_default().push_back(task);
+            }
+        }
+    }
+
     /// Whether a try has exceeded the timeout.
     #[must_use]
     pub(super) fn has_overdue(&self, now_ms: u64) -> bool {
