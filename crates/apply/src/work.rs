@@ -8,6 +8,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use serde_json::Value;
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::temp_rows::HeldRows;
 use tidegate_change::{AttemptId, Code, Counters, Error, Result, Warning};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot};
@@ -26,6 +27,8 @@ pub enum SourceInput {
     Shared(PathBuf),
     /// Bytes in memory.
     Bytes(Bytes),
+    /// The batches of an Arrow stream, in memory. Only a job without workers can read them.
+    Rows(Arc<HeldRows>),
     /// An object that any node can download.
     Object(Arc<dyn crate::RemoteObject>),
 }
@@ -36,6 +39,7 @@ impl SourceInput {
     pub fn bytes(&self) -> Option<u64> {
         match self {
             Self::Bytes(bytes) => Some(bytes.len() as u64),
+            Self::Rows(rows) => Some(rows.bytes as u64),
             Self::Object(object) => Some(object.version().bytes),
             Self::Path(path) | Self::Shared(path) => {
                 let metadata = std::fs::metadata(path).ok()?;
@@ -96,7 +100,7 @@ impl SourceFile {
         self.origin.as_deref().or_else(|| match &self.input {
             SourceInput::Path(path) | SourceInput::Shared(path) => Some(path.as_path()),
             SourceInput::Object(object) => Some(Path::new(&object.version().key)),
-            SourceInput::Bytes(_) => None,
+            SourceInput::Bytes(_) | SourceInput::Rows(_) => None,
         })
     }
 

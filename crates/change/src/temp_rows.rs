@@ -19,6 +19,38 @@ pub fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::new(Code::Io, "failed to stage rows in a temporary file").with_source(error)
 }
 
+/// Batches of one schema that stay in memory instead of a temporary file.
+#[derive(Clone, Default)]
+pub struct HeldRows {
+    /// The rows.
+    pub batches: Vec<RecordBatch>,
+    /// Their size in memory.
+    pub bytes: usize,
+}
+
+impl HeldRows {
+    /// The content that their file would have.
+    ///
+    /// # Errors
+    /// `IO` if they cannot be encoded.
+    pub fn to_stream(&self) -> Result<Vec<u8>> {
+        let Some(first) = self.batches.first() else {
+            return Ok(Vec::new());
+        };
+        let mut stream = StreamWriter::try_new(Vec::new(), first.schema_ref()).map_err(failed)?;
+        for batch in &self.batches {
+            stream.write(batch).map_err(failed)?;
+        }
+        stream.into_inner().map_err(failed)
+    }
+}
+
+impl fmt::Debug for HeldRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HeldRows").finish_non_exhaustive()
+    }
+}
+
 /// Writes batches of one schema to a file, which it creates with the first row.
 pub struct TempRowsWriter {
     directory: PathBuf,

@@ -11,6 +11,7 @@ use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use bytes::Bytes;
+use tidegate_change::temp_rows::HeldRows;
 use tidegate_change::{Code, Error, Result};
 
 use crate::flat::{CsvLayout, Header};
@@ -133,6 +134,11 @@ enum Cutter {
         header: Option<Arc<CsvLayout>>,
     },
     Parquet(ParquetCutter),
+    Held {
+        batches: std::vec::IntoIter<RecordBatch>,
+        /// The average size of a batch.
+        batch_bytes: u64,
+    },
     Arrow(Box<StreamReader<std::io::Take<Box<dyn Read + Send>>>>),
 }
 
@@ -191,6 +197,27 @@ pub fn open_path(
         scratch,
         (path_values(name, Some(path)), None),
     )
+}
+
+/// Like [`open`], for rows that are in memory.
+///
+/// # Errors
+/// As [`open`] for an Arrow stream.
+pub fn open_rows(plan: &DecodePlan, name: &str, rows: &HeldRows) -> Result<Chunks> {
+    plan.check_kind(FileFormat::Arrow)?;
+    Ok(Chunks {
+        taken: Arc::default(),
+        name: name.into(),
+        cutter: Cutter::Held {
+            batches: rows.batches.clone().into_iter(),
+            batch_bytes: (rows.bytes / rows.batches.len().max(1)) as u64,
+        },
+        row: 0,
+        line: 1,
+        path: Vec::new().into(),
+        failed: false,
+        is_verbatim: false,
+    })
 }
 
 fn open_with(
@@ -326,6 +353,17 @@ impl Chunks {
                     records,
                     lines,
                 )))
+            }
+            Cutter::Held {
+                batches,
+                batch_bytes,
+            } => {
+                let Some(batch) = batches.next() else {
+                    return Ok(None);
+                };
+                self.taken.fetch_add(*batch_bytes, Ordering::Relaxed);
+                let rows = batch.num_rows() as u64;
+                Ok(Some(self.chunk(Content::Arrow(batch), rows, rows)))
             }
             Cutter::Arrow(reader) => {
                 let batch = reader.next().transpose().map_err(unreadable_upload)?;

@@ -48,7 +48,7 @@ pub use chunk::parts::{
     FileOutline, FilePart, HEAD_BYTES, NamedInput, StreamLayout, TextCount, TextRange, count_text,
     footer_of, open_part, outline,
 };
-pub use chunk::{Chunk, Chunks, open, open_path};
+pub use chunk::{Chunk, Chunks, open, open_path, open_rows};
 pub use column::ValueReader;
 pub use evolve::announced::compact_ddl;
 pub use evolve::evolve;

@@ -173,7 +173,7 @@ impl FileReader<'_> {
                 SourceInput::Path(spilled) => {
                     std::fs::read(spilled).map_err(|e| Error::io(spilled.display(), e))?
                 }
-                SourceInput::Shared(_) | SourceInput::Object(_) => {
+                SourceInput::Shared(_) | SourceInput::Object(_) | SourceInput::Rows(_) => {
                     return Err(Error::internal(
                         "schema changes were not split from their file",
                     ));

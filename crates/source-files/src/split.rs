@@ -67,6 +67,7 @@ pub(crate) fn split(
 ) -> Result<BTreeMap<String, Part>> {
     let failed = |e| Error::io(&file.name, e);
     let input = match &file.input {
+        SourceInput::Rows(rows) => Input::Bytes(rows.to_stream()?.into()),
         SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
         SourceInput::Path(path) | SourceInput::Shared(path) => {
             Input::File(File::open(path).map_err(failed)?)

@@ -366,9 +366,10 @@ impl TaskSource {
         let access = match &source.input {
             SourceInput::Shared(path) if path.to_str().is_some() => Access::Shared(source.stamp),
             SourceInput::Object(object) => Access::Object(object.version().clone()),
-            SourceInput::Shared(_) | SourceInput::Path(_) | SourceInput::Bytes(_) => {
-                Access::Served(coordinator.cloned())
-            }
+            SourceInput::Shared(_)
+            | SourceInput::Path(_)
+            | SourceInput::Bytes(_)
+            | SourceInput::Rows(_) => Access::Served(coordinator.cloned()),
         };
         let path = source
             .partition_path()

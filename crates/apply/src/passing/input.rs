@@ -125,6 +125,7 @@ fn unseal(
 
 async fn read_whole(source: &SourceFile) -> Result<Bytes> {
     match &source.input {
+        SourceInput::Rows(rows) => Ok(rows.to_stream()?.into()),
         SourceInput::Bytes(bytes) => Ok(bytes.clone()),
         SourceInput::Object(object) if object.version().bytes == 0 => Ok(Bytes::new()),
         SourceInput::Object(object) => object.read(0..object.version().bytes).await,

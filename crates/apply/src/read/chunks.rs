@@ -14,7 +14,7 @@ use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::TableLayout;
 use tidegate_decode::{Chunk, Chunks, DecodePlan, Input};
-use tidegate_decode::{NamedInput, open_part};
+use tidegate_decode::{NamedInput, open_part, open_rows};
 
 use super::erased::ErasedKeys;
 use super::former_keys::FormerPlan;
@@ -128,6 +128,9 @@ fn open_source(
     source: &NumberedSource<'_>,
     directory: &SpillDirectory,
 ) -> Result<Chunks> {
+    if let SourceInput::Rows(rows) = &source.source.input {
+        return open_rows(plan, &source.source.name, rows);
+    }
     open_part(plan, named_input(source)?, source.part, directory.path())
 }
 
@@ -140,6 +143,7 @@ pub(crate) fn named_input<'a>(own: &NumberedSource<'a>) -> Result<NamedInput<'a>
     let open = |path: &Path| File::open(path).map_err(|e| Error::io(&source.name, e));
     let input = match &source.input {
         SourceInput::Object(object) => Input::File(open(&object.fetch()?)?),
+        SourceInput::Rows(rows) => Input::Bytes(rows.to_stream()?.into()),
         SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
         SourceInput::Path(path) | SourceInput::Shared(path) => Input::File(open(path)?),
     };

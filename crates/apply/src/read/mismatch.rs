@@ -18,6 +18,7 @@ pub(super) fn format_hint(
     scratch: Option<&Path>,
 ) -> Option<String> {
     let input = match &source.input {
+        SourceInput::Rows(_) => return None,
         SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
         SourceInput::Object(object) => Input::File(File::open(object.fetch().ok()?).ok()?),
         SourceInput::Path(path) | SourceInput::Shared(path) => {

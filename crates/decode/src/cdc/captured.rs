@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanBufferBuilder, RecordBatch, StructArray, new_null_array,
+    Array, ArrayRef, AsArray, BooleanBufferBuilder, RecordBatch, StringArray, StructArray,
+    new_null_array,
 };
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
-use tidegate_change::source::InvalidEvent;
+use tidegate_change::source::{InvalidEvent, SourceOperation};
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ChangeKind, ColumnChange, RETIRED, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SourceBatch, Warning, WarningCode, capture, types};
@@ -85,12 +86,17 @@ fn convert(plan: &DecodePlan, mut batch: SourceBatch) -> Result<SourceBatch> {
     let rows = batch.columns.clone();
     let mut kept = BooleanBufferBuilder::new(batch.len());
     let letters = control(&rows, capture::OPERATION)?.as_string::<i32>();
-    for (row, letter) in letters.iter().enumerate() {
-        let operation = letter.and_then(capture::operation);
-        kept.append(operation.is_some());
-        match operation.zip(batch.operations.get_mut(row)) {
-            Some((operation, own)) => *own = operation,
-            None => batch.invalid.push(invalid(&batch, row, NOT_CAPTURED)),
+    if let Some(operation) = common_operation(letters) {
+        kept.append_n(batch.len(), true);
+        batch.operations.fill(operation);
+    } else {
+        for (row, letter) in letters.iter().enumerate() {
+            let operation = letter.and_then(capture::operation);
+            kept.append(operation.is_some());
+            match operation.zip(batch.operations.get_mut(row)) {
+                Some((operation, own)) => *own = operation,
+                None => batch.invalid.push(invalid(&batch, row, NOT_CAPTURED)),
+            }
         }
     }
     let members = capture::SEQUENCE.iter().map(|(member, column)| {
@@ -113,6 +119,18 @@ fn convert(plan: &DecodePlan, mut batch: SourceBatch) -> Result<SourceBatch> {
     }
 }
 
+/// The operation of all events if they have the same, as the rows of a copy do.
+fn common_operation(letters: &StringArray) -> Option<SourceOperation> {
+    let first = letters.iter().next()??;
+    let operation = capture::operation(first)?;
+    let offsets = letters.offsets();
+    let text = &letters.value_data()[offsets[0] as usize..offsets[letters.len()] as usize];
+    let is_common = letters.null_count() == 0
+        && offsets.lengths().all(|length| length == 1)
+        && text[1..] == text[..text.len() - 1];
+    is_common.then_some(operation)
+}
+
 const NOT_CAPTURED: &str = "expected a change that a pipeline captured from a database";
 
 fn control<'a>(rows: &'a RecordBatch, name: &str) -> Result<&'a ArrayRef> {
@@ -130,7 +148,11 @@ fn listed(
     name: &str,
 ) -> Result<BTreeMap<usize, Vec<usize>>> {
     let mut events: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-    let lists = control(rows, name)?.as_string::<i32>().iter().enumerate();
+    let column = control(rows, name)?;
+    if column.null_count() == column.len() {
+        return Ok(events);
+    }
+    let lists = column.as_string::<i32>().iter().enumerate();
     for (row, list) in lists.filter_map(|(row, list)| Some((row, list?))) {
         let names: Vec<String> = serde_json::from_str(list)
             .map_err(|_| Error::new(Code::InvalidRecord, NOT_CAPTURED))?;

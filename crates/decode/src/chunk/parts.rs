@@ -342,7 +342,7 @@ fn complete_records(cutter: &Cutter, buffer: &[u8], is_last: bool) -> Option<(us
             let (lines, blank) = plain_lines(buffer.get(..end)?)?;
             Some((end, if pairs { lines } else { lines - blank }, lines))
         }
-        Cutter::Parquet(_) | Cutter::Arrow(_) => None,
+        Cutter::Parquet(_) | Cutter::Arrow(_) | Cutter::Held { .. } => None,
     }
 }
 
@@ -379,7 +379,7 @@ pub fn open_part(
             **reader =
                 StreamReader::try_new(stream.take(u64::MAX), None).map_err(unreadable_upload)?;
         }
-        Cutter::Parquet(_) => {}
+        Cutter::Parquet(_) | Cutter::Held { .. } => {}
     }
     Ok(chunks)
 }

@@ -84,6 +84,7 @@ fn read(file: &SourceFile) -> Result<Vec<Source>> {
     let bytes = match &file.input {
         SourceInput::Object(object) => fs::read(object.fetch()?),
         SourceInput::Path(path) | SourceInput::Shared(path) => fs::read(path),
+        SourceInput::Rows(rows) => Ok(rows.to_stream()?),
         SourceInput::Bytes(bytes) => Ok(bytes.to_vec()),
     };
     let bytes = bytes.map_err(|e| Error::io(&file.name, e))?;

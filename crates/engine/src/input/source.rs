@@ -350,6 +350,7 @@ fn digest_of(files: &[SourceFile], is_stopped: &dyn Fn() -> bool) -> Result<Dige
     for file in files {
         digest.begin(&file.name);
         match &file.input {
+            SourceInput::Rows(rows) => digest.update(&rows.to_stream()?),
             SourceInput::Bytes(bytes) => digest.update(bytes),
             SourceInput::Object(object) => digest
                 .update_from(&object.fetch()?, &mut buffer, is_stopped)

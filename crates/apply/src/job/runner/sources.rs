@@ -79,6 +79,7 @@ pub(super) fn bytes_of(
                 .buffered(AT_ONCE)
                 .boxed()
         }
+        SourceInput::Rows(_) => return Err(no_source()),
         SourceInput::Bytes(bytes) => {
             let bytes = bytes.clone();
             let slice = move |piece: Range<u64>| match piece.end <= bytes.len() as u64 {

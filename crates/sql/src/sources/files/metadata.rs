@@ -58,7 +58,7 @@ pub(super) fn value(file: &SourceFile, options: &FileOptions) -> Result<ArrayRef
         (_, Some(stamp)) => (Some(stamp), None),
         (SourceInput::Path(path) | SourceInput::Shared(path), None) => (look(path)?, None),
         (SourceInput::Object(object), None) => (None, Some(object.version().bytes)),
-        (SourceInput::Bytes(bytes), None) => (None, Some(bytes.len() as u64)),
+        (SourceInput::Bytes(_) | SourceInput::Rows(_), None) => (None, file.input.bytes()),
     };
     let bytes = bytes.or_else(|| stamp.map(|stamp| stamp.bytes));
     let time =

@@ -194,6 +194,7 @@ impl Decoder {
             SourceInput::Object(object) => {
                 tidegate_decode::open_path(plan, format, name, &object.fetch()?, scratch)
             }
+            SourceInput::Rows(rows) => tidegate_decode::open_rows(plan, name, rows),
             SourceInput::Bytes(bytes) => {
                 tidegate_decode::open(plan, format, name, Input::Bytes(bytes.clone()), scratch)
             }
