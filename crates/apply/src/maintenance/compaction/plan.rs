@@ -397,8 +397,8 @@ fn choose<'a>(
         .iter()
         .map(|size| class_of(size.bytes, bounds.target_bytes))
         .collect();
-    let paths = sizes.iter().map(|size| size.file.path.as_str());
-    let crowded = crowded_class(&classes, paths, files_due, scope);
+    let attempts = joined_attempts(sizes, bounds).into_iter();
+    let crowded = crowded_class(&classes, attempts, files_due, scope);
     let dying = sizes.iter().filter(|size| size.is_dying(fraction));
     let is_worth_it = dying.map(|size| size.dead).sum::<u64>() >= dead_due;
     let all = sizes.iter().zip(&classes);
@@ -416,6 +416,31 @@ fn choose<'a>(
     chosen
 }
 
+/// The attempt of each file. Large files with disjoint key ranges, such as the chunks of a copy, count as one attempt.
+fn joined_attempts(sizes: &[Size<'_>], bounds: CompactionBounds) -> Vec<Option<AttemptId>> {
+    // Names that Tidegate gives have nothing to decode but their partition, which tells no attempt.
+    let mut attempts: Vec<_> = sizes
+        .iter()
+        .map(|size| names::attempt_of(&size.file.path))
+        .collect();
+    let mut large: Vec<_> = sizes
+        .iter()
+        .enumerate()
+        .filter(|(_, size)| size.bytes >= bounds.target_bytes / CLUSTERED_FRACTION)
+        .filter_map(|(position, size)| Some((size.file.key_range()?, position)))
+        .collect();
+    large.sort_unstable_by_key(|((_, last), _)| *last);
+    let joined = large.first().and_then(|(_, position)| attempts[*position]);
+    let mut end = None;
+    for ((first, last), position) in large {
+        if end < Some(first) {
+            attempts[position] = joined;
+            end = Some(last);
+        }
+    }
+    attempts
+}
+
 /// The size class of a file: 0 for those that need no company, greater for smaller ones.
 fn class_of(bytes: u64, target_bytes: u64) -> u32 {
     let mut bound = target_bytes / CLASS_RATIO;
@@ -428,9 +453,9 @@ fn class_of(bytes: u64, target_bytes: u64) -> u32 {
 }
 
 /// The class of the largest files that are many, or of the smallest for a short job; all smaller ones are merged with them.
-fn crowded_class<'a>(
+fn crowded_class(
     classes: &[u32],
-    paths: impl Iterator<Item = &'a str>,
+    attempts: impl Iterator<Item = Option<AttemptId>>,
     files_due: usize,
     scope: CompactionScope,
 ) -> Option<u32> {
@@ -439,10 +464,12 @@ fn crowded_class<'a>(
         return (small >= files_due).then_some(1);
     }
     let mut by_class: BTreeMap<u32, BTreeMap<Option<AttemptId>, usize>> = BTreeMap::new();
-    for (class, path) in classes.iter().zip(paths) {
-        // Names that Tidegate gives have nothing to decode but their partition, which tells no attempt.
-        let attempts = by_class.entry(*class).or_default();
-        *attempts.entry(names::attempt_of(path)).or_default() += 1;
+    for (class, attempt) in classes.iter().zip(attempts) {
+        *by_class
+            .entry(*class)
+            .or_default()
+            .entry(attempt)
+            .or_default() += 1;
     }
     let is_crowded = |class: &u32| {
         let own = by_class.get(class);
@@ -481,8 +508,11 @@ fn crowded_states(
         CompactionScope::Due | CompactionScope::Young => files_due,
         CompactionScope::Asked | CompactionScope::All { .. } => 2,
     };
-    let paths = states.files.iter().map(|file| file.path.as_str());
-    let Some(crowded) = crowded_class(&classes, paths, files_due, scope) else {
+    let attempts = states
+        .files
+        .iter()
+        .map(|file| names::attempt_of(&file.path));
+    let Some(crowded) = crowded_class(&classes, attempts, files_due, scope) else {
         return Vec::new();
     };
     let all = states.files.iter().zip(classes);
