@@ -20,8 +20,8 @@ pub use connect::{PROMPT_SILENCE_MAX, Socket, sleep};
 pub use lsn::Lsn;
 pub use problem::Problem;
 pub use rows::changes::Changes;
-pub use rows::chunks::{CHUNK_BYTES, Chunk, Chunks, CopyPlan, FIRST_ROWS, Rank};
-pub use rows::events::{EventFile, Stamp};
+pub use rows::chunks::{Chunk, Chunks, CopyPlan, FIRST_ROWS, Rank, chunk_rows};
+pub use rows::events::{BlockColumn, EventFile, Stamp};
 pub use rows::layout::{Layout, source_name};
 pub use rows::ranges::{Ranges, Scope, ValueRange};
 pub use rows::references::{KeyValue, ParentChanges, Reference, RowsWith, Tuple};
@@ -29,6 +29,6 @@ pub use rows::row_ids::RowIds;
 pub use rows::source_types::{
     FilterTypes, ORIGINALS, SourceType, SourceTypes, TypeFamily, fill_cast,
 };
-pub use rows::staged::{RemoteFile, Staged, StagedWriter};
-pub use rows::values::{Cell, Values, array_elements, json_value, write_uuid};
+pub use rows::staged::{RemoteFile, Staged, StagedWriter, StagingMemory};
+pub use rows::values::{Cell, Values, array_elements, json_value, uuid_text, write_uuid};
 pub use spool::{SpoolFile, SpoolMark};

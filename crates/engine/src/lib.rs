@@ -53,7 +53,7 @@ pub use monitoring::redacted_message;
 pub use reader::Reader;
 pub use reader::description::{HistoryLine, TableCondition, TableDescription, TableListing};
 pub use reader::tickets::{Opened, open as open_ticket};
-pub use spool::{RangeReader, StagedRange};
+pub use spool::{RangeReader, RangeWriter, StagedRange};
 pub use stores::RemoteStores;
 pub use tidegate_apply::erasure::Search as ErasureSearch;
 pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Limits, TableCheck};

@@ -1,8 +1,5 @@
 //! Tables, events and random numbers for tests.
 
-use std::fs::File;
-
-use arrow::ipc::reader::StreamReader;
 use serde_json::Value;
 use tidegate_capture::Lsn;
 use tidegate_change::{Result, json};
@@ -132,7 +129,7 @@ pub(crate) fn changes(spool: Spool) -> Result<Vec<Value>> {
     }
     let mut lines = Vec::new();
     if let (Some(file), _) = changes.remove(0).finish()? {
-        for batch in StreamReader::try_new(File::open(&file.path).unwrap(), None).unwrap() {
+        for batch in file.batches() {
             json::write_rows(&batch.unwrap(), &mut lines)?;
         }
     }

@@ -19,8 +19,8 @@ mod spec;
 use std::path::PathBuf;
 
 use futures::future::BoxFuture;
-use tempfile::TempPath;
 use tidegate_change::Result;
+use tidegate_engine::RangeWriter;
 
 pub use commands::clean::clean;
 pub use commands::discover::{discover, discover_with_plan};
@@ -47,6 +47,7 @@ pub use tidegate_stream::spec::{Relocated, resolve_path};
 pub fn read_range(
     request: String,
     directory: PathBuf,
-) -> BoxFuture<'static, Result<(Option<TempPath>, String)>> {
-    tidegate_source_database::read_range(request, directory, spec::parse)
+    output: &mut RangeWriter,
+) -> BoxFuture<'_, Result<String>> {
+    tidegate_source_database::read_range(request, directory, output, spec::parse)
 }

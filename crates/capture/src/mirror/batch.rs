@@ -11,7 +11,7 @@ use super::repairs::REPAIRED;
 use super::source::{ChangeLog, Database, SourceTable, Span, Tracking};
 use super::state::{Mirror, Phase};
 use super::target::{Delivery, News, Status, Tables, Target};
-use crate::{Changes, Chunk, Lsn, ParentChanges, Scope, Staged};
+use crate::{Changes, Chunk, FIRST_ROWS, Lsn, ParentChanges, Scope, Staged};
 
 type Translated<D> = (Changes, Option<<D as ChangeLog>::Lookups>);
 
@@ -31,6 +31,13 @@ pub(super) struct Share {
 impl Share {
     /// Takes its events; none if it has none to commit.
     fn delivery(&mut self, mirror: &Mirror<impl Tracking>, is_joint: bool) -> Option<Delivery> {
+        let has_large_range = self.changes.is_some()
+            && !is_joint
+            && mirror.phase() == Phase::Copying
+            && mirror.copy.as_ref().is_some_and(|copy| !copy.is_exact)
+            && self.chunk.as_ref().is_some_and(|chunk| {
+                chunk.rows >= FIRST_ROWS && chunk.files.len() + chunk.remote.len() > 0
+            });
         // An append table identifies copied rows by their file, so each chunk needs its own name.
         let name = |number: u64| match mirror.copy.as_ref().map_or(0, |copy| copy.rows) + number {
             0 => "copy".to_owned(),
@@ -70,6 +77,7 @@ impl Share {
                 .collect(),
             layout: mirror.source.layout(),
             is_whole_copy,
+            has_large_range,
             is_joint,
         })
     }

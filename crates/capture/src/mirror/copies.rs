@@ -316,6 +316,9 @@ impl<D: Database> Driver<'_, D> {
             },
             is_exact: progress.is_exact,
             cursor: progress.cursor,
+            copied_rows: progress.rows,
+            // An atomic copy keeps all its chunks until the last.
+            memory: self.target.staging_memory().filter(|_| !progress.is_atomic),
             ordinal: self.target.next_version(table),
             // Without a log, the replacer deletes by key instead of truncating.
             replaces: progress.replaces && (D::HAS_LOG || !source.layout().has_key),

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 pub use tidegate_change::pipeline::Lag;
 use tidegate_change::{Error, Result, Warning, WarningCode};
 
-use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, RowIds, Staged};
+use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, RowIds, Staged, StagingMemory};
 
 /// How a pipeline runs.
 #[derive(Clone, Copy, Debug)]
@@ -141,6 +141,25 @@ pub struct Delivery {
     pub is_joint: bool,
     /// A query that finds the rows with invalid values in the database.
     pub invalid_rows: Option<String>,
+    /// Whether the first file has logged changes, and the other events are a large key range of a copy.
+    pub(super) has_large_range: bool,
+}
+
+impl Delivery {
+    /// Takes the copied rows, if they should be committed before the changes. Alone they are in key order, and become
+    /// a data file that overlaps no other chunk's. The changes still win, because they have later sequences.
+    pub fn take_large_range(&mut self) -> Option<Self> {
+        std::mem::take(&mut self.has_large_range).then(|| Self {
+            files: self.files.split_off(1),
+            remote: std::mem::take(&mut self.remote),
+            positions: BTreeMap::new(),
+            layout: self.layout.clone(),
+            is_whole_copy: false,
+            is_joint: false,
+            invalid_rows: self.invalid_rows.clone(),
+            has_large_range: false,
+        })
+    }
 }
 
 /// Turns the rows of the source into the events that correct one version of a table.
@@ -165,6 +184,11 @@ pub trait Target: Status + Checkpoint + Routing + Tables + Send + Sync {
 
     /// Resolves when the run is stopped.
     fn stopped(&self) -> BoxFuture<'static, Error>;
+
+    /// The memory in which chunks may wait for their commit; none if it needs files.
+    fn staging_memory(&self) -> Option<StagingMemory> {
+        None
+    }
 
     /// A new temporary directory.
     ///

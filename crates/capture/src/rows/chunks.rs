@@ -9,13 +9,31 @@ use tidegate_change::source::SourceOperation;
 
 use super::multiset;
 use super::row_ids::{RowHasher, RowIds};
+use crate::{BlockColumn, Ranges, StagedWriter, StagingMemory, Tuple};
 use crate::{Cell, EventFile, Layout, Lsn, RemoteFile, Staged, Stamp};
-use crate::{Ranges, Tuple};
 
-/// The size that chunks aim for.
-pub const CHUNK_BYTES: usize = 64 << 20;
+/// The size of a copy's first chunks in memory. With spare capacity, one fits in a read buffer of the default size.
+const CHUNK_BYTES: usize = 104 << 20;
+/// The size that chunks grow to, at which their data files are too large to be compacted.
+const CHUNK_BYTES_MAX: usize = 512 << 20;
+/// Between those sizes, a chunk adds one row for this many that were copied before it.
+const GROWTH_FRACTION: u64 = 8;
+/// A narrower row still has the cost of its key in the merge and the index.
+const ROW_BYTES_MIN: usize = 32;
+/// The rows that are decoded column by column, which stay in the CPU's cache meanwhile.
+const BLOCK_ROWS: usize = 256;
 /// The rows of the first key range, whose width is not known yet.
 pub const FIRST_ROWS: usize = 20_000;
+
+/// The rows of the next chunk, after so many were copied. Each chunk becomes a data file, so a large table has few small ones.
+#[must_use]
+pub fn chunk_rows(row_bytes: usize, copied_rows: u64) -> usize {
+    let row_bytes = row_bytes.max(ROW_BYTES_MIN);
+    let grown = usize::try_from(copied_rows / GROWTH_FRACTION).unwrap_or(usize::MAX);
+    grown
+        .clamp(CHUNK_BYTES / row_bytes, CHUNK_BYTES_MAX / row_bytes)
+        .max(1)
+}
 
 /// How to copy a table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -30,6 +48,9 @@ pub struct CopyPlan {
     pub is_exact: bool,
     /// The last key that was copied.
     pub cursor: Option<Vec<String>>,
+    /// The rows up to the cursor.
+    #[serde(skip)]
+    pub copied_rows: u64,
     /// The last key to copy, if this is one part of a divided copy.
     pub until: Option<Vec<String>>,
     /// Whether other nodes may read its ranges.
@@ -43,6 +64,9 @@ pub struct CopyPlan {
     /// Where to write chunks.
     #[serde(skip)]
     pub directory: PathBuf,
+    /// Where chunks may wait instead, as far as they fit.
+    #[serde(skip)]
+    pub memory: Option<StagingMemory>,
     /// An SQL condition that the rows must meet.
     pub filter: Option<String>,
     /// The ranges that the rows must be in.
@@ -67,6 +91,10 @@ pub enum Rank {
 }
 
 impl CopyPlan {
+    fn writer(&self) -> StagedWriter {
+        StagedWriter::with_memory(&self.directory, self.memory.as_ref())
+    }
+
     /// The stamp of its first row. The ordinals of a transaction are below those of any read but a copy.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
@@ -93,6 +121,8 @@ pub struct Chunk {
     pub remote: Vec<RemoteFile>,
     /// The number of rows.
     pub rows: usize,
+    /// The size of their values in memory.
+    pub bytes: usize,
     /// Where a copy by key ranges continues.
     pub cursor: Option<Vec<String>>,
     /// Whether it completes the copy.
@@ -121,7 +151,7 @@ impl Chunks {
     #[must_use]
     pub fn new(layout: Layout, plan: CopyPlan) -> Self {
         Self {
-            file: EventFile::new(&layout, plan.epoch, &plan.directory),
+            file: EventFile::new(&layout, plan.epoch, &plan.directory).with_output(plan.writer()),
             limit: plan.rows_max.min(FIRST_ROWS),
             hasher: RowHasher::new(plan.row_ids.clone()),
             plan,
@@ -179,10 +209,7 @@ impl Chunks {
     /// # Errors
     /// As for [`EventFile::push`].
     pub fn push(&mut self, row: &[Cell<'_>], bytes: usize) -> Result<bool> {
-        let plan = &self.plan;
-        let stamp = self.stamp(if plan.is_exact { 0 } else { plan.ordinal });
-        self.size = (self.size.0 + 1, self.size.1 + bytes);
-        (self.copied, self.in_range) = (self.copied + 1, self.in_range + 1);
+        let stamp = self.count_rows(1, bytes);
         if self.layout.has_key {
             self.file.push(SourceOperation::Copy, stamp, row, None)?;
         } else {
@@ -194,7 +221,48 @@ impl Chunks {
             let row = [row, &[Cell::Text(&id)]].concat();
             self.file.push(SourceOperation::Copy, stamp, &row, None)?;
         }
-        Ok(plan.is_exact && (self.size.0 >= plan.rows_max || self.size.1 >= CHUNK_BYTES))
+        Ok(self.is_full())
+    }
+
+    /// The most rows that [`Self::push_block`] takes now. None if rows must be added one by one, because row ids or a
+    /// filter need their text.
+    #[must_use]
+    pub fn block_rows(&self) -> Option<usize> {
+        let room = self.plan.rows_max.saturating_sub(self.size.0);
+        (self.layout.has_key && self.layout.filter.is_none()).then(|| room.clamp(1, BLOCK_ROWS))
+    }
+
+    /// Like [`Self::push`], for several rows. `fill` is called with each column, in order.
+    ///
+    /// # Errors
+    /// `IO`, or the error of `fill`.
+    pub fn push_block(
+        &mut self,
+        rows: usize,
+        bytes: usize,
+        fill: impl FnMut(&mut BlockColumn<'_>) -> Result<()>,
+    ) -> Result<bool> {
+        let stamp = self.count_rows(rows, bytes);
+        self.file.push_block(stamp, rows, fill)?;
+        Ok(self.is_full())
+    }
+
+    /// Counts new rows, and returns their stamp.
+    fn count_rows(&mut self, rows: usize, bytes: usize) -> Stamp {
+        self.size = (self.size.0 + rows, self.size.1 + bytes);
+        self.copied += rows as i64;
+        self.in_range += rows;
+        self.plan.copied_rows += rows as u64;
+        self.stamp(if self.plan.is_exact {
+            0
+        } else {
+            self.plan.ordinal
+        })
+    }
+
+    fn is_full(&self) -> bool {
+        let (rows, bytes) = self.size;
+        self.plan.is_exact && (rows >= self.plan.rows_max || bytes >= CHUNK_BYTES)
     }
 
     /// Ends the chunk, whose query may have ended too. None if it has room for another key range, which the caller
@@ -207,18 +275,18 @@ impl Chunks {
         has_ended: bool,
         last_key: impl FnOnce() -> Result<Vec<String>>,
     ) -> Result<Option<Chunk>> {
-        let ((rows, bytes), in_range) = (self.size, std::mem::take(&mut self.in_range));
+        let rows = self.size.0;
+        let bytes = self.file.value_bytes();
+        let in_range = std::mem::take(&mut self.in_range);
         let is_last = has_ended && (self.plan.is_exact || in_range < self.limit);
         if !self.plan.is_exact && in_range > 0 {
-            self.limit = (rows * CHUNK_BYTES / bytes.max(1)).clamp(1, self.plan.rows_max);
+            self.limit = chunk_rows(bytes / rows, self.plan.copied_rows).min(self.plan.rows_max);
             self.plan.cursor = Some(last_key()?);
             if !is_last && rows * 2 <= self.limit {
                 self.limit -= rows;
                 return Ok(None);
             }
         }
-        let next = EventFile::new(&self.layout, self.plan.epoch, &self.plan.directory);
-        let mut file = std::mem::replace(&mut self.file, next);
         let is_first = self.copied == rows as i64;
         self.size = (0, 0);
         // Rows without a key get new ids, so the old ones go first.
@@ -229,12 +297,14 @@ impl Chunks {
                 is_first
             }
         {
-            file.push(SourceOperation::Truncate, self.stamp(0), &[], None)?;
+            self.file
+                .push(SourceOperation::Truncate, self.stamp(0), &[], None)?;
         }
         Ok(Some(Chunk {
-            files: Vec::from_iter(file.finish()?),
+            files: Vec::from_iter(self.file.switch_to(self.plan.writer())?),
             remote: Vec::new(),
             rows,
+            bytes,
             cursor: self.plan.cursor.clone(),
             is_last,
         }))

@@ -1,5 +1,6 @@
 //! The control columns of events. All rows of a copy have the same ones, so they are collected as runs.
 
+use std::collections::BTreeMap;
 use std::iter::repeat_n;
 use std::sync::Arc;
 
@@ -46,6 +47,32 @@ impl Controls {
             }
         }
         self.count += 1;
+    }
+
+    /// Adds copied rows. `unrepresentable` has the column names of some, by their position among these rows.
+    pub(super) fn push_copied(
+        &mut self,
+        stamp: Stamp,
+        count: usize,
+        unrepresentable: &BTreeMap<usize, Vec<String>>,
+    ) {
+        match self.runs.last_mut() {
+            Some(run) if (run.0, run.1) == (SourceOperation::Copy, stamp) => run.2 += count,
+            _ => self.runs.push((SourceOperation::Copy, stamp, count)),
+        }
+        for (row, names) in unrepresentable {
+            self.unrepresentable
+                .push((self.count + row, serde_json::json!(names).to_string()));
+        }
+        self.count += count;
+    }
+
+    /// The stamp of all events, if they are copied rows whose control columns are constant.
+    pub(super) fn constant_stamp(&self) -> Option<Stamp> {
+        let [(SourceOperation::Copy, stamp, _)] = self.runs[..] else {
+            return None;
+        };
+        (self.unchanged.is_empty() && self.unrepresentable.is_empty()).then_some(stamp)
     }
 
     /// The columns, in the order of [`capture::controls`].

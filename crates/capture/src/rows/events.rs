@@ -1,11 +1,11 @@
 //! Writes the events of one table to an Arrow file, in source format `database`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, new_null_array};
+use arrow::array::{ArrayRef, RecordBatch, new_null_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::temp_rows::failed;
@@ -20,6 +20,9 @@ use crate::{Cell, Layout, Lsn, Values};
 
 /// A record batch ends at about this size. Each table of a spool holds one in memory.
 const BATCH_BYTES: usize = 1 << 20;
+/// The same for copied rows that are added by column. Only a few tables are copied at once.
+const COPY_BATCH_BYTES: usize = 4 << 20;
+const COPY_BATCH_ROWS: usize = 32 << 10;
 /// The size of an event's control columns.
 const CONTROL_BYTES: usize = 56;
 
@@ -36,6 +39,46 @@ pub struct Stamp {
     pub xid: Option<i64>,
 }
 
+/// One column of a block of copied rows. It must receive one value for each row.
+#[derive(Debug)]
+pub struct BlockColumn<'a> {
+    /// Its position in the layout.
+    pub position: usize,
+    /// A value that is known to fit may be appended directly.
+    pub values: &'a mut Values,
+    name: &'a str,
+    unrepresentable_rows: Vec<usize>,
+}
+
+impl BlockColumn<'_> {
+    /// Appends the value of the block's row with this number.
+    ///
+    /// # Errors
+    /// `INVALID_RECORD` for a value of the wrong type.
+    #[inline]
+    pub fn push(&mut self, row: usize, cell: Cell<'_>) -> Result<()> {
+        match self.values.push(cell) {
+            Ok(()) => {}
+            Err(Failure::Unrepresentable) => self.unrepresentable_rows.push(row),
+            Err(_) => return Err(invalid_value(self.name)),
+        }
+        Ok(())
+    }
+}
+
+#[cold]
+fn invalid_value(column: &str) -> Error {
+    let message = format!("the database sent an invalid value in column {column}");
+    Error::new(Code::InvalidRecord, message)
+}
+
+fn memory_bytes(arrays: &[ArrayRef]) -> usize {
+    arrays
+        .iter()
+        .map(|array| array.get_buffer_memory_size())
+        .sum()
+}
+
 /// A file of events under construction.
 pub struct EventFile {
     schema: SchemaRef,
@@ -46,10 +89,14 @@ pub struct EventFile {
     /// The events that `old_keys` covers. It is padded when one has an old key.
     old_count: usize,
     controls: Controls,
+    /// The old keys and control columns of an earlier batch of copied rows, which later ones share.
+    constants: Option<(Stamp, Vec<ArrayRef>)>,
     originals: Option<Originals>,
     unrepresentable: BTreeSet<usize>,
     rounded: BTreeSet<String>,
     bytes: usize,
+    /// The size of the values in the finished batches of `output`.
+    flushed_bytes: usize,
     output: StagedWriter,
 }
 
@@ -91,6 +138,8 @@ impl EventFile {
             unrepresentable: BTreeSet::new(),
             rounded: BTreeSet::new(),
             bytes: 0,
+            flushed_bytes: 0,
+            constants: None,
             output: StagedWriter::new(directory),
         }
     }
@@ -127,10 +176,7 @@ impl EventFile {
                     unrepresentable.push(name);
                     self.unrepresentable.insert(position);
                 }
-                Err(_) => {
-                    let message = format!("the database sent an invalid value in column {name}");
-                    return Err(Error::new(Code::InvalidRecord, message));
-                }
+                Err(_) => return Err(invalid_value(name)),
             }
         }
         self.controls
@@ -143,9 +189,51 @@ impl EventFile {
         }
         self.bytes += CONTROL_BYTES;
         match self.bytes >= BATCH_BYTES {
-            true => self.flush(),
+            true => self.flush(BATCH_BYTES),
             false => Ok(()),
         }
+    }
+
+    /// Adds copied rows column by column. The layout must have no filter, which needs whole rows.
+    pub(super) fn push_block(
+        &mut self,
+        stamp: Stamp,
+        count: usize,
+        mut fill: impl FnMut(&mut BlockColumn<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let mut unrepresentable = BTreeMap::<usize, Vec<String>>::new();
+        let columns = self.columns.iter_mut().zip(self.schema.fields());
+        for (position, (values, field)) in columns.enumerate() {
+            let mut column = BlockColumn {
+                position,
+                values,
+                name: field.name(),
+                unrepresentable_rows: Vec::new(),
+            };
+            fill(&mut column)?;
+            for row in column.unrepresentable_rows {
+                unrepresentable
+                    .entry(row)
+                    .or_default()
+                    .push(field.name().clone());
+                self.unrepresentable.insert(position);
+            }
+        }
+        self.controls.push_copied(stamp, count, &unrepresentable);
+        self.bytes = self.pending_bytes();
+        if self.bytes >= COPY_BATCH_BYTES || self.controls.count >= COPY_BATCH_ROWS {
+            self.flush(COPY_BATCH_BYTES)?;
+        }
+        Ok(())
+    }
+
+    fn pending_bytes(&self) -> usize {
+        self.columns.iter().map(Values::bytes).sum()
+    }
+
+    /// The size of the values since the last [`Self::switch_to`], without control columns.
+    pub(super) fn value_bytes(&self) -> usize {
+        self.flushed_bytes + self.pending_bytes()
     }
 
     /// Adds the delete of a row's key.
@@ -175,7 +263,8 @@ impl EventFile {
         self.old_count = self.controls.count;
     }
 
-    fn flush(&mut self) -> Result<()> {
+    /// Ends a batch. The next one is expected to have up to `next_bytes`.
+    fn flush(&mut self, next_bytes: usize) -> Result<()> {
         let count = self.controls.count;
         if count == 0 {
             return Ok(());
@@ -188,24 +277,64 @@ impl EventFile {
                 self.rounded.insert(field.name().clone());
             }
         }
+        self.flushed_bytes += self.pending_bytes();
         let mut arrays: Vec<_> = self.columns.iter_mut().map(Values::finish).collect();
         // The next batch is likely as large, unless this one had an outsized row.
-        if self.bytes / BATCH_BYTES == 1 {
+        if self.bytes < 2 * next_bytes {
             self.columns = arrays.iter().map(Values::sized_like).collect();
         }
-        arrays.extend(
-            self.old_keys
-                .iter_mut()
-                .map(|(_, values)| match values.finish() {
-                    none if none.is_empty() => new_null_array(none.data_type(), count),
-                    keys => keys,
-                }),
-        );
-        arrays.extend(std::mem::take(&mut self.controls).columns(self.epoch));
-        arrays.extend(self.originals.as_mut().map(Originals::finish));
+        let (controls, control_bytes) = self.take_controls();
+        let originals = self.originals.as_mut().map(Originals::finish);
+        let bytes = memory_bytes(&arrays) + control_bytes + memory_bytes(originals.as_slice());
+        arrays.extend(controls);
+        arrays.extend(originals);
         (self.bytes, self.old_count) = (0, 0);
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), arrays).map_err(failed)?;
-        self.output.write(&batch)
+        self.output.hold_or_write(batch, bytes)
+    }
+
+    /// The old keys and control columns of a batch, and the memory that was allocated for them.
+    fn take_controls(&mut self) -> (Vec<ArrayRef>, usize) {
+        let controls = std::mem::take(&mut self.controls);
+        let count = controls.count;
+        let stamp = controls.constant_stamp().filter(|_| self.old_count == 0);
+        if let Some((known, arrays)) = &self.constants
+            && stamp == Some(*known)
+            && arrays.iter().all(|array| array.len() >= count)
+        {
+            return (
+                arrays.iter().map(|array| array.slice(0, count)).collect(),
+                0,
+            );
+        }
+        let old_keys = self
+            .old_keys
+            .iter_mut()
+            .map(|(_, values)| match values.finish() {
+                none if none.is_empty() => new_null_array(none.data_type(), count),
+                keys => keys,
+            });
+        let arrays: Vec<_> = old_keys.chain(controls.columns(self.epoch)).collect();
+        self.constants = stamp.map(|stamp| (stamp, arrays.clone()));
+        let bytes = memory_bytes(&arrays);
+        (arrays, bytes)
+    }
+
+    /// The same, with another writer. It must have no events yet.
+    pub(super) fn with_output(self, output: StagedWriter) -> Self {
+        Self { output, ..self }
+    }
+
+    /// Returns the events so far, and passes later ones to another writer.
+    pub(super) fn switch_to(&mut self, next: StagedWriter) -> Result<Option<Staged>> {
+        self.flush(0)?;
+        self.flushed_bytes = 0;
+        let file = std::mem::replace(&mut self.output, next).finish()?;
+        Ok(file.map(|file| Staged {
+            unrepresentable: std::mem::take(&mut self.unrepresentable),
+            rounded: std::mem::take(&mut self.rounded),
+            ..file
+        }))
     }
 
     /// The file; none if it has no events.
@@ -213,7 +342,7 @@ impl EventFile {
     /// # Errors
     /// `IO`.
     pub fn finish(mut self) -> Result<Option<Staged>> {
-        self.flush()?;
+        self.flush(0)?;
         Ok(self.output.finish()?.map(|file| Staged {
             unrepresentable: self.unrepresentable,
             rounded: self.rounded,

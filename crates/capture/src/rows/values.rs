@@ -231,6 +231,27 @@ impl Values {
         }
     }
 
+    /// The bytes of its values and offsets.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Boolean(own) => size_of_val(own.values_slice()),
+            Self::Byte(own) => size_of_val(own.values_slice()),
+            Self::Short(own) => size_of_val(own.values_slice()),
+            Self::Integer(own) => size_of_val(own.values_slice()),
+            Self::Long(own) => size_of_val(own.values_slice()),
+            Self::Float(own) => size_of_val(own.values_slice()),
+            Self::Double(own) => size_of_val(own.values_slice()),
+            Self::Decimal(own, ..) => size_of_val(own.values_slice()),
+            Self::Date(own) => size_of_val(own.values_slice()),
+            Self::Timestamp(own) => size_of_val(own.values_slice()),
+            Self::Binary(own) => own.values_slice().len() + size_of_val(own.offsets_slice()),
+            Self::Text(own) => own.values_slice().len() + size_of_val(own.offsets_slice()),
+            Self::List(_, lengths, _, elements) => {
+                lengths.len() * size_of::<i32>() + elements.bytes()
+            }
+        }
+    }
+
     /// Whether a decimal had more fraction digits than its type.
     pub(super) fn has_rounded(&self) -> bool {
         match self {
@@ -265,15 +286,23 @@ impl Values {
     }
 }
 
-/// Appends a UUID as both databases print it.
-pub fn write_uuid(bytes: &[u8; 16], text: &mut String) {
+/// A UUID as both databases print it, in ASCII.
+#[inline]
+#[must_use]
+pub fn uuid_text(bytes: &[u8; 16]) -> [u8; 36] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for (at, byte) in bytes.iter().enumerate() {
-        if matches!(at, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        text.extend([byte >> 4, byte & 15].map(|half| char::from(DIGITS[usize::from(half)])));
+    const OFFSETS: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
+    let mut text = [b'-'; 36];
+    for (byte, offset) in bytes.iter().zip(OFFSETS) {
+        text[offset] = DIGITS[usize::from(byte >> 4)];
+        text[offset + 1] = DIGITS[usize::from(byte & 15)];
     }
+    text
+}
+
+/// Appends [`uuid_text`].
+pub fn write_uuid(bytes: &[u8; 16], text: &mut String) {
+    text.extend(uuid_text(bytes).map(char::from));
 }
 
 /// A value as a column default in a table spec; none if Delta cannot represent it.

@@ -266,6 +266,12 @@ impl Sink {
         }
     }
 
+    /// Whether other nodes may have to read the sources of a batch.
+    #[must_use]
+    pub fn is_clustered(&self) -> bool {
+        self.staging.is_some()
+    }
+
     /// The number of workers that share the work of a job.
     #[must_use]
     pub fn workers(&self) -> usize {

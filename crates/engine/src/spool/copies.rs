@@ -1,28 +1,68 @@
 //! Key ranges of a database that workers read. A range waits for its batch as a staged file, which the coordinator
 //! names and deletes.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
+use arrow::ipc::writer::StreamWriter;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use object_store::path::Path as StorePath;
-use tempfile::{TempDir, TempPath};
+use tempfile::TempDir;
 use tidegate_apply::job::{self, Copied, CopyTask};
 use tidegate_apply::{ObjectVersion, SourceInput};
+use tidegate_change::temp_rows::failed;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::worker::CopyGate;
 use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_delta::Upload;
-use tokio::io::AsyncReadExt;
 
 use super::staging::{STAGED_SOURCE, StagedFiles, Staging};
 
-const BUFFER_BYTES: usize = 1 << 20;
+/// Reads the range in a request into a writer, and returns a reply. The directory is for temporary files.
+pub type RangeReader = fn(String, PathBuf, &mut RangeWriter) -> BoxFuture<'_, Result<String>>;
 
-/// Reads the range in a request into a file of a directory. Returns the file, if it has events, and a reply.
-pub type RangeReader =
-    fn(String, PathBuf) -> BoxFuture<'static, Result<(Option<TempPath>, String)>>;
+/// Uploads the events of a range while they are read, as an Arrow IPC stream.
+pub struct RangeWriter {
+    upload: Upload,
+    stream: Option<StreamWriter<Vec<u8>>>,
+}
+
+impl fmt::Debug for RangeWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RangeWriter").finish_non_exhaustive()
+    }
+}
+
+impl RangeWriter {
+    /// Appends events.
+    ///
+    /// # Errors
+    /// `IO`, or a storage error.
+    pub async fn write(&mut self, events: &RecordBatch) -> Result<()> {
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            none => {
+                none.insert(StreamWriter::try_new(Vec::new(), events.schema_ref()).map_err(failed)?)
+            }
+        };
+        stream.get_mut().reserve(events.get_array_memory_size());
+        stream.write(events).map_err(failed)?;
+        self.upload.take(stream.get_mut()).await
+    }
+
+    /// Completes the file, and returns its size; none without events.
+    async fn finish(&mut self) -> Result<Option<u64>> {
+        let Some(stream) = self.stream.take() else {
+            return Ok(None);
+        };
+        let mut end = stream.into_inner().map_err(failed)?;
+        self.upload.take(&mut end).await?;
+        self.upload.finish().await.map(Some)
+    }
+}
 
 /// A staged file, which is deleted when this is dropped.
 #[derive(Debug)]
@@ -94,34 +134,24 @@ pub fn copy_gate(read: RangeReader, files: StagedFiles, directory: &Path) -> Cop
     Arc::new(move |task| {
         let (files, directory) = (files.clone(), directory.clone());
         let copying = async move {
-            let mut writer = files.create(&task.key)?;
+            let mut writer = RangeWriter {
+                upload: files.create(&task.key)?,
+                stream: None,
+            };
             let scratch =
                 std::fs::create_dir_all(&directory).and_then(|()| TempDir::new_in(&directory));
             let scratch = scratch.map_err(|e| Error::io(directory.display(), e))?;
-            let (file, reply) = read(task.request, scratch.path().to_owned()).await?;
-            let Some(file) = file else {
-                return Ok(Copied { bytes: None, reply });
-            };
-            let bytes = upload(&file, &mut writer).await;
-            if bytes.is_err()
-                && let Err(error) = writer.abort().await
+            let reply = read(task.request, scratch.path().to_owned(), &mut writer).await;
+            if reply.is_err()
+                && let Err(error) = writer.upload.abort().await
             {
                 tracing::warn!(%error, "failed to abort the upload of a copied range");
             }
-            let bytes = Some(bytes?);
+            let reply = reply?;
+            let bytes = writer.finish().await?;
             tracing::info!(bytes, "copied a key range of a database");
             Ok(Copied { bytes, reply })
         };
         copying.boxed()
     })
-}
-
-async fn upload(path: &Path, writer: &mut Upload) -> Result<u64> {
-    let failed = |e| Error::io(path.display(), e);
-    let mut file = tokio::fs::File::open(path).await.map_err(failed)?;
-    let mut buffer = vec![0; BUFFER_BYTES];
-    while let count @ 1.. = file.read(&mut buffer).await.map_err(failed)? {
-        writer.write(&buffer[..count]).await?;
-    }
-    writer.finish().await
 }

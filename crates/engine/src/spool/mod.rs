@@ -4,7 +4,7 @@ pub(crate) mod copies;
 pub(crate) mod staging;
 pub(crate) mod upload;
 
-pub use copies::{RangeReader, StagedRange, copy_gate};
+pub use copies::{RangeReader, RangeWriter, StagedRange, copy_gate};
 pub use staging::{StagedFiles, Staging};
 pub use upload::Upload;
 

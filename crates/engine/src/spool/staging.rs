@@ -1,11 +1,14 @@
 //! The directory of the lake that holds a cluster's large uploads and copied ranges until their batches end. Workers read them there.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStore;
 use object_store::path::Path as StorePath;
@@ -35,6 +38,8 @@ pub struct StagedFiles {
     /// The same store, for writes.
     lake: Arc<dyn ObjectStore>,
     directory: StorePath,
+    /// The same directory, if the lake is on a file system.
+    local: Option<PathBuf>,
 }
 
 impl StagedFiles {
@@ -45,18 +50,26 @@ impl StagedFiles {
             store: lake.download_store(stores)?,
             lake: Arc::clone(lake.top().store()),
             directory: lake.top().path().clone().join(DIRECTORY),
+            local: lake.is_local().then(|| lake.shown(DIRECTORY).into()),
         })
     }
 
-    /// A staged file, which is downloaded to `directory` if it is needed whole.
+    /// A staged file. If it is needed whole, it is read in place or downloaded to `directory`.
     pub(crate) fn open(
         &self,
         version: ObjectVersion,
         layout: Option<StreamLayout>,
         directory: &Path,
     ) -> Result<Arc<dyn RemoteObject>> {
-        self.confined(&version.key)?;
-        downloaded(Arc::clone(&self.store), version, layout, directory)
+        let key = self.confined(&version.key)?;
+        let object = downloaded(Arc::clone(&self.store), version, layout, directory)?;
+        let Some(mut path) = self.local.clone() else {
+            return Ok(object);
+        };
+        for part in key.prefix_match(&self.directory).into_iter().flatten() {
+            path.push(part.as_ref());
+        }
+        Ok(Arc::new(InPlace { object, path }))
     }
 
     /// Writes a file that another node has named.
@@ -76,14 +89,43 @@ impl StagedFiles {
     }
 }
 
+/// A staged file of a lake on a file system, which needs no local copy.
+#[derive(Debug)]
+struct InPlace {
+    object: Arc<dyn RemoteObject>,
+    path: PathBuf,
+}
+
+impl RemoteObject for InPlace {
+    fn version(&self) -> &ObjectVersion {
+        self.object.version()
+    }
+
+    fn layout(&self) -> Option<&StreamLayout> {
+        self.object.layout()
+    }
+
+    fn prefetch(&self) {}
+
+    fn fetch(&self) -> Result<PathBuf> {
+        if fs::metadata(&self.path).is_ok_and(|file| file.len() == self.version().bytes) {
+            return Ok(self.path.clone());
+        }
+        // The download reports why the file is missing or differs.
+        self.object.fetch()
+    }
+
+    fn read(&self, range: Range<u64>) -> BoxFuture<'static, Result<Bytes>> {
+        self.object.read(range)
+    }
+}
+
 /// Writes and deletes the staged files of one process. They are named `<node>-<process>/<number>`.
 #[derive(Debug)]
 pub struct Staging {
     pub(crate) files: StagedFiles,
     pub(super) runtime: Handle,
     store: Arc<dyn ObjectStore>,
-    /// The directory, if the lake is on a file system.
-    local: Option<PathBuf>,
     node: String,
     process: String,
     next: AtomicU64,
@@ -105,7 +147,6 @@ impl Staging {
             files: StagedFiles::new(lake, stores)?,
             runtime: Handle::current(),
             store: Arc::clone(lake.top().store()),
-            local: lake.is_local().then(|| lake.shown(DIRECTORY).into()),
             node: format!("{}-", node.0),
             process: format!("{}-{process:x}", node.0),
             next: AtomicU64::default(),
@@ -146,7 +187,7 @@ impl Staging {
         let is_stale = move |name: &str, modified_ms: i64| {
             name != process && (name.starts_with(&node) || now_ms - modified_ms > ABANDONED_MS)
         };
-        if let Some(local) = self.local.clone() {
+        if let Some(local) = self.files.local.clone() {
             let sweep =
                 move || sweep_local(&local, &is_stale).map_err(|e| Error::io(local.display(), e));
             let swept = tokio::task::spawn_blocking(sweep).await;

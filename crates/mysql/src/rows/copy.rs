@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use chrono::DateTime;
-use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan, Lsn, RowsWith, Tuple};
+use tidegate_capture::{Address, BlockColumn, Cell, Chunk, Chunks, CopyPlan, Lsn, RowsWith, Tuple};
 use tidegate_change::{Code, Error, Result};
 
 use super::value::{Clock, Moment, Value, cells};
@@ -95,21 +95,26 @@ impl TableCopy {
             }
         };
         let mut last = Bytes::new();
+        let mut messages = Vec::new();
         let has_ended = loop {
-            let message = match self.connection.buffered()? {
+            let count_max = self.chunks.block_rows().unwrap_or(1);
+            messages.clear();
+            messages.push(match self.connection.buffered()? {
                 Some(message) => message,
                 None => self.connection.receive().await?,
-            };
-            if is_end(&message) {
-                break true;
-            }
-            if self
-                .chunks
-                .push(&cells(&decode(&message, &columns)?), message.len())?
+            });
+            while messages.len() < count_max
+                && !messages.last().is_some_and(|message| is_end(message))
+                && let Some(message) = self.connection.buffered()?
             {
-                break false;
+                messages.push(message);
             }
-            last = message;
+            let has_ended = messages.pop_if(|message| is_end(message)).is_some();
+            let is_full = push_rows(&mut self.chunks, &messages, &columns)?;
+            last = messages.pop().unwrap_or(last);
+            if has_ended || is_full {
+                break has_ended;
+            }
         };
         let chunk = self.chunks.cut(has_ended, || {
             let row = decode(&last, &columns)?;
@@ -315,35 +320,94 @@ fn key_literal(cell: Cell<'_>, kind: Kind) -> Result<String> {
     })
 }
 
-/// A row of the binary protocol.
-pub(super) fn decode<'a>(message: &'a [u8], columns: &[(u8, Kind)]) -> Result<Vec<Value<'a>>> {
-    let mut fields = Fields(message);
-    let (_, nulls) = (fields.u8()?, fields.bytes((columns.len() + 2).div_ceil(8))?);
-    let mut values = Vec::with_capacity(columns.len());
-    for (at, (code, kind)) in columns.iter().enumerate() {
-        if has_bit(nulls, at + 2) {
-            values.push(Value::NULL);
-            continue;
+/// Adds rows to a chunk, and returns whether it is full.
+fn push_rows(chunks: &mut Chunks, messages: &[Bytes], columns: &[(u8, Kind)]) -> Result<bool> {
+    if messages.is_empty() || chunks.block_rows().is_none() {
+        let mut is_full = false;
+        for message in messages {
+            is_full = chunks.push(&cells(&decode(message, columns)?), message.len())?;
+        }
+        return Ok(is_full);
+    }
+    let rows = messages
+        .iter()
+        .map(|message| Row::new(message, columns.len()));
+    let mut rows = rows.collect::<Result<Vec<_>>>()?;
+    let fill = |column: &mut BlockColumn<'_>| {
+        let position = column.position;
+        let (code, kind) = *columns.get(position).ok_or_else(|| malformed("row"))?;
+        for (number, row) in rows.iter_mut().enumerate() {
+            column.push(number, row.take(position, code, kind)?.cell())?;
+        }
+        Ok(())
+    };
+    let bytes = messages.iter().map(Bytes::len).sum();
+    let is_full = chunks.push_block(messages.len(), bytes, fill)?;
+    rows.iter().try_for_each(Row::require_end)?;
+    Ok(is_full)
+}
+
+/// The unread part of a row of the binary protocol.
+struct Row<'a> {
+    nulls: &'a [u8],
+    fields: Fields<'a>,
+}
+
+impl<'a> Row<'a> {
+    fn new(message: &'a [u8], columns: usize) -> Result<Self> {
+        let mut fields = Fields(message);
+        fields.u8()?;
+        let nulls = fields.bytes((columns + 2).div_ceil(8))?;
+        Ok(Self { nulls, fields })
+    }
+
+    /// The next value, which is that of the column at this position.
+    #[inline]
+    fn take(&mut self, position: usize, code: u8, kind: Kind) -> Result<Value<'a>> {
+        if has_bit(self.nulls, position + 2) {
+            return Ok(Value::NULL);
         }
         let bytes = match code {
-            1 => fields.bytes(1),
-            2 | 13 => fields.bytes(2),
-            3 | 4 | 9 => fields.bytes(4),
-            5 | 8 => fields.bytes(8),
-            _ => fields.packed_bytes(),
+            1 => self.fields.bytes(1),
+            2 | 13 => self.fields.bytes(2),
+            3 | 4 | 9 => self.fields.bytes(4),
+            5 | 8 => self.fields.bytes(8),
+            _ => self.fields.packed_bytes(),
         }?;
-        values.push(value(bytes, *code, *kind)?);
+        value(bytes, code, kind)
     }
-    match fields.is_empty() {
-        true => Ok(values),
-        false => Err(malformed("row")),
+
+    fn require_end(&self) -> Result<()> {
+        if self.fields.is_empty() {
+            Ok(())
+        } else {
+            Err(malformed("row"))
+        }
     }
 }
 
+/// The values of a row of the binary protocol.
+pub(super) fn decode<'a>(message: &'a [u8], columns: &[(u8, Kind)]) -> Result<Vec<Value<'a>>> {
+    let mut row = Row::new(message, columns.len())?;
+    let mut values = Vec::with_capacity(columns.len());
+    for (position, (code, kind)) in columns.iter().enumerate() {
+        values.push(row.take(position, *code, *kind)?);
+    }
+    row.require_end()?;
+    Ok(values)
+}
+
+#[inline]
 fn value(bytes: &[u8], code: u8, kind: Kind) -> Result<Value<'_>> {
     // Temporal values omit their trailing zeros.
     let mut fields = Fields(bytes);
-    let mut next = |width| fields.uint(width).unwrap_or(0);
+    let mut next = |width| {
+        if fields.is_empty() {
+            0
+        } else {
+            fields.uint(width).unwrap_or(0)
+        }
+    };
     Ok(match (code, kind) {
         (1..=3 | 8 | 9, Kind::Integer { is_unsigned, .. }) => Value::integer(bytes, is_unsigned),
         (_, Kind::Year | Kind::Boolean) => Value::integer(bytes, true),

@@ -3,9 +3,10 @@
 use std::fmt::Write;
 use std::ops::{Range, RangeInclusive};
 
-use tidegate_capture::{Cell, write_uuid};
+use tidegate_capture::{BlockColumn, Cell, Chunks, write_uuid};
 use tidegate_change::Result;
 
+use super::columns::{append_plain, next_field};
 use crate::Shape;
 use crate::catalog::shape::Column;
 use crate::wire::{Fields, Transcoder, identifier, malformed, utf8};
@@ -119,20 +120,98 @@ impl RowDecoder {
         }
     }
 
-    /// The row in a message; none if it has only the header or the trailer.
-    pub(super) fn decode<'a>(&'a mut self, message: &'a [u8]) -> Result<Option<Vec<Cell<'a>>>> {
+    /// The fields of the row in a message; none if it has only the header or the trailer.
+    #[inline]
+    fn fields<'a>(&self, message: &'a [u8]) -> Result<Option<&'a [u8]>> {
         let mut fields = Fields(message);
         if let Some(rest) = message.strip_prefix(SIGNATURE) {
             fields.0 = rest;
             let (_flags, extension) = (fields.u32()?, fields.u32()?);
             fields.bytes(extension as usize)?;
         }
-        if matches!(fields.0, [] | [0xff, 0xff]) {
+        match *fields.0 {
+            [] | [0xff, 0xff] => Ok(None),
+            [high, low, ref rest @ ..]
+                if usize::from(u16::from_be_bytes([high, low])) == self.encodings.len() =>
+            {
+                Ok(Some(rest))
+            }
+            _ => Err(malformed("number of columns")),
+        }
+    }
+
+    /// Adds the rows of some messages to a chunk, and keeps the last such message. Returns whether the chunk is full.
+    pub(super) fn push(
+        &mut self,
+        messages: Vec<&[u8]>,
+        chunks: &mut Chunks,
+        last: &mut Vec<u8>,
+    ) -> Result<bool> {
+        if chunks.block_rows().is_none() {
+            let mut is_full = false;
+            for message in messages {
+                if let Some(row) = self.decode(message)? {
+                    is_full = chunks.push(&row, message.len())?;
+                    message.clone_into(last);
+                }
+            }
+            return Ok(is_full);
+        }
+        let mut rows = Vec::with_capacity(messages.len());
+        let mut last_row = None;
+        for message in messages {
+            if let Some(fields) = self.fields(message)? {
+                rows.push(fields);
+                last_row = Some(message);
+            }
+        }
+        let Some(last_row) = last_row else {
+            return Ok(false);
+        };
+        last_row.clone_into(last);
+        let bytes = rows.iter().map(|row| row.len()).sum();
+        let is_full =
+            chunks.push_block(rows.len(), bytes, |column| self.fill(column, &mut rows))?;
+        if rows.iter().any(|rest| !rest.is_empty()) {
+            return Err(malformed("row"));
+        }
+        Ok(is_full)
+    }
+
+    /// Moves the next field of each row to a column.
+    fn fill(&mut self, column: &mut BlockColumn<'_>, rows: &mut [&[u8]]) -> Result<()> {
+        let encoding = self.encodings.get(column.position);
+        let encoding = *encoding.ok_or_else(|| malformed("number of columns"))?;
+        let transcoder = self.transcoder.as_ref();
+        let is_transcoded =
+            transcoder.is_some() && matches!(encoding, Encoding::Text | Encoding::Jsonb);
+        let mut done = 0;
+        loop {
+            if !is_transcoded {
+                done += append_plain(encoding, &mut rows[done..], column.values)?;
+            }
+            let Some(row) = rows.get_mut(done) else {
+                return Ok(());
+            };
+            let (field, rest) = next_field(row).ok_or_else(|| malformed("message length"))?;
+            self.printed.clear();
+            let decoded = field.map(|bytes| value(encoding, bytes, transcoder, &mut self.printed));
+            let cell = match decoded.transpose()? {
+                None => Cell::Null,
+                Some(Value::Cell(cell)) => cell,
+                Some(Value::Printed(place)) => Cell::Text(&self.printed[place]),
+            };
+            column.push(done, cell)?;
+            *row = rest;
+            done += 1;
+        }
+    }
+
+    /// The row in a message; none if it has only the header or the trailer.
+    pub(super) fn decode<'a>(&'a mut self, message: &'a [u8]) -> Result<Option<Vec<Cell<'a>>>> {
+        let Some(mut fields) = self.fields(message)?.map(Fields) else {
             return Ok(None);
-        }
-        if usize::from(fields.u16()?) != self.encodings.len() {
-            return Err(malformed("number of columns"));
-        }
+        };
         self.printed.clear();
         self.places.clear();
         let mut cells = Vec::with_capacity(self.encodings.len());
@@ -176,6 +255,21 @@ fn integer(bytes: &[u8]) -> Result<i64> {
     })
 }
 
+/// A date in days since 1970; none if Delta cannot represent it.
+#[inline]
+pub(super) fn unix_days(days: i64) -> Option<i64> {
+    days.checked_add(EPOCH_DAYS)
+        .filter(|days| DAYS.contains(days))
+}
+
+/// A timestamp in microseconds since 1970; none if Delta cannot represent it.
+#[inline]
+pub(super) fn unix_micros(micros: i64) -> Option<i64> {
+    let micros = micros.checked_add(EPOCH_DAYS * DAY_MICROS)?;
+    DAYS.contains(&micros.div_euclid(DAY_MICROS))
+        .then_some(micros)
+}
+
 #[inline]
 fn value<'a>(
     encoding: Encoding,
@@ -184,20 +278,16 @@ fn value<'a>(
     printed: &mut String,
 ) -> Result<Value<'a>> {
     let start = printed.len();
-    let within = |value: i64, day: i64| match DAYS.contains(&value.div_euclid(day)) {
-        true => Ok(Value::Cell(Cell::Integer(value))),
-        false => Ok(Value::Cell(Cell::Unrepresentable)),
+    let moment = |since_1970: Option<i64>| {
+        Ok(Value::Cell(
+            since_1970.map_or(Cell::Unrepresentable, Cell::Integer),
+        ))
     };
     match encoding {
         Encoding::Integer => return Ok(Value::Cell(Cell::Integer(integer(bytes)?))),
         Encoding::Bytes => return Ok(Value::Cell(Cell::Bytes(bytes))),
-        Encoding::Date => return within(integer(bytes)?.saturating_add(EPOCH_DAYS), 1),
-        Encoding::Timestamp => {
-            return within(
-                integer(bytes)?.saturating_add(EPOCH_DAYS * DAY_MICROS),
-                DAY_MICROS,
-            );
-        }
+        Encoding::Date => return moment(unix_days(integer(bytes)?)),
+        Encoding::Timestamp => return moment(unix_micros(integer(bytes)?)),
         Encoding::Float => {
             let bits = match bytes.try_into() {
                 Ok(four) => f64::from(f32::from_be_bytes(four)).to_bits(),

@@ -211,19 +211,17 @@ impl TableCopy {
             self.connection.start(&sql).await?;
         }
         let mut last = Vec::new();
-        let mut is_full_with = |body: &[u8]| {
-            let Some(row) = self.decoder.decode(body)? else {
-                return Ok(false);
-            };
-            body.clone_into(&mut last);
-            self.chunks.push(&row, body.len())
-        };
         let has_ended = loop {
-            if self.connection.visit_data(&mut is_full_with)? {
-                break false;
+            let count_max = self.chunks.block_rows().unwrap_or(1);
+            let mut is_full_with =
+                |bodies: Vec<&[u8]>| self.decoder.push(bodies, &mut self.chunks, &mut last);
+            match self.connection.visit_data(count_max, &mut is_full_with)? {
+                Some(true) => break false,
+                Some(false) => continue,
+                None => {}
             }
             match self.connection.receive().await? {
-                (b'd', body) if is_full_with(&body)? => break false,
+                (b'd', body) if is_full_with(vec![&body[..]])? => break false,
                 (b'E', body) => return Err(server_error(&body)),
                 (b'Z', _) => break true,
                 _ => {}

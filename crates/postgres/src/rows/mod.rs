@@ -2,6 +2,7 @@
 
 mod binary;
 pub(crate) mod changes;
+mod columns;
 pub(crate) mod copy;
 mod generated;
 mod lookup;

@@ -1,10 +1,8 @@
 //! Seeded tests of the decoders, and of the rules by which a copy and the stream converge.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 
 use arrow::datatypes::DataType;
-use arrow::ipc::reader::StreamReader;
 use serde_json::Value;
 use tidegate_capture::{Cell, Changes, Lsn, Values};
 use tidegate_change::{Result, capture, json, types};
@@ -48,7 +46,7 @@ fn events(changes: Changes) -> Vec<Value> {
     assert_eq!(unmatched, 0);
     let mut lines = Vec::new();
     if let Some(file) = file {
-        for batch in StreamReader::try_new(File::open(&file.path).unwrap(), None).unwrap() {
+        for batch in file.batches() {
             json::write_rows(&batch.unwrap(), &mut lines).unwrap();
         }
     }

@@ -172,22 +172,29 @@ impl Connection {
         Ok(Some((tag, self.input.split_to(length - 4).freeze())))
     }
 
-    /// Visits the `CopyData` messages that have arrived, in place, until `visit` returns true. Returns whether it did.
-    pub(crate) fn visit_data(
+    /// Visits up to `count_max` of the `CopyData` messages that have arrived, in place. None if there are none.
+    pub(crate) fn visit_data<T>(
         &mut self,
-        mut visit: impl FnMut(&[u8]) -> Result<bool>,
-    ) -> Result<bool> {
-        let (mut rest, mut has_stopped) = (&self.input[..], false);
-        while !has_stopped
+        count_max: usize,
+        visit: impl FnOnce(Vec<&[u8]>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let mut rest = &self.input[..];
+        let mut bodies = Vec::with_capacity(count_max);
+        while bodies.len() < count_max
             && let Some((&[b'd', a, b, c, d], after)) = rest.split_first_chunk()
             && let Some(length) = u32::from_be_bytes([a, b, c, d]).checked_sub(4)
             && let Some((body, after)) = after.split_at_checked(length as usize)
         {
-            (has_stopped, rest) = (visit(body)?, after);
+            bodies.push(body);
+            rest = after;
+        }
+        if bodies.is_empty() {
+            return Ok(None);
         }
         let visited = self.input.len() - rest.len();
+        let result = visit(bodies)?;
         self.input.advance(visited);
-        Ok(has_stopped)
+        Ok(Some(result))
     }
 
     /// Waits for more input. Cancelling it loses nothing.

@@ -13,23 +13,30 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tempfile::TempPath;
 use tidegate_capture::mirror::{SourceTable, TableCopy};
 use tidegate_capture::{
-    Address, CHUNK_BYTES, Chunk, CopyPlan, FIRST_ROWS, RemoteFile, Staged, StagedWriter,
+    Address, Chunk, CopyPlan, FIRST_ROWS, RemoteFile, Staged, StagingMemory, chunk_rows,
 };
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::Feature;
+use tidegate_engine::RangeWriter;
 use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::StreamSpec;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::rows::{Reader, Selection};
 use crate::spec::{DatabaseSettings, DatabaseSpec};
 
 /// A smaller table is read in less time than it takes to divide it.
 const ROWS_MIN: u64 = 5 * FIRST_ROWS as u64;
+/// The rows by which the coordinator estimates the width of a row.
+const SAMPLE_ROWS: usize = 2_000;
+/// The width that is assumed until a row was read.
+const ROW_BYTES_ASSUMED: usize = 4 << 10;
+/// The rows that a worker reads before it uploads them, and the memory in which they wait.
+const UPLOAD_ROWS: usize = FIRST_ROWS;
+const UPLOAD_BYTES: usize = 8 << 20;
 
 /// What a worker is asked to read.
 #[derive(Clone, Serialize, Deserialize)]
@@ -66,8 +73,9 @@ fn json(value: &impl Serialize) -> Result<String> {
 pub fn read_range(
     request: String,
     directory: PathBuf,
+    output: &mut RangeWriter,
     parse_spec: fn(&str) -> Result<StreamSpec>,
-) -> BoxFuture<'static, Result<(Option<TempPath>, String)>> {
+) -> BoxFuture<'_, Result<String>> {
     let reading = async move {
         let mut request: Request = parse(&request)?;
         let spec = parse_spec(&request.pipeline)?;
@@ -75,55 +83,64 @@ pub fn read_range(
             return Err(Error::internal("a copy has no database"));
         };
         request.plan.directory = directory;
-        let (file, reply) = request.read(&source.address()?).await?;
-        Ok((file.map(|own| own.path), json(&reply)?))
+        request.plan.rows_max = request.plan.rows_max.min(UPLOAD_ROWS);
+        request.plan.memory = Some(StagingMemory::new(|| |bytes: usize| bytes < UPLOAD_BYTES));
+        let (_, reply) = Box::pin(request.read(&source.address()?, Some(output))).await?;
+        json(&reply)
     };
     reading.boxed()
 }
 
 impl Request {
-    async fn read(self, address: &Address) -> Result<(Option<Staged>, Reply)> {
+    /// Passes the events to `output`, or returns them if there is none.
+    async fn read(
+        self,
+        address: &Address,
+        mut output: Option<&mut RangeWriter>,
+    ) -> Result<(Vec<Staged>, Reply)> {
         let mut reader = Reader::open(address).await?;
         if reader.server().await? != self.server {
             reader.close().await;
             let message = "the URL leads to another server than the one whose log is read, or that has restarted";
             return Err(Error::new(Code::Unavailable, message));
         }
-        let (mut output, mut reply) = (StagedWriter::new(&self.plan.directory), Reply::default());
-        let (mut scan, mut files) = (reader.select(self.selection, self.plan).await?, Vec::new());
+        let mut reply = Reply::default();
+        let mut files = Vec::new();
+        let mut scan = reader.select(self.selection, self.plan).await?;
         loop {
             let chunk = scan.next_chunk().await?;
             reply.rows += chunk.rows;
-            files.extend(chunk.files);
+            reply.bytes += chunk.bytes as u64;
+            for file in chunk.files {
+                reply.unrepresentable.extend(&file.unrepresentable);
+                reply.rounded.extend(file.rounded.iter().cloned());
+                let Some(output) = &mut output else {
+                    files.push(file);
+                    continue;
+                };
+                for events in file.batches() {
+                    output.write(&events?).await?;
+                }
+            }
             if chunk.is_last {
-                break;
+                scan.finish().close().await;
+                return Ok((files, reply));
             }
         }
-        scan.finish().close().await;
-        let unrepresentable = files.iter().flat_map(|file| &file.unrepresentable);
-        reply.unrepresentable = unrepresentable.copied().collect();
-        reply.rounded = files
-            .iter()
-            .flat_map(|file| &file.rounded)
-            .cloned()
-            .collect();
-        if files.len() > 1 {
-            files
-                .iter()
-                .flat_map(Staged::batches)
-                .try_for_each(|events| output.write(&events?))?;
-            files = Vec::from_iter(output.finish()?);
-        }
-        let Some(mut file) = files.pop() else {
-            return Ok((None, reply));
-        };
-        let metadata =
-            std::fs::metadata(&file.path).map_err(|e| Error::io(file.path.display(), e))?;
-        reply.bytes = metadata.len();
-        file.unrepresentable.clone_from(&reply.unrepresentable);
-        file.rounded.clone_from(&reply.rounded);
-        Ok((Some(file), reply))
     }
+}
+
+/// The rows of each range in a round of `workers` ranges. The rounds divide the estimated rest of the table evenly, so
+/// that the last one keeps all workers busy too.
+fn range_rows(rows_max: usize, rows_left: u64, workers: usize) -> usize {
+    // A margin keeps a slightly low estimate from adding a round.
+    let rows_left = usize::try_from(rows_left.saturating_add(rows_left / 32)).unwrap_or(usize::MAX);
+    let per_worker = rows_left.div_ceil(workers);
+    if per_worker == 0 {
+        return rows_max;
+    }
+    let rounds = per_worker.div_ceil(rows_max);
+    per_worker.div_ceil(rounds).max(FIRST_ROWS).min(rows_max)
 }
 
 /// The workers of a pipeline's copies.
@@ -144,6 +161,12 @@ impl Divider {
             pipeline: session.spec.json.clone(),
             connections: Arc::new(Semaphore::new(session.spec.copy_connections())),
         }
+    }
+
+    /// Waits until another range may be read.
+    async fn connection(&self) -> Result<SemaphorePermit<'_>> {
+        let permit = self.connections.acquire().await;
+        permit.map_err(|e| Error::internal("a copy has no connections").with_source(e))
     }
 
     /// Starts a divided copy, if that is possible and worth it.
@@ -180,7 +203,8 @@ impl Divider {
                 request,
                 is_local: AtomicBool::new(false),
             },
-            rows: FIRST_ROWS,
+            estimated_rows: source.rows(),
+            row_bytes: ROW_BYTES_ASSUMED,
             turn: 0,
         })))
     }
@@ -190,8 +214,10 @@ struct DividedCopy {
     /// Finds the bounds.
     reader: Reader,
     ranges: Ranges,
-    /// The rows of a range.
-    rows: usize,
+    /// The rows of the whole table.
+    estimated_rows: u64,
+    /// The average width of the rows that were read last.
+    row_bytes: usize,
     /// The number of ranges so far.
     turn: usize,
 }
@@ -208,9 +234,7 @@ struct Ranges {
 impl Ranges {
     /// Reads one range, as a chunk.
     async fn read(&self, turn: usize, plan: CopyPlan) -> Result<(Chunk, Reply)> {
-        let permit = self.divider.connections.acquire().await;
-        let _permit =
-            permit.map_err(|e| Error::internal("a copy has no connections").with_source(e))?;
+        let _permit = self.divider.connection().await?;
         let (request, mut chunk) = (
             Request {
                 plan,
@@ -244,20 +268,50 @@ impl Ranges {
                 }
             }
         }
-        let (file, reply) = Box::pin(request.read(&self.divider.address)).await?;
-        chunk.files.extend(file);
+        let (files, reply) = Box::pin(request.read(&self.divider.address, None)).await?;
+        chunk.files = files;
         Ok((chunk, reply))
+    }
+}
+
+impl DividedCopy {
+    /// Reads the first rows for their width only. A round of small ranges would leave small files.
+    async fn sample(&mut self) -> Result<()> {
+        let mut request = self.ranges.request.clone();
+        let cursor = request.plan.cursor.as_ref();
+        request.plan.until = self
+            .reader
+            .key_after(&request.selection, cursor, SAMPLE_ROWS)
+            .await?;
+        let divider = &self.ranges.divider;
+        let permit = divider.connection().await?;
+        let (_, reply) = Box::pin(request.read(&divider.address, None)).await?;
+        drop(permit);
+        self.note_width(reply.rows, reply.bytes);
+        Ok(())
+    }
+
+    fn note_width(&mut self, rows: usize, bytes: u64) {
+        if let Some(width) = bytes.checked_div(rows as u64) {
+            self.row_bytes = usize::try_from(width).unwrap_or(usize::MAX);
+        }
     }
 }
 
 #[async_trait]
 impl TableCopy for DividedCopy {
     async fn next_chunk(&mut self) -> Result<Chunk> {
+        if self.turn == 0 {
+            self.sample().await?;
+        }
         let (count, request) = (
             self.ranges.divider.host.sink.workers(),
             &self.ranges.request,
         );
-        let rows = self.rows.min(request.plan.rows_max / count).max(1);
+        let copied_rows = request.plan.copied_rows;
+        let rows_max = chunk_rows(self.row_bytes, copied_rows).min(request.plan.rows_max / count);
+        let rows_left = self.estimated_rows.saturating_sub(copied_rows);
+        let rows = range_rows(rows_max.max(1), rows_left, count);
         let (mut all, mut plans) = (Chunk::default(), Vec::new());
         all.cursor.clone_from(&request.plan.cursor);
         while plans.len() < count && !all.is_last {
@@ -283,16 +337,28 @@ impl TableCopy for DividedCopy {
             (all.rows, bytes, self.turn) =
                 (all.rows + reply.rows, bytes + reply.bytes, self.turn + 1);
         }
-        // A publication's filter may leave out most rows of a range, so its size grows in steps.
-        let fitting = all.rows.max(1) as u64 * CHUNK_BYTES as u64 / bytes.max(1);
-        self.rows = usize::try_from(fitting)
-            .unwrap_or(usize::MAX)
-            .clamp(1, rows * 32);
+        self.note_width(all.rows, bytes);
+        self.ranges.request.plan.copied_rows += all.rows as u64;
         self.ranges.request.plan.cursor.clone_from(&all.cursor);
         Ok(all)
     }
 
     async fn close(self: Box<Self>) {
         self.reader.close().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::range_rows;
+
+    #[test]
+    fn rounds_divide_the_rest_of_a_table_evenly() {
+        assert_eq!(range_rows(500_000, 3_200_000, 8), 412_500);
+        assert_eq!(range_rows(400_000, 3_200_000, 8), 206_250);
+        assert_eq!(range_rows(500_000, 1_000, 8), 20_000);
+        assert_eq!(range_rows(10, 1_000, 8), 10);
+        // The estimate was too low.
+        assert_eq!(range_rows(500_000, 0, 8), 500_000);
     }
 }

@@ -23,14 +23,43 @@ const ROUNDED: &str = "a value has more fraction digits than the column's type, 
 /// What a table receives, by the name of each mirror.
 type Shares = Vec<(String, Arc<mirror::Delivery>)>;
 
-pub(super) fn arrow_file(name: &str, file: &Staged) -> SourceFile {
-    let input = SourceInput::Path(file.path.to_path_buf());
-    source_file(name, input, Some(FileFormat::Arrow))
+/// The events in memory, and then those in the file.
+pub(super) fn arrow_sources(name: &str, file: &Staged) -> Vec<SourceFile> {
+    let held = (!file.held.batches.is_empty()).then(|| SourceInput::Rows(Arc::clone(&file.held)));
+    let written = file
+        .path
+        .as_ref()
+        .map(|path| SourceInput::Path(path.to_path_buf()));
+    let inputs = held.into_iter().chain(written);
+    inputs
+        .map(|input| source_file(name, input, Some(FileFormat::Arrow)))
+        .collect()
 }
 
 impl MirrorSession {
     /// Returns the mirrors that committed. The failures of the others are recorded.
     pub(super) async fn commit_mirrors(
+        &mut self,
+        mut delivered: BTreeMap<String, mirror::Delivery>,
+    ) -> Result<BTreeSet<String>> {
+        let ranges: BTreeMap<_, _> = delivered
+            .iter_mut()
+            .filter_map(|(name, delivery)| Some((name.clone(), delivery.take_large_range()?)))
+            .collect();
+        let copying = Vec::from_iter(ranges.keys().cloned());
+        let committed = Box::pin(self.commit_together(ranges)).await?;
+        for name in copying {
+            if !committed.contains(&name) {
+                delivered.remove(&name);
+            } else if let Err(error) = self.continue_after_commit(split_member(&name).0).await {
+                delivered.remove(&name);
+                self.fail(&name, &error);
+            }
+        }
+        Box::pin(self.commit_together(delivered)).await
+    }
+
+    async fn commit_together(
         &mut self,
         delivered: BTreeMap<String, mirror::Delivery>,
     ) -> Result<BTreeSet<String>> {
@@ -133,7 +162,7 @@ impl MirrorSession {
         let files = delivered
             .files
             .iter()
-            .map(|(name, file)| arrow_file(name, file));
+            .flat_map(|(name, file)| arrow_sources(name, file));
         let (mut files, mut replacement) = (Vec::from_iter(files), None);
         for file in &delivered.remote {
             let range = file.handle.downcast_ref::<StagedRange>();
@@ -183,7 +212,7 @@ impl MirrorSession {
             let kept = Box::pin(self.absent_events(table, scratch.path())).await?;
             delivery.files.extend(
                 kept.iter()
-                    .map(|file| arrow_file("rows of absent sources", file)),
+                    .flat_map(|file| arrow_sources("rows of absent sources", file)),
             );
             converted.extend(kept);
         }
@@ -207,7 +236,7 @@ impl MirrorSession {
             for ((label, _), file) in share.files.iter().zip(files.await?) {
                 delivery.files.extend(
                     file.iter()
-                        .map(|own| arrow_file(&format!("{label} of {source}"), own)),
+                        .flat_map(|own| arrow_sources(&format!("{label} of {source}"), own)),
                 );
                 converted.extend(file);
             }

@@ -191,11 +191,7 @@ impl MirrorSession {
         else {
             return Ok(file);
         };
-        let directory = file
-            .path
-            .parent()
-            .map(std::path::Path::to_owned)
-            .unwrap_or_default();
+        let directory = file.directory.clone();
         let (mut output, mut presence) = (
             StagedWriter::derived_from([&file], &directory),
             Presence::default(),

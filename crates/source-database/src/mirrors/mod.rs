@@ -25,6 +25,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tempfile::TempDir;
+use tidegate_capture::StagingMemory;
 use tidegate_capture::mirror::{Options, Target};
 use tidegate_change::{Error, Result};
 use tidegate_stream::session::Session;
@@ -95,7 +96,7 @@ impl Target for MirrorSession {
             once: self.options.once,
             interval: trigger.interval,
             reads_max: self.spec.copy_connections(),
-            rows_max: trigger.max_events.get(),
+            rows_max: trigger.chunk_rows_max(),
             compare_interval: compare.interval,
             once_rows_max: compare.once_max_rows,
         }
@@ -129,6 +130,17 @@ impl Target for MirrorSession {
             error
         }
         .boxed()
+    }
+
+    fn staging_memory(&self) -> Option<StagingMemory> {
+        if self.host.sink.is_clustered() {
+            return None;
+        }
+        let host = self.host.clone();
+        Some(StagingMemory::new(move || {
+            let mut buffer = host.read_buffer();
+            move |bytes| buffer.grow_to(bytes)
+        }))
     }
 
     fn scratch(&self) -> Result<TempDir> {

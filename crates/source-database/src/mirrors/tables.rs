@@ -224,11 +224,7 @@ impl Tables for MirrorSession {
                     "to accept that, run `tidegate pipeline recopy {name} --table {table}{source}`; to keep the rows, set on_truncate: ignore"
                 )));
             }
-            let directory = file
-                .path
-                .parent()
-                .map(std::path::Path::to_owned)
-                .unwrap_or_default();
+            let directory = file.directory.clone();
             let file = Box::pin(self.complete_entering(name, layout, file)).await?;
             let file = match self.transform(table, layout).await? {
                 Some(transform) => {

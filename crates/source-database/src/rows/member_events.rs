@@ -1,6 +1,5 @@
 //! Turns the events of one source into those of the table that merges it.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
@@ -113,10 +112,7 @@ impl MemberEvents {
     }
 
     pub(crate) fn convert_file(&self, file: &Staged) -> Result<Option<Staged>> {
-        let mut output = StagedWriter::derived_from(
-            [file],
-            file.path.parent().unwrap_or_else(|| Path::new(".")),
-        );
+        let mut output = StagedWriter::derived_from([file], &file.directory);
         for events in file.batches() {
             output.write(&self.convert(&events?)?)?;
         }

@@ -1,6 +1,7 @@
 //! Commits one batch to several tables, together with their source positions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
@@ -116,6 +117,28 @@ impl Session {
                 .insert(result.table.clone(), TableReport::after(earlier, result));
         }
         Ok(errors)
+    }
+
+    /// Lets a table take another batch before the next refresh.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if it no longer has the batch that was just committed.
+    pub async fn continue_after_commit(&mut self, table: &str) -> Result<()> {
+        let committed = self.progress(table).batch;
+        let state = self.host.sink.state().await?;
+        let offset = self.offset_name(BATCH);
+        match state.table_named(table) {
+            Some((id, state)) if state.offsets.get(&offset) == Some(&committed) => {
+                self.unchecked.insert(table.to_owned());
+                self.stored
+                    .insert(table.to_owned(), (id.clone(), Arc::clone(state)));
+                Ok(())
+            }
+            _ => Err(Error::new(
+                Code::Unavailable,
+                "it was dropped or restored during the batch",
+            )),
+        }
     }
 
     /// The sums of a table's batches in this run.

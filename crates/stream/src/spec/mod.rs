@@ -76,11 +76,24 @@ pub struct Trigger {
     #[serde(with = "duration")]
     #[schemars(with = "String")]
     pub interval: Duration,
-    /// Most Kafka records in a batch, which also ends when its read buffer is full. For a database, most rows in a
-    /// chunk of a copy; a batch ends at the first commit after this many changes, or after 256 MiB.
+    /// Most Kafka records in a batch, which also ends when its read buffer is full. A database's batch ends at the first
+    /// commit after this many changes, or after 256 MiB. A value other than the default also limits the rows in a chunk
+    /// of a copy.
     pub max_events: NonZeroUsize,
     /// Most files in a batch. A batch also ends at 1 GiB; files are never divided.
     pub max_files: NonZeroUsize,
+}
+
+impl Trigger {
+    /// Most rows in a chunk of a database copy. By default only its bytes are limited.
+    #[must_use]
+    pub fn chunk_rows_max(&self) -> usize {
+        if self.max_events == Self::default().max_events {
+            usize::MAX
+        } else {
+            self.max_events.get()
+        }
+    }
 }
 
 impl Default for Trigger {

@@ -16,7 +16,7 @@ use tidegate_stream::spec::is_plain;
 use super::MirrorSession;
 use super::keys::is_hidden;
 use super::stored_events::{Origin, StoredEvents, of_sources};
-use crate::mirrors::commit::arrow_file;
+use crate::mirrors::commit::arrow_sources;
 use crate::rows::{renamed, union};
 use crate::target;
 
@@ -262,7 +262,7 @@ impl MirrorSession {
         let delivery = Delivery {
             files: files
                 .iter()
-                .map(|(name, file)| arrow_file(name, file))
+                .flat_map(|(name, file)| arrow_sources(name, file))
                 .collect(),
             keys: columns.keys(),
             ..Delivery::default()
