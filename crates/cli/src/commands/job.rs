@@ -6,7 +6,7 @@ use super::table::timestamp;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Code, Error, Result};
 use tidegate_client::v1::job::Result as Done;
 use tidegate_client::v1::submit_job_request::Work;
 use tidegate_client::{job_activity_json, job_state_word, result_from, timestamp_ms, v1};
@@ -152,15 +152,16 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Show { job_id } => show(context, client.job(&job_id).await?),
         Noun::Cancel { job_id } => show(context, client.cancel_job(&job_id).await?),
         Noun::Wait { job_id, timeout } => {
-            let job = client.wait_for_job(&job_id, timeout).await?;
+            let job = match client.wait_for_job(&job_id, timeout).await {
+                Err(error) if error.code() == Code::ErasureIncomplete => {
+                    show(context, client.job(&job_id).await?)?;
+                    return Err(error);
+                }
+                job => job?,
+            };
             show(context, job.clone())?;
             match job.result {
                 Some(Done::Verify(check)) => check_of(check)?.require_agreement(&job.table),
-                Some(Done::Erase(done)) => {
-                    let receipt = serde_json::from_str(&done.report)
-                        .map_err(|e| Error::internal("failed to parse a receipt").with_source(e))?;
-                    tidegate_server::require_reached(&receipt)
-                }
                 _ => Ok(()),
             }
         }

@@ -9,8 +9,11 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::limits::NAME_BYTES_MAX;
-use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, Passage, WORK_BYTES_MAX};
+use tidegate_cluster::metadata::{
+    Job, JobFailure, JobOutcome, JobRequest, JobType, Passage, WORK_BYTES_MAX,
+};
 use tidegate_engine::VerifyOptions;
+use tidegate_engine::erasure::require_reached;
 use tidegate_engine::export::{Export, ExportPieces};
 use tidegate_engine::memory::Demand;
 use tidegate_engine::reader::tickets::version_from;
@@ -207,10 +210,13 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
     let work = work.ok_or_else(|| Error::corrupt("a stored job has no work"))?;
     // A job can outlive its node by days, and must not undo what was changed since.
     let is_resumed = run.job.owner != Some(run.claim.owner);
+    let mut failure = None;
     let result = if run.job.request.kind == JobType::Erase {
         let order = serde_json::from_str(basis)
             .map_err(|e| Error::corrupt("failed to decode a stored job").with_source(e))?;
-        erased(&serving.embedded.run_erasure(&table, &order).await?)
+        let receipt = serving.embedded.run_erasure(&table, &order).await?;
+        failure = require_reached(&receipt).err();
+        erased(&receipt)
     } else if is_resumed && !basis.is_empty() && basis != spec_digest(serving, &table).await? {
         let message = format!("table {table}: the spec changed while the job had no coordinator");
         return Err(Error::new(Code::CommitConflict, message)
@@ -218,10 +224,17 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
     } else {
         execute(serving, &table, work).await?
     };
-    Ok(JobOutcome::Succeeded(stored::encode(&v1::Job {
+    let result = stored::encode(&v1::Job {
         result: Some(result),
         ..v1::Job::default()
-    })))
+    });
+    Ok(match failure {
+        None => JobOutcome::Succeeded(result),
+        Some(error) => JobOutcome::Failed(JobFailure {
+            result: Some(result.into()),
+            ..JobFailure::of(&error.context(format!("job {}", run.job.request.id)))
+        }),
+    })
 }
 
 fn erased(receipt: &serde_json::Value) -> Done {
@@ -249,7 +262,11 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
                 .await?,
         ),
         Work::Erase(asked) => erased(&embedded.erase(table, &asked.into(), false).await?),
-        Work::EraseWith(job) => erased(&embedded.erase(table, &job, false).await?),
+        Work::EraseWith(job) => {
+            let receipt = embedded.erase(table, &job, false).await?;
+            require_reached(&receipt)?;
+            erased(&receipt)
+        }
         Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),
         Work::Alter(job) => {
             let version = match &job.column {

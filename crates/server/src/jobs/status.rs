@@ -87,6 +87,7 @@ pub(crate) fn summary(state: &State, job: &Job) -> v1::Job {
                 message: text,
                 hint,
                 causes,
+                ..
             } = failure.clone();
             message.error = Some(v1::BatchError {
                 code,
@@ -120,6 +121,10 @@ pub(crate) async fn describe(
 pub(super) async fn result(serving: &Serving, job: &Job) -> Result<Option<Done>> {
     Ok(match job.outcome() {
         Some(JobOutcome::Succeeded(result)) => stored::decode::<v1::Job>(result)?.result,
+        Some(JobOutcome::Failed(JobFailure {
+            result: Some(result),
+            ..
+        })) => stored::decode::<v1::Job>(result)?.result,
         Some(JobOutcome::Committed { version, batch_id }) => {
             Some(match (batch_id, batch_result(serving, job).await?) {
                 (None, _) => Done::Alter(v1::AlterTableResponse {

@@ -233,10 +233,28 @@ impl Backend for Remote<'_> {
         erasure: &tidegate_client::v1::ErasureJob,
         dry_run: bool,
     ) -> Result<Value> {
-        json_from(
-            "report",
-            &self.client.erase_with(table, erasure, dry_run).await?,
-        )
+        if dry_run || !erasure.cascade {
+            return json_from(
+                "report",
+                &self.client.erase_with(table, erasure, dry_run).await?,
+            );
+        }
+        // Only its job has the receipt of a cascade that fails.
+        let id = self
+            .client
+            .submit_job(table, erasure.clone().into(), None)
+            .await?
+            .job_id;
+        let job = match self.client.wait_for_job_or_outage(&id).await {
+            Err(error) if error.code() == Code::ErasureIncomplete => self.client.job(&id).await?,
+            job => job?,
+        };
+        match job.result {
+            Some(tidegate_client::v1::job::Result::Erase(done)) => {
+                json_from("report", &done.report)
+            }
+            _ => Err(Error::internal("an erasure has no receipt")),
+        }
     }
 
     async fn verify_erasures(&self, table: &str) -> Result<tidegate_server::ErasureSearch> {

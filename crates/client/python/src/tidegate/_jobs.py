@@ -130,10 +130,6 @@ class Job(Generic[R]):
             self.error = TidegateError("CANCELLED", f"job {self.id} was cancelled")
         elif job.HasField("error"):
             self.error = TidegateError(job.error.code, job.error.message, job.error.hint, job.error.causes)
-        elif isinstance(self.result, dict) and (missed := self.result.get("not_reached")):
-            tables = ", ".join(f"{table['table']} ({table['reason']})" for table in missed)
-            commands = "; ".join(sorted({table["command"] for table in missed}))
-            self.error = TidegateError("ERASURE_INCOMPLETE", f"the erasure did not reach {tables}", f"run {commands}")
         else:
             self.error = None
         return self

@@ -178,6 +178,10 @@ pub struct JobFailure {
     pub hint: String,
     /// Underlying errors, outermost first.
     pub causes: Vec<String>,
+    /// What it has done nevertheless, as in [`JobOutcome::Succeeded`]. Needs
+    /// [`Feature::TARGETED_ERASURES`](crate::format::Feature::TARGETED_ERASURES).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<Box<str>>,
 }
 
 impl JobFailure {
@@ -190,6 +194,7 @@ impl JobFailure {
             message: error.to_string().chars().take(MESSAGE_CHARS_MAX).collect(),
             hint: error.hint().unwrap_or_default().to_owned(),
             causes: tidegate_rpc::status::causes_of(error),
+            result: None,
         }
     }
 
@@ -220,6 +225,7 @@ impl Job {
             Some(JobOutcome::Failed(failure)) => {
                 failure.message.len()
                     + failure.hint.len()
+                    + failure.result.as_deref().map_or(0, str::len)
                     + failure.causes.iter().map(String::len).sum::<usize>()
             }
             _ => 0,
