@@ -258,6 +258,12 @@ impl Feature {
         protocol: 9,
     };
 
+    /// An older node would not recognize a repeated batch or job by such a digest.
+    pub const KEYED_DIGESTS: Self = Self {
+        name: "keyed digests of inputs and requests",
+        protocol: 9,
+    };
+
     /// An older node ignores an erasure's options, and expects it to rebuild the whole index.
     pub const TARGETED_ERASURES: Self = Self {
         name: "options of erasures",

@@ -325,13 +325,16 @@ impl FileReader<'_> {
         {
             return Ok(segment.number);
         }
-        let ledger = self.ledgers.get(table);
+        // A column may have been hidden since the ledger was loaded.
+        let digest_keys = self.session.host.sink.tables().input_keys(table).await?;
+        let ledger = self.ledgers.get_mut(table);
         let ledger = ledger.ok_or_else(|| {
             Error::new(
                 Code::Unavailable,
                 "failed to load the list of applied files",
             )
         })?;
+        ledger.keys = digest_keys;
         let segment = ledger
             .stage(
                 entries.clone(),

@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::Pending;
 use crate::ledger::Ledger;
 use crate::listing::Landed;
+use crate::versions;
 
 /// Bytes at the end of a local file and of an object that are checked for a partial record.
 const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 10);
@@ -98,19 +99,22 @@ pub(crate) async fn compare(
     let (file, prefix) = (&pending.file, prefix(&pending.file));
     let (mut entries, mut warning) = (Vec::new(), None);
     if let Some(Ending::OpenLine(hash)) = pending.ending {
+        let hash = versions::marked(&hash.to_string(), file);
         entries.push(format!("{prefix}{:020}\t{hash}", file.bytes));
     }
     // The longest earlier version, unless its entry is followed by the one that marks it as reported.
     let earlier = ledger.and_then(|ledger| ledger.last_with_prefix(&prefix));
     let parsed = earlier.and_then(|entry| {
         let (bytes, hash) = entry.split_once('\t')?;
-        Some((entry, bytes.parse::<u64>().ok()?, hash.parse::<u64>().ok()?))
+        (!hash.contains('\t')).then_some((entry, bytes.parse::<u64>().ok()?, hash))
     });
     if let Some((entry, bytes, hash)) = parsed.filter(|(_, bytes, _)| *bytes < file.bytes) {
         let range: Range<u64> = bytes.saturating_sub(SEAM_BYTES)..bytes + 1;
         let seam = file.read_range(host, range).await?;
         if let Some((next, before)) = seam.split_last()
-            && xxh3_64(before) == hash
+            && ledger.is_some_and(|ledger| {
+                versions::matches(hash, &xxh3_64(before).to_string(), None, &ledger.keys)
+            })
             && !is_line_break(next)
         {
             let message = "a file grew after its partial last line was applied, which may have left a row with a \

@@ -14,8 +14,11 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
 use tidegate_delta::error::storage;
+use tidegate_engine::input::DigestKeys;
 
 use crate::ending::OPEN_LINE;
+use crate::listing::Landed;
+use crate::versions;
 
 /// Segment numbers rise by a random step below this, so that competing owners choose different ones.
 const STEP_MAX: u64 = 1 << 24;
@@ -48,6 +51,8 @@ pub(crate) struct Ledger {
     deferred: Vec<Arc<str>>,
     /// Entries that still count, and that the next segment leaves out.
     archived: HashSet<Arc<str>>,
+    /// The keys of the fields that are derived from content.
+    pub(crate) keys: DigestKeys,
 }
 
 impl Ledger {
@@ -63,6 +68,7 @@ impl Ledger {
             entries: BTreeSet::new(),
             deferred: Vec::new(),
             archived: HashSet::new(),
+            keys: DigestKeys::default(),
         };
         let mut next = head;
         while let Some(number) = next {
@@ -103,6 +109,26 @@ impl Ledger {
         self.entries.contains(entry)
     }
 
+    /// Whether an entry has this prefix, followed by a version in any of its [forms](versions).
+    pub(crate) fn has_version(&self, prefix: &str, version: &str, object: Option<&Landed>) -> bool {
+        let keyed = format!("{prefix}{}", DigestKeys::HEX_PREFIX);
+        let from = (Bound::Included(keyed.as_str()), Bound::Unbounded);
+        let mut entries = self
+            .entries
+            .range::<str, _>(from)
+            .take_while(|entry| entry.starts_with(&keyed));
+        self.contains(&format!("{prefix}{version}"))
+            || entries
+                .any(|entry| versions::matches(&entry[prefix.len()..], version, object, &self.keys))
+    }
+
+    fn stored(&self, planned: Vec<String>) -> Vec<Arc<str>> {
+        planned
+            .into_iter()
+            .map(|entry| versions::stored(&entry, &self.keys).into())
+            .collect()
+    }
+
     /// What follows the prefix in the greatest entry that has it. The prefix ends with a tab.
     pub(crate) fn last_with_prefix(&self, prefix: &str) -> Option<&str> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
@@ -112,7 +138,7 @@ impl Ledger {
 
     /// Adds the entries of files that were skipped without a commit.
     pub(crate) fn defer(&mut self, added: Vec<String>) {
-        for entry in added.into_iter().map(Arc::<str>::from) {
+        for entry in self.stored(added) {
             self.entries.insert(Arc::clone(&entry));
             self.deferred.push(entry);
         }
@@ -174,7 +200,7 @@ impl Ledger {
 
     /// Writes the segment that adds these entries.
     pub(crate) async fn stage(&self, added: Vec<String>, random: u64) -> Result<Segment> {
-        let mut entries: Vec<Arc<str>> = added.into_iter().map(Arc::from).collect();
+        let mut entries = self.stored(added);
         entries.extend(self.deferred.iter().cloned());
         let mut chain = self.chain.iter().rev().peekable();
         let is_rewritten = !self.archived.is_empty();

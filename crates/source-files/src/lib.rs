@@ -14,6 +14,7 @@ mod source;
 mod split;
 mod survey;
 mod suspicions;
+mod versions;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -87,12 +88,14 @@ struct FileReader<'a> {
 
 async fn load_scanned(session: &Session) -> Result<Ledger> {
     let root = session.host.sink.root(PIPELINES_LOCATION)?;
-    Ledger::load(
+    let mut scanned = Ledger::load(
         root,
         session.spec.name().to_owned(),
         progress::of(session).ledger,
     )
-    .await
+    .await?;
+    scanned.keys = session.host.sink.tables().metadata_keys().await?;
+    Ok(scanned)
 }
 
 pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
@@ -226,7 +229,13 @@ impl<'a> FileReader<'a> {
         let directory = format!("{PRIVATE_DIRECTORY}/pipelines/{}", self.session.spec.name());
         self.ledgers.remove(table);
         self.staged.remove(table);
-        match Ledger::load(root, directory, head).await {
+        let tables = self.session.host.sink.shared_tables();
+        let loading = async {
+            let mut ledger = Ledger::load(root, directory, head).await?;
+            ledger.keys = tables.input_keys(table).await?;
+            Result::<Ledger>::Ok(ledger)
+        };
+        match loading.await {
             Ok(ledger) => drop(self.ledgers.insert(table.to_owned(), ledger)),
             Err(error) => self.session.fail(table, &error),
         }
@@ -234,7 +243,9 @@ impl<'a> FileReader<'a> {
     }
 
     fn is_done(&self, id: &str) -> bool {
-        self.done.contains(&xxh3_128(id.as_bytes())) || self.scanned.contains(id)
+        let (prefix, stamp) = id.split_at(id.rfind('\t').map_or(0, |tab| tab + 1));
+        self.done.contains(&xxh3_128(id.as_bytes()))
+            || self.scanned.has_version(prefix, stamp, None)
     }
 
     /// Takes a full listing.
@@ -338,8 +349,10 @@ impl<'a> FileReader<'a> {
         needs.retain(|(table, source)| {
             let mut versions = pending.digest.iter().chain([&pending.file.stamp]);
             let ledger = self.ledgers.get(table);
+            let prefix = self.entry(pending, source, "");
+            let object = Some(&pending.file).filter(|file| file.is_object());
             !ledger.is_some_and(|ledger| {
-                versions.any(|version| ledger.contains(&self.entry(pending, source, version)))
+                versions.any(|version| ledger.has_version(&prefix, version, object))
             })
         });
         needs
@@ -357,9 +370,16 @@ impl<'a> FileReader<'a> {
 
     /// The entries that record a file as applied.
     fn entries(&self, pending: &Pending, source: &str) -> Vec<String> {
-        let versions: BTreeSet<_> = pending.digest.iter().chain([&pending.file.stamp]).collect();
-        let entry = |version: &String| self.entry(pending, source, version);
-        versions.into_iter().map(entry).collect()
+        let file = &pending.file;
+        let digest = pending
+            .digest
+            .iter()
+            .map(|digest| versions::marked(digest, file));
+        let fields: BTreeSet<_> = digest.chain([versions::marked_stamp(file)]).collect();
+        fields
+            .iter()
+            .map(|version| self.entry(pending, source, version))
+            .collect()
     }
 
     /// Forgets the files that no table needs any more, and saves progress and lag.
@@ -424,7 +444,11 @@ impl<'a> FileReader<'a> {
                 continue;
             }
             if is_mixed(&self.session.spec, &pending.file.name) {
-                finished.push(pending.file.id());
+                finished.push(format!(
+                    "{}\t{}",
+                    pending.file.name,
+                    versions::marked_stamp(&pending.file)
+                ));
             }
             self.finish(pending.file);
         }

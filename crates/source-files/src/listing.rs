@@ -316,6 +316,11 @@ impl Landed {
         }
     }
 
+    /// Whether its stamp is an entity tag, which can be a digest of the content.
+    pub(crate) fn is_object(&self) -> bool {
+        matches!(self.location, Location::Object(_))
+    }
+
     /// Identifies the content, so that a file that was only touched or copied again is not applied twice.
     pub(crate) fn digest(&self) -> Result<String> {
         let Location::Local(path, _) = &self.location else {

@@ -125,7 +125,7 @@ impl FileReader<'_> {
         let parts: Vec<_> = pending.file.name.split('/').collect();
         let is_origin = |at: usize| {
             let name = [&parts[..at], &parts[at + 1..]].concat().join("/");
-            !parts[at].contains('=') && ledger.contains(&format!("{name}\t\t{digest}"))
+            !parts[at].contains('=') && ledger.has_version(&format!("{name}\t\t"), digest, None)
         };
         let message = "a file was moved into a subdirectory of the source and applied again, which duplicates the \
                        rows of an append table; archive outside source.path, or in a directory that starts with `_`";

@@ -9,7 +9,7 @@
 use futures::future::BoxFuture;
 use tidegate_apply::erasure::{self, Erasures, HistoryStart};
 use tidegate_apply::job::{self, Removal};
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, classify};
 use tidegate_delta::{DeltaLog, names};
@@ -123,6 +123,26 @@ impl Coordinator {
                 Box::pin(self.checkpoint_at(name, Some(first))).await?;
             }
             Box::pin(self.vacuum_before(name, false, Some(first))).await
+        })
+    }
+
+    /// The random secret of the metadata, which is created at its first use.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` before the cluster is upgraded, and those of the log.
+    pub fn secret(&self) -> BoxFuture<'_, Result<Digest>> {
+        Box::pin(async move {
+            let known = self.parts.consensus.known_state();
+            if let Some(secret) = known.secret {
+                return Ok(secret);
+            }
+            Feature::KEYED_DIGESTS.require(known.protocol)?;
+            let key = tidegate_apply::passing::new_key()?;
+            self.propose(Entry::Secret { key }).await?;
+            self.state()
+                .await?
+                .secret
+                .ok_or_else(|| Error::internal("the metadata has no secret"))
         })
     }
 

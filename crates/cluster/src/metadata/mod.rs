@@ -143,6 +143,12 @@ pub enum Entry {
     /// A worker failed a task, or has recovered. Needs
     /// [`Feature::EXCLUDED_WORKERS`](crate::format::Feature::EXCLUDED_WORKERS).
     Exclude(Exclude),
+    /// The group gets its secret, unless it has one. Needs
+    /// [`Feature::KEYED_DIGESTS`](crate::format::Feature::KEYED_DIGESTS).
+    Secret {
+        /// Random bytes.
+        key: tidegate_change::Digest,
+    },
 }
 
 impl Entry {
@@ -187,6 +193,7 @@ impl fmt::Display for Entry {
             Self::Scrub(_) => ("scrub", None),
             Self::Turn(_) => ("turn", None),
             Self::Exclude(_) => ("exclude", None),
+            Self::Secret { .. } => ("secret", None),
             Self::SetPresence(_) => ("set_presence", None),
         };
         match table {
@@ -247,6 +254,10 @@ pub fn apply(state: &mut State, index: u64, entry: &Entry) -> Outcome {
         Entry::Scrub(command) => Ok(command.apply(state, index)),
         Entry::Turn(command) => command.apply(state),
         Entry::Exclude(command) => Ok(command.apply(state)),
+        Entry::Secret { key } => {
+            state.secret.get_or_insert(*key);
+            Ok(Outcome::Done)
+        }
         Entry::Job(command) => command.apply(state, index),
         Entry::SetPresence(command) => command.apply(state),
     };

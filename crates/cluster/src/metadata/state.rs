@@ -410,6 +410,9 @@ pub struct State {
     /// How far the nodes have cleaned up after the last erasure.
     #[serde(default, skip_serializing_if = "super::Scrubbing::is_unused")]
     pub scrubbing: super::Scrubbing,
+    /// Keys the digests that a reader of the lake must not be able to compute. It never leaves the nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secret: Option<Digest>,
     /// The queue of writers, oldest first. It may hold turns of dead epochs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) turns: Vec<Arc<super::Turn>>,
@@ -436,6 +439,7 @@ impl State {
             locations: SharedMap::new(),
             jobs: Arc::default(),
             scrubbing: super::Scrubbing::default(),
+            secret: None,
             turns: Vec::new(),
         }
     }

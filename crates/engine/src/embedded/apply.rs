@@ -14,6 +14,7 @@ use tidegate_decode::FileFormat;
 
 use crate::embedded::Embedded;
 use crate::embedded::entrance::Origin;
+use crate::input::DigestKeys;
 use crate::input::source::{SourceArgument, SourceSet};
 
 /// How to apply a batch.
@@ -150,21 +151,31 @@ impl Embedded {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what is wrong with the options.
-    pub fn identify(&self, submission: Submission) -> BoxFuture<'_, Result<IdentifiedBatch>> {
+    pub fn identify(&self, mut submission: Submission) -> BoxFuture<'_, Result<IdentifiedBatch>> {
         Box::pin(async move {
             check_options(&submission.options, &submission.offsets)?;
             // What anybody was told before this call counts for the batch: from here on this member knows it.
             let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
-            let input_digest = self.digest_of(&submission).await?;
+            let keys = if submission.sources.files.is_empty() {
+                DigestKeys::default()
+            } else {
+                self.input_keys(&submission.table).await?
+            };
+            let content = submission.options.with_snapshot(submission.input_digest);
             let id = self
                 .batch_id_of_sources(
                     &submission.table,
                     &table_id,
                     &submission.sources,
-                    input_digest,
+                    content,
+                    &keys,
                     &submission.options,
                 )
                 .await?;
+            let input_digest = self.digest_of(&submission, &id, &keys).await?;
+            submission
+                .sources
+                .key_upload_names(&keys, submission.options.batch_id.is_some());
             let request = BatchRequest {
                 key: BatchKey {
                     id,
@@ -216,13 +227,20 @@ impl Embedded {
         table: &'a str,
         table_id: &'a TableId,
         sources: &'a SourceSet,
-        input_digest: Digest,
+        content: Digest,
+        keys: &'a DigestKeys,
         options: &'a ApplyOptions,
     ) -> BoxFuture<'a, Result<BatchId>> {
-        let digest = sources.with_partitions(input_digest);
-        let former_digest = sources.with_local_partitions(input_digest);
+        let digest = sources.with_partitions(keys.stored(content));
+        let forms = keys.forms(content).into_iter();
+        let mut earlier = Vec::from_iter(forms.map(|form| (sources.with_partitions(form), form)));
+        earlier.push((sources.with_local_partitions(content), content));
+        earlier.dedup();
+        earlier.retain(|(former, _)| {
+            *former != digest && !options.force && options.named_id().is_none()
+        });
         Box::pin(async move {
-            if former_digest != digest && !options.force && options.named_id().is_none() {
+            for (former_digest, input_digest) in earlier {
                 let former = BatchKey {
                     id: self.batch_id(table_id, former_digest, options)?,
                     input_digest,

@@ -21,8 +21,13 @@ struct DroppedTable {
 }
 
 /// The directory in the lake for what outlives a table of its erasures. No table can have a hidden location.
-pub(crate) fn directory_of(table: &str) -> String {
+fn directory_of(table: &str) -> String {
     format!(".erased/{table}")
+}
+
+/// The directory of a table's stored requests.
+pub(crate) fn requests_of(table: &str) -> String {
+    format!("{}/requests", directory_of(table))
 }
 
 fn path_of(table: &str) -> String {
@@ -51,6 +56,24 @@ impl Embedded {
                 }
             },
         }
+    }
+
+    /// Deletes the requests of a dropped table, except those that its full refresh needs.
+    pub(super) async fn prune_requests(&self, table: &str) -> Result<()> {
+        let lake = self.lake().top();
+        let directory = requests_of(table);
+        for file in lake.list(&directory).await? {
+            let path = format!(
+                "{directory}/{}",
+                file.location.filename().unwrap_or_default()
+            );
+            let bytes = lake.read_if_there(&path).await?.unwrap_or_default();
+            let request = serde_json::from_slice::<serde_json::Value>(&bytes);
+            if request.is_ok_and(|request| request["outlives_table"] == false) {
+                lake.delete(&path).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn reloadable_keys(&self, table: &str) -> Result<Option<DroppedTable>> {

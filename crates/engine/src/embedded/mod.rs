@@ -10,6 +10,7 @@ pub(crate) mod recovery;
 mod replay;
 mod retry;
 pub(crate) mod scrub;
+mod secrets;
 pub(crate) mod sink;
 pub mod statements;
 #[cfg(test)]
@@ -382,7 +383,11 @@ impl Embedded {
         Box::pin(async move {
             Box::pin(self.save_erased_keys(name)).await?;
             Box::pin(self.drop_published(name, keep_files)).await?;
-            self.write_catalog()
+            self.write_catalog()?;
+            if !keep_files {
+                Box::pin(self.prune_requests(name)).await?;
+            }
+            Ok(())
         })
     }
 

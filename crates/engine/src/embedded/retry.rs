@@ -5,6 +5,7 @@ use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
 
 use crate::embedded::Embedded;
 use crate::embedded::apply::Submission;
+use crate::input::DigestKeys;
 use crate::input::source::SourceSet;
 
 impl Embedded {
@@ -29,20 +30,37 @@ impl Embedded {
         })
     }
 
-    /// The digest of a submission: that of the committed batch with its id, if only file names differ.
-    pub(crate) async fn digest_of(&self, submission: &Submission) -> Result<Digest> {
+    /// The digest of a submission: that of the committed batch with its id, if only file names or the digest's key differ.
+    pub(crate) async fn digest_of(
+        &self,
+        submission: &Submission,
+        id: &BatchId,
+        keys: &DigestKeys,
+    ) -> Result<Digest> {
         let complete = |files| submission.options.with_snapshot(files);
-        let (sent, files) = (complete(submission.input_digest), &submission.sources.files);
-        let Some(id) = submission.options.named_id() else {
+        let table = submission.table.as_str();
+        let files = &submission.sources.files;
+        let content = complete(submission.input_digest);
+        let sent = keys.stored(content);
+        if keys.is_empty() && submission.options.named_id().is_none() {
             return Ok(sent);
-        };
-        let committed = self
-            .coordinator
-            .committed_batch(&submission.table, &id)
-            .await?;
-        let Some(committed) =
-            committed.filter(|batch| batch.digest != sent && batch.sources.len() == files.len())
-        else {
+        }
+        let committed = self.coordinator.committed_batch(table, id).await?;
+        // A mark outlives its commit.
+        let (_, state) = self.coordinator.known_table_named(table).await?;
+        let mark = state.marks.iter().rev().find(|mark| mark.id == *id);
+        match mark
+            .map(|mark| mark.input_digest)
+            .or(committed.as_ref().map(|batch| batch.digest))
+        {
+            Some(known) if keys.forms(content).contains(&known) => return Ok(known),
+            Some(known) if keys.has_lost_key(known) => {
+                tracing::warn!(table, batch = %id, "the batch is recognized only by its id, because the key of its digest is lost");
+                return Ok(known);
+            }
+            _ => {}
+        }
+        let Some(committed) = committed.filter(|batch| batch.sources.len() == files.len()) else {
             return Ok(sent);
         };
         if files.iter().map(|file| &file.name).eq(&committed.sources) {
@@ -56,10 +74,12 @@ impl Embedded {
         let renamed = renamed
             .digest_with(&*self.options.workers, &submission.table)
             .await?;
-        Ok(if complete(renamed) == committed.digest {
-            committed.digest
-        } else {
-            sent
-        })
+        Ok(
+            if keys.forms(complete(renamed)).contains(&committed.digest) {
+                committed.digest
+            } else {
+                sent
+            },
+        )
     }
 }

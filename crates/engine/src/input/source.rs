@@ -12,7 +12,7 @@ use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_decode::FileFormat;
 use tokio::sync::oneshot;
 
-use crate::input::glob;
+use crate::input::{DigestKeys, glob};
 use crate::spool::upload::Upload;
 use crate::spool::{Spool, SpoolDirectory};
 use crate::stores::{self, Address, RemoteStores};
@@ -134,7 +134,7 @@ pub struct SourceSet {
     pub files: Vec<SourceFile>,
     spooled: Vec<PathBuf>,
     spool: Option<SpoolDirectory>,
-    _upload: Option<Upload>,
+    upload: Option<Upload>,
 }
 
 impl Drop for SourceSet {
@@ -152,7 +152,7 @@ impl SourceSet {
             files,
             spooled: Vec::new(),
             spool: Some(directory),
-            _upload: None,
+            upload: None,
         }
     }
 
@@ -162,7 +162,7 @@ impl SourceSet {
             files,
             spooled: Vec::new(),
             spool: None,
-            _upload: Some(upload),
+            upload: Some(upload),
         }
     }
 
@@ -284,6 +284,15 @@ impl SourceSet {
         }
         objects.for_each(|object| object.prefetch());
         Ok(self.files.clone())
+    }
+
+    /// Renames an upload whose name is a plain digest of its content.
+    pub(crate) fn key_upload_names(&mut self, keys: &DigestKeys, has_batch_id: bool) {
+        if let (Some(_), [file]) = (&self.upload, self.files.as_mut_slice())
+            && let Some(name) = keys.upload_name(&file.name, has_batch_id)
+        {
+            file.name = name;
+        }
     }
 
     /// The digest that derives a batch id. Equal files in different partition directories are different batches.

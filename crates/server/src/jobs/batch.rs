@@ -15,7 +15,7 @@ use tidegate_cluster::metadata::{
 use tidegate_engine::ApplyOptions;
 use tidegate_engine::batches::{BatchStatus, Run, Runner, require_room};
 use tidegate_engine::embedded::{Submission, check_options};
-use tidegate_engine::input::{Places, SourceSet};
+use tidegate_engine::input::{DigestKeys, Places, SourceSet};
 use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 
@@ -38,9 +38,19 @@ impl Listed {
         };
         let protocol = serving.embedded.member().protocol();
         let sources = SourceSet::of_request(&asked.sources, &places, protocol).await?;
+        let has_objects = sources
+            .files
+            .iter()
+            .any(|file| matches!(file.input, SourceInput::Object(_)));
+        let keys = if has_objects {
+            serving.embedded.input_keys(&asked.table).await?
+        } else {
+            DigestKeys::default()
+        };
         Ok(Self {
             sources,
             digest: None,
+            keys,
         })
     }
 
@@ -57,6 +67,15 @@ impl Listed {
     }
 
     fn fingerprint(&self, table: &TableId, asked: &v1::SubmitBatchRequest) -> Digest {
+        self.keys.stored(self.plain_fingerprint(table, asked))
+    }
+
+    /// Those that an earlier submission of the same listing may have.
+    fn fingerprints(&self, table: &TableId, asked: &v1::SubmitBatchRequest) -> Vec<Digest> {
+        self.keys.forms(self.plain_fingerprint(table, asked))
+    }
+
+    fn plain_fingerprint(&self, table: &TableId, asked: &v1::SubmitBatchRequest) -> Digest {
         let file = |file: &SourceFile| match &file.input {
             SourceInput::Object(object) => {
                 let version = object.version();
@@ -252,20 +271,37 @@ async fn settle_id(
 ) -> Result<()> {
     // Clients resubmit with the id that they were given.
     let given_id = std::mem::take(&mut asked.batch_id);
-    if given_id != provisional_id(listed.fingerprint(table, asked)) {
+    if listed
+        .fingerprints(table, asked)
+        .into_iter()
+        .all(|fingerprint| given_id != provisional_id(fingerprint))
+    {
         asked.batch_id = given_id;
     }
     let options = options_of(asked);
+    let mut keys = DigestKeys::default();
     let content = if std::mem::take(&mut asked.force) {
         Digest::of(&[])
     } else if options.named_id().is_none() && listed.is_small() {
+        keys = match serving.embedded.input_keys(&asked.table).await {
+            // The job waits for the store, and then derives the id.
+            Err(error) if error.code() == Code::Io => return Ok(()),
+            keys => keys?,
+        };
         options.with_snapshot(listed.digest(serving, &asked.table).await?)
     } else {
         return Ok(());
     };
     let id = serving
         .embedded
-        .batch_id_of_sources(&asked.table, table, &listed.sources, content, &options)
+        .batch_id_of_sources(
+            &asked.table,
+            table,
+            &listed.sources,
+            content,
+            &keys,
+            &options,
+        )
         .await?;
     asked.batch_id = id.0;
     Ok(())
@@ -400,7 +436,10 @@ async fn join_other(
 /// Lists a job's sources again, and rejects them if they have changed.
 async fn relist(serving: &Serving, job: &Job, asked: &v1::SubmitBatchRequest) -> Result<Listed> {
     let listed = Listed::of(serving, asked).await?;
-    if listed.fingerprint(&job.request.table, asked) == job.request.fingerprint {
+    if listed
+        .fingerprints(&job.request.table, asked)
+        .contains(&job.request.fingerprint)
+    {
         return Ok(listed);
     }
     let message = format!(

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use tidegate_apply::erasure::request_digest;
 use tidegate_apply::job::ExportStaging;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
@@ -15,6 +14,7 @@ use tidegate_cluster::metadata::{
 use tidegate_engine::VerifyOptions;
 use tidegate_engine::erasure::require_reached;
 use tidegate_engine::export::{Export, ExportPieces};
+use tidegate_engine::input::DigestKeys;
 use tidegate_engine::memory::Demand;
 use tidegate_engine::reader::tickets::version_from;
 use tidegate_rpc::batch::version_message;
@@ -54,14 +54,17 @@ pub(crate) async fn start(
         .coordinator
         .table_named(&asked.table)
         .await?;
-    let identity = format!("{table}/{}", stored::encode(&asked));
-    let fingerprint = if matches!(
+    let identity = Digest::of(format!("{table}/{}", stored::encode(&asked)).as_bytes());
+    let keys = if matches!(
         asked.work,
         Some(Work::Erase(_) | Work::EraseWith(v1::ErasureJob { hide: None, .. }))
     ) {
-        request_digest(&stored_spec(serving, &asked.table).await?, &identity)
+        serving
+            .embedded
+            .table_keys(&stored_spec(serving, &asked.table).await?.spec)
+            .await?
     } else {
-        Digest::of(identity.as_bytes())
+        DigestKeys::default()
     };
     let mut basis = String::new();
     let kind = match &mut asked.work {
@@ -106,14 +109,14 @@ pub(crate) async fn start(
         kind,
         table,
         batch_id: None,
-        fingerprint,
+        fingerprint: keys.stored(identity),
         work: format!("{}{BASIS_SEPARATOR}{basis}", stored::encode(&asked)),
         table_name: asked.table,
         submitted_ms: serving.embedded.options.clock.now_ms(),
         passable: None,
     };
     let job = super::submit(serving, request, None, retried_since).await?;
-    match job.request.fingerprint == fingerprint {
+    match keys.forms(identity).contains(&job.request.fingerprint) {
         true => Ok(job),
         false => Err(invalid(format!("job {id}: the id was used for other work"))),
     }

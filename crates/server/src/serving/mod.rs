@@ -69,6 +69,8 @@ pub(crate) struct Parts {
 pub(crate) struct Listed {
     pub(crate) sources: SourceSet,
     pub(crate) digest: Option<Digest>,
+    /// The keys of its fingerprint, because an entity tag can be a digest of the object.
+    pub(crate) keys: tidegate_engine::input::DigestKeys,
 }
 
 impl Deref for Serving {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, StringArray};
 use tidegate_change::spec::{Mask, ResolvedSpec};
-use tidegate_change::{Digest, Result, Warning, WarningCode};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_delta::TableSchema;
 use tidegate_delta::actions::AddFile;
 use tidegate_expression::{Comparisons, Compiled};
@@ -129,18 +129,6 @@ pub(super) fn checked_masks(work: &VerifyWork) -> Result<Option<Masks>> {
         masks.fingerprint(&work.resolved.spec.name, stored.fingerprint.as_ref())?;
     }
     Ok(masks)
-}
-
-/// The digest of a request, which may have the plain value of a hashed column and so is keyed by the table's secret.
-#[must_use]
-pub fn request_digest(resolved: &ResolvedSpec, request: &str) -> Digest {
-    // Without the secret, a request that has such a value fails before anything is stored.
-    let key = Masks::of(resolved)
-        .ok()
-        .flatten()
-        .and_then(|masks| masks.digest_key());
-    let prefix = key.map(|key| key.to_hex()).unwrap_or_default();
-    Digest::of(format!("{prefix}{request}").as_bytes())
 }
 
 impl Condition {

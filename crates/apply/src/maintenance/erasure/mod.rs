@@ -22,7 +22,7 @@ mod selection;
 pub(crate) mod task;
 mod traces;
 
-pub use self::condition::{RowTest, condition_test, request_digest};
+pub use self::condition::{RowTest, condition_test};
 pub use self::estimate::Estimate;
 pub use self::keys::ErasedKeys;
 pub use self::record::finish;

@@ -78,7 +78,16 @@ impl Embedded {
         request.is_complete = receipt
             .as_ref()
             .is_ok_and(|receipt| require_reached(receipt).is_ok());
-        if lacks_match && !is_repeated {
+        let has_waiting_job = self.member().with_state(|state| {
+            state
+                .jobs
+                .unfinished()
+                .filter(|job| job.request.work.contains(path))
+                .count()
+                > 1
+        });
+        let is_obsolete = request.is_complete && !request.outlives_table && !has_waiting_job;
+        if is_obsolete || (lacks_match && !is_repeated) {
             lake.delete(path).await?;
         } else if request.is_complete || lacks_match {
             request.is_complete = true;

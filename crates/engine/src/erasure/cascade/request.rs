@@ -1,5 +1,7 @@
 //! What a request has selected, stored in the lake. Its condition matches nothing once the rows are erased, but a
 //! repeated cascade and a full refresh must still recognize them.
+//!
+//! Its file is named after a keyed digest of the request, and is deleted once neither of the two needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{self, Erasures, Selection};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Digest, Error, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_delta::TableRoot;
 use tidegate_rpc::v1;
@@ -16,8 +18,9 @@ use tidegate_rpc::v1;
 use super::plan::{self, ROW_ID, Step};
 use super::values::ErasedValues;
 use crate::embedded::Embedded;
-use crate::embedded::erased_keys::directory_of;
+use crate::embedded::erased_keys::requests_of;
 use crate::erasure::Order;
+use crate::input::DigestKeys;
 use crate::reader::Reader;
 
 /// It has only hashes.
@@ -48,10 +51,6 @@ impl Request {
     pub(super) async fn write(&self, lake: &TableRoot, path: &str) -> Result<()> {
         lake.write(path, json!(self).to_string().into_bytes()).await
     }
-}
-
-fn requests_of(table: &str) -> String {
-    format!("{}/requests", directory_of(table))
 }
 
 impl Reader {
@@ -115,21 +114,37 @@ impl Embedded {
             false => ErasedValues::of_keys(work, &order.selection)?,
         };
         let text = json!([id, asked.keys, asked.condition]).to_string();
-        let digest = erasure::request_digest(&work.resolved, &text);
-        let path = format!(
-            "{}/{id}-{}.json",
-            requests_of(table),
-            &digest.to_hex()[..32]
-        );
-        let earlier = Request::read(&self.lake().top(), &path).await?;
-        if let Some(mut earlier) = earlier.filter(|earlier| earlier.started_ms.is_some()) {
+        let digest = Digest::of(text.as_bytes());
+        let digest_keys = self.table_keys(&work.resolved.spec).await?;
+        let lake = self.lake().top();
+        let path_of = |digest: Digest| format!("{}/{id}-{digest}.json", requests_of(table));
+        let mut path = path_of(digest_keys.stored(digest));
+        let mut stored = Vec::new();
+        for form in digest_keys.forms(digest) {
+            if let Some(earlier) = Request::read(&lake, &path_of(form)).await? {
+                path = path_of(form);
+                stored.push(earlier);
+                break;
+            }
+        }
+        if stored.is_empty() && has_condition && !order.selection.has_match {
+            stored = unrecognizable_requests(&lake, table, &id.0, &digest_keys).await?;
+        }
+        stored.retain(|earlier| earlier.started_ms.is_some());
+        for mut earlier in stored {
             if has_condition && !is_keyless {
                 Box::pin(forget_returned_keys(work, &mut earlier)).await?;
             }
             if !request.values.merge(&earlier.values) && request.values.hashes.is_empty() {
                 request.values = earlier.values;
             }
-            request.selections = earlier.selections;
+            for (derived, selection) in earlier.selections {
+                request
+                    .selections
+                    .entry(derived)
+                    .or_default()
+                    .merge(selection);
+            }
             request.started_ms = earlier.started_ms;
             order.requires_match &= earlier.is_complete || !order.cascades;
         }
@@ -197,6 +212,30 @@ impl Embedded {
             None => Ok(()),
         }
     }
+}
+
+/// A table's unfinished requests whose digests have lost their key. Any of them may be the one that is repeated, so the
+/// cascade continues all. Their rows are already erased in this table.
+async fn unrecognizable_requests(
+    lake: &TableRoot,
+    table: &str,
+    id: &str,
+    keys: &DigestKeys,
+) -> Result<Vec<Request>> {
+    let directory = requests_of(table);
+    let prefix = format!("{id}-");
+    let mut found = Vec::new();
+    for file in lake.list(&directory).await? {
+        let name = file.location.filename().unwrap_or_default();
+        let digest = name
+            .strip_prefix(&prefix)
+            .and_then(|rest| Digest::from_hex(rest.strip_suffix(".json")?));
+        if digest.is_some_and(|digest| keys.has_lost_key(digest)) {
+            let request = Request::read(lake, &format!("{directory}/{name}")).await?;
+            found.extend(request.filter(|request| !request.is_complete));
+        }
+    }
+    Ok(found)
 }
 
 /// A key that the table has again belongs to a new record, unless the condition selects it again.

@@ -107,6 +107,8 @@ pub(crate) struct StateHead {
     jobs: Arc<crate::metadata::Jobs>,
     #[serde(default, skip_serializing_if = "crate::metadata::Scrubbing::is_unused")]
     scrubbing: crate::metadata::Scrubbing,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    secret: Option<tidegate_change::Digest>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     turns: Vec<Arc<crate::metadata::Turn>>,
     pub(crate) applied: Option<LogId>,
@@ -134,6 +136,7 @@ impl StateHead {
             absent: state.absent.clone(),
             jobs: Arc::clone(&state.jobs),
             scrubbing: state.scrubbing.clone(),
+            secret: state.secret,
             turns: state.turns.clone(),
             pipelines: without_parts(&state.pipelines),
             applied: from.applied,
@@ -178,6 +181,7 @@ impl StateHead {
             absent: self.absent,
             jobs: self.jobs,
             scrubbing: self.scrubbing,
+            secret: self.secret,
             turns: self.turns,
             pipelines: items.with_parts(self.pipelines),
             tables,

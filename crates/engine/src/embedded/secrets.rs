@@ -1,0 +1,80 @@
+//! Chooses the keys of stored digests: a table's `mask_secret`, or else the secret of the metadata.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use tidegate_apply::Masks;
+use tidegate_change::spec::{Mask, ResolvedSpec};
+use tidegate_change::{Code, Result, TableSpec};
+use tidegate_cluster::format::Feature;
+
+use super::Embedded;
+use crate::input::DigestKeys;
+use crate::reader::resolved_spec;
+
+impl Embedded {
+    /// The keys of digests that belong to no table.
+    ///
+    /// # Errors
+    /// Those of the metadata log.
+    pub async fn metadata_keys(&self) -> Result<DigestKeys> {
+        if !Feature::KEYED_DIGESTS.is_in(self.member().protocol()) {
+            return Ok(DigestKeys::default());
+        }
+        let secret = self.coordinator.secret().await?;
+        Ok(DigestKeys::default().with_secret(&secret.0))
+    }
+
+    /// The keys of a table's digests.
+    ///
+    /// # Errors
+    /// Those of the metadata log.
+    pub async fn table_keys(&self, spec: &TableSpec) -> Result<DigestKeys> {
+        let keys = self.metadata_keys().await?;
+        // Work that needs the secret reports its absence itself.
+        Ok(
+            match spec
+                .mask_secret
+                .as_ref()
+                .and_then(|place| place.read().ok())
+            {
+                Some(secret) if !keys.is_empty() => keys.with_secret(secret.as_bytes()),
+                _ => keys,
+            },
+        )
+    }
+
+    /// The keys of the digests of a table's input; none unless that input has hidden values.
+    ///
+    /// # Errors
+    /// A storage failure, or a missing secret.
+    pub fn input_keys<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<DigestKeys>> {
+        Box::pin(async move {
+            let resolved = self.readable_spec(table).await?;
+            let Some(resolved) = resolved.filter(|resolved| resolved.spec.guards_rejects()) else {
+                return Ok(DigestKeys::default());
+            };
+            Masks::of(&resolved)?;
+            let mut keys = self.table_keys(&resolved.spec).await?;
+            keys.requires_secret = resolved.spec.mask.values().any(|mask| *mask == Mask::Hash);
+            Ok(keys)
+        })
+    }
+
+    /// None if the log is invalid. The batch then fails too, and quarantines the table.
+    async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
+        let is_outage = |code| matches!(code, Code::Io | Code::Unavailable | Code::TimedOut);
+        let snapshot = match self.coordinator.known_snapshot(table).await {
+            // Stale metadata can name a version that has expired.
+            Err(error) if !is_outage(error.code()) => {
+                let log = self.reader().log(table)?;
+                log.snapshot(None).await.map(Arc::new)
+            }
+            snapshot => snapshot,
+        };
+        match snapshot.and_then(|snapshot| resolved_spec(table, &snapshot)) {
+            Err(error) if is_outage(error.code()) => Err(error),
+            resolved => Ok(resolved.ok()),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Keys the digest of an input or a request, so that its stored form cannot confirm a guess of a value in it. Pure.
+//!
+//! A keyed digest is [`MAGIC`], four bytes that identify the key, and 22 bytes of keyed BLAKE3 over the plain digest.
+
+use std::fmt;
+
+use tidegate_change::Digest;
+
+const MAGIC: &[u8] = b"keyed1";
+/// The length of the magic and the key's id.
+const TAG_BYTES: usize = MAGIC.len() + 4;
+
+/// The keys that stored digests may have. The first one keys new digests; without any, they stay plain.
+#[derive(Clone, Default)]
+pub struct DigestKeys {
+    keys: Vec<[u8; 32]>,
+    /// Whether the table cannot be written without its own secret, so that an unknown key is a mistake and not a loss.
+    pub(crate) requires_secret: bool,
+}
+
+impl fmt::Debug for DigestKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DigestKeys").finish_non_exhaustive()
+    }
+}
+
+fn tag(key: &[u8; 32]) -> Vec<u8> {
+    [
+        MAGIC,
+        &blake3::keyed_hash(key, b"id").as_bytes()[..TAG_BYTES - MAGIC.len()],
+    ]
+    .concat()
+}
+
+fn keyed(key: &[u8; 32], plain: Digest) -> Digest {
+    let mut bytes = *blake3::keyed_hash(key, &plain.0).as_bytes();
+    bytes[..TAG_BYTES].copy_from_slice(&tag(key));
+    Digest(bytes)
+}
+
+impl DigestKeys {
+    /// The start of every keyed digest in hexadecimal.
+    pub const HEX_PREFIX: &'static str = "6b6579656431";
+
+    /// Makes a secret the one for new digests.
+    pub(crate) fn with_secret(mut self, secret: &[u8]) -> Self {
+        self.keys
+            .insert(0, blake3::derive_key("tidegate stored digests 1", secret));
+        self
+    }
+
+    /// Whether digests stay plain.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// The form in which a digest is stored now.
+    #[must_use]
+    pub fn stored(&self, plain: Digest) -> Digest {
+        self.keys.first().map_or(plain, |key| keyed(key, plain))
+    }
+
+    /// All forms in which it may have been stored, from the current one to the plain one of earlier releases.
+    #[must_use]
+    pub fn forms(&self, plain: Digest) -> Vec<Digest> {
+        self.keys
+            .iter()
+            .map(|key| keyed(key, plain))
+            .chain([plain])
+            .collect()
+    }
+
+    /// Whether a stored digest cannot be compared, because its key was lost with the data directory.
+    #[must_use]
+    pub fn has_lost_key(&self, stored: Digest) -> bool {
+        !self.requires_secret
+            && stored.0.starts_with(MAGIC)
+            && !self.keys.iter().any(|key| stored.0.starts_with(&tag(key)))
+    }
+
+    /// The name to store for an upload that is named after its digest: by the node for a stream of rows, or by the
+    /// Python client for rows without a batch id.
+    pub(crate) fn upload_name(&self, name: &str, has_batch_id: bool) -> Option<String> {
+        let (prefix, digits, suffix) = match name.split_once('-')? {
+            ("stream", _) => ("stream-", 16, ""),
+            ("rows", _) if !has_batch_id => ("rows-", 32, ".parquet"),
+            _ => return None,
+        };
+        let digest = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
+        let is_digest =
+            digest.len() == digits && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let hex = keyed(self.keys.first()?, Digest::of(name.as_bytes())).to_hex();
+        is_digest.then(|| format!("{prefix}{}{suffix}", &hex[hex.len() - digits..]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_forms_are_recognized_and_a_lost_key_is_detected() {
+        let plain = Digest::of(b"events");
+        let first = DigestKeys::default().with_secret(b"first");
+        let stored = first.stored(plain);
+        assert!(stored.to_hex().starts_with(DigestKeys::HEX_PREFIX));
+        let both = first.with_secret(b"second");
+        assert_eq!(both.forms(plain), [both.stored(plain), stored, plain]);
+        assert!(!both.has_lost_key(stored));
+        let other = DigestKeys::default().with_secret(b"other");
+        assert!(other.has_lost_key(stored) && !other.has_lost_key(plain));
+    }
+}
