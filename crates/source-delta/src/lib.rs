@@ -90,6 +90,7 @@ impl Source for DeltaSource {
 
     fn run(&self, mut session: Session) -> BoxFuture<'_, (Session, Result<()>)> {
         Box::pin(async move {
+            session.set_origin_from_locations();
             let outcome = run(&mut session, &self.0).await;
             (session, outcome)
         })

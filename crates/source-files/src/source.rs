@@ -43,6 +43,7 @@ impl Source for FileSource {
 
     fn run(&self, mut session: Session) -> BoxFuture<'_, (Session, Result<()>)> {
         Box::pin(async move {
+            session.set_origin_from_locations();
             let outcome = crate::run(&mut session, &self.0).await;
             (session, outcome)
         })

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_change::spec::SourceFormat;
+use tidegate_engine::embedded::origin::SourceOrigin;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{Checkpoint, Progress};
 use tidegate_stream::host::Host;
@@ -50,7 +51,21 @@ impl KafkaSource {
         Kafka::connect(&session.host, &session.spec, &self.spec)
     }
 
+    /// Two connectors can give their tables the same names, so only the same topic is the same source.
+    fn origin(&self) -> SourceOrigin {
+        let mut origin = SourceOrigin::default();
+        for broker in &self.spec.brokers {
+            origin.add_shared(&format!("kafka broker {broker}"));
+            for topic in &self.spec.topics {
+                origin.add_shared(&format!("kafka topic {topic}"));
+                origin.add_unique(&format!("kafka {broker} {topic}"));
+            }
+        }
+        origin
+    }
+
     async fn follow(&self, session: &mut Session) -> Result<()> {
+        session.set_origin(self.origin());
         let kafka = self.connect(session)?;
         Box::pin(log::run(session, &kafka)).await
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, AsArray, StructArray};
 use arrow::buffer::NullBuffer;
-use arrow::datatypes::TimestampMicrosecondType;
+use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
@@ -18,7 +18,7 @@ use tidegate_merge::EventKind;
 use super::classify::Classified;
 use super::spec::ReadSpec;
 use crate::events::event_part::EventPart;
-use crate::table::erased::hash::ErasedHash;
+use crate::table::erased::hash::{ErasedHash, KeyHasher};
 use crate::table::erased::records::{RecordKeys, former_names};
 use crate::table::erased::{self, Entry, Ledger, aliases};
 use crate::table::progress::{sequence_from_json, sequence_to_json};
@@ -53,6 +53,22 @@ fn judge(entry: &Entry, kind: EventKind, is_snapshot: bool, is_newer: bool) -> V
 
 /// Whether a mirror's database committed a change before the erasure, which the mirror had not read by then.
 fn was_committed_before(entry: &Entry, batch: &SourceBatch, row: usize) -> bool {
+    let member = |name: &str| {
+        let values = batch
+            .position
+            .as_ref()?
+            .as_struct_opt()?
+            .column_by_name(name)?;
+        Some(values.as_primitive_opt::<Int64Type>()?.value(row))
+    };
+    if let Some(end) = entry.log_end
+        && let Some((epoch, position)) = member("epoch").zip(member("lsn"))
+        && epoch <= end.epoch
+        && position < end.position
+    {
+        return true;
+    }
+    // A standby may not have received the change by then.
     let times = batch
         .commit_times
         .as_ref()
@@ -106,7 +122,7 @@ impl LedgerChanges {
 /// The filter of one round of reading.
 pub(super) struct ErasedKeys {
     ledger: Arc<Ledger>,
-    records: RecordKeys,
+    records: Vec<RecordKeys>,
     is_snapshot: bool,
     /// Whether any event can be newer than an erasure.
     is_ordered: bool,
@@ -138,7 +154,10 @@ impl ErasedKeys {
         Ok(Some(Self {
             row_id: aliases::row_id_position(&spec.resolved, layout),
             alias_columns,
-            records: RecordKeys::new(&spec.resolved, layout, ledger.hasher)?,
+            records: ledger
+                .hashers()
+                .map(|hasher| RecordKeys::new(&spec.resolved, layout, *hasher))
+                .collect::<Result<_>>()?,
             ledger: Arc::clone(ledger),
             is_snapshot: spec.snapshot.is_some(),
             is_ordered: mode == TableMode::Snapshot
@@ -164,7 +183,15 @@ impl ErasedKeys {
         if part.len() == 0 {
             return Ok(part);
         }
-        let identities = self.identities(&part, batch, classified)?;
+        let mut identities = self
+            .ledger
+            .hashers()
+            .map(|hasher| hasher.hashes(&part.keys))
+            .collect::<Result<Vec<_>>>()?;
+        let key_count = identities.len();
+        for hasher in self.ledger.hashers() {
+            identities.extend(self.aliases(hasher, &part, batch, classified)?);
+        }
         let mut kept = Vec::with_capacity(part.len());
         let mut in_source = 0;
         'events: for event in 0..part.len() {
@@ -173,7 +200,7 @@ impl ErasedKeys {
             let count = if kind == EventKind::Upsert {
                 identities.len()
             } else {
-                1
+                key_count
             };
             let mut returned = Vec::new();
             for hash in identities[..count]
@@ -231,15 +258,15 @@ impl ErasedKeys {
         }
     }
 
-    /// The hashes of the events' keys, and then those of each kind of alias.
-    fn identities(
+    /// The hashes of the events' aliases, for each kind.
+    fn aliases(
         &self,
+        hasher: &KeyHasher,
         part: &EventPart,
         batch: &SourceBatch,
         classified: &Classified,
     ) -> Result<Vec<Vec<Option<ErasedHash>>>> {
-        let hasher = &self.ledger.hasher;
-        let mut identities = vec![hasher.hashes(&part.keys)?];
+        let mut identities = Vec::new();
         let Some(position) = self.row_id else {
             return Ok(identities);
         };
@@ -262,8 +289,11 @@ impl ErasedKeys {
 
     fn filter_rejects(&self, classified: &mut Classified) -> Result<()> {
         for mut event in std::mem::take(&mut classified.rejects) {
-            let mut hashes = self.records.of(&event.raw)?;
-            hashes.extend(self.ledger.hasher.of_record(&event.raw));
+            let mut hashes = Vec::new();
+            for (records, hasher) in self.records.iter().zip(self.ledger.hashers()) {
+                hashes.extend(records.of(&event.raw)?);
+                hashes.extend(hasher.of_record(&event.raw));
+            }
             if hashes.iter().any(|hash| self.is_erased(Some(*hash))) {
                 classified.ignored += 1;
                 continue;
@@ -282,16 +312,17 @@ impl ErasedKeys {
 
     /// A key change from an erased key is an insert, so that the journal does not store that key.
     fn without_erased(&self, old: StructArray) -> Result<StructArray> {
-        let hashes = self
-            .ledger
-            .hasher
-            .hashes(old.columns())?
-            .into_iter()
-            .enumerate();
-        let valid = NullBuffer::from_iter(
-            hashes.map(|(row, hash)| old.is_valid(row) && !self.is_erased(hash)),
-        );
+        let mut valid = Vec::from_iter((0..old.len()).map(|row| old.is_valid(row)));
+        for hasher in self.ledger.hashers() {
+            for (is_valid, hash) in valid.iter_mut().zip(hasher.hashes(old.columns())?) {
+                *is_valid &= !self.is_erased(hash);
+            }
+        }
         let (fields, columns, _) = old.into_parts();
-        Ok(StructArray::new(fields, columns, Some(valid)))
+        Ok(StructArray::new(
+            fields,
+            columns,
+            Some(NullBuffer::from(valid)),
+        ))
     }
 }

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use tidegate_apply::InheritedKeys;
-use tidegate_apply::erasure::{DOMAIN, Erasures};
+use tidegate_apply::erasure::Erasures;
 use tidegate_change::{AttemptId, Result};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
@@ -34,7 +34,7 @@ impl Coordinator {
         })
     }
 
-    /// Gives a table the erased keys of another. Returns false if it already has rows or other erased keys.
+    /// Gives a table the erased keys of another. Returns false if it already has rows.
     ///
     /// # Errors
     /// Those of any commit.
@@ -47,10 +47,10 @@ impl Coordinator {
             let (id, _) = self.table_named(name).await?;
             let one_try = || async {
                 let (table, snapshot) = self.writable_head(&id, name).await?;
-                if snapshot.domains.contains_key(DOMAIN) || !snapshot.files.is_empty() {
+                if !snapshot.files.is_empty() {
                     return Ok(Some(keys.are_in(&Erasures::of(&snapshot)?)));
                 }
-                let write = |attempt| self.with_keys(Vec::new(), Some(keys), &table, attempt);
+                let write = |attempt| self.key_actions(keys, &table, Some(&*snapshot), attempt);
                 let version = self
                     .commit_schema_with(&id, &table, OPERATION, write)
                     .await?;
@@ -69,10 +69,23 @@ impl Coordinator {
         attempt: AttemptId,
     ) -> Result<Vec<Action>> {
         if let Some(keys) = keys {
-            Feature::TARGETED_ERASURES.require(self.parts.consensus.known_state().protocol)?;
-            actions.push(keys.write(self.log(table)?.root(), attempt).await?);
-            actions.push(format::declare_erasures());
+            actions.extend(self.key_actions(keys, table, None, attempt).await?);
         }
+        Ok(actions)
+    }
+
+    async fn key_actions(
+        &self,
+        keys: &InheritedKeys,
+        table: &TableState,
+        snapshot: Option<&TableSnapshot>,
+        attempt: AttemptId,
+    ) -> Result<Vec<Action>> {
+        Feature::TARGETED_ERASURES.require(self.parts.consensus.known_state().protocol)?;
+        let mut actions = keys
+            .write(self.log(table)?.root(), snapshot, attempt)
+            .await?;
+        actions.push(format::declare_erasures());
         Ok(actions)
     }
 }

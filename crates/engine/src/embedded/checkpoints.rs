@@ -42,6 +42,12 @@ pub type MirrorProbe = for<'a> fn(
 pub struct MirrorState {
     /// The database's current time; none if it is unreachable.
     pub time_micros: Option<i64>,
+    /// The end of its log, if the mirror reads one.
+    pub position: Option<i64>,
+    /// Whether a pipeline reads that log, and so may have a backlog.
+    pub reads_log: bool,
+    /// Whether the table is being copied, or has stopped following its source.
+    pub lacks_rows: bool,
     /// The values of rows at which its reads resume, as text.
     pub cursors: BTreeSet<String>,
 }

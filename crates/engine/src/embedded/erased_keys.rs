@@ -1,23 +1,80 @@
 //! Keeps the erased keys of a dropped table for the next table of its name, so that a full refresh omits them.
+//! Passes erased keys on to a new target of the same source.
+
+use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_apply::InheritedKeys;
 use tidegate_apply::erasure::Erasures;
-use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::coordinator::changes_key;
 use tidegate_cluster::format::Feature;
 
 use super::Embedded;
+use super::origin::{Relation, SourcedTable};
 use crate::lineage::Lineage;
 use crate::reader::resolved_spec;
 
+/// Has a file for each erased table that a pipeline fills, with its source. It outlives the table and the pipeline.
+const SOURCES_DIRECTORY: &str = ".erased/.sources";
+
 #[derive(Serialize, Deserialize)]
-struct DroppedTable {
+struct FormerTable {
     spec: ResolvedSpec,
     keys: InheritedKeys,
+    /// Whether a query computed its rows.
+    #[serde(default)]
+    is_transformed: bool,
+}
+
+impl FormerTable {
+    /// Whether its hashes and sequences identify the same rows in another target of its source.
+    fn fits(&self, new: &ResolvedSpec, is_transformed: bool) -> Result<bool> {
+        let before = &self.spec.spec;
+        let after = &new.spec;
+        let key_form = |resolved: &ResolvedSpec, key: &String| {
+            let field = resolved
+                .spec
+                .source
+                .columns
+                .iter()
+                .find(|(_, column)| *column == key);
+            let secret = resolved
+                .masks()
+                .contains_key(&key.to_lowercase())
+                .then(|| resolved.spec.mask_secret.clone());
+            (field.map(|(field, _)| field.clone()), secret)
+        };
+        let has_same_key = !changes_key(&self.spec, after)?
+            && after
+                .keys
+                .iter()
+                .all(|key| key_form(&self.spec, key) == key_form(new, key));
+        let is_computed = self.is_transformed || is_transformed;
+        let row_form = |spec: &TableSpec| {
+            json!([
+                spec.mask,
+                spec.mask_secret,
+                spec.column_list,
+                spec.except_column_list,
+                spec.source.columns
+            ])
+        };
+        let has_own_key = after.keys.last().is_some_and(|key| key != "_row_id");
+        let has_same_rows = !is_computed && row_form(before) == row_form(after);
+        // Only a mirror's transform is sure to keep the key.
+        let has_same_events = match after.source.format {
+            SourceFormat::Postgres => !after.keys.is_empty(),
+            _ => !is_computed && before.sequence_by == after.sequence_by,
+        };
+        Ok(before.source.format == after.source.format
+            && has_same_key
+            && has_same_events
+            && (has_own_key || has_same_rows))
+    }
 }
 
 /// The directory in the lake for what outlives a table of its erasures. No table can have a hidden location.
@@ -76,18 +133,112 @@ impl Embedded {
         Ok(())
     }
 
-    async fn reloadable_keys(&self, table: &str) -> Result<Option<DroppedTable>> {
+    async fn reloadable_keys(&self, table: &str) -> Result<Option<FormerTable>> {
         let (_, state) = self.coordinator.table_named(table).await?;
         let reader = self.current_reader().await?;
         let snapshot = reader.snapshot(table, None).await?;
-        let has_flow = Lineage::of(&snapshot)?
+        let lineage = Lineage::of(&snapshot)?;
+        let has_flow = lineage
+            .as_ref()
             .is_some_and(|lineage| lineage.has_other_inputs && lineage.refresh.is_none());
         if state.offsets.is_empty() && !has_flow && Erasures::of(&snapshot)?.hash_id.is_none() {
             return Ok(None);
         }
         let spec = resolved_spec(table, &snapshot)?;
         let keys = InheritedKeys::read(&reader.root(table)?, &snapshot).await?;
-        Ok(keys.map(|keys| DroppedTable { spec, keys }))
+        Ok(keys.map(|mut keys| {
+            if spec.spec.source.format == SourceFormat::Postgres {
+                keys.forget_sequences();
+            }
+            FormerTable {
+                spec,
+                keys,
+                is_transformed: lineage.is_some(),
+            }
+        }))
+    }
+
+    async fn read_saved<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
+        let bytes = self.lake().top().read_if_there(path).await?;
+        let parsed = bytes
+            .map(|bytes| serde_json::from_slice(&bytes))
+            .transpose();
+        parsed.map_err(|e| {
+            Error::corrupt(format!("{path}: invalid record of an erasure")).with_source(e)
+        })
+    }
+
+    /// Records where an erased table gets its rows, for the targets that are added later.
+    pub(crate) async fn save_sources(&self, table: &str, sources: &[SourcedTable]) -> Result<()> {
+        let path = format!("{SOURCES_DIRECTORY}/{table}.json");
+        let bytes = json!(sources).to_string().into_bytes();
+        self.lake().top().write(&path, bytes).await
+    }
+
+    /// The tables of other pipelines that may have the same source as a target. Earlier releases did not record theirs.
+    ///
+    /// # Errors
+    /// `CORRUPT` for an invalid checkpoint.
+    pub fn related_targets(&self, target: &SourcedTable) -> Result<Vec<SourcedTable>> {
+        match self.options.checkpoint_reader {
+            Some(read) => target.in_other_pipelines(&self.member().state(), read),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Gives a new target the keys that were erased in the targets of the same source: the recorded ones, and `known`.
+    /// Returns the tables whose keys it cannot take over.
+    ///
+    /// # Errors
+    /// Storage failures, and those of a commit.
+    pub fn inherit_from_source<'a>(
+        &'a self,
+        target: &'a SourcedTable,
+        is_transformed: bool,
+        mut known: Vec<SourcedTable>,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            for file in self.lake().top().list(SOURCES_DIRECTORY).await? {
+                let path = format!(
+                    "{SOURCES_DIRECTORY}/{}",
+                    file.location.filename().unwrap_or_default()
+                );
+                known.extend(
+                    self.read_saved::<Vec<SourcedTable>>(&path)
+                        .await?
+                        .unwrap_or_default(),
+                );
+            }
+            let mut is_same_source = BTreeMap::<String, bool>::new();
+            for other in known {
+                if let Some(relation) = target.relation(&other) {
+                    *is_same_source.entry(other.table).or_default() |= relation == Relation::Same;
+                }
+            }
+            let table = target.table.as_str();
+            let mut missed = Vec::new();
+            for (other, is_same) in is_same_source {
+                let former = match self.reloadable_keys(&other).await {
+                    Err(error) if error.code() == Code::TableNotFound => {
+                        self.read_saved(&path_of(&other)).await?
+                    }
+                    former => former?,
+                };
+                let Some(former) = former else {
+                    continue;
+                };
+                let resolved = resolved_spec(table, &*self.coordinator.snapshot(table).await?)?;
+                let is_possible = is_same
+                    && Feature::TARGETED_ERASURES.is_in(self.member().protocol())
+                    && former.fits(&resolved, is_transformed)?;
+                if is_possible && self.coordinator.inherit_keys(table, &former.keys).await? {
+                    self.after_commit(table).await;
+                } else {
+                    missed.push(other);
+                }
+            }
+            Ok(missed)
+        })
     }
 
     /// Creates a table with the erased keys that were saved under its name.
@@ -98,12 +249,9 @@ impl Embedded {
     ) -> Result<TableVersion> {
         spec.validate()?;
         let name = spec.name.clone();
-        let path = path_of(&name);
-        let Some(bytes) = self.lake().top().read_if_there(&path).await? else {
+        let Some(dropped) = self.read_saved::<FormerTable>(&path_of(&name)).await? else {
             return self.coordinator.create(spec, location).await;
         };
-        let dropped: DroppedTable = serde_json::from_slice(&bytes)
-            .map_err(|e| Error::corrupt(format!("{path}: invalid erased keys")).with_source(e))?;
         if !changes_key(&dropped.spec, &spec)? {
             return self
                 .coordinator
@@ -119,7 +267,7 @@ impl Embedded {
     }
 
     /// Makes the empty table `to` drop the rows that were erased in `from`. Returns false if that is impossible, because
-    /// it has another key, rows, or erased keys of its own.
+    /// it has another key, or rows.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, and those of a commit.

@@ -6,6 +6,7 @@ pub(crate) mod columns;
 mod entrance;
 pub(crate) mod erased_keys;
 pub(crate) mod host_node;
+pub mod origin;
 pub(crate) mod recovery;
 mod replay;
 mod retry;

@@ -13,6 +13,7 @@ use super::downstream::Downstream;
 use crate::cascaded::Cascaded;
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::CheckpointReader;
+use crate::embedded::origin::{Relation, SourceOrigin, SourcedTable};
 
 /// A table that is filled from the erased one, or from the same source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -24,6 +25,9 @@ pub(super) struct Consumer {
     pub next_version: Option<u64>,
     /// Whether it needs a version that the erasure deletes.
     pub is_behind: bool,
+    /// Whether its source may be a replica of this table's, or an unrelated clone. A cascade leaves it alone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_uncertain: bool,
     #[serde(skip)]
     pub is_running: bool,
 }
@@ -85,6 +89,7 @@ impl Pipelines {
                     pipeline: Some(pipeline.to_owned()),
                     next_version: Some(next),
                     is_behind: record.is_some() && next < needed,
+                    is_uncertain: false,
                     is_running: record
                         .is_some_and(|record| record.definition.is_some() && !record.is_paused),
                 });
@@ -107,7 +112,7 @@ impl Pipelines {
     }
 
     /// The other tables that a table's pipelines fill from its sources, such as a mirror's history table, or have filled
-    /// under another name of a source.
+    /// under another name of a source. Then those that other pipelines fill from the same source tables.
     pub(super) fn of_same_source(&self, table: &str) -> Result<Vec<Consumer>> {
         let mut found = Vec::new();
         for (pipeline, record) in &self.state.pipelines {
@@ -143,6 +148,42 @@ impl Pipelines {
                 pipeline: Some(pipeline.clone()),
                 ..Consumer::default()
             }));
+            let target = SourcedTable {
+                table: table.to_owned(),
+                pipeline: pipeline.clone(),
+                origin: SourceOrigin::of(record)?,
+                sources: related.sources,
+            };
+            for other in target.in_other_pipelines(&self.state, self.read_checkpoint)? {
+                if let Some(relation) = target.relation(&other)
+                    && found
+                        .iter()
+                        .all(|known: &Consumer| known.table != other.table)
+                {
+                    found.push(Consumer {
+                        table: other.table,
+                        pipeline: Some(other.pipeline),
+                        is_uncertain: relation == Relation::PossiblySame,
+                        ..Consumer::default()
+                    });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// What each of its pipelines fills a table from.
+    pub(super) fn sources_of(&self, table: &str) -> Result<Vec<SourcedTable>> {
+        let mut found = Vec::new();
+        for (pipeline, record) in &self.state.pipelines {
+            if let Some(inputs) = (self.read_checkpoint)(record, table)? {
+                found.push(SourcedTable {
+                    table: table.to_owned(),
+                    pipeline: pipeline.clone(),
+                    origin: SourceOrigin::of(record)?,
+                    sources: inputs.sources,
+                });
+            }
         }
         Ok(found)
     }

@@ -20,7 +20,7 @@ const VIEW_PREFIX: &str = "_views.";
 pub(super) enum Link {
     /// It has read the other, and is known to copy these columns.
     Reads(Copies),
-    /// One pipeline fills both from the same source table.
+    /// Both are filled from the same source table.
     SameSource,
     /// Only its replaced rows came from the other.
     Former,
@@ -141,7 +141,10 @@ fn add_links(
     root_id: &str,
 ) -> Result<()> {
     for sibling in pipelines.of_same_source(root)? {
-        if let Some(table) = tables.get_mut(&sibling.table) {
+        if let Some(table) = tables
+            .get_mut(&sibling.table)
+            .filter(|_| !sibling.is_uncertain)
+        {
             table.links.push((root.to_owned(), Link::SameSource));
         }
     }

@@ -15,16 +15,36 @@ impl Embedded {
         &self,
         table: &str,
         spec: &TableSpec,
+        names_keys: bool,
         selection: &mut Selection,
         receipt: &mut Receipt,
     ) -> Result<()> {
-        if spec.source.format != SourceFormat::Postgres || selection.has_no_hashes() {
+        if spec.source.format != SourceFormat::Postgres {
             return Ok(());
         }
         let mirror = match self.options.mirror_probe {
             Some(probe) => probe(&self.member().state(), self.directory(), table).await?,
             None => MirrorState::default(),
         };
+        if mirror.lacks_rows && !names_keys {
+            let message = "the mirror is copying this table or has stopped, so more rows that match may still arrive; \
+                repeat the erasure when it has caught up";
+            receipt
+                .warnings
+                .push(Warning::new(WarningCode::ErasureIncomplete, message));
+        }
+        if selection.has_no_hashes() {
+            return Ok(());
+        }
+        if mirror.reads_log && mirror.position.is_none() && !selection.blocks {
+            let message = "failed to read the position of the database, so only this node's clock identifies the changes \
+                that the mirror has yet to read; erase the keys again when it is reachable, or use --block";
+            receipt
+                .warnings
+                .push(Warning::new(WarningCode::ErasureIncomplete, message));
+        }
+        selection.source_position = mirror.position;
+        receipt.source_position = mirror.position;
         receipt.clock = Some(if mirror.time_micros.is_some() {
             "database"
         } else {

@@ -1,7 +1,8 @@
 //! Erases keys from a table and from the nodes, and proves it.
 //!
 //! This selects the keys and drives the coordinator's steps, of which `history` has the later ones. `consumers` finds who
-//! reads the table, `mirror` and `staged` deal with its writers, and `report` has the results. `hide` removes columns
+//! reads the table, `mirror` and `staged` deal with its writers, and `report` has the results, with what `remains`.
+//! `hide` removes columns
 //! instead of keys. `cascade` continues in the tables that are `downstream`.
 
 mod cascade;
@@ -10,6 +11,7 @@ mod downstream;
 mod hide;
 mod history;
 mod mirror;
+mod remains;
 mod report;
 mod staged;
 
@@ -349,10 +351,24 @@ impl Embedded {
             let work = self.in_order(table, Passage::None, latest).await?;
             let mut receipt = Receipt::new(table, order);
             receipt.started_ms = Some(self.options.clock.now_ms());
-            self.consult_mirror(table, &work.resolved.spec, &mut selection, &mut receipt)
-                .await?;
+            self.consult_mirror(
+                table,
+                &work.resolved.spec,
+                order.names_keys,
+                &mut selection,
+                &mut receipt,
+            )
+            .await?;
             let mut estimate = self.estimate(table, &work, &selection).await?;
             order.check_match(table, &estimate)?;
+
+            let sources = self.pipelines()?.sources_of(table)?;
+            if !sources.is_empty() && !selection.has_no_hashes() {
+                self.save_sources(table, &sources).await?;
+            }
+            receipt
+                .remains
+                .note_erasure(order, &work.resolved.spec, !sources.is_empty());
 
             let is_unfinished = Erasures::of(&work.snapshot)?.unfinished.is_some();
             let is_removed = estimate.is_recorded && estimate.rewritten.files_rewritten == 0;

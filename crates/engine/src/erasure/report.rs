@@ -14,6 +14,7 @@ use tidegate_delta::{TableRoot, names};
 
 use super::Order;
 use super::consumers::Consumer;
+use super::remains::Remains;
 
 /// Most hashes in a result. The stored receipt has all of them.
 const HASHES_LISTED: usize = 100;
@@ -120,6 +121,9 @@ pub(super) struct Receipt {
     /// For a mirror: whose clock dates the erasure.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock: Option<&'static str>,
+    /// And the end of its database's log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_position: Option<i64>,
     #[serde(skip)]
     pub started_ms: Option<i64>,
     pub oldest_version: u64,
@@ -132,6 +136,8 @@ pub(super) struct Receipt {
     /// The source locations with directories that were not searched for staged files.
     pub sources_partly_searched: BTreeSet<String>,
     pub downstream: Vec<Consumer>,
+    #[serde(flatten)]
+    pub remains: Remains,
     pub warnings: Vec<Warning>,
     /// Where it is stored; none if the erasure neither found nor recorded anything.
     receipt: Option<String>,
@@ -144,6 +150,7 @@ impl Receipt {
             requested_by: order.requested_by.clone(),
             blocked: order.selection.blocks,
             matched: true,
+            remains: Remains::new(),
             ..Self::default()
         }
     }
@@ -166,6 +173,7 @@ impl Receipt {
 
     pub(super) fn note_rewritten(&mut self, rewritten: Rewritten, spec: &TableSpec) {
         self.rewritten = rewritten;
+        self.remains.note_source(spec);
         if rewritten.rows_deleted > 0 && spec.source.format == SourceFormat::Postgres {
             let message = match spec.keeps_history() || spec.is_soft_delete() {
                 true => {
@@ -184,6 +192,14 @@ impl Receipt {
         let mut time = Vec::new();
         write_timestamp(now_ms.saturating_mul(1_000), true, &mut time);
         self.finished_at = String::from_utf8_lossy(&time).into_owned();
+        for other in self.downstream.iter().filter(|other| other.is_uncertain) {
+            let message = format!(
+                "table {} may be filled from the same source, or from its replica; if so, run this command for it too",
+                other.table
+            );
+            self.warnings
+                .push(Warning::new(WarningCode::ErasureIncomplete, message));
+        }
         // A step that ran twice has warned twice.
         let warnings = std::mem::take(&mut self.warnings);
         add_warnings(&mut self.warnings, warnings);

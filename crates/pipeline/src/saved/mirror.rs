@@ -12,6 +12,7 @@ use tidegate_cluster::metadata::{PipelineRecord, State};
 use tidegate_engine::embedded::checkpoints::MirrorState;
 use tidegate_engine::runtime::within;
 use tidegate_source_database::DatabaseSpec;
+use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 
 use super::local::local_definition;
 use super::table_inputs;
@@ -38,8 +39,25 @@ pub fn probe_mirror<'a>(
                 continue;
             }
             add_cursors(record, table, &mut mirror.cursors)?;
-            match within(DATABASE_TIMEOUT, Box::pin(read_time(data, name, record))).await {
-                Some(Ok(time)) => mirror.time_micros = mirror.time_micros.max(Some(time)),
+            let checkpoint = spec::empty_checkpoint().with_record(record)?;
+            mirror.reads_log |= DatabaseSpec::reads_log(&checkpoint);
+            mirror.lacks_rows |= checkpoint.states.iter().any(|(member, source)| {
+                split_member(member).0 == table
+                    && matches!(
+                        source.kind,
+                        StateKind::Copying | StateKind::NotFollowed | StateKind::Failed
+                    )
+            });
+            match within(
+                DATABASE_TIMEOUT,
+                Box::pin(ask_database(data, name, record, &checkpoint)),
+            )
+            .await
+            {
+                Some(Ok((time, position))) => {
+                    mirror.time_micros = mirror.time_micros.max(Some(time));
+                    mirror.position = mirror.position.max(position);
+                }
                 Some(Err(error)) => {
                     tracing::info!(table, %error, "failed to read the database's clock");
                 }
@@ -50,7 +68,12 @@ pub fn probe_mirror<'a>(
     })
 }
 
-async fn read_time(data: &Path, name: &str, record: &PipelineRecord) -> Result<i64> {
+async fn ask_database(
+    data: &Path,
+    name: &str,
+    record: &PipelineRecord,
+    checkpoint: &Checkpoint,
+) -> Result<(i64, Option<i64>)> {
     let spec = match &record.definition {
         Some(text) => spec::parse(text)?,
         None => spec::parse(&local_definition(data, name)?.to_string())?,
@@ -58,7 +81,7 @@ async fn read_time(data: &Path, name: &str, record: &PipelineRecord) -> Result<i
     let source = spec.section::<DatabaseSpec>();
     source
         .ok_or_else(|| Error::new(Code::Unsupported, "the source is not a database"))?
-        .current_time()
+        .time_and_position(checkpoint)
         .await
 }
 

@@ -1,19 +1,42 @@
-//! The clock by which a database dates its commits.
+//! The time and the position by which a database orders its commits.
 
 use tidegate_change::Result;
+use tidegate_stream::checkpoint::Checkpoint;
 
+use crate::progress::HasDatabase;
 use crate::rows::Reader;
 use crate::spec::DatabaseSpec;
 
 impl DatabaseSpec {
-    /// The database's time, in microseconds since the Unix epoch.
+    /// Whether a pipeline has started to read a database's log.
+    #[must_use]
+    pub fn reads_log(checkpoint: &Checkpoint) -> bool {
+        let database = checkpoint.database();
+        database
+            .postgres
+            .position
+            .or(database.mysql.position)
+            .is_some()
+    }
+
+    /// The database's time in microseconds since the Unix epoch, and the end of its log if the pipeline reads that.
     ///
     /// # Errors
     /// Those of the connection.
-    pub async fn current_time(&self) -> Result<i64> {
+    pub async fn time_and_position(&self, checkpoint: &Checkpoint) -> Result<(i64, Option<i64>)> {
         let mut reader = Box::pin(Reader::open(&self.address()?)).await?;
         let clock = Box::pin(reader.clock()).await;
+        let reached = checkpoint
+            .database()
+            .mysql
+            .position
+            .map(|position| position.0);
+        let position = if Self::reads_log(checkpoint) {
+            Some(Box::pin(reader.position(false, reached)).await)
+        } else {
+            None
+        };
         reader.close().await;
-        Ok(clock?.now)
+        Ok((clock?.now, position.transpose()?))
     }
 }

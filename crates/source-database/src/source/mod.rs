@@ -1,7 +1,8 @@
 //! A database behind the interface of a source.
 //!
-//! `release` removes a replication slot.
+//! `origin` identifies the database, and `release` removes a replication slot.
 
+mod origin;
 mod release;
 
 use futures::future::BoxFuture;
@@ -132,6 +133,8 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
     if address.dialect == Dialect::Mysql {
         Box::pin(mysql::check_login(session, &address)).await?;
     }
+    let origin = session.options.stop.guard(origin::read(&address)).await?;
+    session.set_origin(origin);
     for table in session.refresh().await? {
         session.checkpoint.database_mut().reset(Some(&table));
     }

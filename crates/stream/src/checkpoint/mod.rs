@@ -14,6 +14,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Digest, LastingWarnings, SharedMap, TableVersion};
 use tidegate_cluster::metadata::TableId;
+use tidegate_engine::embedded::origin::SourceOrigin;
 
 pub use progress::{BySource, Progress, RetainedLog, StoredFields};
 pub use states::{SourceState, StateKind};
@@ -30,6 +31,9 @@ use crate::run::Failure;
 pub struct Checkpoint {
     /// A description of the source.
     pub source: String,
+    /// Its identity. An erasure reads these two fields.
+    #[serde(skip_serializing_if = "SourceOrigin::is_empty")]
+    pub origin: SourceOrigin,
     /// Every source table seen so far, including those that no entry matches.
     pub sources: Arc<BTreeSet<String>>,
     #[serde(skip)]

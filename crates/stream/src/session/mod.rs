@@ -6,6 +6,7 @@ pub mod backup;
 mod commit;
 mod completion;
 mod early_ddl;
+mod erasures;
 mod hiding;
 mod history;
 mod milestones;
@@ -26,6 +27,7 @@ use tidegate_change::{Code, Error, Result, SharedMap, TableVersion};
 use tidegate_cluster::metadata::{
     Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
 };
+use tidegate_engine::embedded::origin::SourcedTable;
 
 pub use commit::Delivery;
 pub use milestones::Milestones;
@@ -98,6 +100,8 @@ pub struct Session {
     matched_sources: Option<usize>,
     /// The producer's omissions that have been reported; none unless this run creates the first tables.
     noticed: Option<BTreeSet<&'static str>>,
+    /// The tables of other pipelines that may read the same source; none until a target is new.
+    related_targets: Option<Vec<SourcedTable>>,
     journal: Journal,
     saving: Saving,
     recovery: Recovery,
@@ -196,6 +200,7 @@ impl Session {
             retries: BTreeMap::new(),
             reports: BTreeMap::new(),
             matched_sources: None,
+            related_targets: None,
         };
         session.roll_back();
         Ok(session)

@@ -7,7 +7,7 @@ use tidegate_change::spec::{SOURCE_TABLE, SourceFormat, TableMode};
 use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 
-use super::{Session, producer};
+use super::{BATCH, Session, producer};
 use crate::routing::{altered_table, names_its_table};
 use crate::run::Event;
 use crate::spec::{Content, Target};
@@ -219,6 +219,9 @@ impl Session {
                 .sink
                 .alter(table, &|stored| Ok(stored.spec.clone().guarding_rejects()))
                 .await?;
+        }
+        if applied.is_none() && self.position(table, BATCH).is_none() {
+            Box::pin(self.inherit_erasures(table)).await?;
         }
         let id = self.stored.get(table).map(|(id, _)| id.clone());
         let progress = self.progress(table);

@@ -7,7 +7,7 @@ use tidegate_delta::{TableRoot, TableSnapshot, names};
 use super::estimate::Estimate;
 use super::selection::Selection;
 use crate::table::TableView;
-use crate::table::erased::{Erasures, Ledger};
+use crate::table::erased::{Erasures, Ledger, LogEnd};
 use crate::table::progress::sequence_from_json;
 
 /// The actions that enter a selection in the ledger, and store `erasures` with it.
@@ -32,6 +32,10 @@ pub(crate) async fn enter(
             entry.floor = watermark.clone();
         });
     }
+    let log_end = selection.source_position.map(|position| LogEnd {
+        epoch: table.snapshot.version.next().0.cast_signed(),
+        position,
+    });
     for hash in selection.hashes.iter().chain(&selection.aliases) {
         ledger.change(*hash, |entry| {
             entry.has_erased_floor &= entry.floor == *watermark;
@@ -40,6 +44,7 @@ pub(crate) async fn enter(
             }
             entry.has_erased_floor |= estimate.has_sequence(watermark);
             entry.source_time = entry.source_time.max(selection.source_time);
+            entry.log_end = log_end.or(entry.log_end);
             entry.is_pending = erasures.unfinished.is_some();
             entry.has_returned = false;
             entry.is_blocked |= selection.blocks;

@@ -75,7 +75,11 @@ pub(crate) async fn search(table: &TableView, scanner: &dyn Scanner) -> Result<S
         ..Search::default()
     };
     let mut hashes = BTreeSet::new();
-    for (hash, entry) in ledger.entries() {
+    // Keys with another hasher were erased in other tables, before this one had rows.
+    for (hash, entry) in ledger
+        .entries()
+        .filter(|(_, entry)| entry.hash_id.is_none())
+    {
         if entry.has_returned {
             search.returned_count += 1;
             search.returned.push(hash);

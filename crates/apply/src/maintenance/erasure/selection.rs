@@ -40,6 +40,9 @@ pub struct Selection {
     pub has_match: bool,
     /// For a mirror: the database's time at the request, in microseconds.
     pub source_time: Option<i64>,
+    /// And the end of its log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_position: Option<i64>,
     /// What it is known to leave out.
     pub warnings: Vec<Warning>,
     /// What only this process knows. Without it, an erasure reads all keys and rebuilds the index.
@@ -90,6 +93,7 @@ impl Selection {
         self.blocks |= other.blocks;
         self.has_match |= other.has_match;
         self.source_time = self.source_time.max(other.source_time);
+        self.source_position = self.source_position.max(other.source_position);
         add_warnings(&mut self.warnings, other.warnings);
     }
 

@@ -36,31 +36,76 @@ impl InheritedKeys {
         }))
     }
 
-    /// Whether a table hashes its keys in the same way, because it has taken these over.
+    /// Forgets the sequences of a mirror, whose epochs are versions of the former table. The new table needs none: its copy
+    /// starts after the erasures, and so does its stream.
+    pub fn forget_sequences(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.floor = serde_json::Value::Null;
+            entry.has_erased_floor = false;
+            entry.log_end = None;
+        }
+    }
+
+    /// Whether a table has taken these over.
     #[must_use]
     pub fn are_in(&self, erasures: &Erasures) -> bool {
         erasures.hash_id.as_ref() == Some(&self.hash_id)
+            || erasures.other_hash_ids.contains(&self.hash_id)
     }
 
-    /// Writes the ledger of a table that has none, and returns the action that names it.
+    /// Adds them to the ledger of a table without rows, or of a new one. Returns the actions that name it.
     ///
     /// # Errors
     /// Storage failures.
-    pub async fn write(&self, root: &TableRoot, attempt: AttemptId) -> Result<Action> {
-        let ledger = Ledger {
-            entries: self.entries.clone(),
-            ..Ledger::default()
-        };
-        let path = names::state_file(attempt, 0);
-        Box::pin(ledger.write(root, &path)).await?;
-        let erasures = Erasures {
-            file: Some(path),
+    pub async fn write(
+        &self,
+        root: &TableRoot,
+        snapshot: Option<&TableSnapshot>,
+        attempt: AttemptId,
+    ) -> Result<Vec<Action>> {
+        let mut ledger = Ledger::default();
+        let mut erasures = Erasures {
             attempt: attempt.to_string(),
             start: Some(HistoryStart::COMPLETE),
-            alias_columns: self.alias_columns.clone(),
             hash_id: Some(self.hash_id.clone()),
             ..Erasures::default()
         };
-        erasures.action()
+        let snapshot = snapshot.filter(|snapshot| snapshot.domains.contains_key(super::DOMAIN));
+        if let Some(snapshot) = snapshot {
+            ledger = Box::pin(Ledger::load(root, snapshot)).await?;
+            erasures = Erasures::of(snapshot)?;
+            erasures
+                .hash_id
+                .get_or_insert_with(|| snapshot.metadata.id.clone());
+        }
+        for (hash, entry) in &self.entries {
+            if ledger
+                .entries
+                .get(hash)
+                .is_none_or(|known| known.has_returned)
+            {
+                let id = entry.hash_id.as_ref().unwrap_or(&self.hash_id);
+                let hash_id = (erasures.hash_id.as_ref() != Some(id)).then(|| id.clone());
+                erasures.other_hash_ids.extend(hash_id.clone());
+                ledger.entries.insert(
+                    *hash,
+                    Entry {
+                        hash_id,
+                        ..entry.clone()
+                    },
+                );
+            } else if entry.is_blocked {
+                ledger.change(*hash, |known| known.is_blocked = true);
+            }
+        }
+        let path = names::state_file(attempt, 0);
+        let changes = Box::pin(ledger.write(root, &path)).await?;
+        erasures.file = Some(path);
+        erasures
+            .alias_columns
+            .extend(self.alias_columns.iter().cloned());
+        let mut actions = vec![erasures.action()?];
+        actions.extend(snapshot.map(|_| Action::Domain(changes)));
+        Ok(actions)
     }
 }

@@ -52,6 +52,9 @@ pub struct Erasures {
     /// The id that keys the hashes, if the ledger comes from another table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash_id: Option<String>,
+    /// The ids that key the hashes from further tables.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub other_hash_ids: BTreeSet<String>,
 }
 
 /// The first version that an erasure keeps.
@@ -150,6 +153,14 @@ impl Erasures {
     }
 }
 
+/// The end of a database's log at an erasure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogEnd {
+    /// The latest epoch that a copy had then. A later copy may read another server, whose positions are unrelated.
+    pub epoch: i64,
+    pub position: i64,
+}
+
 /// One erased key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -159,6 +170,12 @@ pub(crate) struct Entry {
     /// So are the changes that a mirror's database committed up to this time, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_time: Option<i64>,
+    /// And so are those before this position, whatever the database's clock was.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<LogEnd>,
+    /// The id that keys its hash, if that is one of [`Erasures::other_hash_ids`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash_id: Option<String>,
     /// Whether the floor has a personal value of an erased row.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_erased_floor: bool,
@@ -183,6 +200,8 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     pub hasher: KeyHasher,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    other_hashers: Vec<KeyHasher>,
     #[serde(default)]
     pub alias_columns: BTreeSet<Vec<String>>,
     entries: BTreeMap<ErasedHash, Entry>,
@@ -239,6 +258,11 @@ impl Ledger {
         entries.extend(changes.clone());
         Ok(Self {
             hasher: KeyHasher::of(snapshot)?,
+            other_hashers: erasures
+                .other_hash_ids
+                .iter()
+                .map(|id| KeyHasher::new(id))
+                .collect(),
             alias_columns: erasures.alias_columns,
             entries,
             changes,
@@ -273,6 +297,11 @@ impl Ledger {
             rows.map_err(|e| Error::internal("failed to encode the erased keys").with_source(e))?;
         write_file(root, path, &rows).await?;
         Ok(DomainMetadata::unset(CHANGES_DOMAIN))
+    }
+
+    /// The table's own hasher, and those of the keys that it has taken from further tables.
+    pub(crate) fn hashers(&self) -> impl Iterator<Item = &KeyHasher> {
+        std::iter::once(&self.hasher).chain(&self.other_hashers)
     }
 
     pub(crate) fn get(&self, hash: Option<ErasedHash>) -> Option<&Entry> {

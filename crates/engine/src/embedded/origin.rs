@@ -1,0 +1,144 @@
+//! Identifies what a pipeline reads, so that an erasure knows the other targets of the same source.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::{Digest, Error, Result};
+use tidegate_cluster::metadata::{PipelineRecord, State};
+
+use super::checkpoints::CheckpointReader;
+
+/// Hashes of the facts that identify a database, a topic or a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SourceOrigin {
+    /// No other source has one of these.
+    unique: BTreeSet<String>,
+    /// A replica has these too, but so may a clone whose keys now belong to other people.
+    shared: BTreeSet<String>,
+}
+
+/// How two sources are related.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Relation {
+    Same,
+    PossiblySame,
+}
+
+/// The fields of a checkpoint's head that identify its source.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Head {
+    source: String,
+    origin: SourceOrigin,
+}
+
+fn hash(fact: &str) -> String {
+    Digest::of(fact.as_bytes()).to_hex()[..16].to_owned()
+}
+
+impl SourceOrigin {
+    /// Adds a fact that no other source has.
+    pub fn add_unique(&mut self, fact: &str) {
+        self.unique.insert(hash(fact));
+    }
+
+    /// Adds a fact that a replica or a clone may have too.
+    pub fn add_shared(&mut self, fact: &str) {
+        self.shared.insert(hash(fact));
+    }
+
+    /// Whether nothing is known.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.unique.is_empty() && self.shared.is_empty()
+    }
+
+    /// That of a stored pipeline. One that has not run since an earlier release has only its description.
+    pub(crate) fn of(record: &PipelineRecord) -> Result<Self> {
+        if record.checkpoint.is_empty() {
+            return Ok(Self::default());
+        }
+        let mut head: Head = serde_json::from_str(&record.checkpoint)
+            .map_err(|e| Error::corrupt("invalid pipeline checkpoint").with_source(e))?;
+        // A description with an address or a path has a slash. Lineage covers the readers of the lake's own tables.
+        if head.origin.is_empty() && head.source.contains('/') {
+            head.origin.add_shared(&head.source);
+        }
+        Ok(head.origin)
+    }
+
+    pub(crate) fn relation(&self, other: &Self) -> Option<Relation> {
+        if !self.unique.is_disjoint(&other.unique) {
+            return Some(Relation::Same);
+        }
+        (!self.shared.is_disjoint(&other.shared)).then_some(Relation::PossiblySame)
+    }
+}
+
+/// A table, and what one pipeline fills it from.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SourcedTable {
+    pub table: String,
+    pub pipeline: String,
+    pub origin: SourceOrigin,
+    /// The names of the source tables.
+    pub sources: BTreeSet<String>,
+}
+
+impl SourcedTable {
+    /// None unless the two are different tables with a source table in common.
+    pub(crate) fn relation(&self, other: &Self) -> Option<Relation> {
+        if self.table == other.table || self.sources.is_disjoint(&other.sources) {
+            return None;
+        }
+        self.origin.relation(&other.origin)
+    }
+
+    /// The tables of the other pipelines that may read the same database, topic or directory.
+    pub(crate) fn in_other_pipelines(
+        &self,
+        state: &State,
+        read: CheckpointReader,
+    ) -> Result<Vec<Self>> {
+        let mut found = Vec::new();
+        for (pipeline, record) in &state.pipelines {
+            let origin = SourceOrigin::of(record)?;
+            if *pipeline == self.pipeline || self.origin.relation(&origin).is_none() {
+                continue;
+            }
+            for table in state.tables.values() {
+                found.extend(read(record, &table.name)?.map(|inputs| Self {
+                    table: table.name.clone(),
+                    pipeline: pipeline.clone(),
+                    origin: origin.clone(),
+                    sources: inputs.sources,
+                }));
+            }
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn database(system: &str, server: &str) -> SourceOrigin {
+        let mut origin = SourceOrigin::default();
+        origin.add_shared(system);
+        origin.add_unique(server);
+        origin
+    }
+
+    #[test]
+    fn a_clone_is_not_taken_for_its_original() {
+        let original = database("shop", "a");
+        assert_eq!(original.relation(&original), Some(Relation::Same));
+        assert_eq!(
+            original.relation(&database("shop", "b")),
+            Some(Relation::PossiblySame)
+        );
+        assert_eq!(original.relation(&database("crm", "b")), None);
+    }
+}
