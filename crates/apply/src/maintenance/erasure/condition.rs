@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, StringArray};
-use tidegate_change::spec::{Mask, ResolvedSpec};
+use tidegate_change::spec::Mask;
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_delta::TableSchema;
 use tidegate_delta::actions::AddFile;
