@@ -185,7 +185,8 @@ fn large_index_runs_are_merged_behind_a_batch() -> Result<()> {
     for seq in 0..9 {
         // Each run is large beside the next one.
         let rows = LARGE_ROWS - seq;
-        apply(seq, &mut (seq * LARGE_ROWS..seq * LARGE_ROWS + rows))?;
+        // Ascending keys would give disjoint shards, which need no merge.
+        apply(seq, &mut (seq * LARGE_ROWS..seq * LARGE_ROWS + rows).rev())?;
         let merged = operations()?.iter().any(|name| name.contains("OPTIMIZE"));
         ensure!(merged == (seq == 8), "batch {seq}: {:?}", operations()?);
     }
