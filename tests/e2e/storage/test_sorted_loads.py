@@ -1,4 +1,4 @@
-"""A load in key order is merged while it is read. Whatever follows it in the batch, the table equals DuckDB's answer."""
+"""A load in key order is merged while it is read. Whatever follows it, the table equals DuckDB's answer."""
 
 import json
 from pathlib import Path

@@ -184,6 +184,23 @@ impl Backlog {
     /// `STORAGE_FULL` or what else the disk says; `RESOURCE_EXHAUSTED` when memory is exceeded and the
     /// batch may not spill.
     pub(crate) fn take(&mut self, part: EventPart) -> Result<()> {
+        self.hold(part)?;
+        self.relieve()
+    }
+
+    /// As [`Self::take`], but what may be a load stays in memory until [`Self::relieve`], so that it can be moved out first.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub(crate) fn take_decoded(&mut self, part: EventPart) -> Result<()> {
+        self.hold(part)?;
+        if self.is_large() && self.has_only_sorted_upserts() && self.shuffle_ranges.is_none() {
+            return Ok(());
+        }
+        self.relieve()
+    }
+
+    fn hold(&mut self, part: EventPart) -> Result<()> {
         if part.len() == 0 {
             return Ok(());
         }
@@ -203,6 +220,14 @@ impl Backlog {
         self.has_incomplete = self.has_incomplete
             || (part.clues.is_some() && (0..part.len()).any(|event| part.is_incomplete(event)));
         self.parts.push(part);
+        Ok(())
+    }
+
+    /// Spills the events in memory if they exceed their share.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub(crate) fn relieve(&mut self) -> Result<()> {
         if self.bytes > self.held_bytes_max {
             self.spill()?;
         }
@@ -247,7 +272,7 @@ impl Backlog {
         for part in self.parts.drain(..count) {
             self.bytes = self.bytes.saturating_sub(part.bytes());
             self.events -= part.len() as u64;
-            target.take(part)?;
+            target.hold(part)?;
         }
         Ok(())
     }

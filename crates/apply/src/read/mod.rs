@@ -160,6 +160,7 @@ impl<'a> Round<'a> {
     /// `TRUNCATE_REFUSED`, files that cannot be read or contradict their format; `STORAGE_FULL` and
     /// `RESOURCE_EXHAUSTED` where the events exceed memory.
     pub(crate) fn advance(&mut self) -> Result<bool> {
+        self.backlog().map_or(Ok(()), Backlog::relieve)?;
         if !self.is_finished {
             self.read_chunks().map_err(|error| {
                 let spec = &self.spec.resolved.spec;
@@ -175,6 +176,7 @@ impl<'a> Round<'a> {
     /// As [`Self::advance`].
     pub(crate) fn finish(mut self) -> Result<ReadPart> {
         while self.advance()? {}
+        self.backlog().map_or(Ok(()), Backlog::relieve)?;
         self.explain_invalid(self.sources);
         Ok(ReadPart {
             summaries: self.summaries,
@@ -341,7 +343,7 @@ impl<'a> Round<'a> {
         }
         if let Some(kept) = &mut self.kept {
             for part in decoded.parts {
-                kept.backlog.take(part)?;
+                kept.backlog.take_decoded(part)?;
             }
         }
         Ok(())

@@ -98,9 +98,11 @@ impl<'a> Loading<'a> {
     }
 }
 
-/// Reads until many events are sorted and more follow. Returns false as soon as that is ruled out.
+/// Reads until many events are sorted. Returns false as soon as that is ruled out.
 fn starts_sorted(round: &mut Round<'_>) -> Result<bool> {
-    while round.advance()? {
+    let mut has_more = true;
+    while has_more {
+        has_more = round.advance()?;
         match round.backlog() {
             Some(backlog) if !backlog.has_only_sorted_upserts() => break,
             Some(backlog) if backlog.is_large() => return Ok(round.last_source_continues_order()),
@@ -114,6 +116,7 @@ fn starts_sorted(round: &mut Round<'_>) -> Result<bool> {
 /// Merges the complete key ranges, each while the next events are decoded.
 async fn merge_while_sorted(round: &mut Round<'_>, mut merger: Box<Merger>) -> Result<Box<Merger>> {
     let mut merging = JoinSet::new();
+    let mut is_read = false;
     while let Some(backlog) = round.backlog() {
         if !merger.is_load(backlog)? {
             break;
@@ -129,7 +132,7 @@ async fn merge_while_sorted(round: &mut Round<'_>, mut merger: Box<Merger>) -> R
         let joined = merging.join_next().await;
         let joined = joined.ok_or_else(|| Error::internal("the merge of a load is missing"))?;
         merger = joined.map_err(died)??;
-        if !has_more? {
+        if std::mem::replace(&mut is_read, !has_more?) {
             break;
         }
     }
