@@ -25,6 +25,9 @@ nav:
   - Start:
       - Overview: index.md
       - getting-started.md
+      - concepts.md
+      - Daily tasks: tasks.md
+      - troubleshooting.md
       - comparison.md
       - migrating-from-databricks.md
   - Connect a source:
@@ -32,50 +35,49 @@ nav:
           - postgres.md
           - mysql.md
           - mirrors.md
-          - verification.md
           - connections.md
+          - verification.md
           - polling.md
           - tenants.md
-          - mirror-privacy.md
-      - Streams and files:
+      - Kafka and files:
           - pipelines.md
           - guides/debezium-kafka.md
           - guides/dms.md
           - kafka.md
-          - file-sources.md
-          - spark.md
-      - Formats:
           - formats.md
           - debezium.md
           - cdc-formats.md
+          - file-sources.md
+          - spark.md
   - Model:
-      - guides/dimension.md
-      - history.md
-      - snapshots.md
-      - deduplication.md
-      - column-changes.md
-      - expectations.md
-      - silver-and-gold.md
-      - views.md
-      - guides/medallion.md
-      - sql-pipelines.md
-      - python-pipelines.md
+      - Tables:
+          - guides/dimension.md
+          - history.md
+          - snapshots.md
+          - deduplication.md
+          - column-changes.md
+          - expectations.md
+      - Views and flows:
+          - silver-and-gold.md
+          - views.md
+          - guides/medallion.md
+          - sql-pipelines.md
+          - python-pipelines.md
+          - read-files.md
   - Query:
       - sql.md
       - python.md
       - open-tables.md
       - catalogs.md
       - consistent-reads.md
-      - grpc.md
   - Operate:
       - Set up:
           - cli.md
+          - cloud-stores.md
           - cluster.md
           - deployment.md
-          - cloud-stores.md
           - security.md
           - sizing.md
-          - memory.md
       - Run:
           - console.md
           - monitoring.md
@@ -83,29 +85,42 @@ nav:
           - warnings.md
           - jobs.md
           - maintenance.md
-          - guides/erasure.md
-          - erasure.md
-          - guides/hidden-columns.md
-          - privacy.md
           - upgrading.md
+      - Personal data:
+          - guides/hidden-columns.md
+          - guides/erasure.md
       - Repair:
-          - troubleshooting.md
           - guides/wrong-row.md
           - verify-and-repair.md
           - restore.md
           - runbooks.md
   - Reference:
-      - Commands: reference/commands.md
-      - Settings: reference/settings.md
-      - Error codes: reference/errors.md
-      - Warning codes: reference/warnings.md
-      - spec.md
-      - sql-functions.md
-      - semantics.md
-      - table-format.md
-      - limits.md
-      - benchmarks.md
-      - CHANGELOG.md
+      - Look up:
+          - Commands: reference/commands.md
+          - Settings: reference/settings.md
+          - Error codes: reference/errors.md
+          - Warning codes: reference/warnings.md
+          - spec.md
+          - sql-functions.md
+          - grpc.md
+          - limits.md
+          - benchmarks.md
+          - CHANGELOG.md
+      - In detail:
+          - details/mirrors.md
+          - details/postgres.md
+          - details/mysql.md
+          - details/debezium.md
+          - details/files.md
+          - details/sql.md
+          - details/jobs.md
+          - memory.md
+          - privacy.md
+          - mirror-privacy.md
+          - erasure.md
+          - semantics.md
+          - table-format.md
+          - details/early-releases.md
       - Development:
           - contributing.md
           - architecture.md

@@ -11,16 +11,16 @@ commands:
   config: {configuration: reference/settings.md}
   demo --serve: {console: console.md}
   erase: {Remove keys: erasure.md}
-  export: {plain Parquet: open-tables.md#plain-parquet}
+  export: {plain Parquet: open-tables.md#export-plain-parquet}
   job: {jobs: jobs.md}
   mirror: {MySQL: mysql.md, PostgreSQL: postgres.md}
   mirror --catalog: {catalogs: catalogs.md}
   optimize: {maintenance: maintenance.md}
   pipeline create: {in the cluster: pipelines.md#on-a-cluster}
-  pipeline events: {events: pipelines.md#events}
+  pipeline events: {events: pipelines.md#event-log}
   pipeline recopy: {replication slot: postgres.md#the-replication-slot}
   pipeline run: {pipeline: pipelines.md}
-  pipeline seek: {Move the positions: kafka.md#move-a-position}
+  pipeline seek: {Move the positions: kafka.md#reset-or-skip-offsets}
   pipeline verify: {Compare: verification.md}
   pipeline versions: {as of one transaction: consistent-reads.md}
   read --as-of: {point-in-time reads: history.md#point-in-time-reads}
@@ -69,37 +69,37 @@ settings:
   stores.cache.size: {disk cache: cloud-stores.md#disk-cache}
 warnings:
   AMBIGUOUS_DIALECT: {may not mean what you intended: python.md#the-dialect-of-conditions}
-  AMBIGUOUS_EXPORT: {export's: snapshots.md#a-landing-zone-of-exports}
+  AMBIGUOUS_EXPORT: {export's: snapshots.md#a-landing-zone-of-snapshots}
   BEYOND_DEDUP_HORIZON: {deduplication horizon: deduplication.md}
-  BINLOG_FILTERED: {binlog filter: mysql.md#binlog-filters}
-  CASCADE_NOT_LOGGED: {without logging them: mysql.md#cascades}
-  COLUMN_NOT_FILLED: {changed its type or has a computed default: mirrors.md#in-tables-with-history}
-  COLUMN_SKIPPED: {generated column: postgres.md#generated-columns}
+  BINLOG_FILTERED: {binlog filter: details/mysql.md#binlog-filters}
+  CASCADE_NOT_LOGGED: {without logging them: details/mysql.md#foreign-key-cascades}
+  COLUMN_NOT_FILLED: {changed its type or has a computed default: details/mirrors.md#schema-changes-in-history-tables}
+  COLUMN_SKIPPED: {generated column: details/postgres.md#generated-columns}
   DDL_NOT_APPLIED: {did not follow: column-changes.md#what-the-source-reports}
   DUPLICATE_SOURCE_KEY: {Delta source: pipelines.md#delta-tables}
   ERASED_KEY_RETURNED: {erased key: erasure.md#after-an-erasure}
   EXPECTATION_VIOLATED: {expectation: expectations.md}
   FILE_MOVED: {archived: file-sources.md#archiving}
-  HISTORY_GAP: {copied again: mirrors.md#copies, compared: mirrors.md#comparisons}
+  HISTORY_GAP: {copied again: mirrors.md#copies, compared: details/mirrors.md#comparisons}
   KEY_CHANGE_PENDING: {key change: semantics.md#key-changes}
   KEY_NOT_IDENTITY: {replica identity: debezium.md#keys}
-  LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-exports}
-  MISORDERED: {lone tombstones: debezium.md#compacted-topics}
+  LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-snapshots}
+  MISORDERED: {lone tombstones: details/debezium.md#compacted-topics}
   NEW_COLUMN: {set it: column-changes.md}
-  NO_REPLICA_IDENTITY: {replica identity: postgres.md#tables-without-a-replica-identity}
-  PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': postgres.md#statements-that-postgresql-rejects}
+  NO_REPLICA_IDENTITY: {replica identity: details/postgres.md#tables-without-a-replica-identity}
+  PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': details/postgres.md#statements-that-postgresql-rejects}
   SCOPE_CHANGED: {scoped snapshot: snapshots.md#snapshots-of-one-region-or-day}
   SHARED_ICEBERG_LOCATION: {'`iceberg_location`': catalogs.md#protect-the-delta-table}
   SHARED_KEY: {tenants: tenants.md#when-a-table-is-merged}
   SOURCE_COLUMN_DIVERGED: {Delta source: pipelines.md#delta-tables}
   SOURCE_DDL: {DMS message: cdc-formats.md#dms-messages, 'dropped, renamed or truncated a table or partition': column-changes.md#what-the-source-reports}
-  STATEMENT_LOGGED: {logged a write as a statement: mysql.md#what-the-binlog-lacks}
+  STATEMENT_LOGGED: {logged a write as a statement: details/mysql.md#what-the-binlog-lacks}
   STREAMS_INTERRUPTED: {Restart Spark's streams: column-changes.md#streams-and-column-mapping}
   TABLE_RECREATED: {key changed: mirrors.md#schema-changes}
   TEXT_ESCAPES: {text export: formats.md#text-exports}
-  TOMBSTONE_SKIPPED: {compacted topics: debezium.md#compacted-topics}
+  TOMBSTONE_SKIPPED: {compacted topics: details/debezium.md#compacted-topics}
   TOPIC_MISSING: {Kafka topic: kafka.md#gaps-and-resets}
   TRANSACTIONS_HIDDEN: {polled: polling.md#late-commits}
   UNCHECKED_KEY: {'`keys`': mirrors.md#table-settings}
   UNRESOLVED_VALUES: {key change: semantics.md#key-changes, overlapping keys: semantics.md#overlapping-keys}
-  UNROUTED_RECORDS: {invalid records: kafka.md#records}
+  UNROUTED_RECORDS: {invalid records: kafka.md#records-and-the-schema-registry}
