@@ -334,7 +334,9 @@ impl FileReader<'_> {
                 "failed to load the list of applied files",
             )
         })?;
-        ledger.keys = digest_keys;
+        if std::mem::replace(&mut ledger.keys, digest_keys).is_empty() {
+            ledger.key_plain_entries().await?;
+        }
         let segment = ledger
             .stage(
                 entries.clone(),

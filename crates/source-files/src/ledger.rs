@@ -198,6 +198,41 @@ impl Ledger {
         Ok(())
     }
 
+    /// Keys the entries from before the table had hidden columns, in every segment. Their meaning stays the same.
+    pub(crate) async fn key_plain_entries(&mut self) -> Result<()> {
+        let is_plain = |entry: &Arc<str>| versions::keyed_later(entry, 0, &self.keys).is_some();
+        if self.keys.is_empty() || !self.entries.iter().any(is_plain) {
+            return Ok(());
+        }
+        let mut segments = Vec::new();
+        for file in self.root.list(&self.directory).await? {
+            let number = file
+                .location
+                .filename()
+                .and_then(|name| name.strip_suffix(".files")?.parse::<i64>().ok());
+            segments.extend(number.map(|number| (number, file.last_modified.timestamp())));
+        }
+        // ORDER: the chain comes last, so that an interrupted run is repeated.
+        segments
+            .sort_by_key(|(number, _)| self.chain.iter().any(|segment| segment.number == *number));
+        for (number, written_secs) in segments {
+            let mut segment = self.read(number).await?;
+            for entry in &mut segment.entries {
+                if let Some(keyed) = versions::keyed_later(entry, written_secs, &self.keys) {
+                    *entry = keyed.into();
+                }
+            }
+            let bytes = serde_json::json!(segment).to_string().into_bytes();
+            self.root.write(&self.path(number), bytes).await?;
+        }
+        let loaded = Self::load(self.root.clone(), self.directory.clone(), self.head()).await?;
+        *self = Self {
+            keys: self.keys.clone(),
+            ..loaded
+        };
+        Ok(())
+    }
+
     /// Writes the segment that adds these entries.
     pub(crate) async fn stage(&self, added: Vec<String>, random: u64) -> Result<Segment> {
         let mut entries = self.stored(added);

@@ -230,9 +230,13 @@ impl<'a> FileReader<'a> {
         self.ledgers.remove(table);
         self.staged.remove(table);
         let tables = self.session.host.sink.shared_tables();
+        let is_read_only = self.session.is_read_only;
         let loading = async {
             let mut ledger = Ledger::load(root, directory, head).await?;
             ledger.keys = tables.input_keys(table).await?;
+            if !is_read_only {
+                ledger.key_plain_entries().await?;
+            }
             Result::<Ledger>::Ok(ledger)
         };
         match loading.await {

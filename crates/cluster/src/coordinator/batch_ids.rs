@@ -230,6 +230,15 @@ impl Coordinator {
     }
 }
 
+/// The action that empties the archive, because the commits below a version are about to be deleted.
+pub(super) fn emptied(below: TableVersion) -> Result<Action> {
+    let manifest = ArchiveManifest {
+        below,
+        runs: Vec::new(),
+    };
+    DomainMetadata::of(DOMAIN, &manifest).map(Action::Domain)
+}
+
 /// The runs of a manifest; None if one is missing or corrupt.
 async fn read_runs(
     log: &DeltaLog,

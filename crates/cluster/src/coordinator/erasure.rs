@@ -14,7 +14,7 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, classify};
 use tidegate_delta::{DeltaLog, names};
 
-use super::{Coordinator, JobRun, VacuumReport};
+use super::{Coordinator, JobRun, VacuumReport, batch_ids};
 use crate::format::{self, Feature};
 use crate::metadata::{Entry, Scrub};
 use crate::workers::with_pool;
@@ -72,7 +72,10 @@ impl Coordinator {
                     unchanged_from: unchanged_from(&self.log(&table)?, snapshot.version).await?,
                     time_ms: table.head_time_ms,
                 });
-                let actions = vec![Erasures { start, ..erasures }.action()?];
+                let mut actions = vec![Erasures { start, ..erasures }.action()?];
+                if snapshot.domains.contains_key(batch_ids::DOMAIN) {
+                    actions.push(batch_ids::emptied(table.next_version())?);
+                }
                 Ok(self
                     .commit_schema(&id, &table, OPERATION, actions)
                     .await?

@@ -6,14 +6,41 @@ use tidegate_change::spec::HideRequest;
 use tidegate_change::{Result, TableVersion};
 
 use super::submit::resolved_spec;
-use super::{Coordinator, JobRun};
+use super::{Coordinator, JobRun, marks};
 use crate::format::{self, Feature};
+use crate::metadata::{BatchMark, LogProgress};
 use crate::workers::with_pool;
 
 /// That of an erasure, so that a flow which accepts only inserts passes the version.
 const OPERATION: &str = "ERASE";
 
 impl Coordinator {
+    /// Commits a change to the marks of the latest batches, which outlive their versions.
+    ///
+    /// # Errors
+    /// Those of any commit.
+    pub fn edit_marks<'a>(
+        &'a self,
+        name: &'a str,
+        edit: &'a (dyn Fn(&mut BatchMark) + Sync),
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(name).await?;
+            let one_try = || async {
+                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let mut edited = LogProgress::without_sources(&table, &[]);
+                edited.marks.iter_mut().for_each(edit);
+                let actions = marks::edit_actions(&table, &edited.marks)?;
+                if actions.is_empty() {
+                    return Ok(Some(snapshot.version));
+                }
+                self.commit_progress(&id, &table, OPERATION, actions, edited)
+                    .await
+            };
+            self.retry_locked(&id, name, one_try).await.map(drop)
+        })
+    }
+
     /// Commits a version in which no file has the clear values, unless another job has. Batches wait meanwhile.
     ///
     /// # Errors

@@ -231,28 +231,35 @@ impl Embedded {
         keys: &'a DigestKeys,
         options: &'a ApplyOptions,
     ) -> BoxFuture<'a, Result<BatchId>> {
-        let digest = sources.with_partitions(keys.stored(content));
-        let forms = keys.forms(content).into_iter();
-        let mut earlier = Vec::from_iter(forms.map(|form| (sources.with_partitions(form), form)));
-        earlier.push((sources.with_local_partitions(content), content));
-        earlier.dedup();
-        earlier.retain(|(former, _)| {
-            *former != digest && !options.force && options.named_id().is_none()
-        });
+        let digest = sources.with_partitions(content);
+        let former_digest = sources.with_local_partitions(content);
         Box::pin(async move {
-            for (former_digest, input_digest) in earlier {
+            let plain_id = self.batch_id(table_id, digest, options)?;
+            if options.named_id().is_some() {
+                return Ok(plain_id);
+            }
+            let mut candidates = keys.batch_forms(&plain_id, content);
+            let (current, _) = candidates.remove(0);
+            if options.force {
+                return Ok(current);
+            }
+            if former_digest != digest {
+                candidates.extend(
+                    keys.batch_forms(&self.batch_id(table_id, former_digest, options)?, content),
+                );
+            }
+            for (id, input_digest) in candidates {
                 let former = BatchKey {
-                    id: self.batch_id(table_id, former_digest, options)?,
+                    id,
                     input_digest,
                     sequence: None,
                     logical_time_ms: None,
                 };
-                let result = self.coordinator.answer_to(table, &former).await?;
-                if result.is_some() {
+                if self.coordinator.answer_to(table, &former).await?.is_some() {
                     return Ok(former.id);
                 }
             }
-            self.batch_id(table_id, digest, options)
+            Ok(current)
         })
     }
 

@@ -225,6 +225,9 @@ impl Embedded {
         let no_columns = HideRequest::default();
         let remaining = if is_in_history { &no_columns } else { request };
         self.coordinator.hide_columns(table, remaining).await?;
+        let keys = self.input_keys(table).await?;
+        let key_mark = |mark: &mut BatchMark| keys.key_mark(mark);
+        self.coordinator.edit_marks(table, &key_mark).await?;
         self.after_commit(table).await;
         let start = Box::pin(self.purge_history(table, order, &mut receipt)).await?;
         let snapshot = self.coordinator.snapshot(table).await?;

@@ -35,7 +35,7 @@ impl Remains {
     /// What holds for every erasure and every hidden column.
     pub(super) fn new() -> Self {
         let digests = "digests of input files, to recognize a repeated batch; \
-            those from before the table had hidden columns, or from before 0.5.0, can confirm a guess of a file";
+            they can confirm a guess of a whole file, unless the table has hidden columns and they have been keyed";
         Self {
             retained: [(INPUT_DIGESTS, digests)].into(),
             not_searched: UNKNOWN_COPIES.into(),

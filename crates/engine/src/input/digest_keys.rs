@@ -4,7 +4,8 @@
 
 use std::fmt;
 
-use tidegate_change::Digest;
+use tidegate_change::{BatchId, Digest};
+use tidegate_cluster::metadata::{BatchMark, PIPELINE_PREFIX};
 
 const MAGIC: &[u8] = b"keyed1";
 /// The length of the magic and the key's id.
@@ -36,6 +37,27 @@ fn keyed(key: &[u8; 32], plain: Digest) -> Digest {
     let mut bytes = *blake3::keyed_hash(key, &plain.0).as_bytes();
     bytes[..TAG_BYTES].copy_from_slice(&tag(key));
     Digest(bytes)
+}
+
+/// Keys the digits of a name that consists of a prefix, a plain digest of this length, and a suffix.
+fn keyed_name(
+    key: &[u8; 32],
+    name: &str,
+    (prefix, digits, suffix): (&str, usize, &str),
+) -> Option<String> {
+    let digest = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
+    let is_digest = digest.len() == digits && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let hex = keyed(key, Digest::of(name.as_bytes())).to_hex();
+    is_digest.then(|| format!("{prefix}{}{suffix}", &hex[hex.len() - digits..]))
+}
+
+/// An id that the submitter chose stays as it is.
+fn keyed_batch(key: &[u8; 32], id: &BatchId, plain: Digest) -> (BatchId, Digest) {
+    let derived = keyed_name(key, &id.0, ("content-", 32, ""));
+    (
+        derived.map_or_else(|| id.clone(), BatchId),
+        keyed(key, plain),
+    )
 }
 
 impl DigestKeys {
@@ -82,16 +104,35 @@ impl DigestKeys {
     /// The name to store for an upload that is named after its digest: by the node for a stream of rows, or by the
     /// Python client for rows without a batch id.
     pub(crate) fn upload_name(&self, name: &str, has_batch_id: bool) -> Option<String> {
-        let (prefix, digits, suffix) = match name.split_once('-')? {
+        let form = match name.split_once('-')? {
             ("stream", _) => ("stream-", 16, ""),
             ("rows", _) if !has_batch_id => ("rows-", 32, ".parquet"),
             _ => return None,
         };
-        let digest = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
-        let is_digest =
-            digest.len() == digits && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let hex = keyed(self.keys.first()?, Digest::of(name.as_bytes())).to_hex();
-        is_digest.then(|| format!("{prefix}{}{suffix}", &hex[hex.len() - digits..]))
+        keyed_name(self.keys.first()?, name, form)
+    }
+
+    /// Like [`Self::forms`], for a batch with its plain id.
+    pub(crate) fn batch_forms(&self, id: &BatchId, plain: Digest) -> Vec<(BatchId, Digest)> {
+        self.keys
+            .iter()
+            .map(|key| keyed_batch(key, id, plain))
+            .chain([(id.clone(), plain)])
+            .collect()
+    }
+
+    /// Keys the mark of an earlier batch. Those of pipelines and statements are not derived from input files.
+    pub(crate) fn key_mark(&self, mark: &mut BatchMark) {
+        let is_pipeline = mark
+            .sequence
+            .as_ref()
+            .is_some_and(|sequence| sequence.source.starts_with(PIPELINE_PREFIX));
+        let is_plain = !is_pipeline
+            && !mark.id.0.starts_with("sql-")
+            && !mark.input_digest.0.starts_with(MAGIC);
+        if let Some(key) = self.keys.first().filter(|_| is_plain) {
+            (mark.id, mark.input_digest) = keyed_batch(key, &mark.id, mark.input_digest);
+        }
     }
 }
 

@@ -206,6 +206,21 @@ pub(crate) async fn estimate(
         estimate.only_continues = !estimate.has_match && !estimate.is_recorded;
         estimate.has_match = true;
     }
+    let has_keys = !selection.hashes.is_empty();
+    let was_erased = has_keys && estimate.unmatched.is_empty();
+    if !estimate.has_match
+        && !was_erased
+        && Box::pin(traces::has_unattributed_bounds(table, has_keys)).await?
+    {
+        let message = format!(
+            "if the rows were deleted and vacuumed earlier, the log may still have their values as the minimum or maximum \
+             of a file; to delete all earlier versions, run `tidegate table hide {} --derived`",
+            table.resolved.spec.name
+        );
+        estimate
+            .warnings
+            .push(Warning::new(WarningCode::ErasureIncomplete, message));
+    }
     Ok(estimate)
 }
 

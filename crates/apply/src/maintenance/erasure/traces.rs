@@ -40,10 +40,6 @@ pub(super) async fn in_log(
     listing: &Listing,
     keys: &RecordBatch,
 ) -> Result<bool> {
-    let log = DeltaLog::new(table.root.clone());
-    let Some((first, last)) = log.commit_range().await? else {
-        return Ok(false);
-    };
     let mut wanted = HashSet::new();
     for row in 0..keys.num_rows() {
         let values = keys
@@ -53,27 +49,73 @@ pub(super) async fn in_log(
         wanted.insert(values.collect::<Result<Vec<String>>>()?);
     }
     let names_key = |file: &AddFile| {
-        let is_vacuumed = file
-            .relative_path()
-            .is_ok_and(|path| !listing.0.contains_key(&*path));
-        is_vacuumed
-            && bounds(table, file)
-                .iter()
-                .any(|bound| wanted.contains(bound))
+        bounds(table, file)
+            .iter()
+            .any(|bound| wanted.contains(bound))
     };
+    any_vacuumed(table, listing, &names_key).await
+}
+
+/// Whether the log has bounds of a vacuumed file that a request cannot be compared with. If it `has_keys`, those are the
+/// bounds of the other columns: nothing shows whose values they were.
+pub(super) async fn has_unattributed_bounds(table: &TableView, has_keys: bool) -> Result<bool> {
+    let is_compared = |name: &str| {
+        has_keys
+            && table
+                .layout
+                .key_columns()
+                .any(|key| table.schema.physical_name(&key.name) == name)
+    };
+    let has_bounds = |file: &AddFile| {
+        let statistics = statistics_of(file);
+        let least = statistics["minValues"].as_object();
+        least.is_some_and(|least| least.keys().any(|name| !is_compared(name)))
+    };
+    any_vacuumed(table, &Listing::of(table).await?, &has_bounds).await
+}
+
+/// Whether a test holds for a file that the log names and the directory no longer has.
+async fn any_vacuumed(
+    table: &TableView,
+    listing: &Listing,
+    test: &(dyn Fn(&AddFile) -> bool + Sync),
+) -> Result<bool> {
+    let log = DeltaLog::new(table.root.clone());
+    let Some((first, last)) = log.commit_range().await? else {
+        return Ok(false);
+    };
+    let holds = |file: &AddFile| {
+        file.relative_path()
+            .is_ok_and(|path| !listing.0.contains_key(&*path))
+            && test(file)
+    };
+    // A checkpoint has the files whose commits have expired.
+    if let Some(oldest) = log.oldest_version().await?.filter(|oldest| oldest.0 > 0) {
+        let snapshot = log.snapshot(Some(oldest)).await?;
+        if snapshot.files.iter().any(|file| holds(file)) {
+            return Ok(true);
+        }
+    }
     let reads = stream::iter(first.0..=last.0)
         .map(|version| log.read_commit_if_there(TableVersion(version)).boxed());
     let mut commits = reads.buffered(CONCURRENT_READS).boxed();
     while let Some(commit) = commits.try_next().await? {
         for action in commit.iter().flat_map(|commit| &commit.actions) {
             match action {
-                Action::Add(file) if names_key(file) => return Ok(true),
-                Action::Remove(file) if names_key(&file.to_add()) => return Ok(true),
+                Action::Add(file) if holds(file) => return Ok(true),
+                Action::Remove(file) if holds(&file.to_add()) => return Ok(true),
                 _ => {}
             }
         }
     }
     Ok(false)
+}
+
+fn statistics_of(file: &AddFile) -> Value {
+    file.stats
+        .as_deref()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_default()
 }
 
 fn text_of(value: &Value) -> String {
@@ -84,11 +126,7 @@ fn text_of(value: &Value) -> String {
 
 /// The least and the greatest values of a file's key columns.
 fn bounds(table: &TableView, file: &AddFile) -> [Vec<String>; 2] {
-    let statistics: Value = file
-        .stats
-        .as_deref()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_default();
+    let statistics = statistics_of(file);
     ["minValues", "maxValues"].map(|side| {
         let names = table
             .layout

@@ -5,15 +5,16 @@ pub(super) mod domains;
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::TableSnapshot;
+use tidegate_delta::actions::Action;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1::TableSource;
 
 use super::attempt::{OpenTry, Progress};
 use super::{Coordinator, marks};
 use crate::format::Feature;
-use crate::metadata::{CommitKind, LogProgress, PIPELINE_PREFIX, State, TableId};
+use crate::metadata::{CommitKind, LogProgress, PIPELINE_PREFIX, State, TableId, TableState};
 
 /// The operation in the table's history.
 const OPERATION: &str = "FORGET SOURCES";
@@ -83,26 +84,41 @@ impl Coordinator {
         let remaining = LogProgress::without_sources(&table, sources);
         let mut actions = domains::actions(&table.producers, &remaining.producers)?;
         actions.extend(marks::edit_actions(&table, &remaining.marks)?);
+        let version = self
+            .commit_progress(id, &table, OPERATION, actions, remaining)
+            .await?;
+        Ok(version.map(|version| {
+            tracing::info!(table = name, %version, sources = known.len(), "sources forgotten");
+            known.into_iter().collect()
+        }))
+    }
+
+    /// Commits actions that replace the table's progress. Returns None if another commit was first.
+    pub(super) async fn commit_progress(
+        &self,
+        id: &TableId,
+        table: &TableState,
+        operation: &'static str,
+        actions: Vec<Action>,
+        replacement: LogProgress,
+    ) -> Result<Option<TableVersion>> {
         let progress = Progress {
-            rewind: Some(Box::new(remaining)),
+            rewind: Some(Box::new(replacement)),
             ..Progress::default()
         };
-        let log = self.log(&table)?;
-        let attempt = self.open_plain(id, &table, CommitKind::Schema).await?;
+        let log = self.log(table)?;
+        let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
         let open = OpenTry {
             id,
-            table: &table,
+            table,
             log: &log,
             attempt,
         };
         let commit =
-            self.try_with_progress(&open, (CommitKind::Schema, OPERATION), actions, progress);
+            self.try_with_progress(&open, (CommitKind::Schema, operation), actions, progress);
         match Box::pin(commit).await {
-            Ok(Some(version)) => {
-                tracing::info!(table = name, %version, sources = known.len(), "sources forgotten");
-                Ok(Some(known.into_iter().collect()))
-            }
-            tried => open.ended(tried.map(|_| None), self.give_up(&open).await),
+            Ok(Some(version)) => Ok(Some(version)),
+            tried => open.ended(tried, self.give_up(&open).await),
         }
     }
 }
