@@ -9,7 +9,7 @@ use tidegate_apply::{HidePlan, HideStep, VerifyWork};
 use tidegate_change::spec::{HideRequest, Hiding, Mask, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SecretPlace, TableVersion, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
-use tidegate_cluster::metadata::{PIPELINE_PREFIX, Passage};
+use tidegate_cluster::metadata::{BatchMark, PIPELINE_PREFIX, Passage};
 use tidegate_delta::actions::{Action, Metadata};
 use tidegate_rpc::v1;
 

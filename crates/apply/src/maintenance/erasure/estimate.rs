@@ -214,7 +214,7 @@ pub(crate) async fn estimate(
     {
         let message = format!(
             "if the rows were deleted and vacuumed earlier, the log may still have their values as the minimum or maximum \
-             of a file; to delete all earlier versions, run `tidegate table hide {} --derived`",
+             of a file; `tidegate table hide {} --derived` deletes all earlier versions and the rejects",
             table.resolved.spec.name
         );
         estimate
