@@ -54,6 +54,8 @@ def created(binary: Path, directory: Path, maintenance: str) -> Tidegate:
 
 def seed(tidegate: Tidegate, table: SmallTable) -> Path:
     """Commits up to the first checkpoint; returns the table's directory."""
+    # With the default interval, small checkpoints come early, and the latest version might have none.
+    tidegate.alter("t", checkpoint={"commits": CHECKPOINT_INTERVAL + 1})
     directory = tidegate.directory / "data/lake/t"
     with node(tidegate) as running, table.connect(running):
         for _ in range(CHECKPOINT_INTERVAL):
@@ -84,7 +86,7 @@ def main() -> None:
         directory = seed(old, table)
         removes, expired = age(directory, new.directory / "data/lake/t", options.commits)
         print(f"aged: {removes} removed files, {expired} expired objects, {checkpoints(directory)}", flush=True)
-        old.alter("t", maintenance="auto")
+        old.alter("t", maintenance="auto", checkpoint={"commits": CHECKPOINT_INTERVAL})
         old.measure("optimize", "t")
 
         padded, _ = last_checkpoint(directory)
