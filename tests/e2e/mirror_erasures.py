@@ -63,3 +63,44 @@ def assert_polls_bring_nobody_back(db):
     assert emails(db, "people") == ["bob"]
     backups = [path for path in paths_below(db.cli.cwd / "data/lake/tidegate-pipelines") if path.is_file()]
     assert backups and not any(str(last) in path.read_text() for path in backups)
+
+
+def assert_backlog_ends_at_a_position(db, update_in_the_future) -> None:
+    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text); INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+    db.sync()
+    update_in_the_future("UPDATE people SET email = 'ann again' WHERE id = 1")
+    assert db.cli.json("erase", "shop.people", "--key", 1, "--key", 2)["source_position"] > 0
+    db.sql("UPDATE people SET email = 'another' WHERE id = 2")
+    db.sync()
+    assert emails(db, "people") == ["another"]
+    offline = db.cli.run("erase", "shop.people", "--key", 2, env={"PG_URL": "", "MYSQL_URL": ""})
+    assert "failed to read the position" in offline.stderr
+
+
+def assert_other_targets_follow(db) -> None:
+    def run_other(*tables: dict) -> str:
+        file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {json.dumps(tables)}\n")
+        url = db.url.replace("127.0.0.1", "localhost")
+        return db.cli.run("pipeline", "run", "-f", file, "--once", env={"PG_URL": url, "MYSQL_URL": url}).stderr
+
+    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text)")
+    db.sql("INSERT INTO people VALUES (1, 'ann'), (2, 'bob'), (3, 'cy'), (4, 'dee')")
+    db.pipeline(json.dumps([target(db, "people", name) for name in ["first", "second"]]))
+    db.sync()
+    db.cli.run("pipeline", "recopy", "shop", "--table", "shop.first")
+    db.sync()
+    db.cli.run("erase", "shop.first", "--key", 1)
+    db.cli.run("erase", "shop.second", "--key", 2)
+    db.pipeline(json.dumps([target(db, "people", name) for name in ["first", "renamed"]]))
+    db.cli.run("sql", "DROP TABLE shop.second")
+    db.sync()
+    late = target(db, "people", "late")
+    assert "ERASURE_INCOMPLETE" not in run_other(late)
+    assert emails(db, "renamed") == emails(db, "late") == ["cy", "dee"]
+    db.cli.run("pipeline", "verify", "other")
+
+    receipt = db.cli.json("erase", "shop.first", "--key", 3, "--cascade")
+    assert {table["table"] for table in receipt["downstream"]} == {"shop.renamed", "shop.late"}
+    db.sql("UPDATE people SET email = 'another' WHERE id = 1")
+    assert "ERASURE_INCOMPLETE" in run_other(late, target(db, "people", "merged", merge=True))
+    assert emails(db, "late") == ["another", "dee"]

@@ -13,3 +13,17 @@ def test_rows_without_a_key_stay_erased(db):
 
 def test_neither_a_poll_nor_a_backup_has_an_erased_key(db):
     mirror_erasures.assert_polls_bring_nobody_back(db)
+
+
+def test_other_targets_of_the_source_follow_an_erasure(db) -> None:
+    mirror_erasures.assert_other_targets_follow(db)
+
+
+def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
+    def update(sql: str) -> None:
+        db.admin(
+            f"SELECT pg_replication_origin_create('{db.name}'); SELECT pg_replication_origin_session_setup('{db.name}');"
+            f"BEGIN; SELECT pg_replication_origin_xact_setup('0/1', now() + '1 day'); {sql}; COMMIT"
+        )
+
+    mirror_erasures.assert_backlog_ends_at_a_position(db, update)

@@ -134,6 +134,26 @@ def test_a_job_with_an_unreached_table_fails_its_caller(serve):
         with pytest.raises(tidegate.TidegateError, match="tidegate erase bare"):
             lake.start_erase("people", [1], cascade=True, job_id="j").wait()
     assert "ERASURE_INCOMPLETE" in node.fails("job", "wait", "j")
+    job = node.json("job", "show", "j")
+    assert (job["state"], job["result"]["rows_deleted"]) == ("failed", 1)
+    done = node.run("erase", "people", "--key", 2, "--cascade", "-o", "json", code=1)
+    assert json.loads(done.stdout)["not_reached"][0]["table"] == "bare"
+
+
+def test_pipelines_on_one_directory_share_their_erasures(cli) -> None:
+    def run(name: str, path: object) -> None:
+        table = {"name": name, "keys": ["id"], "sequence_by": "seq"}
+        spec = {"name": name, "source": {"path": str(path), "settle": "0s"}, "tables": [table]}
+        cli.run("pipeline", "run", "-f", cli.write("p.json", json.dumps(spec)), "--once")
+
+    cli.write("landing/people/1.jsonl", [{"id": 1, "seq": 1, "name": ANN}, {"id": 2, "seq": 1, "name": "bob"}])
+    cli.write("firms/people/1.jsonl", [{"id": 1, "seq": 1, "name": "acme"}])
+    run("first", "landing")
+    run("second", cli.cwd / "firms/../landing")
+    run("firms", "firms")
+    cli.run("erase", "first", "--key", 1, "--cascade")
+    run("later", "landing")
+    assert (names(cli, "later"), names(cli, "firms"), traces(cli)) == (["bob"], ["acme"], [])
 
 
 def test_a_cascade_continues_after_a_lagging_flow_has_run(cli):

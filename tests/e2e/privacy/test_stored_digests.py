@@ -1,0 +1,133 @@
+"""No stored digest confirms a guess of a hidden value or of a condition, and repeated work is still recognized."""
+
+import hashlib
+import json
+import re
+import shutil
+
+import pytest
+import tidegate
+from erasure_rig import files_below, holders
+from hidden_rig import HIDDEN, SECRET, person
+
+TABLE = {"keys": ["id"], "sequence_by": "seq"}
+WITHOUT_SECRET = {"mask": {"email": "null"}}
+
+
+@pytest.fixture(autouse=True)
+def secret(cli) -> None:
+    cli.env["MASK"] = SECRET
+
+
+def digests(cli, table: str, data: str = "data") -> set[str]:
+    """What a table stores about the content of its input."""
+    pattern = rb'(?:"digest":"|content-|stream-|rows-|\\t)([0-9a-f]{16,64})"?\b(?!\\t)'
+    files = files_below(cli.cwd / data / "lake" / table)
+    return {found.decode() for _, content in files for found in re.findall(pattern, content)}
+
+
+def lose_data_directory(cli) -> None:
+    shutil.rmtree(cli.cwd / "data/raft")
+    cli.run("recover")
+
+
+def run_pipeline(cli, path: str, settings: dict, settle: str = "0s") -> int:
+    spec = {"name": "p", "source": {"path": path, "settle": settle}, "tables": [{"name": "t"} | TABLE | settings]}
+    cli.run("pipeline", "run", "-f", cli.write("p.json", json.dumps(spec)), "--once")
+    return cli.json("table", "describe", "t")["version"]
+
+
+@pytest.mark.parametrize("hiding", [HIDDEN, WITHOUT_SECRET], ids=["secret", "no secret"])
+def test_a_batch_is_recognized_without_its_plain_digest(cli, hiding: dict) -> None:
+    file = cli.write("one.jsonl", [person(1)])
+    for name, settings in [("clear", {}), ("t", hiding)]:
+        cli.create({"name": name} | TABLE | settings)
+        assert [cli.apply(name, file)["version"] for _ in range(2)] == [1, 1]
+    assert digests(cli, "clear") and not digests(cli, "clear") & digests(cli, "t")
+    assert cli.apply("t", file, "--batch-id", "b")["version"] == 2
+    assert cli.apply("t", [person(1)], "--batch-id", "b")["version"] == 2
+    other = cli.write("other/one.jsonl", [person(1, email="other")])
+    assert "BATCH_CONTENT_MISMATCH" in cli.fails("apply", "t", other, "--batch-id", "b", code=None)
+    lose_data_directory(cli)
+    assert cli.apply("t", file, "--batch-id", "b")["version"] == 2
+    assert cli.apply("t", file)["version"] == (1 if "mask_secret" in hiding else 3)
+
+
+def test_an_upload_is_not_named_after_its_plain_digest(serve) -> None:
+    node = serve()
+    with tidegate.connect(node.endpoint) as lake:
+        for kind, spec in [("keyed", TABLE), ("append", {"mode": "append"})]:
+            for name, settings in [(f"clear_{kind}", {}), (kind, HIDDEN)]:
+                node.create({"name": name} | spec | settings)
+                assert [lake.apply(name, [person(1)]).version for _ in range(2)] == [1, 1]
+            plain = digests(node, f"clear_{kind}", "node")
+            assert len(plain) >= 3 and holders(plain, files_below(node.cwd / "node/lake" / kind)) == []
+
+
+def test_hiding_a_column_keys_the_digests_of_earlier_batches(cli) -> None:
+    cli.create({"name": "t"} | TABLE)
+    file = cli.write("one.jsonl", [person(1)])
+    cli.apply("t", file)
+    cli.apply("t", file, "--batch-id", "b")
+    plain = digests(cli, "t")
+    cli.run("table", "hide", "t", "--mask", "email=null")
+    assert len(plain) == 2 and holders(plain, files_below(cli.cwd / "data")) == []
+    assert [cli.apply("t", file, *flags)["version"] for flags in [[], ["--batch-id", "b"]]] == [1, 2]
+
+
+def test_a_pipeline_keys_its_list_of_applied_files(cli) -> None:
+    text = "id,seq,email\n1,1,ann"
+    cli.write("in/1.csv", text)
+    run_pipeline(cli, "in", {}, settle="1ms")
+    plain = digests(cli, "t/_tidegate/pipelines")
+    cli.run("table", "hide", "t", "--mask", "email=null")
+    cli.write("in/2.csv", text)
+    version = run_pipeline(cli, "in", WITHOUT_SECRET, settle="1ms")
+    assert len(plain) == 2 and holders(plain, files_below(cli.cwd / "data")) == []
+    for name in ["in/1.csv", "in/2.csv"]:
+        cli.write(name, text)
+    assert run_pipeline(cli, "in", WITHOUT_SECRET) == version
+
+
+def test_a_pipeline_stores_no_entity_tag(cli, s3) -> None:
+    body = json.dumps(person(1)).encode() + b"\n"
+    s3.put_object(Key="in/1.jsonl", Body=body)
+    version = run_pipeline(cli, "s3://landing/in/", WITHOUT_SECRET)
+    assert holders([hashlib.md5(body).hexdigest()], files_below(cli.cwd / "data")) == []
+    assert run_pipeline(cli, "s3://landing/in/", WITHOUT_SECRET) == version
+    lose_data_directory(cli)
+    assert run_pipeline(cli, "s3://landing/in/", WITHOUT_SECRET) == version
+
+
+def test_a_request_outlives_the_data_directory_but_not_its_cascade_or_its_table(cli) -> None:
+    def requests() -> list[str]:
+        return [path.name for path in cli.cwd.glob("data/lake/.erased/t/requests/*")]
+
+    cli.run("sql", "CREATE TABLE t (id INT PRIMARY KEY, name STRING); INSERT INTO t VALUES (1, 'ann'), (2, 'bob')")
+    cli.run("sql", "CREATE TABLE copied AS SELECT * FROM t")
+    receipt = cli.json("erase", "t", "--where", "name = 'ann'")
+    assert "key_hashes" in receipt["retained"] and "backups" in receipt["not_searched"]
+    [first] = requests()
+    lose_data_directory(cli)
+    cli.run("erase", "t", "--where", "name = 'ann'", "--cascade")
+    assert [row["name"] for row in cli.json("read", "copied")] == ["bob"]
+    cli.run("erase", "t", "--where", "name = 'bob'")
+    assert len(requests()) == 2
+    cli.run("erase", "t", "--where", "name = 'bob'", "--cascade")
+    assert (requests(), cli.json("read", "copied")) == ([first], [])
+    cli.run("sql", "DROP TABLE t")
+    assert requests() == []
+
+
+@pytest.mark.slow
+def test_an_erasure_deletes_the_archive_of_batch_ids(serve) -> None:
+    node = serve()
+    node.create({"name": "t", "maintenance": "manual"} | TABLE)
+    with tidegate.connect(node.endpoint) as lake:
+        for key in range(260):
+            lake.apply("t", [person(key)], f"b{key}")
+        archive = node.cwd / "node/lake/t/_tidegate/batches"
+        assert list(archive.glob("*"))
+        assert lake.erase("t", [1])["rows_deleted"] == 1
+        assert not list(archive.glob("*"))
+        assert lake.apply("t", [person(259)], "b259").version == 260
