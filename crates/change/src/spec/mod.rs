@@ -8,6 +8,7 @@ pub mod alter;
 mod column_changes;
 mod duration;
 mod expectations;
+mod hide_request;
 mod hiding;
 pub mod layout;
 mod masks;
@@ -24,7 +25,8 @@ use serde::{Deserialize, Serialize};
 pub use column_changes::{ChangeKind, ColumnChange, RETIRED};
 pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
-pub use hiding::{HiddenColumns, HideRequest, Hiding};
+pub use hide_request::HideRequest;
+pub use hiding::{HiddenColumns, Hiding};
 pub use layout::{ResolvedSpec, SOURCE_TABLE, TableLayout};
 pub use masks::Mask;
 pub use options::{
