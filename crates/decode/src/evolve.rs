@@ -5,6 +5,7 @@ mod ddl;
 pub(crate) mod defaults;
 mod definition;
 mod fills;
+mod hidden_defaults;
 pub(crate) mod memory;
 mod statement;
 mod warnings;

@@ -11,6 +11,7 @@ use tidegate_change::{Code, Error, Result, SourceBatch, types};
 
 use crate::evolve::announced::Announcements;
 use crate::evolve::defaults::FieldDefault;
+use crate::hidden::samples::{FieldSample, Sampler, merge_samples};
 use crate::members;
 use crate::names::{fold, same_name};
 use crate::paths::PathValue;
@@ -85,6 +86,9 @@ pub struct Findings {
     /// The successive orders of the columns in the rows, if the table has hidden columns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub column_orders: Vec<Vec<String>>,
+    /// The forms of some values, if the table has hidden columns.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub samples: Vec<FieldSample>,
     /// The columns that a DMS change file lacks.
     #[serde(default)]
     pub(crate) unlisted: BTreeSet<String>,
@@ -109,6 +113,7 @@ impl Findings {
         for order in other.column_orders {
             crate::hidden::push_order(&mut self.column_orders, order);
         }
+        merge_samples(&mut self.samples, other.samples);
         self.unlisted.extend(other.unlisted);
         self.lacking_first = self.lacking_first.take().or(other.lacking_first);
         for (name, default) in other.defaults {
@@ -203,6 +208,7 @@ pub(crate) struct FieldOrder<'p> {
     defaults: BTreeMap<String, FieldDefault>,
     pub(crate) ddl: Announcements,
     pub(crate) column_orders: Vec<Vec<usize>>,
+    pub(crate) sampler: Option<Sampler>,
     has_events: bool,
     position: Option<DataType>,
     position_at: Option<FoundAt>,
@@ -239,6 +245,7 @@ impl<'p> FieldOrder<'p> {
             defaults: BTreeMap::new(),
             ddl: Announcements::default(),
             column_orders: Vec::new(),
+            sampler: plan.samples_forms.then(Sampler::default),
             has_events: false,
             position: None,
             position_at: None,
@@ -529,6 +536,10 @@ impl<'p> FieldOrder<'p> {
         };
         Findings {
             column_orders: self.column_orders.iter().map(names).collect(),
+            samples: self
+                .sampler
+                .map(|sampler| sampler.finish(self.plan))
+                .unwrap_or_default(),
             widened: widened.collect(),
             grown: grown.collect(),
             lacking: self.lacking,

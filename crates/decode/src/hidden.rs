@@ -1,6 +1,8 @@
 //! What decoding does for a table with hidden columns: it keeps their values out of stored digests, and notes the order
 //! of fields, which shows a rename that reuses a name.
 
+pub(crate) mod samples;
+
 use tidegate_change::Digest;
 use tidegate_change::spec::{Hiding, Mask};
 
@@ -53,17 +55,29 @@ pub(crate) fn push_order<T: PartialEq>(orders: &mut Vec<T>, order: T) {
     }
 }
 
-/// Notes the order of a row's columns. Its values are slices of one text.
+/// Where the value of a column is. All values of a row are slices of one text.
+fn address(slots: &[Option<Raw<'_>>], column: usize) -> Option<usize> {
+    Some(slots.get(column)?.as_ref()?.0.as_ptr().addr())
+}
+
+/// Whether a row has exactly these columns, in this order.
+fn has_order(slots: &[Option<Raw<'_>>], order: &[usize]) -> bool {
+    order.len() == slots.iter().flatten().count()
+        && order
+            .first()
+            .is_some_and(|column| address(slots, *column).is_some())
+        && order
+            .iter()
+            .map(|column| address(slots, *column))
+            .is_sorted()
+}
+
+/// Notes the order of a row's columns.
 pub(crate) fn observe_order(orders: &mut Vec<Vec<usize>>, slots: &[Option<Raw<'_>>]) {
-    let address = |column: &usize| Some(slots.get(*column)?.as_ref()?.0.as_ptr().addr());
-    let is_unchanged = |last: &Vec<usize>| {
-        last.len() == slots.iter().flatten().count()
-            && last.first().and_then(address).is_some()
-            && last.iter().map(address).is_sorted()
-    };
-    if !orders.last().is_some_and(is_unchanged) {
-        let mut order = Vec::from_iter((0..slots.len()).filter(|column| address(column).is_some()));
-        order.sort_by_key(address);
+    if !orders.last().is_some_and(|last| has_order(slots, last)) {
+        let mut order =
+            Vec::from_iter((0..slots.len()).filter(|column| address(slots, *column).is_some()));
+        order.sort_by_key(|column| address(slots, *column));
         push_order(orders, order);
     }
 }

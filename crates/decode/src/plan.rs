@@ -46,6 +46,8 @@ pub struct DecodePlan {
     pub(crate) digest_key: Option<Digest>,
     /// Whether the table has hidden columns, and its rows list their fields in the source table's order.
     pub(crate) notes_field_order: bool,
+    /// Whether the table has hidden columns, and its source identifies them only by name.
+    pub(crate) samples_forms: bool,
 }
 
 /// How the format wraps rows.
@@ -141,6 +143,8 @@ impl DecodePlan {
         Ok(Self {
             keys: keys.collect(),
             digest_key: None,
+            samples_forms: table.hides_columns()
+                && !matches!(source.format, SourceFormat::Postgres | SourceFormat::Delta),
             notes_field_order: table.hides_columns()
                 && matches!(
                     source.format,

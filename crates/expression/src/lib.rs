@@ -32,7 +32,7 @@ mod type_words;
 
 pub use comparisons::Comparisons;
 pub use compiled::{Compiled, FailedRow, Verdicts};
-pub use datafusion_sql::sqlparser::ast;
+pub use datafusion_sql::sqlparser::{self, ast};
 pub use dialects::{Ambiguity, spec_condition};
 pub use expansion::{expanded_size, inlined_size};
 pub use spec::check_conditions;

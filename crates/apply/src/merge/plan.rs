@@ -17,6 +17,7 @@ use tidegate_merge::{MergeContext, MergeMode, MergeRules, SourceTruncates};
 
 use crate::read::settle::{Settled, known_or_empty};
 use crate::table::context::JobTable;
+use crate::table::masks::Masks;
 use crate::table::progress::{SOURCE_TRUNCATES, sequence_from_json, sequence_to_json};
 use crate::table::timing::SourceTimes;
 use crate::table::{TableView, retention};
@@ -150,7 +151,8 @@ impl Numbers {
         if spec.change_data_feed == FeedMode::True && table.snapshot.files.is_empty() {
             spec.to_mut().change_data_feed = FeedMode::Inferred;
         }
-        MergeRules::new(&table.layout, &spec, self.context(table))
+        let layout = Masks::with_masked_defaults(&table.resolved, &table.layout)?;
+        MergeRules::new(&layout, &spec, self.context(table))
     }
 
     /// The rules for rows that only a truncate reaches. An append table gets a truncate only from a second snapshot of
@@ -160,7 +162,8 @@ impl Numbers {
         if spec.mode == TableMode::Append {
             spec.mode = TableMode::Cdc;
         }
-        MergeRules::new(&table.layout, &spec, self.context(table))
+        let layout = Masks::with_masked_defaults(&table.resolved, &table.layout)?;
+        MergeRules::new(&layout, &spec, self.context(table))
     }
 
     /// What the table remembers, and the batch's clock.

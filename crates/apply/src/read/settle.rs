@@ -89,6 +89,7 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
         findings.merge(std::mem::take(&mut summary.findings))?;
         all.merge(summary)?;
     }
+    privacy::hide_defaults(spec, &mut findings)?;
     let hint = all.format_hint.take();
     let rows = BatchRows {
         is_table_unwritten: spec.is_unwritten,

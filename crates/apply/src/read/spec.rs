@@ -57,9 +57,6 @@ pub struct ReadSpec {
     /// Whether unguarded batches may have stored hidden values. Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) may_hold_hidden: bool,
-    /// Whether a digest of the input's bytes is stored. Only the node that settles needs it.
-    #[serde(skip)]
-    pub(crate) has_input_digest: bool,
     /// How often they were read before.
     pub round: u32,
     /// The table's latest event time before the batch, in microseconds.
@@ -104,7 +101,6 @@ impl ReadSpec {
                 .identity
                 .unwrap_or_else(|| privacy::first_identity(work)),
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
-            has_input_digest: privacy::has_input_digest(work),
             stored_masks: stored,
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
@@ -133,7 +129,6 @@ impl ReadSpec {
             stored_masks: StoredMasks::default(),
             identity: RecordIdentity::All,
             may_hold_hidden: false,
-            has_input_digest: false,
             resolved,
             first,
             snapshot: None,

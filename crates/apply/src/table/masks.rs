@@ -1,5 +1,6 @@
 //! Replaces the values of masked columns, and defines what a table records about its hidden columns.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,8 +11,10 @@ use arrow::array::{
 use arrow::error::ArrowError;
 use ring::hmac;
 use serde_json::Value;
-use tidegate_change::spec::{Mask, ResolvedSpec, SourceFormat};
+use tidegate_change::spec::{AbsentFields, Hiding, Mask, ResolvedSpec, SourceFormat, TableLayout};
 use tidegate_change::{Code, Digest, Error, Result, SourceBatch, TableSpec};
+
+use super::guard::KnownForms;
 
 /// The domain of `StoredMasks`.
 pub const DOMAIN: &str = "tidegate.mask";
@@ -34,14 +37,13 @@ pub(crate) struct StoredMasks {
     pub identity: Option<RecordIdentity>,
     /// Whether batches before that one may have stored hidden values, or digests of them.
     pub may_hold_values: bool,
-    /// Whether the digest of a small input has been reported.
-    pub has_reported_digest: bool,
     /// The new columns that have been reported.
     pub reported: BTreeSet<String>,
     /// By lowercase name: which events had a hidden field.
     pub presence: BTreeMap<String, Presence>,
     /// The columns in the order of the latest event's fields.
     pub column_order: Vec<String>,
+    pub forms: KnownForms,
     /// The attempt that last rewrote all files to hide columns.
     pub rewritten_by: Option<String>,
 }
@@ -243,6 +245,69 @@ impl Masks {
                 _ => Ok(Arc::clone(values)),
             }
         })
+    }
+
+    /// What a table's definition may keep of a column's default. A hash is marked, so that events do not hash it again.
+    #[must_use]
+    pub fn stored_default(
+        masks: Option<&Self>,
+        hiding: Option<Hiding>,
+        default: &Value,
+    ) -> Option<Value> {
+        match hiding {
+            None => Some(default.clone()),
+            Some(Hiding::Masked(Mask::Hash)) => {
+                Some(format!("{MASKED}{}", masks?.hash(default.as_str()?)?).into())
+            }
+            Some(Hiding::Masked(Mask::Null) | Hiding::Excluded) => None,
+        }
+    }
+
+    /// Removes the clear defaults of hidden columns from a definition. Returns whether it had any.
+    pub(crate) fn hide_defaults(masks: Option<&Self>, resolved: &mut ResolvedSpec) -> bool {
+        let hidden = resolved.hidden();
+        let known = resolved.columns.iter_mut().map(|known| &mut known.column);
+        let mut has_changed = false;
+        for column in known.chain(resolved.spec.schema.iter_mut().flatten()) {
+            if let Some(default) = column.default.take() {
+                column.default = Self::stored_default(masks, hidden.get(&column.name), &default);
+                has_changed |= column.default != Some(default);
+            }
+        }
+        has_changed
+    }
+
+    /// A layout whose defaults are values as rows store them, for the merge, which fills in absent fields.
+    pub(crate) fn with_masked_defaults<'a>(
+        resolved: &ResolvedSpec,
+        layout: &'a TableLayout,
+    ) -> Result<Cow<'a, TableLayout>> {
+        let mut layout = Cow::Borrowed(layout);
+        if resolved.spec.absent_fields == AbsentFields::Keep
+            && layout
+                .source
+                .iter()
+                .any(|known| known.column.default.is_some())
+            && let Some(masks) = Self::of(resolved)?
+        {
+            for column in layout
+                .to_mut()
+                .source
+                .iter_mut()
+                .map(|known| &mut known.column)
+            {
+                column.default =
+                    column
+                        .default
+                        .take()
+                        .and_then(|default| match masks.get(&column.name) {
+                            None => Some(default),
+                            Some(Mask::Hash) => masks.hash(default.as_str()?).map(Value::from),
+                            Some(Mask::Null) => None,
+                        });
+            }
+        }
+        Ok(layout)
     }
 
     /// Masks decoded events.

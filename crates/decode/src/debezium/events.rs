@@ -79,6 +79,9 @@ impl Decoder<'_> {
         {
             crate::hidden::observe_order(&mut self.fields.column_orders, &row.slots);
         }
+        if let Some((sampler, row)) = self.fields.sampler.as_mut().zip(record.after.as_ref()) {
+            sampler.add_json(&row.slots);
+        }
         let digests = || record.digests(operation, self.plan);
         // By reference from here on: both are large.
         let position = entry.as_mut().map(|entry| {

@@ -132,8 +132,9 @@ impl Announcements {
 }
 
 /// A schema change record without its wrappers and table definitions; None unless it changes columns or rows.
+/// If it defines a hidden column, its defaults are withheld.
 #[must_use]
-pub fn compact_ddl(line: &str) -> Option<String> {
+pub fn compact_ddl(line: &str, is_hidden: impl Fn(&str) -> bool) -> Option<String> {
     let levels = levels(line);
     let record = DdlRecord::find(&levels).filter(|own| !own.is_snapshot())?;
     let effects = record.effects();
@@ -142,6 +143,16 @@ pub fn compact_ddl(line: &str) -> Option<String> {
     }
     let mut members = record.message.as_object()?.clone();
     members.retain(|name, _| !["tableChanges", "def", "old"].contains(&name.as_str()));
+    let changed = effects.columns.iter().map(|(change, _)| &change.name);
+    let retyped = effects.retyped.iter().map(|(name, _)| name);
+    if changed.chain(retyped).any(|name| is_hidden(name)) {
+        for statement in members
+            .values_mut()
+            .filter(|value| value.as_str() == Some(record.sql))
+        {
+            *statement = super::hidden_defaults::without_defaults(record.sql).into();
+        }
+    }
     let outer = levels.first()?.as_object()?.iter();
     let routing = outer.filter(|(name, _)| name.starts_with("routed"));
     members.extend(routing.map(|(name, value)| (name.clone(), value.clone())));

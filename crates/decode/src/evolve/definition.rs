@@ -73,7 +73,7 @@ impl Retyped {
 pub(super) struct Fill {
     family: Family,
     /// None if the database computes it.
-    literal: Option<String>,
+    pub literal: Option<String>,
     pub is_nullable: bool,
 }
 

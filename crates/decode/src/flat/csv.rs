@@ -10,6 +10,7 @@ use super::layout::{CsvLayout, describe};
 use crate::chunk::Chunk;
 use crate::column::normalize;
 use crate::findings::FieldOrder;
+use crate::hidden::samples::ValueForm;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::CsvTexts;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows, Syntax};
@@ -27,6 +28,9 @@ pub(crate) fn decode_csv(
     let mut fields = FieldOrder::new(plan, &chunk.name);
     let positions = Positions::of(plan, header);
     fields.require_known(positions.by_column.iter().any(Option::is_some), &chunk.path)?;
+    if let Some(sampler) = &mut fields.sampler {
+        sampler.set_positions(positions.by_column.iter().copied());
+    }
     let new_rows = || -> Result<Rows<'_>> {
         let mut rows = Rows::new(plan, &source)?.with_path(&chunk.path);
         for builder in rows.builders() {
@@ -70,6 +74,12 @@ pub(crate) fn decode_csv(
                 if let Some(cell) = cells.get(*position).filter(|cell| !header.is_null(cell)) {
                     observe(&mut fields, header, name, cell);
                 }
+            }
+            if let Some(sampler) = &mut fields.sampler {
+                sampler.add_row(|column| {
+                    let cell = cells.get((*positions.by_column.get(column)?)?);
+                    ValueForm::of(&cell.filter(|cell| !header.is_null(cell))?.text)
+                });
             }
             push(&mut rows, header, place, &cells, &positions.by_column)?;
         }

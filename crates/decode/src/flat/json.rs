@@ -128,6 +128,9 @@ fn add_row<'a>(
         rows.refuse_unnamed(place);
         return Ok(());
     }
+    if let Some(sampler) = &mut fields.sampler {
+        sampler.add_json(slots);
+    }
     let is_sampled = row < WRAPPER_SAMPLE || row.is_multiple_of(WRAPPER_SAMPLE);
     if is_sampled && has_wrapped_field(fields.plan(), Raw(text.trim())) {
         let at = format!("{} {place}", rows.source().file);

@@ -80,7 +80,7 @@ pub(crate) fn decode(
                 Some(calendar) => calendar.convert(batch).map_err(broken)?,
                 None => (batch, None),
             };
-            let mut rows = add_batch(plan, chunk, &fields, &batch, row)?;
+            let mut rows = add_batch(plan, chunk, &mut fields, &batch, row)?;
             if let Some(warning) = warning {
                 rows.warnings.push(warning.at(&*chunk.name));
             }
@@ -113,7 +113,7 @@ pub(crate) fn decode_batch(
     let batch = batch
         .project(&wanted)
         .map_err(|e| Error::internal("failed to select columns").with_source(e))?;
-    let mut rows = add_batch(plan, chunk, &fields, &batch, chunk.first_row)?;
+    let mut rows = add_batch(plan, chunk, &mut fields, &batch, chunk.first_row)?;
     if chunk.first_row == 0 {
         rows.warnings.add(&warnings);
     }
@@ -171,10 +171,13 @@ fn batch_rows(rows: usize) -> usize {
 fn add_batch<'p>(
     plan: &'p DecodePlan,
     chunk: &Chunk,
-    fields: &FieldOrder<'_>,
+    fields: &mut FieldOrder<'_>,
     batch: &RecordBatch,
     first_row: u64,
 ) -> Result<Rows<'p>> {
+    if let Some(sampler) = &mut fields.sampler {
+        sampler.add_batch(plan, batch);
+    }
     let mut arrays: Vec<Option<ArrayRef>> = vec![None; plan.columns.len()];
     for (field, array) in batch.schema().fields().iter().zip(batch.columns()) {
         if let Some(place) = fields

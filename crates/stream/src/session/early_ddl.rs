@@ -3,6 +3,7 @@
 //! Those rows may be older than the changes, which travel in another topic or file.
 
 use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_decode::{FileFormat, compact_ddl};
 
@@ -28,10 +29,22 @@ impl Session {
         let Some(table) = altered_table(source) else {
             return Ok(());
         };
-        for record in String::from_utf8_lossy(lines)
-            .lines()
-            .filter_map(compact_ddl)
-        {
+        let mut hidden = Vec::new();
+        for target in self.spec.targets(table) {
+            let mut settings = target.settings()?;
+            target.layers.add_masks(&mut settings, None);
+            hidden.push(ResolvedSpec::declared(settings).hidden());
+            if self.stored(&target.name).is_some() {
+                hidden.push(self.host.sink.resolved(&target.name).await?.hidden());
+            }
+        }
+        let is_hidden = |name: &str| hidden.iter().any(|columns| columns.get(name).is_some());
+        let records = Vec::from_iter(
+            String::from_utf8_lossy(lines)
+                .lines()
+                .filter_map(|line| compact_ddl(line, is_hidden)),
+        );
+        for record in records {
             let held = &mut self.checkpoint.early_ddl;
             if held.get(table).is_some_and(|own| own.contains(&record)) {
                 continue;

@@ -58,8 +58,9 @@ impl HidePlan {
         before: &ResolvedSpec,
         request: &HideRequest,
     ) -> Result<Self> {
-        let after = request.apply_to(before)?;
+        let mut after = request.apply_to(before)?;
         let masks = Masks::of(&after)?;
+        let has_defaults = Masks::hide_defaults(masks.as_ref(), &mut after);
         let mut stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
         if let Some(masks) = &masks {
             let found = masks.fingerprint(&after.spec.name, stored.fingerprint.as_ref())?;
@@ -72,7 +73,7 @@ impl HidePlan {
             |name: &str| before.column_of_field(name).is_some() || before.is_dropped(name);
         let mut columns = request.columns.iter();
         let has_values = columns.any(|(name, hiding)| {
-            is_known(name) && (may_hold || hidden.get(name) != Some(*hiding))
+            is_known(name) && (may_hold || has_defaults || hidden.get(name) != Some(*hiding))
         });
         let is_interrupted = erasures.unfinished.is_some()
             && stored.rewritten_by.as_ref() == Some(&erasures.attempt);
@@ -201,7 +202,6 @@ impl HidePlan {
         let stored = StoredMasks {
             identity: Some(identity),
             may_hold_values: false,
-            has_reported_digest: false,
             rewritten_by: Some(table.attempt.to_string()),
             ..self.stored.clone()
         };

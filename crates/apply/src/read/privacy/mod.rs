@@ -1,4 +1,4 @@
-//! What a batch commits about erased keys and hidden columns. Pure.
+//! What a batch commits about erased keys and hidden columns.
 
 mod renames;
 
@@ -6,18 +6,15 @@ use std::collections::BTreeSet;
 
 use tidegate_change::spec::{RETIRED, ResolvedSpec, SourceFormat, TableMode};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode, Warnings};
-use tidegate_decode::{FileFormat, Findings};
+use tidegate_decode::Findings;
 use tidegate_delta::actions::DomainMetadata;
 
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
 use crate::table::erased::{Erasures, Ledger};
-use crate::table::masks::{self, RecordIdentity, StoredMasks};
+use crate::table::masks::{self, Masks, RecordIdentity, StoredMasks};
 use crate::table::progress;
 use crate::work::Work;
-
-/// Most events of an input whose hidden values can all be guessed at once.
-const GUESSABLE_EVENTS_MAX: u64 = 2;
 
 /// The domains that changed. Adds their warnings.
 pub(super) fn domains(
@@ -68,7 +65,6 @@ pub(super) fn domains(
             renames::check(spec, findings, &mut stored)?;
         }
         report(spec, &mut stored, &mut all.warnings);
-        report_input_digest(spec, &mut stored, all);
     }
     if stored != spec.stored_masks {
         domains.push(DomainMetadata::of(masks::DOMAIN, &stored)?);
@@ -127,39 +123,36 @@ pub(super) fn may_hold_hidden(work: &Work) -> Result<bool> {
         || (spec.mode == TableMode::Append && first_identity(work) == RecordIdentity::All);
     let has_digests = !work.snapshot.files.is_empty() && (has_event_digests || has_row_digests);
     let has_rejects = !progress::rejects_files(&work.snapshot)?.is_empty();
-    Ok(has_rejects || (has_digests && names.any(|name| hidden.get(name).is_some())))
+    Ok(has_rejects
+        || has_clear_defaults(&work.resolved)?
+        || (has_digests && names.any(|name| hidden.get(name).is_some())))
 }
 
-/// Whether a batch is recognized by its bytes. Those of databases, Delta tables and Kafka are recognized by positions.
-pub(super) fn has_input_digest(work: &Work) -> bool {
-    !matches!(
-        work.resolved.spec.source.format,
-        SourceFormat::Postgres | SourceFormat::Delta
-    ) && work
-        .sources
-        .iter()
-        .all(|source| source.format != Some(FileFormat::Records))
+/// Whether an earlier release recorded the source's default of a hidden column.
+fn has_clear_defaults(resolved: &ResolvedSpec) -> Result<bool> {
+    let mut learned = resolved.clone();
+    if resolved.spec.source.format != SourceFormat::Postgres {
+        learned.spec.schema = None;
+        learned
+            .columns
+            .retain(|known| !resolved.spec.declares(&known.column.name));
+    }
+    Ok(Masks::hide_defaults(
+        Masks::of(resolved)?.as_ref(),
+        &mut learned,
+    ))
 }
 
-/// Warns once about an input that is small enough for its digest to confirm a guess.
-fn report_input_digest(spec: &ReadSpec, stored: &mut StoredMasks, all: &mut ReadSummary) {
-    if stored.has_reported_digest || !spec.has_input_digest || all.events > GUESSABLE_EVENTS_MAX {
-        return;
+/// Masks or discards the defaults that schemas and DDL records give to hidden columns.
+pub(super) fn hide_defaults(spec: &ReadSpec, findings: &mut Findings) -> Result<()> {
+    if spec.resolved.spec.hides_columns() {
+        let hidden = spec.resolved.hidden();
+        let masks = spec.masks()?;
+        findings.replace_defaults(|name, default| {
+            Masks::stored_default(masks.as_ref(), hidden.get(name), default)
+        });
     }
-    let hidden = spec.resolved.hidden();
-    if spec
-        .resolved
-        .columns
-        .iter()
-        .any(|known| hidden.get(&known.column.name).is_some())
-    {
-        stored.has_reported_digest = true;
-        let message = "an input file is recognized by an unkeyed digest, which can confirm a guessed hidden value if the \
-                       file has very few events; `table hide` does not remove it; send larger files, or add a random \
-                       field that the table excludes";
-        all.warnings
-            .push(Warning::new(WarningCode::HiddenValuesStored, message));
-    }
+    Ok(())
 }
 
 /// Warns once about each new clear column, and about what unguarded batches may have stored.
@@ -169,7 +162,7 @@ fn report(spec: &ReadSpec, stored: &mut StoredMasks, warnings: &mut Warnings) {
     if spec.may_hold_hidden {
         stored.may_hold_values = true;
         let message = format!(
-            "rejects, row ids or digests from earlier batches may reveal values of hidden columns; to remove them, \
+            "rejects, row ids, defaults or digests from earlier batches may reveal values of hidden columns; to remove them, \
              and all earlier versions, run `tidegate table hide {}`",
             table.name
         );

@@ -1,5 +1,5 @@
 //! Detects that change events may have renamed a hidden column. Events do not identify their columns, so the evidence
-//! is that a hidden field vanishes as another appears, or that another field takes its position. Pure.
+//! is that a hidden field vanishes as another appears, or that another field takes its position or its forms. Pure.
 
 use tidegate_change::Result;
 use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SOURCE_TABLE};
@@ -74,6 +74,21 @@ pub(super) fn check(spec: &ReadSpec, findings: &Findings, stored: &mut StoredMas
             }
         }
         stored.column_order.clone_from(order);
+    }
+    for sample in &findings.samples {
+        let suspects = stored.forms.suspects(sample);
+        if let Some((name, old)) = suspects
+            .into_iter()
+            .find(|(name, old)| is_doubtful(name) && hidden.get(old).is_some())
+        {
+            let reason = format!(
+                "the hidden column {old} has changed in the events, and another field now looks like it"
+            );
+            return Err(resolved.spec.uncertain_column(name, &reason));
+        }
+        stored
+            .forms
+            .learn(sample, |name| hidden.get(name).is_some());
     }
     Ok(())
 }

@@ -1,7 +1,9 @@
 //! Keeps hidden values out of what a batch stores. Every source passes through it.
 //!
 //! `repeats` finds hidden texts in new columns, and `records` reduces a quarantined record to its safe fields.
+//! `forms` finds a hidden column under the name of a stored one.
 
+mod forms;
 mod records;
 mod repeats;
 
@@ -14,6 +16,7 @@ use tidegate_change::spec::{HiddenColumns, ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Result, SourceBatch, TableSpec};
 use tidegate_decode::HAS_UNAVAILABLE;
 
+pub(crate) use self::forms::KnownForms;
 pub use self::records::WITHHELD;
 use super::masks::Masks;
 

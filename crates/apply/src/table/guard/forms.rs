@@ -1,0 +1,146 @@
+//! Recognizes a hidden column that arrives under the name of a stored one. Pure.
+//!
+//! Producers may reorder and omit fields, and applications may write anything, so two signs must coincide. Most values
+//! of a stored column have a form that only the hidden column had. And the hidden field has vanished, has passed the
+//! stored one, or has taken its forms.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use tidegate_decode::{FieldSample, ValueForm};
+
+type Forms = BTreeSet<ValueForm>;
+
+/// What a table's events have looked like. It has classes of characters by column, and nothing by row.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KnownForms {
+    /// It only grows, because [`ClearColumn::placements`] refers to its positions.
+    hidden: Vec<(String, Forms)>,
+    clear: BTreeMap<String, ClearColumn>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct ClearColumn {
+    forms: Forms,
+    /// For each hidden column: the bits of the placements that it had in events with this column.
+    placements: Vec<u8>,
+}
+
+/// A bit for whether a hidden field is absent, before a clear one, or after it.
+fn placement(hidden: Option<usize>, clear: usize) -> u8 {
+    match hidden {
+        None => 1,
+        Some(hidden) if hidden < clear => 2,
+        Some(_) => 4,
+    }
+}
+
+/// Whether most values have forms that are typical of the `other` column, and not `usual` in their own.
+fn resembles(values: &[(ValueForm, u32)], other: &Forms, usual: &Forms) -> bool {
+    let is_foreign = |form: ValueForm| {
+        other.contains(&form) && !usual.contains(&form) && !(usual.is_empty() && form.is_common())
+    };
+    let foreign: u32 = values
+        .iter()
+        .filter(|(form, _)| is_foreign(*form))
+        .map(|(_, count)| count)
+        .sum();
+    let all: u32 = values.iter().map(|(_, count)| count).sum();
+    foreign * 2 > all
+}
+
+impl KnownForms {
+    fn hidden_positions(&self, sample: &FieldSample) -> Vec<Option<usize>> {
+        let position = |name: &String| sample.columns.iter().position(|column| column == name);
+        self.hidden.iter().map(|(name, _)| position(name)).collect()
+    }
+
+    /// Each clear column that may be a hidden one, with that one.
+    pub(crate) fn suspects<'a>(&'a self, sample: &'a FieldSample) -> Vec<(&'a str, &'a str)> {
+        let positions = self.hidden_positions(sample);
+        let mut suspects = Vec::new();
+        for (at, (name, values)) in sample.columns.iter().zip(&sample.forms).enumerate() {
+            let Some(clear) = self.clear.get(name) else {
+                continue;
+            };
+            for (((hidden, forms), position), seen) in
+                self.hidden.iter().zip(&positions).zip(&clear.placements)
+            {
+                let has_moved = seen & placement(*position, at) == 0;
+                let hidden_values = position.and_then(|position| sample.forms.get(position));
+                let is_exchanged =
+                    hidden_values.is_some_and(|values| resembles(values, &clear.forms, forms));
+                if (has_moved || is_exchanged) && resembles(values, forms, &clear.forms) {
+                    suspects.push((name.as_str(), hidden.as_str()));
+                }
+            }
+        }
+        suspects
+    }
+
+    /// Records a sample that the table has accepted.
+    pub(crate) fn learn(&mut self, sample: &FieldSample, is_hidden: impl Fn(&str) -> bool) {
+        let columns = || sample.columns.iter().zip(&sample.forms);
+        for (name, values) in columns().filter(|(name, _)| is_hidden(name)) {
+            self.clear.remove(name);
+            let forms = values.iter().map(|(form, _)| *form);
+            match self.hidden.iter_mut().find(|(known, _)| known == name) {
+                Some((_, known)) => known.extend(forms),
+                None => self.hidden.push((name.clone(), forms.collect())),
+            }
+        }
+        let positions = self.hidden_positions(sample);
+        for (at, (name, values)) in columns()
+            .enumerate()
+            .filter(|(_, (name, _))| !is_hidden(name))
+        {
+            let clear = self.clear.entry(name.clone()).or_default();
+            // NULLs show nothing, so the column's next values are checked instead.
+            if values.is_empty() && !clear.forms.is_empty() {
+                continue;
+            }
+            clear.forms.extend(values.iter().map(|(form, _)| *form));
+            clear.placements.resize(positions.len(), 0);
+            for (seen, position) in clear.placements.iter_mut().zip(&positions) {
+                *seen |= placement(*position, at);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A row of `name=value` pairs.
+    fn sample(row: &str) -> FieldSample {
+        let fields = || row.split(' ').map(|field| field.split_once('=').unwrap());
+        FieldSample {
+            columns: fields().map(|(name, _)| name.to_owned()).collect(),
+            forms: fields()
+                .map(|(_, value)| Vec::from_iter(ValueForm::of(value).map(|form| (form, 1))))
+                .collect(),
+        }
+    }
+
+    #[test]
+    fn a_column_is_suspected_only_on_two_signs() {
+        for (earlier, row, expected) in [
+            ("note=", "note=a@b", true),
+            ("note=", "note=a@b email=", true),
+            ("note=", "email=hello note=a@b", true),
+            ("note=", "note=hello email=a@b", false),
+            ("note=", "note=17", false),
+            ("note=", "email=a@b note=c@d", false),
+            ("note=hello", "note=a@b", false),
+        ] {
+            let mut known = KnownForms::default();
+            for accepted in ["email=ann@example.com note=hi", earlier] {
+                known.learn(&sample(accepted), |name| name == "email");
+            }
+            assert_eq!(!known.suspects(&sample(row)).is_empty(), expected, "{row}");
+        }
+    }
+}

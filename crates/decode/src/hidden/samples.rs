@@ -1,0 +1,199 @@
+//! Samples the forms of values in the events of a table with hidden columns.
+//!
+//! The form of a value is the set of character classes in it, so all email addresses have one of a few forms.
+
+use std::collections::{BTreeMap, HashMap};
+
+use arrow::array::{Array, RecordBatch};
+use arrow::util::display::array_value_to_string;
+use serde::{Deserialize, Serialize};
+
+use crate::plan::DecodePlan;
+use crate::scan::Raw;
+
+/// Most rows that a chunk samples for one order of fields.
+const ROWS_MAX: usize = 64;
+/// Most orders of fields that are sampled.
+const SAMPLES_MAX: usize = 64;
+/// Only the start of a longer value is examined.
+const VALUE_BYTES_MAX: usize = 256;
+/// Fewest digits of a number that looks like an identifier.
+const LONG_DIGITS_MIN: usize = 7;
+
+/// The classes of the characters in a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ValueForm(u8);
+
+impl ValueForm {
+    const LETTER: u8 = 1;
+    const DIGIT: u8 = 2;
+    const SYMBOL: u8 = 4;
+    const AT_SIGN: u8 = 8;
+    const LONG_NUMBER: u8 = 16;
+
+    /// None for an empty value or a placeholder. Spaces, and the punctuation of sentences and JSON, do not count.
+    #[must_use]
+    pub fn of(text: &str) -> Option<Self> {
+        let text = text.trim_start_matches(['"', '-']);
+        if text.starts_with("__debezium_unavailable") || text.starts_with("tidegate-masked:") {
+            return None;
+        }
+        let bytes = || text.bytes().take(VALUE_BYTES_MAX);
+        let class = |byte: u8| match byte {
+            b'0'..=b'9' => Self::DIGIT,
+            b'@' => Self::AT_SIGN,
+            b'-' | b'_' | b'+' | b'/' | b'=' | b'#' | b'$' | b'*' => Self::SYMBOL,
+            _ if byte.is_ascii_alphabetic() || !byte.is_ascii() => Self::LETTER,
+            _ => 0,
+        };
+        let classes = bytes().fold(0, |classes, byte| classes | class(byte));
+        let is_long_number = classes & Self::LETTER == 0
+            && bytes().filter(u8::is_ascii_digit).count() >= LONG_DIGITS_MIN;
+        match classes {
+            0 => None,
+            _ if classes & Self::AT_SIGN != 0 => Some(Self(Self::AT_SIGN)),
+            _ if is_long_number => Some(Self(Self::LONG_NUMBER)),
+            _ => Some(Self(classes)),
+        }
+    }
+
+    /// Whether it is only words or a short number, as the values of many unrelated columns are.
+    #[must_use]
+    pub fn is_common(self) -> bool {
+        matches!(self.0, Self::LETTER | Self::DIGIT)
+    }
+}
+
+/// Some rows that have the same fields in the same order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FieldSample {
+    /// The columns of the fields.
+    pub columns: Vec<String>,
+    /// For each column: its forms, each with the number of its values.
+    pub forms: Vec<Vec<(ValueForm, u32)>>,
+}
+
+impl FieldSample {
+    fn has_forms_of(&self, other: &Self) -> bool {
+        let mut columns = self.forms.iter().zip(&other.forms);
+        self.columns == other.columns
+            && columns.all(|(known, new)| {
+                new.iter()
+                    .all(|new| known.iter().any(|known| known.0 == new.0))
+            })
+    }
+}
+
+/// Adds the samples of a later chunk that show something new. Half of the room is reserved for new orders of fields.
+pub(crate) fn merge_samples(samples: &mut Vec<FieldSample>, later: Vec<FieldSample>) {
+    for sample in later {
+        let is_crowded = samples.len() >= SAMPLES_MAX;
+        let is_known = samples.iter().any(|known| {
+            known.has_forms_of(&sample) || (is_crowded && known.columns == sample.columns)
+        });
+        if !is_known && samples.len() < 2 * SAMPLES_MAX {
+            samples.push(sample);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Tally {
+    order: Vec<usize>,
+    rows: usize,
+    forms: Vec<BTreeMap<ValueForm, u32>>,
+}
+
+/// Samples the rows of one chunk.
+#[derive(Debug, Default)]
+pub(crate) struct Sampler {
+    tallies: Vec<Tally>,
+    by_order: HashMap<Vec<usize>, usize>,
+    /// The columns of the current row, in the order of its fields.
+    order: Vec<usize>,
+    /// The index of that order's tally; None if there was no room for it.
+    current: Option<usize>,
+}
+
+impl Sampler {
+    /// Sets the order of the next rows from the position of each column's field.
+    pub(crate) fn set_positions(&mut self, positions: impl Iterator<Item = Option<usize>>) {
+        let present = positions
+            .enumerate()
+            .filter_map(|(column, position)| Some((position?, column)));
+        let mut present = Vec::from_iter(present);
+        present.sort_unstable();
+        self.order.clear();
+        self.order
+            .extend(present.into_iter().map(|(_, column)| column));
+        if self.tallies.len() < SAMPLES_MAX && !self.by_order.contains_key(&self.order) {
+            self.by_order.insert(self.order.clone(), self.tallies.len());
+            self.tallies.push(Tally {
+                order: self.order.clone(),
+                rows: 0,
+                forms: vec![BTreeMap::new(); self.order.len()],
+            });
+        }
+        self.current = self.by_order.get(&self.order).copied();
+    }
+
+    /// Counts the form of each column of a row, if the sample has room.
+    pub(crate) fn add_row(&mut self, form_of: impl Fn(usize) -> Option<ValueForm>) {
+        let tally = self.current.and_then(|index| self.tallies.get_mut(index));
+        let Some(tally) = tally.filter(|tally| tally.rows < ROWS_MAX) else {
+            return;
+        };
+        tally.rows += 1;
+        for (column, counts) in tally.order.iter().zip(&mut tally.forms) {
+            if let Some(form) = form_of(*column) {
+                *counts.entry(form).or_default() += 1;
+            }
+        }
+    }
+
+    /// Adds a JSON row, whose values are slices of one text.
+    pub(crate) fn add_json(&mut self, slots: &[Option<Raw<'_>>]) {
+        if !super::has_order(slots, &self.order) {
+            self.set_positions((0..slots.len()).map(|column| super::address(slots, column)));
+        }
+        self.add_row(|column| {
+            ValueForm::of(slots.get(column)?.filter(|value| value.0 != "null")?.0)
+        });
+    }
+
+    pub(crate) fn add_batch(&mut self, plan: &DecodePlan, batch: &RecordBatch) {
+        let mut positions = vec![None; plan.columns.len()];
+        for (position, field) in batch.schema_ref().fields().iter().enumerate() {
+            if let Some(slot) = plan
+                .names
+                .get(field.name())
+                .and_then(|column| positions.get_mut(*column))
+            {
+                *slot = Some(position);
+            }
+        }
+        self.set_positions(positions.iter().copied());
+        for row in 0..batch.num_rows().min(ROWS_MAX) {
+            self.add_row(|column| {
+                let values = batch.columns().get((*positions.get(column)?)?);
+                ValueForm::of(
+                    &array_value_to_string(values.filter(|values| values.is_valid(row))?, row)
+                        .ok()?,
+                )
+            });
+        }
+    }
+
+    pub(crate) fn finish(self, plan: &DecodePlan) -> Vec<FieldSample> {
+        let name = |column: &usize| Some(plan.columns.get(*column)?.name.clone());
+        let sample = |tally: Tally| FieldSample {
+            columns: tally.order.iter().filter_map(name).collect(),
+            forms: tally.forms.into_iter().map(Vec::from_iter).collect(),
+        };
+        self.tallies
+            .into_iter()
+            .filter(|tally| tally.rows > 0)
+            .map(sample)
+            .collect()
+    }
+}
