@@ -138,6 +138,17 @@ impl SourceIdentity {
         }
     }
 
+    /// Notes that the definition or the values of a column have changed, and may now be those of the `others`.
+    pub(crate) fn suspect_redefined(&mut self, column: &str, others: BTreeSet<String>) {
+        let history = self.histories.entry(column.to_owned()).or_default();
+        history.suspected.extend(others);
+        history.is_unreviewed = true;
+        history.is_redefined = true;
+        if history.age == Age::Added {
+            history.age = Age::Original;
+        }
+    }
+
     /// Makes the next description match by name, because it is that of another table.
     pub(super) fn forget_numbers(&mut self) {
         self.columns.iter_mut().for_each(|column| column.1 = 0);
@@ -146,7 +157,7 @@ impl SourceIdentity {
 
 /// The positions at which the column that was at `old` may be under another name. `origins` has the former position of
 /// each current name, and `width` is the former number of columns.
-fn possible_places(origins: &[Option<usize>], width: usize, old: usize) -> Vec<usize> {
+pub(super) fn possible_places(origins: &[Option<usize>], width: usize, old: usize) -> Vec<usize> {
     let current = origins.iter().position(|origin| *origin == Some(old));
     let others = (0..origins.len()).filter(|new| Some(*new) != current);
     if origins.len() == width && origins.iter().all(Option::is_some) {

@@ -78,6 +78,7 @@ impl SourceIdentity {
                 && (history.age == Age::Fresh || !history.is_unreviewed);
             if !needed.suspects.contains(name) && !may_be_successor {
                 history.suspected.clear();
+                history.is_redefined = false;
             }
             if history.age == Age::Fresh && history.suspected.is_empty() {
                 history.age = Age::Added;

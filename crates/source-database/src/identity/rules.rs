@@ -99,6 +99,8 @@ impl Rules {
 pub(crate) struct Followed {
     /// By the table's column names.
     pub(crate) columns: BTreeMap<String, Hiding>,
+    /// Those of them that MySQL generates, each with a hidden column that it reads.
+    pub(crate) generated: BTreeMap<String, String>,
     /// The secret of an inherited hash.
     pub(super) secret: Option<SecretPlace>,
 }
@@ -120,7 +122,9 @@ impl Followed {
             let stays_excluded = is_excluded
                 && (stored.spec.column_list.is_none() || stored.find_column(name).is_some());
             let mask = masks.get(&name.to_lowercase()).copied().map(Hiding::Masked);
-            !stays_excluded && strictness(mask) < strictness(Some(*hiding))
+            let is_generated_key =
+                self.generated.contains_key(name) && stored.spec.keys.contains(name);
+            !is_generated_key && !stays_excluded && strictness(mask) < strictness(Some(*hiding))
         });
         lacking
     }
@@ -136,6 +140,10 @@ impl Followed {
     /// Hides the columns in a spec, without weakening a mask.
     pub(crate) fn apply_to(&self, spec: &mut TableSpec) {
         for (name, hiding) in &self.columns {
+            // A table cannot do without its key. It is warned about a generated one.
+            if self.generated.contains_key(name) && spec.keys.contains(name) {
+                continue;
+            }
             let mask = spec.mask.get(name).copied().map(Hiding::Masked);
             if strictness(mask) < strictness(Some(*hiding)) {
                 spec.hide(name, *hiding);

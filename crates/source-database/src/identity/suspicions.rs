@@ -9,7 +9,7 @@ use tidegate_query::ReadOptions;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::is_merged;
 
-use super::columns::is_same_name;
+use super::columns::{is_same_name, position};
 use super::rules::{Followed, Lineage, Rules, strictness};
 use crate::progress::identities::{Age, SourceIdentity};
 
@@ -153,7 +153,9 @@ pub(super) async fn open_suspicions(
         else {
             continue;
         };
-        lost.extend(hidden);
+        if !history.is_redefined {
+            lost.extend(hidden);
+        }
         let name = rules.column_name(field);
         if lineage.hiding(field).is_some() || followed.columns.contains_key(name) {
             let is_chosen = history.age == Age::Fresh || !history.is_unreviewed;
@@ -163,7 +165,11 @@ pub(super) async fn open_suspicions(
         }
         let is_cleared = match (&rules.stored, history.age) {
             (None, _) => false,
-            (Some(stored), _) if stored.spec.keys.iter().any(|key| key == name) => true,
+            (Some(stored), _)
+                if !history.is_redefined && stored.spec.keys.iter().any(|key| key == name) =>
+            {
+                true
+            }
             (Some(stored), _) if stored.spec.allows(name) && !reused.contains(name) => true,
             (Some(stored), Age::Fresh) => stored.find_column(name).is_some(),
             (Some(stored), Age::Added) => has_guarded_values(session, stored, name).await?,
@@ -179,7 +185,7 @@ pub(super) async fn open_suspicions(
             identity
                 .histories
                 .get(field)
-                .is_some_and(|history| history.age != Age::Original)
+                .is_some_and(|history| history.age != Age::Original || history.is_redefined)
         });
     }
     Ok(open)
@@ -194,17 +200,25 @@ pub(super) fn stop(
 ) -> Option<Error> {
     let mut fields = Vec::from_iter(identity.columns.iter().map(|column| &column.0));
     fields.retain(|field| open.contains_key(*field));
+    // The others are results of a transform.
+    fields.extend(
+        open.keys()
+            .filter(|field| position(&identity.columns, field).is_none()),
+    );
     fields.sort_by_key(|field| {
         identity
             .histories
             .get(*field)
-            .is_none_or(|history| history.age == Age::Original)
+            .is_none_or(|history| history.age == Age::Original && !history.is_redefined)
     });
     let first = *fields.first()?;
-    let mut reason = format!(
-        "{source} dropped, moved or renamed the hidden column {}",
-        open.get(first)?
-    );
+    let mut reason = match identity.histories.get(first)?.is_redefined {
+        true => format!("{source} has changed the origin of a column, or most of its values"),
+        false => format!(
+            "{source} dropped, moved or renamed the hidden column {}",
+            open.get(first)?
+        ),
+    };
     if fields.len() > 1 {
         let names = Vec::from_iter(fields.iter().map(|field| rules.column_name(field)));
         reason = format!("{reason} (possible successors: {})", names.join(", "));

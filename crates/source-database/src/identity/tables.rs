@@ -141,7 +141,7 @@ pub(crate) async fn postgres_database(connection: &mut postgres::Connection) -> 
 }
 
 impl SourceIdentity {
-    pub(super) fn add_ancestor(&mut self, name: &str, descent: Descent) {
+    pub(crate) fn add_ancestor(&mut self, name: &str, descent: Descent) {
         let known = self.ancestors.entry(name.to_owned()).or_insert(descent);
         *known = descent.max(*known);
     }

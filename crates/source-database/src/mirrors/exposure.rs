@@ -1,14 +1,19 @@
-//! Warns of stored generated columns that are computed from hidden ones.
+//! Handles the generated columns that are computed from hidden ones.
 //!
-//! MySQL's are always mirrored, and a PostgreSQL target may have had one before its input was hidden.
+//! MySQL delivers them all, so a table excludes those that it does not have yet. A column that is stored gets a warning.
 
 use std::collections::BTreeMap;
 
+use tidegate_capture::Dialect;
+use tidegate_change::spec::Hiding;
 use tidegate_change::{Code, Result, Warning, WarningCode};
+use tidegate_stream::spec::Target;
 
 use super::MirrorSession;
+use super::hidden_names::{mentions, query_of};
 use crate::progress::HasDatabaseTable;
 use crate::rows::renamed;
+use crate::spec::DatabaseSpec;
 
 /// The inputs of each generated column of a source table.
 pub(super) type GeneratedInputs = BTreeMap<String, Vec<String>>;
@@ -26,17 +31,55 @@ impl MirrorSession {
             }
             self.generated.insert(source.clone(), columns);
             for target in self.spec.targets(&source) {
+                let mut outcome = Box::pin(self.exclude_generated(&target, &source)).await;
                 if !self.checkpoint.tables.contains_key(&target.name) || !self.is_due(&target.name)
                 {
                     continue;
                 }
-                match Box::pin(self.warn_of_exposure(&target.name, &source)).await {
+                if outcome.is_ok() {
+                    outcome = Box::pin(self.warn_of_exposure(&target.name, &source)).await;
+                }
+                match outcome {
                     Err(error) if !matches!(error.code(), Code::Cancelled | Code::Fenced) => {
                         self.fail(&target.name, &error);
                     }
                     outcome => outcome?,
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Has a MySQL target exclude the new columns that are generated from hidden ones, unless its settings name them.
+    async fn exclude_generated(&mut self, target: &Target, source: &str) -> Result<()> {
+        let database = self.spec.section::<DatabaseSpec>();
+        if database.is_none_or(|database| database.dialect != Dialect::Mysql) {
+            return Ok(());
+        }
+        let mut resolved = self.resolved_spec(target).await?;
+        let mut followed = self.followed(&target.name);
+        followed.apply_to(&mut resolved.spec);
+        let spec = &resolved.spec;
+        let hidden = resolved.hidden();
+        for (column, inputs) in self.generated.get(source).into_iter().flatten() {
+            let name = renamed(spec, column);
+            let is_decided = spec.column_list.is_some()
+                || spec.is_control(name)
+                || spec.allows(name)
+                || hidden.get(name).is_some()
+                || resolved.find_column(name).is_some()
+                || query_of(target).is_some_and(|sql| mentions(sql, column));
+            if !is_decided
+                && let Some(input) = inputs.iter().find(|input| hidden.get(input).is_some())
+            {
+                followed.columns.insert(name.to_owned(), Hiding::Excluded);
+                followed.generated.insert(name.to_owned(), input.clone());
+            }
+        }
+        if !followed.generated.is_empty() {
+            self.findings[usize::from(target.poll.is_some())]
+                .followed
+                .insert(target.name.clone(), followed);
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::progress::HasDatabase;
 use crate::rows::renamed;
 
 /// Whether SQL text has a name as a whole word.
-fn mentions(sql: &str, name: &str) -> bool {
+pub(super) fn mentions(sql: &str, name: &str) -> bool {
     let sql = sql.to_lowercase();
     let is_part = |character: char| character.is_alphanumeric() || character == '_';
     sql.match_indices(&name.to_lowercase()).any(|(at, word)| {
@@ -28,7 +28,7 @@ fn has_field(layout: &Layout, name: &str) -> bool {
 }
 
 /// The query of a `transform` that is more than a filter.
-fn query_of(target: &Target) -> Option<&str> {
+pub(super) fn query_of(target: &Target) -> Option<&str> {
     target
         .transform
         .as_deref()
@@ -59,13 +59,6 @@ impl MirrorSession {
             return Ok(());
         }
         let settings = target.settings()?;
-        let polled = target.poll.as_ref().and_then(|poll| poll.column.as_deref());
-        if let Some(name) = polled.filter(|name| settings.mask.contains_key(*name)) {
-            let message = format!(
-                "mask: column {name} is poll.column, whose latest value the checkpoint stores"
-            );
-            return Err(invalid(message).with_hint("poll by another column, or by none"));
-        }
         if target.layers.required.is_empty() {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use tidegate_capture::{Dialect, Layout};
 use tidegate_change::spec::{Hiding, ResolvedSpec};
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_stream::source::Listing;
-use tidegate_stream::spec::{invalid, is_plain};
+use tidegate_stream::spec::{Target, invalid, is_plain};
 
 use super::MirrorSession;
 use crate::identity::{self, Findings, Followed, Sighting};
@@ -21,6 +21,16 @@ impl MirrorSession {
     pub(super) fn is_polled(&self, table: &str) -> bool {
         self.target(table)
             .is_some_and(|target| target.poll.is_some())
+    }
+
+    /// The spec of a target's table, or else that of its entry.
+    pub(crate) async fn resolved_spec(&self, target: &Target) -> Result<ResolvedSpec> {
+        if self.stored(&target.name).is_some() && !self.has_missing_files(&target.name) {
+            return self.host.sink.resolved(&target.name).await;
+        }
+        let mut settings = target.settings()?;
+        target.layers.add_masks(&mut settings, None);
+        Ok(ResolvedSpec::declared(settings))
     }
 
     fn findings_of(&self, table: &str) -> &Findings {
@@ -268,6 +278,13 @@ impl MirrorSession {
 
 fn followed_warnings(followed: &Followed) -> Vec<Warning> {
     let warning = |(name, hiding): (&String, &Hiding)| {
+        if let Some(input) = followed.generated.get(name) {
+            let message = format!(
+                "it is excluded, because the source generates it from the hidden column {input}; a new table stores it if \
+                 it has a mask of its own, or is in `column_list`"
+            );
+            return Warning::new(WarningCode::ColumnSkipped, message).in_column(name);
+        }
         let (state, setting) = match hiding {
             Hiding::Masked(_) => ("masked", "mask"),
             Hiding::Excluded => ("excluded", "except_column_list"),

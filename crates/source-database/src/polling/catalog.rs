@@ -9,20 +9,21 @@ use tidegate_capture::mirror::{
     Catalog, Followed, Mirror, SourceTable, Verdict, revealing_row_ids,
 };
 use tidegate_capture::{Layout, Problem};
-use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::spec::Hiding;
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_stream::source::Listing;
 use tidegate_stream::spec::Target;
 
 use super::emptied::{remove_emptied, suspect_neighbors};
+use super::views::{follow_views, remove_redefined};
 use super::{Polling, Source, Tracked};
 use crate::databases::mysql::add_revoked_tables;
 use crate::databases::no_match;
 use crate::databases::postgres::warnings::watch_numeric_strings;
 use crate::identity::Sighting;
 use crate::mirrors::MirrorSession;
-use crate::progress::HasDatabaseTable;
 use crate::progress::polled::PollSettings;
+use crate::progress::{HasDatabase, HasDatabaseTable};
 use crate::rows::{Clock, Reader, Relation};
 
 pub(super) const CHANGED: &str = "its columns, its key or the settings that read them changed";
@@ -155,7 +156,7 @@ async fn note_settings(session: &mut MirrorSession, source: &Source) -> Result<(
             Ok(stored) => stored,
             Err(_) => return Ok(()),
         },
-        None => ResolvedSpec::declared(source.target.settings()?),
+        None => session.resolved_spec(&source.target).await?,
     };
     let hidden = spec.hidden();
     let layout = &source.relation.layout;
@@ -168,9 +169,27 @@ async fn note_settings(session: &mut MirrorSession, source: &Source) -> Result<(
         session.warn(Some(table), revealing_row_ids(table)).await?;
     }
     let column = source.poll.column.as_ref();
+    let hiding = column.and_then(|name| hidden.get(name));
+    let mut has_sequence_warning = known.is_some_and(|known| known.has_sequence_warning);
+    if let Some(name) = column.filter(|_| hiding == Some(Hiding::Excluded) && !has_sequence_warning)
+    {
+        let message = format!(
+            "table {table} excludes its poll.column {name}; a sequence column is not hidden, and the data directory keeps \
+             its latest value; if that is sensitive, poll by another column, or by none"
+        );
+        session
+            .warn(
+                None,
+                Warning::new(WarningCode::HiddenValuesStored, message).at(table),
+            )
+            .await?;
+        has_sequence_warning = true;
+    }
     session.progress(table).database_mut().poll_settings = Some(PollSettings {
         selection: source.target.selection(),
-        hides_column: column.is_some_and(|name| hidden.get(name).is_some()),
+        hides_column: hiding.is_some(),
+        masks_column: matches!(hiding, Some(Hiding::Masked(_))),
+        has_sequence_warning,
     });
     Ok(())
 }
@@ -199,7 +218,18 @@ impl Catalog for Polling {
                     database = session.postgres_database(connection).await?;
                 }
             }
+            let before = session.checkpoint.database().identities(true).clone();
             session.follow_catalog(true, &Sighting::new(database, &listing, catalog.described));
+            let relations = &mut catalog.relations;
+            let entries = Box::pin(follow_views(
+                &mut self.reader,
+                session,
+                &before,
+                database,
+                relations,
+            ))
+            .await?;
+            Box::pin(self.check_revisions(session, &before, &entries, relations)).await?;
             Box::pin(suspect_neighbors(
                 &mut self.reader,
                 session,
@@ -273,7 +303,13 @@ impl Catalog for Polling {
             let names = BTreeSet::from_iter(tables.iter().map(|table| &table.source.target.name));
             let mut catalog = self
                 .reader
-                .catalog(&session.spec, |target| names.contains(&target.name), false)
+                .catalog(
+                    &session.spec,
+                    |target| {
+                        names.contains(&target.name) && !self.always_checked.contains(&target.name)
+                    },
+                    false,
+                )
                 .await?;
             Box::pin(remove_emptied(
                 &mut self.reader,
@@ -281,6 +317,12 @@ impl Catalog for Polling {
                 &mut catalog.relations,
             ))
             .await;
+            Box::pin(remove_redefined(
+                &mut self.reader,
+                session,
+                &mut catalog.relations,
+            ))
+            .await?;
             Ok(self.admit(session, catalog.relations).await)
         })
     }

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_capture::Dialect;
 use tidegate_change::Result;
-use tidegate_change::spec::ResolvedSpec;
 use tidegate_stream::spec::Target;
 
 use crate::mirrors::MirrorSession;
@@ -16,7 +15,7 @@ use crate::rows::{Reader, Relation};
 const SAMPLE_ROWS: usize = 100;
 
 /// The source of each target, by the target's name.
-type Relations = BTreeMap<String, (Target, Result<Relation>)>;
+pub(super) type Relations = BTreeMap<String, (Target, Result<Relation>)>;
 
 /// What the first rows of a table show about some of its columns.
 #[derive(Default)]
@@ -85,22 +84,12 @@ async fn sample(
     Ok(sample)
 }
 
-async fn hidden_fields(
+pub(super) async fn hidden_fields(
     session: &MirrorSession,
     target: &Target,
     relation: &Relation,
 ) -> Result<BTreeSet<String>> {
-    let resolved = match session.stored(&target.name) {
-        Some(_) if !session.has_missing_files(&target.name) => {
-            session.host.sink.resolved(&target.name).await?
-        }
-        _ => {
-            let mut settings = target.settings()?;
-            target.layers.add_masks(&mut settings, None);
-            ResolvedSpec::declared(settings)
-        }
-    };
-    let hidden = resolved.hidden();
+    let hidden = session.resolved_spec(target).await?.hidden();
     let names = relation
         .layout
         .source_fields()

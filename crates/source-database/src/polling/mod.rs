@@ -3,18 +3,23 @@
 //! - `catalog` describes them, `clock` stands in for the log, and `copy` reads all their rows.
 //! - `poll` reads the changed rows and counts all, and `watermark` decides where that starts.
 //! - `tracked` is the progress of a table, and `pool` has the connections of all reads.
+//! - `views`, `revisions` and `emptied` find hidden columns under other names, with `definitions` and `probe`.
 
 mod catalog;
 mod clock;
 mod copy;
+mod definitions;
 mod emptied;
 mod poll;
 mod pool;
+mod probe;
+mod revisions;
 mod tracked;
+mod views;
 mod watermark;
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +52,10 @@ pub(crate) struct Polling {
     position: Lsn,
     /// The targets whose sources cannot be polled, from a reading of the catalog until it is routed.
     rejected: BTreeMap<String, Error>,
+    /// The targets whose sources can change without a sign in their descriptions. Each commit of one reads the catalog.
+    always_checked: BTreeSet<String>,
+    /// For temporary files.
+    directory: PathBuf,
 }
 
 impl Connector for Polling {
@@ -75,7 +84,7 @@ impl Connector for Polling {
     fn open<'a>(
         session: &'a mut MirrorSession,
         address: Address,
-        _: &'a Path,
+        directory: &'a Path,
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             let mut reader = session.options.stop.guard(Reader::open(&address)).await?;
@@ -91,6 +100,8 @@ impl Connector for Polling {
                 clock_read: session.host.elapsed(),
                 position: Lsn(clock.now),
                 rejected: BTreeMap::new(),
+                always_checked: BTreeSet::new(),
+                directory: directory.to_owned(),
             })
         })
     }

@@ -42,12 +42,17 @@ impl Pool {
     /// A connection that is not given back is closed.
     pub(super) async fn take(&self) -> Result<(Reader, OwnedSemaphorePermit)> {
         let permit = acquire(&self.connections).await?;
+        Ok((self.connection().await?, permit))
+    }
+
+    /// An idle or new connection, without a permit.
+    pub(super) async fn connection(&self) -> Result<Reader> {
         if let Some(mut reader) = self.take_idle()
             && reader.integers::<1>("SELECT 1").await.is_ok()
         {
-            return Ok((reader, permit));
+            return Ok(reader);
         }
-        Ok((Reader::open(&self.address).await?, permit))
+        Reader::open(&self.address).await
     }
 
     /// Replaces a connection that has failed, under its permit.

@@ -6,7 +6,7 @@ use tidegate_stream::session::Session;
 
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabaseTable;
-use crate::progress::polled::{CopyProgress, Polled};
+use crate::progress::polled::{CopyProgress, Polled, Watermark};
 use crate::progress::polled_mirror::{Capture, Tracked};
 
 fn stored<'a>(session: &'a Session, table: &str) -> Option<&'a Polled> {
@@ -76,8 +76,11 @@ pub(super) fn load(session: &mut MirrorSession) -> Vec<String> {
 pub(super) fn store(session: &mut MirrorSession) {
     for table in session.polled_tables() {
         let earlier = stored(session, &table);
+        let progress = session.checkpoint.tables.get(&table);
+        let settings = progress.and_then(|progress| progress.database().poll_settings);
+        let is_masked = settings.is_some_and(|settings| settings.masks_column);
         let polled = match session.polled.get(&table) {
-            Some(mirror) => Some(stored_form(mirror)),
+            Some(mirror) => Some(stored_form(mirror, is_masked)),
             None => (earlier.is_some() && session.polled.is_uncopied(&table)).then(Polled::default),
         };
         if polled.as_ref() != earlier {
@@ -86,10 +89,18 @@ pub(super) fn store(session: &mut MirrorSession) {
     }
 }
 
-fn stored_form(mirror: &Mirror<Tracked>) -> Polled {
+/// The watermark of a masked column is stored without its values, so the first poll of the next run reads all rows.
+fn stored_form(mirror: &Mirror<Tracked>, is_masked: bool) -> Polled {
+    let watermark = mirror.source.next_poll().watermark;
     let mut polled = Polled {
         fingerprint: mirror.source.fingerprint,
-        watermark: mirror.source.next_poll().watermark,
+        watermark: watermark.map(|watermark| {
+            if is_masked {
+                Watermark::default()
+            } else {
+                watermark
+            }
+        }),
         has_replica_warning: mirror.source.has_replica_warning,
         ..Polled::default()
     };

@@ -39,6 +39,12 @@ pub(crate) struct SourceIdentity {
     /// In a polled MySQL table: the hidden columns whose first rows had mostly distinct values.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) varied: BTreeSet<String>,
+    /// For a polled view: what its columns read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) view: Option<ViewLineage>,
+    /// For a polled MySQL source: its storage when its rows were last known to be under their own column names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<Revision>,
     /// Whether it has taken the name of an unrelated, selected table since the last review.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_replacement: bool,
@@ -48,6 +54,44 @@ pub(crate) struct SourceIdentity {
     /// Whether it was dropped or renamed. A table that takes the name is compared with it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_gone: bool,
+}
+
+/// What changes when MySQL alters, rebuilds or replaces a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Revision {
+    /// The creation time of the table, or of each table that the view reads.
+    pub(crate) created: Vec<i64>,
+    /// The server's id and InnoDB's id for the table, if the account may read it.
+    pub(crate) storage: Option<(u32, u64)>,
+}
+
+/// The name of a table, and that of its column. Both are empty for values whose origin is not known.
+pub(crate) type BaseColumn = (String, String);
+
+/// How a view computes a column.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Derivation {
+    pub(crate) inputs: BTreeSet<BaseColumn>,
+    /// A digest of its functions and constants, such as the path into a JSON column.
+    pub(crate) formula: u32,
+}
+
+/// A table that a view reads, directly or through other views.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BaseTable {
+    pub(crate) id: Option<TableId>,
+    pub(crate) columns: Vec<SourceColumn>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ViewLineage {
+    /// A digest of the catalog entries that it was traced from.
+    pub(crate) signature: u64,
+    /// Empty if the account may not read a definition.
+    pub(crate) columns: BTreeMap<String, Derivation>,
+    pub(crate) tables: BTreeMap<String, BaseTable>,
 }
 
 /// How a table came from another, from the weakest to the strongest relation.
@@ -74,6 +118,9 @@ pub(crate) struct ColumnHistory {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) suspected: BTreeSet<String>,
     pub(crate) age: Age,
+    /// Whether its own definition or values raised the suspicion, so that an answer about another column does not clear it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_redefined: bool,
     /// Whether its name may have passed to it since the last review.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unreviewed: bool,

@@ -73,4 +73,10 @@ pub(crate) struct PollSettings {
     pub(crate) selection: u64,
     /// Whether `poll.column` is hidden, so that the watermark must stay out of the lake.
     pub(crate) hides_column: bool,
+    /// Whether `poll.column` is masked, so that the watermark must stay in memory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) masks_column: bool,
+    /// Whether the user was warned that an excluded `poll.column` is not hidden.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_sequence_warning: bool,
 }

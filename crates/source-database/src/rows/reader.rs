@@ -411,6 +411,13 @@ impl Relation {
         self.table.description()
     }
 
+    pub(crate) fn mysql_table(&self) -> Option<&mysql::Table> {
+        match &self.table {
+            Table::Postgres(_) => None,
+            Table::Mysql(table) => Some(table),
+        }
+    }
+
     /// Its `numeric` columns that are strings by default.
     pub(crate) fn numeric_strings(&self, spec: &StreamSpec) -> Vec<String> {
         match &self.table {

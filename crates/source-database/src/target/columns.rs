@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use arrow::datatypes::DataType;
+use tidegate_apply::Masks;
 use tidegate_capture::mirror::{Alteration, Altered};
 use tidegate_capture::{Layout, json_value};
-use tidegate_change::spec::{ColumnSpec, RETIRED, ResolvedSpec, SchemaEvolution, TableMode};
+use tidegate_change::spec::{
+    ColumnSpec, Hiding, RETIRED, ResolvedSpec, SchemaEvolution, TableMode,
+};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_decode::is_added_by_batch;
 use tidegate_engine::Sink;
@@ -55,14 +58,20 @@ pub(crate) async fn alter(
             });
         }
         if let Some(text) = fills.get(field.name()) {
-            column.default = json_value(field.data_type(), text);
-            if column.default.is_none() {
+            let Some(default) = json_value(field.data_type(), text) else {
                 let recopy = Some("Delta cannot represent the default of a new column");
                 return Ok(Altered {
                     recopy,
                     ..Altered::default()
                 });
-            }
+            };
+            let is_listed = excluded
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(&column.name));
+            let hiding = is_listed
+                .then_some(Hiding::Excluded)
+                .or_else(|| before.hidden().get(&column.name));
+            column.default = Masks::stored_default(Masks::of(&before)?.as_ref(), hiding, &default);
         }
     }
     for (from, to) in renames {

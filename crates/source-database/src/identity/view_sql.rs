@@ -1,0 +1,275 @@
+//! Finds what each column of a view reads, from the SQL that the database prints for it. Pure.
+//!
+//! Conditions, joins and ordering only choose rows, so they do not count. An ambiguous name counts as all its meanings.
+
+use std::ops::ControlFlow;
+
+use tidegate_capture::Dialect;
+use tidegate_expression::ast::{
+    Expr, Function, FunctionArguments, Ident, Query, Select, SelectItem, SetExpr, Statement,
+    TableAlias, TableFactor, TableWithJoins, Visit, visit_expressions,
+};
+use tidegate_expression::sqlparser::dialect::{MySqlDialect, PostgreSqlDialect};
+use tidegate_expression::sqlparser::parser::Parser;
+
+use super::columns::is_same_name;
+use crate::progress::identities::{BaseColumn, Derivation};
+
+/// A longer definition is not parsed, because its syntax tree could exhaust the stack.
+const SQL_BYTES_MAX: usize = 64 << 10;
+
+/// Named columns, in order.
+pub(super) type Columns = Vec<(String, Derivation)>;
+
+/// A table, view, subquery or function that a query can refer to.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Named {
+    /// Empty unless it is in the catalog.
+    pub(super) schema: String,
+    pub(super) name: String,
+    pub(super) columns: Columns,
+    /// For a function, whose columns are not known: what any of them reads.
+    pub(super) arguments: Option<Derivation>,
+}
+
+impl Derivation {
+    /// A value that may come from anywhere, and changes with a text.
+    pub(super) fn opaque(text: &str) -> Self {
+        let mut derivation = Self::default();
+        derivation.inputs.insert(BaseColumn::default());
+        derivation.add_term(text);
+        derivation
+    }
+
+    fn add_term(&mut self, text: &str) {
+        self.formula =
+            xxhash_rust::xxh3::xxh3_64_with_seed(text.as_bytes(), self.formula.into()) as u32;
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.inputs.extend(other.inputs.iter().cloned());
+        self.formula = self.formula.wrapping_add(other.formula);
+    }
+}
+
+/// The columns of a definition that reads the `tables`; None if it has SQL that cannot be followed.
+pub(super) fn trace(dialect: Dialect, sql: &str, tables: Vec<Named>) -> Option<Columns> {
+    let parsed = match dialect {
+        _ if sql.len() > SQL_BYTES_MAX => return None,
+        Dialect::Postgres => Parser::parse_sql(&PostgreSqlDialect {}, sql),
+        Dialect::Mysql => Parser::parse_sql(&MySqlDialect {}, sql),
+    };
+    let Statement::Query(query) = parsed.ok()?.pop()? else {
+        return None;
+    };
+    Scope {
+        tables,
+        from: Vec::new(),
+    }
+    .query(&query)
+}
+
+#[derive(Clone)]
+struct Scope {
+    /// What `FROM` can name. A later entry shadows an earlier one.
+    tables: Vec<Named>,
+    /// What expressions can name.
+    from: Vec<Named>,
+}
+
+fn aliased(mut named: Named, alias: Option<&TableAlias>) -> Named {
+    if let Some(alias) = alias {
+        named.name.clone_from(&alias.name.value);
+        for (column, renamed) in named.columns.iter_mut().zip(&alias.columns) {
+            column.0.clone_from(&renamed.name.value);
+        }
+    }
+    named
+}
+
+impl Scope {
+    fn query(&self, query: &Query) -> Option<Columns> {
+        let mut scope = self.clone();
+        for common in query.with.iter().flat_map(|with| &with.cte_tables) {
+            let named = scope.subquery(&common.query, Some(&common.alias))?;
+            scope.tables.push(named);
+        }
+        scope.body(&query.body)
+    }
+
+    fn subquery(&self, query: &Query, alias: Option<&TableAlias>) -> Option<Named> {
+        let columns = self.query(query)?;
+        Some(aliased(
+            Named {
+                columns,
+                ..Named::default()
+            },
+            alias,
+        ))
+    }
+
+    fn body(&self, body: &SetExpr) -> Option<Columns> {
+        match body {
+            SetExpr::Select(select) => self.clone().select(select),
+            SetExpr::Query(query) => self.query(query),
+            SetExpr::SetOperation { left, right, .. } => {
+                let mut columns = self.body(left)?;
+                for (column, other) in columns.iter_mut().zip(self.body(right)?) {
+                    column.1.add(&other.1);
+                }
+                Some(columns)
+            }
+            _ => None,
+        }
+    }
+
+    fn select(mut self, select: &Select) -> Option<Columns> {
+        for joined in &select.from {
+            self.add_joined(joined)?;
+        }
+        let column = |item: &SelectItem| {
+            let name = match item {
+                SelectItem::ExprWithAlias { alias, .. }
+                | SelectItem::UnnamedExpr(Expr::Identifier(alias)) => alias.value.clone(),
+                SelectItem::UnnamedExpr(Expr::CompoundIdentifier(parts)) => {
+                    parts.last()?.value.clone()
+                }
+                SelectItem::UnnamedExpr(_) => String::new(),
+                _ => return None,
+            };
+            Some((name, self.derive(item)?))
+        };
+        select.projection.iter().map(column).collect()
+    }
+
+    fn add_joined(&mut self, joined: &TableWithJoins) -> Option<()> {
+        self.add_factor(&joined.relation)?;
+        joined
+            .joins
+            .iter()
+            .try_for_each(|join| self.add_factor(&join.relation))
+    }
+
+    fn add_factor(&mut self, factor: &TableFactor) -> Option<()> {
+        let named = match factor {
+            TableFactor::Table {
+                name,
+                alias,
+                args: None,
+                ..
+            } => {
+                let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident());
+                let table = parts.next()?;
+                let schema = parts.next();
+                let is_meant = |known: &&Named| {
+                    known.name == table.value
+                        && schema.is_none_or(|schema| known.schema == schema.value)
+                };
+                let mut meant = self.tables.iter().rev().filter(is_meant);
+                let known = meant.next()?;
+                if !known.schema.is_empty() && meant.next().is_some() {
+                    return None;
+                }
+                aliased(known.clone(), alias.as_ref())
+            }
+            TableFactor::Derived {
+                subquery, alias, ..
+            } => self.subquery(subquery, alias.as_ref())?,
+            TableFactor::NestedJoin {
+                table_with_joins,
+                alias: None,
+            } => return self.add_joined(table_with_joins),
+            TableFactor::Table { alias, .. }
+            | TableFactor::Function { alias, .. }
+            | TableFactor::UNNEST { alias, .. }
+            | TableFactor::JsonTable { alias, .. } => {
+                let mut arguments = self.derive(factor)?;
+                arguments.add_term(&factor.to_string());
+                aliased(
+                    Named {
+                        arguments: Some(arguments),
+                        ..Named::default()
+                    },
+                    alias.as_ref(),
+                )
+            }
+            _ => return None,
+        };
+        self.from.push(named);
+        Some(())
+    }
+
+    fn derive(&self, node: &(impl Visit + ToString)) -> Option<Derivation> {
+        let mut derivation = Derivation::default();
+        // PostgreSQL prints a whole row as `people.*`.
+        if node.to_string().contains(".*") {
+            for (_, column) in self.from.iter().flat_map(|named| &named.columns) {
+                derivation.add(column);
+            }
+        }
+        let visited = visit_expressions(node, |expression| {
+            match expression {
+                Expr::Identifier(name) => {
+                    self.add_column(&mut derivation, std::slice::from_ref(name))
+                }
+                Expr::CompoundIdentifier(parts) => self.add_column(&mut derivation, parts),
+                Expr::Value(value) => derivation.add_term(&value.to_string()),
+                Expr::Function(function) => derivation.add_term(&function.name.to_string()),
+                _ => {}
+            }
+            match subquery_of(expression).map(|query| self.query(query)) {
+                Some(None) => return ControlFlow::Break(()),
+                Some(Some(columns)) => {
+                    for (_, column) in &columns {
+                        derivation.add(column);
+                    }
+                }
+                None => {}
+            }
+            if let Expr::CompoundFieldAccess { access_chain, .. } = expression {
+                for field in access_chain {
+                    derivation.add_term(&field.to_string());
+                }
+            }
+            ControlFlow::Continue(())
+        });
+        visited.is_continue().then_some(derivation)
+    }
+
+    /// A name that matches nothing is a keyword, or belongs to a subquery.
+    fn add_column(&self, derivation: &mut Derivation, parts: &[Ident]) {
+        let Some((name, qualifiers)) = parts.split_last() else {
+            return;
+        };
+        let is_meant = |named: &&Named| {
+            qualifiers
+                .last()
+                .is_none_or(|table| is_same_name(&table.value, &named.name))
+        };
+        for named in self.from.iter().filter(is_meant) {
+            for (_, column) in named
+                .columns
+                .iter()
+                .filter(|column| is_same_name(&column.0, &name.value))
+            {
+                derivation.add(column);
+            }
+            if let Some(arguments) = &named.arguments {
+                derivation.add(arguments);
+                derivation.add(&Derivation::opaque(&name.value));
+            }
+        }
+    }
+}
+
+/// The query whose values an expression returns.
+fn subquery_of(expression: &Expr) -> Option<&Query> {
+    match expression {
+        Expr::Subquery(query)
+        | Expr::Function(Function {
+            args: FunctionArguments::Subquery(query),
+            ..
+        }) => Some(query),
+        _ => None,
+    }
+}

@@ -1,0 +1,295 @@
+//! Identifies the columns of a view by the table columns that they read, and compares two states of a view. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidegate_capture::Dialect;
+
+use super::columns::{position, possible_places};
+use super::view_sql::{self, Columns, Named};
+use crate::progress::identities::{BaseColumn, BaseTable, Derivation, SourceIdentity, ViewLineage};
+
+/// A view, or a table that a view reads.
+#[derive(Clone, Debug, Default, serde::Serialize)]
+pub(crate) struct CatalogEntry {
+    pub(crate) schema: String,
+    pub(crate) name: String,
+    pub(crate) table: BaseTable,
+    /// In MySQL the creation time of a table, and in PostgreSQL the transaction that defined a view.
+    pub(crate) created: i64,
+    /// None for a table, and empty if it was not read.
+    pub(crate) definition: Option<String>,
+    /// The names of the entries that the definition refers to.
+    pub(crate) reads: BTreeSet<String>,
+}
+
+/// By qualified name.
+pub(crate) type Entries = BTreeMap<String, CatalogEntry>;
+
+/// A view, and everything that it reads at any depth.
+pub(crate) fn dependencies(entries: &Entries, view: &str) -> Entries {
+    let mut found = Entries::new();
+    let mut pending = vec![view];
+    while let Some(name) = pending.pop() {
+        if let Some(entry) = entries.get(name).filter(|_| !found.contains_key(name)) {
+            pending.extend(entry.reads.iter().map(String::as_str));
+            found.insert(name.to_owned(), entry.clone());
+        }
+    }
+    found
+}
+
+fn own_columns(name: &str, table: &BaseTable) -> Columns {
+    let derivation = |column: &String| Derivation {
+        inputs: BTreeSet::from([(name.to_owned(), column.clone())]),
+        formula: 0,
+    };
+    table
+        .columns
+        .iter()
+        .map(|column| (column.0.clone(), derivation(&column.0)))
+        .collect()
+}
+
+/// The columns of an entry. `traced` has those of the entries that were visited.
+fn resolve(
+    dialect: Dialect,
+    entries: &Entries,
+    name: &str,
+    traced: &mut BTreeMap<String, Named>,
+) -> Named {
+    let Some(entry) = entries.get(name).filter(|_| !traced.contains_key(name)) else {
+        return traced.get(name).cloned().unwrap_or_default();
+    };
+    let mut named = Named {
+        schema: entry.schema.clone(),
+        name: entry.name.clone(),
+        columns: own_columns(name, &entry.table),
+        arguments: None,
+    };
+    // First, because PostgreSQL allows a cycle of views.
+    traced.insert(name.to_owned(), named.clone());
+    let Some(sql) = &entry.definition else {
+        return named;
+    };
+    let tables = Vec::from_iter(
+        entry
+            .reads
+            .iter()
+            .map(|read| resolve(dialect, entries, read, traced)),
+    );
+    let mentioned = tables
+        .iter()
+        .flat_map(|table| &table.columns)
+        .filter(|column| sql.contains(&column.0));
+    let context = serde_json::json!([sql, Vec::from_iter(mentioned)]);
+    let results = view_sql::trace(dialect, sql, tables)
+        .filter(|results| results.len() == named.columns.len());
+    for (at, column) in named.columns.iter_mut().enumerate() {
+        column.1 = match &results {
+            Some(results) => results[at].1.clone(),
+            None => Derivation::opaque(&format!("{at} {context}")),
+        };
+    }
+    traced.insert(name.to_owned(), named.clone());
+    named
+}
+
+impl ViewLineage {
+    /// `entries` are the view's [`dependencies`].
+    pub(crate) fn trace(dialect: Dialect, entries: &Entries, view: &str, signature: u64) -> Self {
+        let mut lineage = Self {
+            signature,
+            ..Self::default()
+        };
+        if entries
+            .values()
+            .all(|entry| entry.definition.as_deref() != Some(""))
+        {
+            lineage
+                .columns
+                .extend(resolve(dialect, entries, view, &mut BTreeMap::new()).columns);
+            let tables = entries
+                .iter()
+                .filter(|(_, entry)| entry.definition.is_none());
+            lineage
+                .tables
+                .extend(tables.map(|(name, entry)| (name.clone(), entry.table.clone())));
+        }
+        lineage
+    }
+
+    /// Whether the catalog shows the origin of every column.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.columns.is_empty() && self.readers(&BaseColumn::default()).is_empty()
+    }
+
+    fn readers(&self, input: &BaseColumn) -> BTreeSet<String> {
+        let readers = self
+            .columns
+            .iter()
+            .filter(|(_, derivation)| derivation.inputs.contains(input));
+        readers.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// What an input of a `later` state was here. Where only names are known, also the other columns that it may have been.
+    fn origins(&self, later: &Self, input: &BaseColumn) -> Option<(BaseColumn, Vec<BaseColumn>)> {
+        let Some(table) = later.tables.get(&input.0) else {
+            return Some((input.clone(), Vec::new()));
+        };
+        let at = position(&table.columns, &input.1)?;
+        let tables = || self.tables.iter();
+        if let Some((name, known)) =
+            tables().find(|(_, known)| known.id.is_some() && known.id == table.id)
+        {
+            let column = known
+                .columns
+                .iter()
+                .find(|column| column.1 == table.columns[at].1)?;
+            return Some(((name.clone(), column.0.clone()), Vec::new()));
+        }
+        let renamed = || {
+            tables().find(|(name, known)| {
+                !later.tables.contains_key(*name) && known.columns == table.columns
+            })
+        };
+        let (name, known) = self.tables.get_key_value(&input.0).or_else(renamed)?;
+        let places = Vec::from_iter(
+            table
+                .columns
+                .iter()
+                .map(|column| position(&known.columns, &column.0)),
+        );
+        let width = known.columns.len();
+        let column = |old: usize| (name.clone(), known.columns[old].0.clone());
+        let others = (0..width).filter(|old| possible_places(&places, width, *old).contains(&at));
+        Some((column(places[at]?), others.map(column).collect()))
+    }
+
+    /// The names whose values a column of a `later` state may have gained. An input that is new may be any `hidden` one.
+    fn gained(&self, later: &Self, column: &str, hidden: &BTreeSet<String>) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        let Some(now) = later.columns.get(column) else {
+            return names;
+        };
+        let before = self.columns.get(column);
+        for input in &now.inputs {
+            let origins = self.origins(later, input);
+            let readers = origins
+                .as_ref()
+                .map(|(origin, _)| self.readers(origin))
+                .unwrap_or_default();
+            if readers.is_empty() {
+                names.insert(input.1.clone());
+                names.extend(hidden.iter().filter(|_| before.is_some()).cloned());
+            } else if !readers.contains(column)
+                || before.is_some_and(|before| before.formula != now.formula)
+            {
+                names.extend(readers);
+            }
+            let others = origins.iter().flat_map(|(_, others)| others);
+            names.extend(others.flat_map(|other| self.readers(other)));
+        }
+        names.remove(column);
+        names
+    }
+}
+
+impl SourceIdentity {
+    /// Takes the current lineage of the view `source`. `before` is the view or table that had this name.
+    pub(crate) fn observe_view(
+        &mut self,
+        source: &str,
+        before: Option<&Self>,
+        now: ViewLineage,
+        hidden: &BTreeSet<String>,
+    ) {
+        let as_view = |table: &Self| {
+            let table = BaseTable {
+                id: table.id,
+                columns: table.columns.clone(),
+            };
+            ViewLineage {
+                signature: 0,
+                columns: own_columns(source, &table).into_iter().collect(),
+                tables: BTreeMap::from([(source.to_owned(), table)]),
+            }
+        };
+        let earlier = match before {
+            Some(before) => before.view.clone().or_else(|| Some(as_view(before))),
+            None => self.view.take(),
+        };
+        if let Some(earlier) =
+            earlier.filter(|earlier| !earlier.columns.is_empty() && *earlier != now)
+        {
+            for column in now.columns.keys() {
+                let gained = earlier.gained(&now, column, hidden);
+                if !gained.is_empty() {
+                    self.suspect_redefined(column, gained);
+                }
+            }
+        }
+        self.view = Some(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::progress::identities::SourceColumn;
+
+    fn entry(name: &str, columns: &str, definition: Option<&str>) -> (String, CatalogEntry) {
+        let columns = columns
+            .split(' ')
+            .map(|column| SourceColumn(column.to_owned(), 0))
+            .collect();
+        let entry = CatalogEntry {
+            schema: "s".to_owned(),
+            name: name.to_owned(),
+            table: BaseTable { id: None, columns },
+            created: 0,
+            definition: definition.map(str::to_owned),
+            reads: definition.iter().map(|_| "t".to_owned()).collect(),
+        };
+        (name.to_owned(), entry)
+    }
+
+    fn lineage(columns: &str, sql: &str) -> ViewLineage {
+        let entries = Entries::from([
+            entry("t", columns, None),
+            entry("v", "email note", Some(sql)),
+        ]);
+        ViewLineage::trace(Dialect::Postgres, &entries, "v", 0)
+    }
+
+    #[test]
+    fn a_column_is_suspected_when_it_gains_a_hidden_or_unknown_input() {
+        let before = lineage("a b c", "SELECT a, b FROM t");
+        let hidden = BTreeSet::from(["email".to_owned()]);
+        for (columns, sql, expected) in [
+            (
+                "a b c d",
+                "SELECT p.a, upper(p.b) FROM s.t p WHERE a <> ''",
+                false,
+            ),
+            (
+                "a b c",
+                "WITH w AS (SELECT a AS b, b AS a FROM t) SELECT b, a FROM w",
+                false,
+            ),
+            (
+                "a b c",
+                "SELECT a, b FROM (SELECT a AS b, b AS a FROM t) w",
+                true,
+            ),
+            ("a b c", "SELECT a, b FROM t UNION SELECT a, a FROM t", true),
+            ("a b c", "SELECT a, (SELECT max(u.a) FROM t u) FROM t", true),
+            ("a b c", "SELECT a, to_jsonb(t.*) FROM t", true),
+            ("a b c", "SELECT a, c FROM t", true),
+            ("b a c", "SELECT a, b FROM t", true),
+            ("a b c", "SELECT a, b FROM unknown_table", true),
+        ] {
+            let gained = before.gained(&lineage(columns, sql), "note", &hidden);
+            assert_eq!(gained.contains("email"), expected, "{sql}");
+        }
+    }
+}
