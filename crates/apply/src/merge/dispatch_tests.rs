@@ -70,6 +70,7 @@ impl Table {
                 origin: None,
             }],
             rebuild_index: false,
+            has_unguarded_nodes: false,
             limits,
             indexes: OpenIndexes::default(),
             observer: None,

@@ -57,6 +57,9 @@ pub struct ReadSpec {
     /// Whether unguarded batches may have stored hidden values. Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) may_hold_hidden: bool,
+    /// Whether an older coordinator may still apply unguarded batches. Only the node that settles needs it.
+    #[serde(skip)]
+    pub(crate) has_unguarded_nodes: bool,
     /// How often they were read before.
     pub round: u32,
     /// The table's latest event time before the batch, in microseconds.
@@ -101,6 +104,7 @@ impl ReadSpec {
                 .identity
                 .unwrap_or_else(|| privacy::first_identity(work)),
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
+            has_unguarded_nodes: work.has_unguarded_nodes,
             stored_masks: stored,
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
@@ -129,6 +133,7 @@ impl ReadSpec {
             stored_masks: StoredMasks::default(),
             identity: RecordIdentity::All,
             may_hold_hidden: false,
+            has_unguarded_nodes: false,
             resolved,
             first,
             snapshot: None,

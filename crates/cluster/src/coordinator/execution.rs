@@ -17,6 +17,7 @@ use super::passing::Clearance;
 use super::replacement::StartingVersion;
 use super::submit::{BatchRequest, Submitted, Try, resolved_spec};
 use super::writer::Writer;
+use crate::format::Feature;
 use crate::metadata::{
     CommitKind, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState, Watermark,
 };
@@ -290,6 +291,8 @@ impl Coordinator {
             now_ms: self.parts.clock.now_ms(),
             sources: request.sources.clone(),
             rebuild_index: batch.rebuild_index,
+            has_unguarded_nodes: !Feature::HIDING
+                .is_in(self.parts.consensus.known_state().protocol),
             limits,
             indexes: self.indexes.clone(),
             observer: request.observer.clone(),
@@ -303,6 +306,13 @@ impl Coordinator {
         }
         if let Some(editor) = &request.editor {
             return Box::pin(tidegate_apply::edit::edit(&work, editor.as_ref())).await;
+        }
+        if work.has_unguarded_nodes && work.resolved.spec.guards_rejects() {
+            // An older worker would store what the guard withholds.
+            return request
+                .cancellation
+                .guard(tidegate_apply::execute(&work, None))
+                .await;
         }
         let manifest = self.parts.workers.execute(work);
         request.cancellation.guard(manifest).await

@@ -101,7 +101,8 @@ pub(super) fn first_identity(work: &Work) -> RecordIdentity {
         .is_ok_and(|erasures| erasures.file.is_some() && erasures.hash_id.is_none());
     let is_new = work.snapshot.files.is_empty() && !has_erased_records;
     let is_unaffected = || is_new || RecordIdentity::NotHidden.omitted(&work.resolved).is_empty();
-    match work.resolved.spec.guards_rejects() && is_unaffected() {
+    // An older node identifies a redelivered record by all its columns.
+    match !work.has_unguarded_nodes && work.resolved.spec.guards_rejects() && is_unaffected() {
         true => RecordIdentity::NotHidden,
         false => RecordIdentity::All,
     }
@@ -110,7 +111,7 @@ pub(super) fn first_identity(work: &Work) -> RecordIdentity {
 /// Whether such a table has rejects, row ids or digests of events that may reveal hidden values.
 pub(super) fn may_hold_hidden(work: &Work) -> Result<bool> {
     let spec = &work.resolved.spec;
-    if !spec.guards_rejects() {
+    if !spec.guards_rejects() || work.has_unguarded_nodes {
         return Ok(false);
     }
     let hidden = work.resolved.hidden();
@@ -158,7 +159,10 @@ pub(super) fn hide_defaults(spec: &ReadSpec, findings: &mut Findings) -> Result<
 /// Warns once about each new clear column, and about what unguarded batches may have stored.
 fn report(spec: &ReadSpec, stored: &mut StoredMasks, warnings: &mut Warnings) {
     let table = &spec.resolved.spec;
-    stored.identity = Some(spec.identity);
+    // The first batch after the upgrade reports what older nodes may have stored until then.
+    if !spec.has_unguarded_nodes {
+        stored.identity = Some(spec.identity);
+    }
     if spec.may_hold_hidden {
         stored.may_hold_values = true;
         let message = format!(
