@@ -141,3 +141,49 @@ def assert_an_excluded_table_replaces_only_its_original(db: Mirror, defaults: di
     for _ in range(2):
         assert "the table that was excluded" in sync(db, code=2)
     assert values(db, "shop.t", "v") == ["new"]
+
+
+def create_views(db: Mirror, selection: str, table: str = "people") -> None:
+    """The view `shown` reads the table through another view."""
+    db.sql(
+        f"DROP VIEW IF EXISTS shown, inner_view; CREATE VIEW inner_view AS SELECT id, {selection} FROM {table};"
+        "CREATE VIEW shown AS SELECT a.*, b.id AS n FROM inner_view a JOIN (SELECT id FROM inner_view) b ON a.id = b.id"
+    )
+
+
+def assert_stops_until_masked(db: Mirror, table: str, column: str) -> None:
+    for _ in range(2):
+        assert f"column {column} may hold hidden values" in sync(db, code=2)
+    db.cli.run("table", "hide", table, "--mask", f"{column}=hash")
+
+
+def assert_a_view_cannot_reveal_a_column(db: Mirror) -> None:
+    create_people(db)
+    create_views(db, "email, city, ssn, note")
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    sync(db)
+    alter(db, "RENAME TO persons")
+    create_views(db, "email, city, ssn, trim(note) AS note, 1 AS added", "persons WHERE ssn <> ''")
+    sync(db)
+    alter(db, *SWAP, table="persons")
+    create_views(db, "email, lower(note) AS city, ssn, trim(note) AS note, 1 AS added", "persons")
+    assert_stops_until_masked(db, "shop.shown", "city")
+    assert_stops_until_masked(db, "shop.shown", "note")
+    sync(db)
+    assert values(db, "shop.shown", "note") == [email(1), email(2)]
+
+
+def assert_defaults_are_hidden(db: Mirror) -> None:
+    create_people(db)
+    hidden = HIDING | {"mask": {"email": "hash", "a": "hash", "b": "null"}, "except_column_list": ["ssn", "c"]}
+    write_file(db, entry(db, "*", **hidden))
+    sync(db)
+    alter(db, *(f"ADD {name} varchar(40) DEFAULT '{MARKER}'" for name in "abc"))
+    sync(db)
+    alter(db, f"ADD d varchar(40) DEFAULT '{MARKER}'")
+    db.sync()
+    db.cli.run("table", "hide", "shop.people", "--mask", "d=hash")
+    db.sql("INSERT INTO people (id) VALUES (3)")
+    sync(db)
+    rows = db.cli.json("sql", "SELECT a, b, d FROM shop.people")
+    assert rows == [{"a": hashed(MARKER), "b": None, "d": hashed(MARKER)}] * 3

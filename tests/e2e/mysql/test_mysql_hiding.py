@@ -81,3 +81,65 @@ def test_a_polled_table_stops_when_a_migration_restores_its_definition(db, cli):
     cli.run("table", "hide", "shop.people", "--exclude", "city")
     sync(db)
     assert cli.rows("shop.people")[0] == {"id": 1, "email": email(1)}
+
+
+@pytest.mark.slow
+def test_defaults_are_hidden(db):
+    hiding.assert_defaults_are_hidden(db)
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("privilege", ["SHOW VIEW", "SELECT"])
+def test_a_view_cannot_reveal_a_column(db, privilege):
+    db.sql(f"GRANT {privilege} ON {db.name}.* TO {db.name}")
+    hiding.assert_a_view_cannot_reveal_a_column(db)
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("kind", ["keyed", "keyless", "sparse"])
+def test_a_polled_table_stops_for_exchanged_columns_but_not_for_maintenance(db, kind):
+    create_people(db, key="" if kind == "keyless" else "PRIMARY KEY")
+    if kind == "sparse":
+        db.sql("INSERT INTO people (id) VALUES " + ", ".join(f"({-key})" for key in range(300)))
+    write_file(db, entry(db, "people", poll={}, **HIDING))
+    sync(db)
+    db.sql("OPTIMIZE TABLE people; CREATE INDEX by_city ON people (city); UPDATE people SET note = 'x' WHERE id = 1")
+    sync(db)
+    db.sql("UPDATE people SET note = 'y' WHERE id > 0")
+    sync(db)
+    alter(db, "CHANGE note email varchar(40) AFTER id, CHANGE email note varchar(40) AFTER ssn")
+    hiding.assert_stops_until_masked(db, "shop.people", "note")
+    sync(db)
+    assert values(db, "shop.people", "note", "id > 0") == [email(1), email(2)]
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("privilege", ["PROCESS", "USAGE"])
+def test_hiding_follows_a_swap_of_polled_tables_with_equal_definitions(db, privilege):
+    db.sql(f"GRANT {privilege} ON *.* TO {db.name}")
+    create_people(db)
+    db.sql("CREATE TABLE fakes LIKE people; INSERT INTO fakes SELECT id, 'fake', city, 'fake', note FROM people")
+    # Both get one creation time.
+    db.sql("SET timestamp = 1700000000; ALTER TABLE people FORCE; ALTER TABLE fakes FORCE")
+    write_file(db, entry(db, "fakes"), entry(db, "people", **HIDING), defaults={"poll": {}})
+    sync(db)
+    sync(db)
+    assert values(db, "shop.fakes", "email") == ["fake", "fake"]
+    db.sql("RENAME TABLE people TO tmp, fakes TO people, tmp TO fakes")
+    sync(db)
+    assert values(db, "shop.fakes", "email") == [email(1), email(2)]
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("defaults", [{}, {"poll": {}}, {"merge": True}], ids=["logged", "polled", "merged"])
+def test_columns_that_are_generated_from_hidden_ones_are_excluded(db, cli, defaults):
+    create_people(db)
+    alter(db, "ADD a text AS (left(email, 9)), ADD b text AS (a), ADD c text AS (city)")
+    write_file(db, entry(db, "people", **HIDING, **defaults))
+    assert "generates it from the hidden column email" in sync(db)
+    alter(db, "ADD d text AS (left(ssn, 9))")
+    sync(db)
+    assert set("abcd") & set(cli.rows("shop.people")[0]) == {"c"}
+    cli.run("table", "hide", "shop.people", "--exclude", "city")
+    assert "generates this column from the hidden column city" in sync(db)
+    assert "NEW_CLEAR_COLUMN" not in sync(db)

@@ -4,6 +4,7 @@ import mirror_hiding as hiding
 import pytest
 from mirror_hiding import HIDING, MARKER, alter, create_people, email, entry, sync, values, write_file
 from mirror_recovery import lose_metadata
+from privacy.erasure_rig import files_below, holders
 
 
 def test_hiding_follows_columns(db):
@@ -119,3 +120,39 @@ def test_a_rebuilt_table_and_an_heir_are_hidden_and_an_unrelated_table_is_not(db
 
 def test_an_excluded_table_replaces_only_its_original(db):
     hiding.assert_an_excluded_table_replaces_only_its_original(db, {})
+
+
+def test_defaults_are_hidden(db):
+    hiding.assert_defaults_are_hidden(db)
+
+
+def test_a_view_cannot_reveal_a_column(db):
+    hiding.assert_a_view_cannot_reveal_a_column(db)
+
+
+@pytest.mark.slow
+def test_a_running_mirror_stops_before_it_stores_a_replaced_view(db, eventually):
+    create_people(db)
+    view = "CREATE OR REPLACE VIEW shown AS SELECT id, email, ssn, {} AS note FROM people"
+    db.sql(view.format("note"))
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    sync(db)
+    with db.running() as log:
+        db.sql("UPDATE people SET note = 'seen'")
+        eventually(lambda: "seen" in str(db.read("shown")))
+        db.sql(view.format("ssn"))
+        eventually(lambda: "column note may hold hidden values" in log())
+    sync(db, code=2)
+
+
+def test_the_watermark_of_a_masked_column_is_not_stored(db, cli):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, n bigint); INSERT INTO t VALUES (1, 918273645001)")
+    polled = entry(db, "t", poll={"column": "n", "overlap": "0s", "count": False})
+    write_file(db, polled | {"mask": {"n": "null"}})
+    sync(db)
+    db.sql("INSERT INTO t VALUES (2, 918273645002)")
+    sync(db)
+    assert values(db, "shop.t", "id") == [1, 2]
+    assert holders(["91827364500"], files_below(cli.cwd / "data")) == []
+    write_file(db, polled | {"name": "slim", "except_column_list": ["n"]})
+    assert "a sequence column is not hidden" in sync(db)

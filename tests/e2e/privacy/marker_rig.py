@@ -73,8 +73,12 @@ class Scenario:
     def new_name(self):
         return f"c{next(self.numbers)}"
 
+    def relabel(self, names):
+        """Renames columns in place, as a database does."""
+        self.columns = {names.get(name, name): hidden for name, hidden in self.columns.items()}
+
     def rename_column(self, old, new):
-        self.columns[new] = self.columns.pop(old)
+        self.relabel({old: new})
         self.alter(f"RENAME COLUMN {old} TO {new}")
 
     def add_column(self, name, hidden):
@@ -166,24 +170,36 @@ class Scenario:
 
 
 class DatabaseScenario(Scenario):
-    """`kind` is `logged`, `polled` or `merged`."""
+    """`kind` is `logged`, `polled`, `merged` or `view`."""
 
     migrations = ["rename", "swap", "take_name", "drop", "add_again", "copy", "move", "replace_table"]
-    migrations += ["invalid_event", "restart", "copy_again"]
+    migrations += ["invalid_event", "restart", "copy_again", "hidden_default", "maintain"]
 
     def __init__(self, db, kind, number):
         super().__init__(db.cli, f"{db.source} {kind} {number}")
         self.db = db
+        self.is_mysql = "mysql" in db.source
+        self.has_view = kind == "view"
+        self.migrations = self.migrations + ["exchange_in_place"] * 2 * (self.is_mysql or self.has_view)
         self.tables = ["people_1", "people_2"] if kind == "merged" else ["people"]
         if kind == "merged":
             self.key = {"_source_table": db.pattern.replace("*", "people_1"), "id": 1}
         columns = ", ".join(f"{name} varchar(80)" for name in self.columns)
         self.execute(f"CREATE TABLE {{t}} (id int PRIMARY KEY, name varchar(80), n int, {columns})")
         entry = SETTINGS | {"match": db.pattern.replace("*", "people_*" if kind == "merged" else "people")}
-        entry |= {"poll": {}, "max_delete_fraction": 1} if kind == "polled" else {}
+        entry |= {"poll": {}, "max_delete_fraction": 1} if kind in ("polled", "view") else {}
+        if self.has_view:
+            entry |= {"match": db.pattern.replace("*", "shown"), "keys": ["id"]}
+            if self.is_mysql:
+                db.sql(f"GRANT SHOW VIEW ON {db.name}.* TO {db.name}")
         db.pipeline(json.dumps([entry | {"name": name} | settings for name, settings in TARGETS.items()]))
 
     def execute(self, statement):
+        if self.has_view:
+            statement = (
+                f"DROP VIEW IF EXISTS shown, inner_view; {statement}; CREATE VIEW inner_view AS SELECT * FROM people;"
+                f"CREATE VIEW shown AS SELECT id, name, n, {', '.join(self.columns)} FROM inner_view"
+            )
         self.db.sql("; ".join(statement.format(t=table) for table in self.tables))
 
     def alter(self, change):
@@ -202,6 +218,28 @@ class DatabaseScenario(Scenario):
         visible = self.pick(hidden=False)
         for old, new in [(hidden, "swapped"), (visible, hidden), ("swapped", visible)]:
             self.rename_column(old, new)
+
+    def exchange_in_place(self):
+        """Swaps the names of two columns, and restores the order of the names."""
+        hidden = self.pick(hidden=True)
+        visible = self.pick(hidden=False)
+        self.columns |= {hidden: False, visible: True}
+        renames = [(hidden, "swapped"), (visible, hidden), ("swapped", visible)]
+        changes = [f"RENAME COLUMN {old} TO {new}" for old, new in renames]
+        if self.is_mysql:
+            neighbors = itertools.pairwise(["n", *self.columns])
+            changes.append(", ".join(f"MODIFY {name} varchar(80) AFTER {previous}" for previous, name in neighbors))
+        self.execute("; ".join(f"ALTER TABLE {{t}} {change}" for change in changes))
+
+    def hidden_default(self):
+        name = self.random.choice(["email", "phone", "ssn"])
+        if name in self.columns:
+            self.rename_column(name, self.new_name())
+        self.columns[name] = True
+        self.alter(f"ADD COLUMN {name} varchar(80) DEFAULT '{HIDDEN}'")
+
+    def maintain(self):
+        self.execute("OPTIMIZE TABLE {t}" if self.is_mysql else "REINDEX TABLE {t}")
 
     def take_name(self):
         visible = self.pick(hidden=False)
@@ -222,7 +260,7 @@ class DatabaseScenario(Scenario):
         self.rename_column(copy, original)
 
     def replace_table(self):
-        like = "LIKE {t}" if "mysql" in self.db.source else "(LIKE {t} INCLUDING ALL)"
+        like = "LIKE {t}" if self.is_mysql else "(LIKE {t} INCLUDING ALL)"
         self.execute(
             f"CREATE TABLE shadow {like}; INSERT INTO shadow SELECT * FROM {{t}};"
             "DROP TABLE {t}; ALTER TABLE shadow RENAME TO {t}"
@@ -239,9 +277,9 @@ class DatabaseScenario(Scenario):
 
 
 class DebeziumScenario(Scenario):
-    """Events show no statement, so a swap of names would look like an application that writes other values."""
+    """Events show no statement, only the names, the order and the values of their fields."""
 
-    migrations = ["rename", "drop", "copy", "invalid_event", "wrong_type", "truncated_event"]
+    migrations = ["rename", "swap", "take_name", "drop", "copy", "invalid_event", "wrong_type", "truncated_event"]
 
     def __init__(self, cli, number):
         super().__init__(cli, f"debezium {number}")
@@ -263,6 +301,18 @@ class DebeziumScenario(Scenario):
 
     def copy(self):
         self.add_column(self.new_name(), hidden=True)
+
+    def swap(self):
+        hidden = self.pick(hidden=True)
+        visible = self.pick(hidden=False)
+        self.relabel({hidden: visible, visible: hidden})
+        self.write(self.row(4))
+
+    def take_name(self):
+        visible = self.pick(hidden=False)
+        del self.columns[visible]
+        self.rename_column(self.pick(hidden=True), visible)
+        self.add_column(self.new_name(), hidden=False)
 
     def wrong_type(self):
         self.write(self.row(self.random.choice([1, 2]), n="many"))

@@ -39,7 +39,7 @@ def codes(cli, table: str = "t") -> list[str]:
     return [warning["code"] for warning in cli.json("table", "describe", table)["warnings"]]
 
 
-def stops(cli, events: list[dict] | str, column: str) -> None:
+def stops(cli, events: list[dict] | str | bytes, column: str) -> None:
     error = cli.fails("apply", "t", cli.write("stopped", events), code=2)
     assert f"--allow-column {column}`" in error
     assert MARKER not in error
@@ -136,7 +136,7 @@ def test_debezium_events_reveal_renames_by_their_names_and_order(cli) -> None:
 def test_what_cannot_be_prevented_is_reported(cli) -> None:
     cli.create(FLAT)
     cli.apply("t", [person(1), renamed(person(2), ssn="tax_id")])
-    assert {"NEW_CLEAR_COLUMN", "HIDDEN_VALUES_STORED"} <= set(codes(cli))
+    assert "NEW_CLEAR_COLUMN" in codes(cli)
 
 
 def test_an_announced_swap_stops_the_table(cli) -> None:
@@ -206,3 +206,61 @@ def test_a_large_new_value_stops_the_table_if_the_event_omits_a_hidden_one(cli) 
     update = person(1, email="__debezium_unavailable_value")
     cli.apply("t", [debezium(update | {"copy": "small"}, 2, op="u")])
     stops(cli, [debezium(update | {"copy": MARKER * 1000}, 3, op="u")], "copy")
+
+
+def as_input(kind: str, row: dict) -> list[dict] | str | bytes:
+    if kind == "csv":
+        return f"{','.join(row)}\n{','.join(map(str, row.values()))}\n"
+    if kind == "parquet":
+        output = pyarrow.BufferOutputStream()
+        pyarrow.parquet.write_table(pyarrow.Table.from_pylist([row]), output)
+        return output.getvalue().to_pybytes()
+    return [FORMATS.get(kind, dict)(dict(sorted(row.items())) if kind == "sorted" else row)]
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("kind", ["json", "sorted", "csv", "parquet", *FORMATS])
+def test_a_rename_onto_a_stored_name_stops_the_table_and_a_drop_does_not(cli, kind: str) -> None:
+    cli.create((DEBEZIUM | {"source": {"format": kind}} if kind in FORMATS else FLAT) | {"on_invalid": "quarantine"})
+    cli.run("apply", "t", cli.write("first", as_input(kind, person(1))))
+    without_n = {name: value for name, value in person(2).items() if name != "n"}
+    stops(cli, as_input(kind, renamed(person(2), email="note", note="email")), "note")
+    stops(cli, as_input(kind, renamed(without_n, ssn="n")), "n")
+    fields = person(2, note="call 7").items()
+    harmless = {name: value for name, value in (fields if kind in FORMATS else reversed(fields)) if name != "ssn"}
+    cli.run("apply", "t", cli.write("second", as_input(kind, harmless)))
+    assert [row["note"] for row in cli.rows("t")] == ["x", "call 7"]
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("absent_fields", ["null", "keep"])
+def test_the_default_in_a_ddl_record_is_hidden(cli, absent_fields: str) -> None:
+    hidden = {"mask": {"email": "hash", "a": "hash"}, "except_column_list": ["ssn", "b"]}
+    cli.create(DEBEZIUM | hidden | {"source": {"format": "canal", "table": "d.t"}, "absent_fields": absent_fields})
+    statement = f"ALTER TABLE t ADD a text DEFAULT '{MARKER}', ADD b text DEFAULT '{MARKER}'"
+    cli.apply("t", [MYSQL | {"type": "ALTER", "isDdl": True, "es": 2, "id": 2, "sql": statement}])
+    cli.apply("t", [FORMATS["canal"](person(1))])
+    assert cli.rows("t") == [stored(person(1, a=hashed(MARKER)))]
+    assert leaks(cli) == []
+
+
+def test_the_default_in_a_schema_is_hidden(cli) -> None:
+    cli.create(DEBEZIUM | {"mask": {"email": "hash", "a": "hash"}})
+    cli.apply("t", [debezium({"id": 1})])
+    fields = [{"field": "id", "type": "int64"}]
+    fields += [{"field": name, "type": "string", "default": MARKER} for name in ("a", "ssn")]
+    schema = {"type": "struct", "fields": [{"field": "after", "type": "struct", "fields": fields}]}
+    cli.apply("t", [{"schema": schema, "payload": debezium({"id": 2, "a": "x", "ssn": "y"}, 2)}])
+    assert cli.rows("t") == [{"id": 1, "a": hashed(MARKER)}, {"id": 2, "a": hashed("x")}]
+    assert leaks(cli) == []
+
+
+def test_a_pipeline_keeps_no_hidden_default_while_it_waits_for_rows(cli) -> None:
+    statement = f"ALTER TABLE t ADD email text DEFAULT '{MARKER}'"
+    cli.write("landing/a.jsonl", [MYSQL | {"type": "ALTER", "isDdl": True, "es": 2, "id": 2, "sql": statement}])
+    source = {"path": "landing", "format": "canal", "settle": "0s"}
+    pipeline = json.dumps({"name": "p", "source": source, "tables": [{"match": "t", "keys": ["id"]} | HIDDEN]})
+    cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline)
+    assert leaks(cli) == []
+    cli.write("landing/b.jsonl", [FORMATS["canal"]({"id": 1})])
+    assert "COLUMN_NOT_FILLED" in cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline).stderr
