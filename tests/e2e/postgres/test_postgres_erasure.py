@@ -22,7 +22,8 @@ def test_other_targets_of_the_source_follow_an_erasure(db) -> None:
 def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
     def update(sql: str) -> None:
         db.admin(
-            f"SELECT pg_replication_origin_create('{db.name}'); SELECT pg_replication_origin_session_setup('{db.name}');"
+            f"SELECT pg_replication_origin_create('{db.name}');"
+            f"SELECT pg_replication_origin_session_setup('{db.name}');"
             f"BEGIN; SELECT pg_replication_origin_xact_setup('0/1', now() + '1 day'); {sql}; COMMIT"
         )
 
