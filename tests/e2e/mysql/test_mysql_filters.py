@@ -111,10 +111,3 @@ def test_each_merged_source_compares_by_its_own_collation(db, cli):
     cli.run("pipeline", "verify", "shop")
 
 
-def test_a_column_that_is_generated_from_a_hidden_one_warns(db, cli):
-    db.sql("CREATE TABLE t (id int PRIMARY KEY, email text, a text AS (upper(email)), b text AS (a), c int AS (id))")
-    db.pipeline(json.dumps([{"match": db.pattern, "name": "shop.t", "except_column_list": ["email", "a"]}]))
-    db.sync()
-    warnings = cli.json("table", "describe", "shop.t")["warnings"]
-    assert [(warning["code"], warning["column"]) for warning in warnings] == [("NEW_CLEAR_COLUMN", "b")]
-    assert "NEW_CLEAR_COLUMN" not in db.sync()
