@@ -148,8 +148,11 @@ def test_a_running_mirror_stops_before_it_stores_a_replaced_view(db, eventually)
 def test_the_watermark_of_a_masked_column_is_not_stored(db, cli):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, n bigint); INSERT INTO t VALUES (1, 918273645001)")
     polled = entry(db, "t", poll={"column": "n", "overlap": "0s", "count": False})
-    write_file(db, polled | {"mask": {"n": "null"}})
+    write_file(db, polled)
     sync(db)
+    assert "still has its latest value" in str(cli.json("table", "hide", "shop.t", "--mask", "n=null")["warnings"])
+    sync(db)
+    assert cli.json("table", "hide", "shop.t")["warnings"] == []
     db.sql("INSERT INTO t VALUES (2, 918273645002)")
     sync(db)
     assert values(db, "shop.t", "id") == [1, 2]

@@ -8,6 +8,7 @@ from upgrade_rig import META, WORKERS, Load, Nodes, versions_by_batch
 
 BASELINE = os.environ["TIDEGATE_TEST_BASELINE"]
 JOBS_PROTOCOL = 6
+MASKS_PROTOCOL = 8
 
 
 @pytest.fixture
@@ -138,3 +139,21 @@ def test_a_rolling_upgrade_under_load(order, binary, nodes, db, other_readers):
         assert_the_baseline_is_rejected(nodes, binary, latest)
         load.advance()
     assert_exact(nodes, load, other_readers)
+
+
+def test_older_workers_get_no_batches_with_hidden_columns(binary, nodes):
+    if nodes.status()["protocol"] != MASKS_PROTOCOL:
+        pytest.skip("the baseline must have masks, and no guard")
+    client = nodes.client
+    for name in META:
+        nodes.replace(name, binary)
+    rule = {"name": "positive", "expect": "id > 0", "on_violation": "quarantine"}
+    hidden = {"mask": {"email": "null"}, "except_column_list": ["ssn"]}
+    client.create({"name": "people", "mode": "append", "expectations": [rule]} | hidden)
+    client.apply("people", [{"id": key, "email": "secret", "ssn": "secret"} for key in range(2000)])
+    [reject] = client.json("rejects", "people")
+    assert "secret" not in str(reject)
+    for name in WORKERS:
+        nodes.replace(name, binary)
+    client.run("cluster", "upgrade")
+    assert "HIDDEN_VALUES_STORED" in str(client.apply("people", [{"id": 2000}])["warnings"])

@@ -17,6 +17,8 @@ pub struct TableInputs {
     pub sources: BTreeSet<String>,
     /// The tables that had its rows before its source table was renamed.
     pub former_tables: BTreeSet<String>,
+    /// The source column whose latest value the checkpoint keeps.
+    pub watermark_column: Option<String>,
     /// Set if the source is the change feed of a table.
     pub feed: Option<FeedPosition>,
 }

@@ -88,7 +88,37 @@ impl Embedded {
             plan.warnings
                 .push(Warning::new(WarningCode::ColumnChanged, message));
         }
+        plan.warnings
+            .extend(self.watermark_warning(table, work, request)?);
         Ok((plan, is_in_history))
+    }
+
+    /// Warns if a request masks the column whose latest value a pipeline's checkpoint keeps.
+    fn watermark_warning(
+        &self,
+        table: &str,
+        work: &VerifyWork,
+        request: &HideRequest,
+    ) -> Result<Option<Warning>> {
+        let Some(read) = self.options.checkpoint_reader else {
+            return Ok(None);
+        };
+        let masks = request.apply_to(&work.resolved)?.masks();
+        let state = self.member().state();
+        for (pipeline, record) in &state.pipelines {
+            let column = read(record, table)?.and_then(|inputs| inputs.watermark_column);
+            if let Some(column) = column.filter(|column| masks.contains_key(&column.to_lowercase()))
+            {
+                let message = format!(
+                    "it is poll.column, and the checkpoint of pipeline {pipeline} still has its latest value; let the \
+                     pipeline run, and then run `tidegate table hide {table}` without options"
+                );
+                return Ok(Some(
+                    Warning::new(WarningCode::HiddenValuesStored, message).in_column(column),
+                ));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether a version in the table's log has one of the columns.

@@ -8,6 +8,7 @@ pub(crate) mod versions;
 use tidegate_change::Result;
 use tidegate_cluster::metadata::{PipelineRecord, TableId};
 use tidegate_engine::{FeedPosition, TableInputs};
+use tidegate_source_database::DatabaseSpec;
 use tidegate_source_delta::feed_position;
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::host::Host;
@@ -46,6 +47,7 @@ pub fn table_inputs(record: &PipelineRecord, table: &str) -> Result<Option<Table
     Ok(checkpoint.tables.get(table).map(|progress| TableInputs {
         sources: progress.sources.clone(),
         former_tables: progress.former_tables.clone(),
+        watermark_column: DatabaseSpec::watermark_column(&checkpoint, table),
         feed: feed_position(progress).map(|(source, next_version)| FeedPosition {
             source: TableId(source.clone()),
             next_version: *next_version,

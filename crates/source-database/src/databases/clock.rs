@@ -3,7 +3,7 @@
 use tidegate_change::Result;
 use tidegate_stream::checkpoint::Checkpoint;
 
-use crate::progress::HasDatabase;
+use crate::progress::{HasDatabase, HasDatabaseTable};
 use crate::rows::Reader;
 use crate::spec::DatabaseSpec;
 
@@ -17,6 +17,17 @@ impl DatabaseSpec {
             .position
             .or(database.mysql.position)
             .is_some()
+    }
+
+    /// The source column whose latest value a checkpoint keeps for a polled table.
+    #[must_use]
+    pub fn watermark_column(checkpoint: &Checkpoint, table: &str) -> Option<String> {
+        checkpoint
+            .tables
+            .get(table)?
+            .database()
+            .watermark_column
+            .clone()
     }
 
     /// The database's time in microseconds since the Unix epoch, and the end of its log if the pipeline reads that.

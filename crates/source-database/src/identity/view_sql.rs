@@ -210,7 +210,7 @@ impl Scope {
         let visited = visit_expressions(node, |expression| {
             match expression {
                 Expr::Identifier(name) => {
-                    self.add_column(&mut derivation, std::slice::from_ref(name))
+                    self.add_column(&mut derivation, std::slice::from_ref(name));
                 }
                 Expr::CompoundIdentifier(parts) => self.add_column(&mut derivation, parts),
                 Expr::Value(value) => derivation.add_term(&value.to_string()),

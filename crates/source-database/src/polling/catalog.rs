@@ -185,10 +185,13 @@ async fn note_settings(session: &mut MirrorSession, source: &Source) -> Result<(
             .await?;
         has_sequence_warning = true;
     }
-    session.progress(table).database_mut().poll_settings = Some(PollSettings {
+    let masks_column = matches!(hiding, Some(Hiding::Masked(_)));
+    let progress = session.progress(table).database_mut();
+    progress.watermark_column = column.filter(|_| !masks_column).cloned();
+    progress.poll_settings = Some(PollSettings {
         selection: source.target.selection(),
         hides_column: hiding.is_some(),
-        masks_column: matches!(hiding, Some(Hiding::Masked(_))),
+        masks_column,
         has_sequence_warning,
     });
     Ok(())

@@ -51,6 +51,9 @@ pub(crate) struct DatabaseTableProgress {
     /// The settings with which it was last polled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) poll_settings: Option<polled::PollSettings>,
+    /// Its `poll.column`, if the checkpoint keeps values of that column.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) watermark_column: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) poll: Option<Polled>,
     #[serde(skip_serializing_if = "Option::is_none")]
