@@ -26,7 +26,7 @@ nav:
       - Overview: index.md
       - getting-started.md
       - concepts.md
-      - Daily tasks: tasks.md
+      - tasks.md
       - troubleshooting.md
       - comparison.md
       - migrating-from-databricks.md
