@@ -145,11 +145,10 @@ impl Masks {
     }
 
     /// Identifies the secret, if there is one. Fails if it is not the `expected` one.
-    pub(crate) fn fingerprint(
-        &self,
-        table: &str,
-        expected: Option<&String>,
-    ) -> Result<Option<String>> {
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`.
+    pub fn fingerprint(&self, table: &str, expected: Option<&String>) -> Result<Option<String>> {
         let found = self.hash("tidegate mask fingerprint");
         if found
             .as_ref()

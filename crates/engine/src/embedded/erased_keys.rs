@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidegate_apply::InheritedKeys;
 use tidegate_apply::erasure::Erasures;
+use tidegate_apply::{InheritedKeys, MASK_DOMAIN, Masks};
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::coordinator::changes_key;
@@ -22,12 +22,20 @@ use crate::reader::resolved_spec;
 const SOURCES_DIRECTORY: &str = ".erased/.sources";
 
 #[derive(Serialize, Deserialize)]
+struct SourceRecord {
+    table_id: String,
+    sources: Vec<SourcedTable>,
+}
+
+#[derive(Serialize, Deserialize)]
 struct FormerTable {
     spec: ResolvedSpec,
     keys: InheritedKeys,
     /// Whether a query computed its rows.
     #[serde(default)]
     is_transformed: bool,
+    /// The fingerprint of its mask secret.
+    fingerprint: Option<String>,
 }
 
 impl FormerTable {
@@ -42,13 +50,17 @@ impl FormerTable {
                 .columns
                 .iter()
                 .find(|(_, column)| *column == key);
-            let secret = resolved
-                .masks()
-                .contains_key(&key.to_lowercase())
-                .then(|| resolved.spec.mask_secret.clone());
-            (field.map(|(field, _)| field.clone()), secret)
+            let is_masked = resolved.masks().contains_key(&key.to_lowercase());
+            (field.map(|(field, _)| field.clone()), is_masked)
         };
+        let has_same_secret = Masks::of(new)?.is_none_or(|masks| {
+            masks
+                .fingerprint(&after.name, self.fingerprint.as_ref())
+                .is_ok()
+        });
+        let has_masked_key = after.keys.iter().any(|key| key_form(new, key).1);
         let has_same_key = !changes_key(&self.spec, after)?
+            && (has_same_secret || !has_masked_key)
             && after
                 .keys
                 .iter()
@@ -57,14 +69,13 @@ impl FormerTable {
         let row_form = |spec: &TableSpec| {
             json!([
                 spec.mask,
-                spec.mask_secret,
                 spec.column_list,
                 spec.except_column_list,
                 spec.source.columns
             ])
         };
         let has_own_key = after.keys.last().is_some_and(|key| key != "_row_id");
-        let has_same_rows = !is_computed && row_form(before) == row_form(after);
+        let has_same_rows = !is_computed && has_same_secret && row_form(before) == row_form(after);
         // Only a mirror's transform is sure to keep the key.
         let has_same_events = match after.source.format {
             SourceFormat::Postgres => !after.keys.is_empty(),
@@ -146,6 +157,7 @@ impl Embedded {
         }
         let spec = resolved_spec(table, &snapshot)?;
         let keys = InheritedKeys::read(&reader.root(table)?, &snapshot).await?;
+        let masks: serde_json::Value = snapshot.domain(MASK_DOMAIN)?;
         Ok(keys.map(|mut keys| {
             if spec.spec.source.format == SourceFormat::Postgres {
                 keys.forget_sequences();
@@ -154,6 +166,7 @@ impl Embedded {
                 spec,
                 keys,
                 is_transformed: lineage.is_some(),
+                fingerprint: masks["fingerprint"].as_str().map(str::to_owned),
             }
         }))
     }
@@ -171,7 +184,12 @@ impl Embedded {
     /// Records where an erased table gets its rows, for the targets that are added later.
     pub(crate) async fn save_sources(&self, table: &str, sources: &[SourcedTable]) -> Result<()> {
         let path = format!("{SOURCES_DIRECTORY}/{table}.json");
-        let bytes = json!(sources).to_string().into_bytes();
+        let (id, _) = self.coordinator.table_named(table).await?;
+        let record = SourceRecord {
+            table_id: id.0,
+            sources: sources.to_vec(),
+        };
+        let bytes = json!(record).to_string().into_bytes();
         self.lake().top().write(&path, bytes).await
     }
 
@@ -198,16 +216,22 @@ impl Embedded {
         mut known: Vec<SourcedTable>,
     ) -> BoxFuture<'a, Result<Vec<String>>> {
         Box::pin(async move {
+            let current_targets = Vec::from_iter(known.iter().map(|other| other.table.clone()));
+            let mut recorded_ids = BTreeMap::new();
             for file in self.lake().top().list(SOURCES_DIRECTORY).await? {
                 let path = format!(
                     "{SOURCES_DIRECTORY}/{}",
                     file.location.filename().unwrap_or_default()
                 );
-                known.extend(
-                    self.read_saved::<Vec<SourcedTable>>(&path)
-                        .await?
-                        .unwrap_or_default(),
-                );
+                if let Some(record) = self.read_saved::<SourceRecord>(&path).await? {
+                    recorded_ids.extend(
+                        record
+                            .sources
+                            .iter()
+                            .map(|source| (source.table.clone(), record.table_id.clone())),
+                    );
+                    known.extend(record.sources);
+                }
             }
             let mut is_same_source = BTreeMap::<String, bool>::new();
             for other in known {
@@ -218,11 +242,21 @@ impl Embedded {
             let table = target.table.as_str();
             let mut missed = Vec::new();
             for (other, is_same) in is_same_source {
-                let former = match self.reloadable_keys(&other).await {
-                    Err(error) if error.code() == Code::TableNotFound => {
+                let id = self
+                    .member()
+                    .with_state(|state| state.table_named(&other).map(|(id, _)| id.0.clone()));
+                let current = match self.reloadable_keys(&other).await {
+                    Err(error) if error.code() == Code::TableNotFound => None,
+                    current => current?,
+                };
+                // Another table may have taken the name of a recorded one.
+                let former = match current.filter(|_| {
+                    current_targets.contains(&other) || recorded_ids.get(&other) == id.as_ref()
+                }) {
+                    None if recorded_ids.contains_key(&other) => {
                         self.read_saved(&path_of(&other)).await?
                     }
-                    former => former?,
+                    current => current,
                 };
                 let Some(former) = former else {
                     continue;
