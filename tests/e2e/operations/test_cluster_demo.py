@@ -40,7 +40,7 @@ def test_a_worker_is_killed_and_the_other_nodes_end_with_the_demo(cli, eventuall
             demo.send_signal(stop)
     assert demo.returncode == (0 if stop == signal.SIGINT else -stop)
     eventually(lambda: not running_nodes(cli))
-    assert abs(summary["verified_table_rows"] - 30_000) < summary["streamed_changes"]
+    assert abs(summary["verified_table_rows"] - summary["backfilled_rows"]) < summary["streamed_changes"]
     assert not (cli.cwd / "real-lake").exists()
 
 

@@ -1,12 +1,15 @@
 //! The demo's backfill job, during which a worker is killed.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
+use tidegate_change::clock::SystemRandom;
 use tidegate_change::{Code, Error, Result};
 use tidegate_client::{Client, SubmitOptions};
 
 use super::nodes::Cluster;
+use super::stream::Stream;
 use super::{TABLE, pause};
 use crate::context::Context;
 
@@ -14,26 +17,50 @@ const BUSY_WORKER_POLL: Duration = Duration::from_millis(10);
 const PROGRESS_POLL: Duration = Duration::from_millis(200);
 const ATTEMPTS_MAX: u32 = 10;
 
-/// Loads the export, and returns the name of the worker that was killed.
+pub(super) struct Outcome {
+    pub(super) rows: u32,
+    pub(super) killed_worker: String,
+}
+
+/// Loads an export of `rows` rows while the stream continues. If that finishes before a worker is killed, it loads
+/// further rows, so that the verification always depends on the job that lost a worker.
 pub(super) async fn run(
     context: &Context,
-    client: &Client,
     cluster: &mut Cluster,
-    export: &Path,
-) -> Result<String> {
-    let urls = [format!("file://{}", export.display())];
+    stream: &mut Stream<'_>,
+    landing: &Path,
+    mut export: String,
+    rows: u32,
+) -> Result<Outcome> {
+    let client = stream.client;
     for attempt in 1..=ATTEMPTS_MAX {
+        let file = landing.join(format!("export-{attempt}.csv"));
+        std::fs::write(&file, export).map_err(|e| Error::io(file.display(), e))?;
+        let urls = [format!("file://{}", file.display())];
         let options = SubmitOptions {
             batch_id: Some(format!("backfill-{attempt}")),
             ..SubmitOptions::default()
         };
         let job_id = client.submit(TABLE, &urls, &options).await?.job_id;
-        let killed = kill_busy_worker(context, client, cluster, &job_id).await?;
-        follow(context, client, &job_id).await?;
-        if let Some(worker) = killed {
-            return Ok(worker);
+        let is_running = Cell::new(true);
+        let job = Box::pin(async {
+            let killed = kill_busy_worker(context, client, cluster, &job_id).await?;
+            follow(context, client, &job_id).await?;
+            is_running.set(false);
+            Ok::<_, Error>(killed)
+        });
+        let (killed, batches) = tokio::try_join!(job, stream.run_while(|_| is_running.get()))?;
+        context.say(&format!(
+            "   The backfill committed. Batches streamed meanwhile: {batches}."
+        ));
+        if let Some(killed_worker) = killed {
+            return Ok(Outcome {
+                rows: rows * attempt,
+                killed_worker,
+            });
         }
-        context.say("   It finished before a worker could be killed, so it runs again.");
+        context.say("   It finished before a worker could be killed, so more rows follow.");
+        export = stream.source.add_old_rows(rows.into(), &SystemRandom);
     }
     let message = "the backfill is too short to kill a worker during it";
     Err(Error::new(Code::InvalidArgument, message).with_hint("increase --rows"))

@@ -73,10 +73,9 @@ async fn tour(context: &Context, arguments: &Arguments, is_verified: &Cell<bool>
     context.say(&format!(
         "1. Starting {METADATA_NODES} metadata nodes and {WORKERS} workers."
     ));
-    let (source, exported) = Source::with_export(arguments.rows.into(), &SystemRandom);
-    let (mut cluster, directory) = start(context, arguments.http, exported.len()).await?;
-    let export = directory.join(LANDING).join("export.csv");
-    fs::write(&export, exported).map_err(|e| Error::io(export.display(), e))?;
+    let mut source = Source::default();
+    let export = source.add_old_rows(arguments.rows.into(), &SystemRandom);
+    let (mut cluster, directory) = start(context, arguments.http, export.len()).await?;
     context.say(&format!("   Console: http://{}", cluster.console));
     context.say(&format!("   Data and logs: {}", directory.display()));
     if arguments.serve {
@@ -102,17 +101,16 @@ async fn tour(context: &Context, arguments: &Arguments, is_verified: &Cell<bool>
         "3. Backfilling {} older rows while the stream continues.",
         arguments.rows
     ));
-    let is_backfilling = Cell::new(true);
-    let backfill = async {
-        let killed = Box::pin(backfill::run(context, &client, &mut cluster, &export)).await;
-        is_backfilling.set(false);
-        killed
-    };
-    let (killed_worker, batches) =
-        tokio::try_join!(backfill, stream.run_while(|_| is_backfilling.get()))?;
-    context.say(&format!(
-        "   The backfill committed. Batches streamed meanwhile: {batches}."
-    ));
+    let landing = directory.join(LANDING);
+    let backfill = Box::pin(backfill::run(
+        context,
+        &mut cluster,
+        &mut stream,
+        &landing,
+        export,
+        arguments.rows,
+    ))
+    .await?;
     stream.run_while(|sent| sent < SURROUNDING_BATCHES).await?;
 
     context.say("4. Comparing every row of the table and the view with the source.");
@@ -120,9 +118,9 @@ async fn tour(context: &Context, arguments: &Arguments, is_verified: &Cell<bool>
     let orders = stream.source.orders();
     let revenue = stream.source.revenue();
     let summary = Summary {
-        backfilled_rows: arguments.rows,
+        backfilled_rows: backfill.rows,
         streamed_changes: stream.source.changes(),
-        killed_worker,
+        killed_worker: backfill.killed_worker,
         verified_table_rows: verify::table(&client, TABLE, "order_id, store_id, cents", &orders)
             .await?,
         verified_view_rows: verify::table(&client, VIEW, "store_id, orders, cents", &revenue)
@@ -160,10 +158,13 @@ async fn start(
             new_directory(&context.local).map_err(|e| Error::io(context.local.display(), e))?;
         let landing = directory.join(LANDING);
         let mut cluster = Cluster::spawn(&directory, &landing, console, backfill_bytes)?;
-        match Box::pin(cluster.wait_until_ready()).await {
+        let ready = Box::pin(cluster.wait_until_ready()).await;
+        match ready {
             Ok(()) => return Ok((cluster, directory)),
             Err(error) if error.code() == Code::Unavailable && attempt < START_ATTEMPTS_MAX => {
-                attempt += 1
+                drop(cluster);
+                fs::remove_dir_all(&directory).map_err(|e| Error::io(directory.display(), e))?;
+                attempt += 1;
             }
             Err(error) => {
                 return Err(error.with_hint(format!("the logs are in {}", directory.display())));

@@ -30,6 +30,7 @@ impl Order {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Source {
     orders: BTreeMap<i64, Order>,
     /// Changes have ids below this. It exceeds the exported ids, so that some changes are inserts.
@@ -38,16 +39,16 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Returns the source, and a CSV export of its initial rows.
-    pub(super) fn with_export(rows: i64, random: &dyn Random) -> (Self, String) {
-        let source = Self {
-            orders: (0..rows).map(|id| (id, Order::random(random))).collect(),
-            id_limit: rows + rows / 4,
-            revision: 0,
-        };
+    /// Adds rows that have no change events, and returns them as CSV.
+    pub(super) fn add_old_rows(&mut self, rows: i64, random: &dyn Random) -> String {
         let mut export = HEADER.to_owned();
-        export.extend(source.orders.iter().map(|(id, order)| order.event(*id, 0)));
-        (source, export)
+        for id in self.id_limit..self.id_limit + rows {
+            let order = Order::random(random);
+            self.orders.insert(id, order);
+            export.push_str(&order.event(id, 0));
+        }
+        self.id_limit += rows + rows / 4;
+        export
     }
 
     /// Inserts, updates and deletes rows. Returns their events as CSV, in reverse order.
