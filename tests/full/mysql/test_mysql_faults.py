@@ -7,6 +7,7 @@ import threading
 import time
 
 import pytest
+from large_copy import assert_exact_under_writes_and_kills
 from mirror import writers
 from mysql_server import Server
 from mysql_types import COLUMNS, LENIENT, row
@@ -80,6 +81,13 @@ def test_another_node_takes_over_from_a_killed_or_frozen_owner(db, serve, free_p
         db.fail_over(serve, free_port, eventually)
     for table in TABLES:
         eventually(lambda table=table: db.differences(table) == [], 300)
+
+
+def test_a_large_copy_is_exact_under_writes_and_kills(db, eventually) -> None:
+    numbers = "WITH RECURSIVE s(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM s WHERE n < 599)"
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int)")
+    db.sql(f"INSERT INTO t {numbers} SELECT 2 * (a.n * 600 + b.n), b.n FROM s a, s b")
+    assert_exact_under_writes_and_kills(db, eventually, 360_000, lambda script: db.sql(script, "--force"), "DO sleep(0.01)")
 
 
 def test_a_copy_resumes_after_a_kill(db, eventually):

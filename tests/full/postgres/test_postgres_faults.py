@@ -5,6 +5,7 @@ import shutil
 import threading
 
 import pytest
+from large_copy import assert_exact_under_writes_and_kills
 from mirror import writers
 from postgres_server import Database, Server
 from postgres_types import COLUMNS, SETUP, rows
@@ -88,6 +89,16 @@ def test_kills_and_restarts_under_a_workload(db):
     db.assert_mirrored(*TABLES)
     assert db.differences("typed", "SELECT * EXCEPT (__START_AT, __END_AT) FROM history WHERE __END_AT IS NULL") == []
     assert int(db.sql("SELECT count(*) FROM typed")) > 0
+
+
+def test_a_large_copy_is_exact_under_writes_and_kills(db, eventually) -> None:
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int)")
+    db.sql("INSERT INTO t SELECT 2 * n, n FROM generate_series(1, 1440000) n")
+
+    def run(script: str) -> None:
+        db.sql("\n\\set ON_ERROR_STOP off\n" + script)
+
+    assert_exact_under_writes_and_kills(db, eventually, 1_440_000, run, "SELECT pg_sleep(0.01)")
 
 
 def test_verify_allows_for_changes_in_flight(db, eventually):

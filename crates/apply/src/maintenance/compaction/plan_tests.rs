@@ -5,7 +5,9 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use tidegate_change::{TableVersion, WriterId};
 use tidegate_delta::TableRoot;
-use tidegate_delta::actions::{Action, DeletionVectorDescriptor, DomainMetadata, parse_commit};
+use tidegate_delta::actions::{
+    Action, DeletionVectorDescriptor, DomainMetadata, parse_commit, tags,
+};
 use tidegate_delta::dv::{self, DeletionVector};
 use tidegate_index::{LARGE_ENTRIES, RunDescriptor};
 
@@ -100,6 +102,23 @@ fn files_of_one_attempt_are_left_alone_until_they_burden_every_commit() {
     let mut files = load(22);
     files.extend(fresh(16));
     assert_eq!(planned(files, CompactionScope::Due)[0].len(), 16);
+}
+
+#[test]
+fn the_chunks_of_a_copy_are_left_alone_unless_they_overlap() {
+    let chunks = |count: u64, width: u64| -> Vec<AddFile> {
+        let chunk = |n: u64| {
+            let range = format!("{:04x}-{:04x}", 10 * n, 10 * n + width);
+            AddFile {
+                tags: Some(BTreeMap::from([(tags::KEY_RANGE.to_owned(), Some(range))])),
+                ..file(100 + n, FileLevel::Fresh, (20 * MIB + n, 500_000, 0))
+            }
+        };
+        (0..count).map(chunk).collect()
+    };
+    assert!(planned(chunks(63, 9), CompactionScope::Due).is_empty());
+    assert_eq!(planned(chunks(64, 9), CompactionScope::Due).len(), 1);
+    assert_eq!(planned(chunks(16, 500), CompactionScope::Due)[0].len(), 16);
 }
 
 #[test]
