@@ -54,6 +54,14 @@ pub(crate) fn shards_of(layer: &[RunDescriptor], rank: &KeyRank) -> Range<usize>
     start..start + layer.iter().skip(start).take_while(holds).count()
 }
 
+impl RunDescriptor {
+    /// Whether it may hold a key of this span.
+    pub(crate) fn may_overlap(&self, span: &KeySpan) -> bool {
+        self.keys
+            .is_none_or(|keys| keys.first <= span.last && span.first <= keys.last)
+    }
+}
+
 impl IndexManifest {
     /// The maintenance that is due. An index is sharded from `shards_from` entries, or never.
     ///
@@ -95,8 +103,7 @@ impl IndexManifest {
     /// The entries of all runs that may hold a key of a span, including tombstones and removed keys.
     #[must_use]
     pub fn entries_near(&self, span: &KeySpan) -> u64 {
-        let overlaps = |keys: KeySpan| keys.first <= span.last && span.first <= keys.last;
-        let runs = self.runs.iter().filter(|run| run.keys.is_none_or(overlaps));
+        let runs = self.runs.iter().filter(|run| run.may_overlap(span));
         runs.map(|run| run.entries).sum()
     }
 

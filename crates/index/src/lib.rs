@@ -40,6 +40,7 @@ mod mapping;
 mod marks;
 mod merge;
 mod open_indexes;
+mod placement;
 mod prepared;
 mod purge;
 mod purged_entries;

@@ -106,6 +106,16 @@ def test_newer_rows_and_tombstones_win_over_a_load(cli: Any) -> None:
     assert_latest_rows(cli, changes, load)
 
 
+@pytest.mark.parametrize("sequence, are_shards", [(9, [True, True, False]), (1, [True, False, True])])
+def test_a_shard_joins_its_layer_unless_it_replaces_a_later_row(cli: Any, sequence: int, are_shards: list[bool]) -> None:
+    cli.create(SPEC)
+    batches = [events(ascending()), events([(0, 9, "D"), (3 * ROWS, sequence, "U")]), events(ascending(2 * ROWS))]
+    for batch in batches:
+        apply(cli, batch)
+    assert ["keys" in run for run in index_runs(cli)] == are_shards
+    assert_latest_rows(cli, *batches)
+
+
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_the_end_of_a_batch_applies_to_its_sorted_start(cli: Any, ending: str) -> None:

@@ -22,8 +22,9 @@ use crate::resources::spill::{SpillDirectory, SpillFile, SpillFiles, SpilledBatc
 
 /// Events from which a batch is partitioned by key range even if it fits in memory.
 pub(crate) const RANGED_EVENTS_MIN: u64 = 100_000;
-/// Bytes from which fewer events count as many, if they fill half of their memory.
+/// Bytes from which fewer events count as many: half of their memory, within these bounds.
 const LARGE_BYTES_MIN: usize = 4 << 20;
+const LARGE_BYTES_MAX: usize = 32 << 20;
 /// The ranges of a full run. A range of all runs together fits in a slice until a batch is about 16 times its memory.
 pub(crate) const RUN_RANGES: usize = 256;
 /// The least size of a range in a run, which keeps the overhead of a piece small.
@@ -237,7 +238,7 @@ impl Backlog {
     /// Whether it has enough events for a sorted file and an index shard of their own.
     pub(crate) fn is_large(&self) -> bool {
         self.events >= RANGED_EVENTS_MIN
-            || self.bytes > LARGE_BYTES_MIN.max(self.held_bytes_max / 2)
+            || self.bytes > (self.held_bytes_max / 2).clamp(LARGE_BYTES_MIN, LARGE_BYTES_MAX)
     }
 
     /// Whether all events are in memory and in key order, and are upserts that depend on no other key.

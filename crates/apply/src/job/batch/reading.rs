@@ -63,6 +63,8 @@ fn may_load(work: &Work, spec: &ReadSpec) -> bool {
     work.role == BatchRole::Ordinary
         && !work.rebuild_index
         && spec.may_skip
+        // Nothing may reach the lake before the whole batch is checked for hidden values.
+        && !spec.resolved.spec.hides_columns()
         && spec.known_rows().is_none()
         && !spec.resolved.spec.keys.is_empty()
         && work

@@ -30,7 +30,7 @@ impl IndexChanges {
             run,
             dropped,
             new_files,
-            mut runs,
+            runs,
         } = self;
         if run.is_empty() && runs.is_empty() && !table.has_own_index {
             return Ok(WrittenIndex::default());
@@ -53,9 +53,10 @@ impl IndexChanges {
                 table.index.commit(run, &mut names, &presence).await?
             }
         };
-        // Shards in key order form a layer.
-        runs.sort_by_key(|run| run.keys.map(|keys| (keys.first, keys.last)));
-        manifest.runs.append(&mut runs);
+        if !runs.is_empty() {
+            let index = table.index.with_manifest(manifest);
+            manifest = Box::pin(index.with_new_runs(runs)).await?;
+        }
         let is_new = |path: &str| before.is_none_or(|known| !known.contains(path));
         let new = manifest
             .runs
