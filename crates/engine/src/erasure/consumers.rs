@@ -285,6 +285,7 @@ mod tests {
         };
         Ok(Some(TableInputs {
             former_tables: BTreeSet::new(),
+            watermark_column: None,
             sources: [source.to_owned()].into(),
             feed: Some(FeedPosition {
                 source: TableId("feed".to_owned()),
