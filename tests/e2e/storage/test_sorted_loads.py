@@ -107,7 +107,7 @@ def test_newer_rows_and_tombstones_win_over_a_load(cli: Any) -> None:
 
 
 @pytest.mark.parametrize("sequence, are_shards", [(9, [True, True, False]), (1, [True, False, True])])
-def test_a_shard_joins_its_layer_unless_it_replaces_a_later_row(cli: Any, sequence: int, are_shards: list[bool]) -> None:
+def test_a_shard_joins_its_layer_unless_it_replaces_a_row(cli: Any, sequence: int, are_shards: list[bool]) -> None:
     cli.create(SPEC)
     batches = [events(ascending()), events([(0, 9, "D"), (3 * ROWS, sequence, "U")]), events(ascending(2 * ROWS))]
     for batch in batches:
