@@ -210,10 +210,15 @@ impl EventPart {
 }
 
 fn picked<T: Copy>(values: &[T], at: &[u32]) -> Result<Vec<T>> {
-    at.iter()
-        .map(|at| values.get(*at as usize).copied())
-        .collect::<Option<_>>()
-        .ok_or_else(|| Error::internal("an event that is not there"))
+    if at
+        .iter()
+        .copied()
+        .max()
+        .is_some_and(|last| last as usize >= values.len())
+    {
+        return Err(Error::internal("an event that is not there"));
+    }
+    Ok(at.iter().map(|at| values[*at as usize]).collect())
 }
 
 /// The record batches of a table's events.

@@ -13,10 +13,15 @@ use crate::{Error, Events, KeyOrder, Result};
 
 /// Below this many events one thread sorts as fast as several.
 const PARALLEL_EVENTS_MIN: usize = 1 << 15;
+/// The same for their prefixes alone.
+const PARALLEL_PREFIXES_MIN: usize = 1 << 18;
 /// Below this many events comparing them alone is as fast as going by digits.
 const DIGIT_EVENTS_MIN: usize = 1 << 12;
 /// Most digits of a key; where they have more, comparing is as fast.
 const DIGITS_MAX: u32 = 4;
+
+/// The bits of a key prefix that hold its row while it is sorted.
+const ROW_MASK: u128 = 0xffff_ffff;
 
 /// Events in order, and where each key starts.
 #[derive(Debug, Default)]
@@ -57,7 +62,7 @@ pub(super) fn order(events: &Events, pool: &Pool) -> Result<Order> {
             .data()
             .cmp(rows.row(position(b)).data())
     };
-    Ok(sorted(events, pool, keys, rest_of_key, |_| false))
+    Ok(sorted(events, pool, keys, rest_of_key, join_by_prefixes))
 }
 
 /// Key columns as comparable rows.
@@ -74,8 +79,8 @@ pub fn key_rows(keys: &[ArrayRef]) -> Result<Rows> {
     converter.convert_columns(keys).map_err(failed)
 }
 
-/// Sixteen bytes of each key behind the prefix that all keys share, so that keys such as
-/// `customer-0000001` differ in them.
+/// Twelve bytes of each key behind the prefix that all keys share, so that keys such as
+/// `customer-0000001` differ in them. The lowest 32 bits are zero.
 fn prefixes(rows: &Rows) -> Vec<u128> {
     let mut all = rows.iter();
     let Some(first) = all.next() else {
@@ -86,16 +91,31 @@ fn prefixes(rows: &Rows) -> Vec<u128> {
         own.take_while(|(a, b)| a == b).count()
     });
     let prefix = |bytes: &[u8]| {
-        let mut first = [0; 16];
-        for (to, from) in first
-            .iter_mut()
-            .zip(bytes.get(shared..).unwrap_or_default())
-        {
-            *to = *from;
-        }
-        u128::from_be_bytes(first)
+        let rest = bytes.get(shared..).unwrap_or_default();
+        let first = rest.first_chunk().copied().unwrap_or_else(|| {
+            let mut padded = [0; 16];
+            padded[..rest.len()].copy_from_slice(rest);
+            padded
+        });
+        u128::from_be_bytes(first) & !ROW_MASK
     };
     rows.iter().map(|row| prefix(row.data())).collect()
+}
+
+/// Brings events from order of arrival into the order of their prefixes, by sorting plain numbers.
+fn join_by_prefixes(entries: &mut Vec<Entry<u128>>) -> bool {
+    let mut packed: Vec<u128> = entries
+        .iter()
+        .map(|entry| entry.key | u128::from(entry.row))
+        .collect();
+    if packed.len() < PARALLEL_PREFIXES_MIN {
+        packed.sort_unstable();
+    } else {
+        packed.par_sort_unstable();
+    }
+    let row = |packed: &u128| usize::try_from(packed & ROW_MASK).unwrap_or_default();
+    *entries = packed.iter().map(|packed| entries[row(packed)]).collect();
+    true
 }
 
 /// Brings events into key order without comparing them: digit by digit, from the lowest on.
@@ -130,7 +150,7 @@ fn join_by_digits(entries: &mut Vec<Entry<u64>>) -> bool {
     true
 }
 
-/// Sorts the events. `join` may bring them into key order before, and says whether it did.
+/// Sorts the events. `join` may bring them into the order of `keys` before, and says whether it did.
 fn sorted<K: Ord + Copy + Send + Sync>(
     events: &Events,
     pool: &Pool,
@@ -173,7 +193,7 @@ fn sorted<K: Ord + Copy + Send + Sync>(
         }
     };
     if join(&mut entries) {
-        let keys = entries.chunk_by_mut(|a, b| same_key(a, b).is_eq());
+        let keys = entries.chunk_by_mut(|a, b| a.key == b.key);
         keys.filter(|own| own.len() > 1).for_each(sort);
     } else {
         sort(&mut entries);
@@ -198,7 +218,7 @@ fn sorted<K: Ord + Copy + Send + Sync>(
 mod tests {
     use std::sync::Arc;
 
-    use arrow::array::Int64Array;
+    use arrow::array::{Int64Array, StringArray};
     use arrow::datatypes::DataType;
     use tidegate_change::KeyHash;
     use tidegate_change::sequence::SequenceEncoder;
@@ -225,6 +245,22 @@ mod tests {
             payload: Vec::new(),
             payload_rows: None,
         }
+    }
+
+    #[test]
+    fn texts_that_differ_only_after_their_prefix_are_sorted() {
+        let numbers: Vec<i64> = (0..500).map(random).collect();
+        let text = |n: &i64| format!("{}-a-long-common-part-{}", n % 3, n % 50);
+        let texts: Vec<String> = numbers.iter().map(text).collect();
+        let mut events = events_of(&numbers);
+        events.keys = vec![Arc::new(StringArray::from(texts.clone()))];
+        let encoder = SequenceEncoder::new(&DataType::Int64).unwrap();
+        let pool = Pool::new(&encoder, std::slice::from_ref(&events.sequence)).unwrap();
+        let rows = order(&events, &pool).unwrap().rows;
+        let found: Vec<&String> = rows.iter().map(|row| &texts[position(*row)]).collect();
+        let mut expected: Vec<&String> = texts.iter().collect();
+        expected.sort();
+        assert_eq!(found, expected);
     }
 
     #[test]

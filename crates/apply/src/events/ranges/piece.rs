@@ -177,6 +177,11 @@ pub(super) fn cut(
     let block = Arc::new(match (ranges.iter().flatten().is_sorted(), parts) {
         (true, [only]) => only.clone(),
         (true, _) => source.gather(&Picked::All)?,
+        (false, [only]) => {
+            let places = by_range(&ranges, starts.clone());
+            let events: Vec<u32> = places.iter().map(|(_, event)| *event as u32).collect();
+            only.take(&events)?
+        }
         (false, _) => source.gather(&Picked::Places(by_range(&ranges, starts.clone())))?,
     });
     let piece = |(range, bounds): (usize, Option<Bounds<'_>>)| {
