@@ -20,6 +20,10 @@ const CHUNK_BYTES_MAX: usize = 512 << 20;
 const GROWTH_FRACTION: u64 = 8;
 /// A narrower row still has the cost of its key in the merge and the index.
 const ROW_BYTES_MIN: usize = 32;
+/// The rows of one query. This bounds its transaction, and the size of a chunk whose rows suddenly become wider.
+const QUERY_ROWS_MAX: usize = 100_000;
+/// A chunk that lacks at most one row in this many is not worth another query.
+const MISSING_FRACTION: usize = 16;
 /// The rows that are decoded column by column, which stay in the CPU's cache meanwhile.
 const BLOCK_ROWS: usize = 256;
 /// The rows of the first key range, whose width is not known yet.
@@ -280,12 +284,14 @@ impl Chunks {
         let in_range = std::mem::take(&mut self.in_range);
         let is_last = has_ended && (self.plan.is_exact || in_range < self.limit);
         if !self.plan.is_exact && in_range > 0 {
-            self.limit = chunk_rows(bytes / rows, self.plan.copied_rows).min(self.plan.rows_max);
+            let wanted = chunk_rows(bytes / rows, self.plan.copied_rows).min(self.plan.rows_max);
+            let missing = wanted.saturating_sub(rows);
             self.plan.cursor = Some(last_key()?);
-            if !is_last && rows * 2 <= self.limit {
-                self.limit -= rows;
+            if !is_last && missing > wanted / MISSING_FRACTION {
+                self.limit = missing.min(QUERY_ROWS_MAX);
                 return Ok(None);
             }
+            self.limit = wanted.min(QUERY_ROWS_MAX);
         }
         let is_first = self.copied == rows as i64;
         self.size = (0, 0);

@@ -34,6 +34,8 @@ const ROWS_MIN: u64 = 5 * FIRST_ROWS as u64;
 const SAMPLE_ROWS: usize = 2_000;
 /// The width that is assumed until a row was read.
 const ROW_BYTES_ASSUMED: usize = 4 << 10;
+/// The width that is assumed at least. A range cannot end early, and its rows may be wider than those before it.
+const ROW_BYTES_MIN: usize = 200;
 /// The rows that a worker reads before it uploads them, and the memory in which they wait.
 const UPLOAD_ROWS: usize = FIRST_ROWS;
 const UPLOAD_BYTES: usize = 8 << 20;
@@ -309,7 +311,8 @@ impl TableCopy for DividedCopy {
             &self.ranges.request,
         );
         let copied_rows = request.plan.copied_rows;
-        let rows_max = chunk_rows(self.row_bytes, copied_rows).min(request.plan.rows_max / count);
+        let rows_max = chunk_rows(self.row_bytes.max(ROW_BYTES_MIN), copied_rows)
+            .min(request.plan.rows_max / count);
         let rows_left = self.estimated_rows.saturating_sub(copied_rows);
         let rows = range_rows(rows_max.max(1), rows_left, count);
         let (mut all, mut plans) = (Chunk::default(), Vec::new());
