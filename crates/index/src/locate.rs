@@ -82,6 +82,21 @@ impl Index {
             .sharing(self)
     }
 
+    /// Only the runs that may hold a key of this span, for lookups of such keys.
+    #[must_use]
+    pub fn within(&self, span: &KeySpan) -> Self {
+        let mut near = self.clone();
+        near.manifest.runs.retain(|run| run.may_overlap(span));
+        near.runs.retain(|slot| slot.descriptor.may_overlap(span));
+        near
+    }
+
+    /// Whether some layer has several shards, among which a key's rank chooses.
+    #[must_use]
+    pub fn has_divided_layer(&self) -> bool {
+        layers(&self.manifest.runs).len() < self.runs.len()
+    }
+
     /// The same index with the runs that another one has open.
     pub(crate) fn sharing(mut self, other: &Self) -> Self {
         for slot in &mut self.runs {

@@ -29,9 +29,7 @@ impl Index {
     }
 
     async fn shares_a_key(&self, shards: &[RunDescriptor], span: &KeySpan) -> Result<bool> {
-        let mut near = self.manifest().clone();
-        near.runs.retain(|run| run.may_overlap(span));
-        let near = self.with_manifest(near);
+        let near = self.within(span);
         let mut added = self.manifest().cleared();
         added.runs = shards.to_vec();
         let added = self.with_manifest(added);

@@ -23,8 +23,8 @@ use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::{TableRoot, TableSchema, TableSnapshot};
 use tidegate_index::{
-    FileKind, FileRef, Index, IndexHash, IndexManifest, KeyRank, Located, Location, OpenIndexes,
-    Presence, RunNames,
+    FileKind, FileRef, Index, IndexHash, IndexManifest, KeyRank, Located, OpenIndexes, Presence,
+    RunNames,
 };
 use tidegate_merge::FileBounds;
 
@@ -183,12 +183,11 @@ impl TableView {
     pub(crate) async fn locate(&self, keys: &[ArrayRef], hashes: &[IndexHash]) -> Result<Located> {
         if self.index.has_shards()
             && let Some(span) = key_span::span_of_ends(keys)?
-            && self.index.manifest().entries_near(&span) == 0
         {
-            return Ok(Located {
-                files: Vec::new(),
-                locations: vec![Location::Absent; hashes.len()],
-            });
+            let near = self.index.within(&span);
+            if !near.has_divided_layer() {
+                return near.locate(hashes, &self.presence_of()).await;
+            }
         }
         let (ranks, presence) = (self.ranks(keys)?, self.presence_of());
         self.index.locate_ranked(hashes, &ranks, &presence).await
