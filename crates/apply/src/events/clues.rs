@@ -43,15 +43,9 @@ impl EventPart {
         if layout.position.is_some() || (incomplete.is_none() && batch.position.is_none()) {
             return Ok(self);
         }
-        // The events of one record have one time.
-        let mut records = batch.origin.rows.iter().enumerate().peekable();
-        let times = self.places.rows.iter().map(|record| {
-            while records.next_if(|(_, own)| *own < record).is_some() {}
-            commit_time(batch, records.peek()?.0)
-        });
         let incomplete = incomplete.unwrap_or_else(|| BooleanBuffer::new_unset(self.len()));
         let columns: Vec<ArrayRef> = vec![
-            Arc::new(times.collect::<Int64Array>()),
+            Arc::new(commit_times(batch, &self.places.rows)),
             Arc::new(BooleanArray::new(incomplete, None)),
         ];
         let clues = StructArray::try_new(fields(), columns, None)
@@ -73,6 +67,14 @@ impl EventPart {
             && flags.is_some_and(|flags| flags.as_boolean().value(event))
     }
 
+    /// Whether any event [is incomplete](Self::is_incomplete).
+    pub(crate) fn has_incomplete(&self) -> bool {
+        self.clues.as_ref().is_some_and(|clues| {
+            let flags = clues.as_struct().column(1).as_boolean().values();
+            flags.set_indices().any(|event| self.is_incomplete(event))
+        })
+    }
+
     /// Whether an event is the upsert half of a key change.
     pub(crate) fn is_key_change(&self, event: usize) -> bool {
         let old_keys = self.old_keys.as_ref();
@@ -83,6 +85,25 @@ impl EventPart {
         let clues = self.clues.as_ref().filter(|own| own.is_valid(event))?;
         Some(clues.as_struct().column(member)).filter(|own| own.is_valid(event))
     }
+}
+
+/// The times of the events of these records.
+fn commit_times(batch: &SourceBatch, event_records: &[u64]) -> Int64Array {
+    let times = batch.commit_times.as_ref();
+    if let Some(times) =
+        times.and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>())
+        && times.null_count() == 0
+        && batch.origin.rows == event_records
+    {
+        return times.reinterpret_cast();
+    }
+    // The events of one record have one time.
+    let mut records = batch.origin.rows.iter().enumerate().peekable();
+    let times = event_records.iter().map(|record| {
+        while records.next_if(|(_, own)| *own < record).is_some() {}
+        commit_time(batch, records.peek()?.0)
+    });
+    times.collect()
 }
 
 fn commit_time(batch: &SourceBatch, event: usize) -> Option<i64> {

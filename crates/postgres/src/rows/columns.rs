@@ -127,11 +127,14 @@ fn append_texts<'a, T: AsRef<[u8]>>(
     let count = take_fields(rows, |field| {
         if let Some(bytes) = field {
             text.extend_from_slice(convert(bytes)?.as_ref());
+        } else {
+            nulls.append_n_non_nulls(offsets.len() - 1 - nulls.len());
+            nulls.append_null();
         }
         offsets.push(text.len().try_into().ok()?);
-        nulls.append(field.is_some());
         Some(())
     });
+    nulls.append_n_non_nulls(count - nulls.len());
     let strings = StringArray::try_new(
         OffsetBuffer::new(offsets.into()),
         text.into(),

@@ -104,6 +104,9 @@ pub(super) fn null_sequences(sequence: &ArrayRef, derived: bool) -> BooleanBuffe
         .filter(|(_, field)| !(derived && field.name() == "rank"))
         .map(|(member, _)| member)
         .collect();
+    if sequence.null_count() == 0 && members.iter().any(|member| member.null_count() == 0) {
+        return BooleanBuffer::new_unset(sequence.len());
+    }
     BooleanBuffer::collect_bool(sequence.len(), |row| {
         own(row) || members.iter().all(|member| member.is_null(row))
     })
