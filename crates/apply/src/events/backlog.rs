@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::{Array, RecordBatch};
 use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, Result};
+use tidegate_index::KeySpan;
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use crate::events::event_part::{EventPart, EventSchema};
@@ -19,6 +20,7 @@ use crate::events::ranges::queue::SliceQueue;
 use crate::events::ranges::splitters::{SAMPLES_PER_RANGE, Sampler, Splitters};
 use crate::resources::limits::Limits;
 use crate::resources::spill::{SpillDirectory, SpillFile, SpillFiles, SpilledBatch};
+use crate::table::key_span;
 
 /// Events from which a batch is partitioned by key range even if it fits in memory.
 pub(crate) const RANGED_EVENTS_MIN: u64 = 100_000;
@@ -218,8 +220,7 @@ impl Backlog {
             .iter()
             .filter(|kind| **kind == EventKind::Delete)
             .count() as u64;
-        self.has_incomplete = self.has_incomplete
-            || (part.clues.is_some() && (0..part.len()).any(|event| part.is_incomplete(event)));
+        self.has_incomplete = self.has_incomplete || part.has_incomplete();
         self.parts.push(part);
         Ok(())
     }
@@ -250,6 +251,17 @@ impl Backlog {
             && self.deletes == 0
     }
 
+    /// The span of its keys; None without events.
+    ///
+    /// # Errors
+    /// Disk failures.
+    pub(crate) fn span(&self) -> Result<Option<KeySpan>> {
+        let mut spans = Vec::new();
+        let is_sorted = self.order.is_sorted() && !self.has_spilled();
+        self.visit(|part| key_span::span(&part.keys, is_sorted).map(|span| spans.extend(span)))?;
+        Ok(spans.into_iter().reduce(KeySpan::union))
+    }
+
     /// Whether `later` is sorted, and starts at or above the last key in memory.
     ///
     /// # Errors
@@ -268,14 +280,19 @@ impl Backlog {
     ///
     /// # Errors
     /// As [`Self::take`].
-    pub(crate) fn move_complete_range(&mut self, target: &mut Self) -> Result<()> {
+    pub(crate) fn move_complete_range(&mut self, limits: &Limits) -> Result<Self> {
         let count = self.order.release(&self.parts)?;
-        for part in self.parts.drain(..count) {
-            self.bytes = self.bytes.saturating_sub(part.bytes());
-            self.events -= part.len() as u64;
-            target.hold(part)?;
+        let mut complete = Self::new(&self.layout, limits, &self.directory);
+        complete.carried.clone_from(&self.carried);
+        complete.parts = self.parts.drain(..count).collect();
+        complete.bytes = complete.parts.iter().map(EventPart::bytes).sum();
+        complete.events = complete.held_rows() as u64;
+        if let Some(last) = complete.parts.last() {
+            complete.order = ArrivalOrder::sorted_until(last)?;
         }
-        Ok(())
+        self.bytes = self.bytes.saturating_sub(complete.bytes);
+        self.events -= complete.events;
+        Ok(complete)
     }
 
     /// Whether some event may concern a key that [`Self::move_complete_range`] moved.

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use tidegate_change::Result;
-use tidegate_change::key::KeySpan;
 
 use super::key_changes::journal::Journal;
 use super::merged::Merged;
@@ -21,7 +20,6 @@ use crate::events::backlog::Backlog;
 use crate::read::matches::Matches;
 use crate::resources::observer::{Progressing, WHOLE_SHARE};
 use crate::resources::spill::SpillDirectory;
-use crate::table::key_span;
 use crate::work::PhaseMeans;
 
 /// A merge in progress.
@@ -126,7 +124,7 @@ impl Merger {
         let mut means = self.prepare(&mut backlog, matches, batch_deletes).await?;
         means.files = Arc::clone(&self.files);
         if is_shard {
-            self.merged.output.cover(span_of(&backlog)?);
+            self.merged.output.cover(backlog.span()?);
         }
         let is_load = self.is_load(&backlog)?;
         lanes::run_range(means, backlog, is_load, &mut self.merged).await
@@ -148,7 +146,9 @@ impl Merger {
         }
         let index = table.index.manifest();
         Ok(index.runs.is_empty()
-            || span_of(backlog)?.is_none_or(|span| index.is_nearly_empty_in(&span)))
+            || backlog
+                .span()?
+                .is_none_or(|span| index.is_nearly_empty_in(&span)))
     }
 
     /// Merges the next key range of a load.
@@ -261,10 +261,4 @@ impl Merger {
         }
         Ok(means)
     }
-}
-
-fn span_of(backlog: &Backlog) -> Result<Option<KeySpan>> {
-    let mut spans = Vec::new();
-    backlog.visit(|part| key_span::span(&part.keys).map(|span| spans.extend(span)))?;
-    Ok(spans.into_iter().reduce(KeySpan::union))
 }

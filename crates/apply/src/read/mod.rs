@@ -226,7 +226,15 @@ impl<'a> Round<'a> {
 
     fn read_chunks(&mut self) -> Result<()> {
         let limits = &self.means.limits;
-        let at_once = limits.chunks_at_once(limits.at_once());
+        let mut at_once = limits.chunks_at_once(limits.at_once());
+        if self
+            .kept
+            .as_ref()
+            .is_some_and(|kept| kept.backlog.has_only_sorted_upserts())
+        {
+            // A load reuses the memory of its chunks, so fewer of them touch fewer new pages.
+            at_once = at_once.min(limits.at_once());
+        }
         let mut pending = Vec::with_capacity(at_once);
         while pending.len() < at_once && !self.is_finished {
             let Some((source, mut chunks)) = self.open.take() else {

@@ -5,14 +5,15 @@ use tidegate_change::Result;
 use tidegate_index::KeySpan;
 use tidegate_merge::KeyOrder;
 
-/// The span of any keys; None if there are none.
+/// The span of keys that may be known to be sorted; None if there are none.
 ///
 /// # Errors
 /// `UNSUPPORTED` for a type that cannot be a key.
-pub(crate) fn span(keys: &[ArrayRef]) -> Result<Option<KeySpan>> {
-    match span_of_ends(keys)? {
-        Some(span) => Ok(Some(span)),
-        None => KeySpan::of(keys),
+pub(crate) fn span(keys: &[ArrayRef], is_sorted: bool) -> Result<Option<KeySpan>> {
+    if is_sorted && ranks_follow_key_order(keys) {
+        ends(keys)
+    } else {
+        KeySpan::of(keys)
     }
 }
 
@@ -21,21 +22,31 @@ pub(crate) fn span(keys: &[ArrayRef]) -> Result<Option<KeySpan>> {
 /// # Errors
 /// As [`span`].
 pub(super) fn span_of_ends(keys: &[ArrayRef]) -> Result<Option<KeySpan>> {
-    let Some((last_column, leading)) = keys.split_last() else {
+    if ranks_follow_key_order(keys) && KeyOrder::of(keys)?.is_sorted() {
+        ends(keys)
+    } else {
+        Ok(None)
+    }
+}
+
+/// Ranks can contradict key order after a text that contains a zero byte, or after a NULL in a struct.
+fn ranks_follow_key_order(keys: &[ArrayRef]) -> bool {
+    keys.split_last().is_some_and(|(last, leading)| {
+        leading.iter().all(|key| key.data_type().is_primitive())
+            && !keys.iter().any(|key| key.data_type().is_floating())
+            && !last.data_type().is_nested()
+    })
+}
+
+fn ends(keys: &[ArrayRef]) -> Result<Option<KeySpan>> {
+    let Some(last_row) = keys.first().and_then(|key| key.len().checked_sub(1)) else {
         return Ok(None);
     };
-    // Ranks can contradict key order after a text that contains a zero byte, or after a NULL in a struct.
-    let ranks_ascend = leading.iter().all(|key| key.data_type().is_primitive())
-        && !keys.iter().any(|key| key.data_type().is_floating())
-        && !last_column.data_type().is_nested();
-    if last_column.is_empty() || !ranks_ascend || !KeyOrder::of(keys)?.is_sorted() {
-        return Ok(None);
-    }
     let span_at = |row| {
         let columns: Vec<_> = keys.iter().map(|key| key.slice(row, 1)).collect();
         KeySpan::of(&columns)
     };
-    let ends = span_at(0)?.zip(span_at(last_column.len() - 1)?);
+    let ends = span_at(0)?.zip(span_at(last_row)?);
     Ok(ends.map(|(first, last)| first.union(last)))
 }
 
@@ -58,7 +69,8 @@ mod tests {
             [numbers([1, 9, 2]), texts(["a", "b", "c"])],
             [texts(["a", "a", "a\0"]), texts(["b", "z", "a"])],
         ] {
-            assert_eq!(span(&keys).unwrap(), KeySpan::of(&keys).unwrap());
+            let is_sorted = KeyOrder::of(&keys).unwrap().is_sorted();
+            assert_eq!(span(&keys, is_sorted).unwrap(), KeySpan::of(&keys).unwrap());
         }
     }
 }

@@ -19,6 +19,17 @@ pub(crate) struct ArrivalOrder {
 }
 
 impl ArrivalOrder {
+    /// The order of events that were checked already, and end with these.
+    ///
+    /// # Errors
+    /// As [`Self::add`].
+    pub(crate) fn sorted_until(part: &EventPart) -> Result<Self> {
+        Ok(Self {
+            last: last_key(part)?,
+            ..Self::default()
+        })
+    }
+
     /// Checks the next events, of which there is at least one.
     ///
     /// # Errors

@@ -130,9 +130,11 @@ impl SliceQueue {
         else {
             return Ok(None);
         };
+        // Joining copies the events, which a large piece of sorted input is not worth.
+        let stays_alone = pieces.len() == 1 && bytes > joined_bytes / 3;
         while let Some(next) = self
             .groups
-            .pop_front_if(|next| bytes + next.bytes <= joined_bytes)
+            .pop_front_if(|next| !stays_alone && bytes + next.bytes <= joined_bytes)
         {
             bytes += next.bytes;
             pieces.extend(next.pieces);

@@ -121,8 +121,7 @@ async fn merge_while_sorted(round: &mut Round<'_>, mut merger: Box<Merger>) -> R
         if !merger.is_load(backlog)? {
             break;
         }
-        let mut complete = merger.backlog()?;
-        backlog.move_complete_range(&mut complete)?;
+        let complete = backlog.move_complete_range(&merger.means().limits)?;
         start(&mut merging, async move {
             Box::pin(merger.load(complete)).await?;
             Ok::<_, Error>(merger)

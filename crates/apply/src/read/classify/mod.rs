@@ -168,7 +168,8 @@ impl Classifier {
                 .zip(&classes)
                 .filter(|(_, c)| wanted(**c))
                 .map(|(row, _)| row)
-                .collect()
+                .collect::<Vec<u32>>()
+                .into()
         };
         let changes = picked(|class| matches!(class, Class::Change(_)));
         let truncated = picked(|class| class == Class::Truncate);
