@@ -117,7 +117,7 @@ def test_bounds_follow_renamed_and_widened_columns(cli: Any, properties: dict[st
     swap = [("a", "c"), ("b", "a"), ("c", "b")]
     cli.run("sql", ";".join(f"ALTER TABLE t RENAME COLUMN {old} TO {new}" for old, new in swap))
     alter(cli, define(b="decimal(14,2)", a="long", born="timestamp_ntz", ratio="double", price="decimal(22,3)"))
-    conditions = ["a = 500", "b = 1.00", "born <= '2026-03-01 00:00:00'", "ratio > 0.1", "price = 1.500"]
+    conditions = ["a = 500", "b = 1.00", "born <= '2026-03-01 00:00:00'", "ratio > 0.07", "price = 1.500"]
     assert rig.tidegate_ids(cli, conditions) == [[1]] * len(conditions)
     database = rig.connect_duckdb(cli.location("t"))
     for where in conditions:

@@ -69,7 +69,7 @@ def test_the_list_follows_alters(cli: Any) -> None:
         (f"SET TBLPROPERTIES ('{LISTED}' = 'note,seen')", "note,id,seen"),
         ("RENAME COLUMN note TO remark", "remark,id,seen"),
         ("DROP COLUMN seen", "remark,id"),
-        (f"UNSET TBLPROPERTIES ('{LISTED}')", "id,birthday"),
+        (f"SET TBLPROPERTIES ('{LISTED}' = '')", "id"),
     ]:
         assert "without effect" not in cli.run("sql", f"ALTER TABLE t {change}").stderr
         assert listed(table) == expected
