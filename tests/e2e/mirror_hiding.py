@@ -178,11 +178,13 @@ def assert_defaults_are_hidden(db: Mirror) -> None:
     hidden = HIDING | {"mask": {"email": "hash", "a": "hash", "b": "null"}, "except_column_list": ["ssn", "c"]}
     write_file(db, entry(db, "*", **hidden))
     sync(db)
+    db.sql("UPDATE people SET city = 'Bergen' WHERE id = 1")
     alter(db, *(f"ADD {name} varchar(40) DEFAULT '{MARKER}'" for name in "abc"))
     sync(db)
     alter(db, f"ADD d varchar(40) DEFAULT '{MARKER}'")
     db.sync()
     db.cli.run("table", "hide", "shop.people", "--mask", "d=hash")
+    assert holders([MARKER], files_below(db.cli.cwd / "data")) == []
     db.sql("INSERT INTO people (id) VALUES (3)")
     sync(db)
     rows = db.cli.json("sql", "SELECT a, b, d FROM shop.people")

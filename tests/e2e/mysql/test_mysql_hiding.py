@@ -118,13 +118,13 @@ def test_a_polled_table_stops_for_exchanged_columns_but_not_for_maintenance(db, 
 def test_hiding_follows_a_swap_of_polled_tables_with_equal_definitions(db, privilege):
     db.sql(f"GRANT {privilege} ON *.* TO {db.name}")
     create_people(db)
-    db.sql("CREATE TABLE fakes LIKE people; INSERT INTO fakes SELECT id, 'fake', city, 'fake', note FROM people")
+    db.sql("CREATE TABLE fakes LIKE people; INSERT INTO fakes SELECT id, id, city, id, note FROM people")
     # Both get one creation time.
     db.sql("SET timestamp = 1700000000; ALTER TABLE people FORCE; ALTER TABLE fakes FORCE")
     write_file(db, entry(db, "fakes"), entry(db, "people", **HIDING), defaults={"poll": {}})
     sync(db)
     sync(db)
-    assert values(db, "shop.fakes", "email") == ["fake", "fake"]
+    assert values(db, "shop.fakes", "email") == ["1", "2"]
     db.sql("RENAME TABLE people TO tmp, fakes TO people, tmp TO fakes")
     sync(db)
     assert values(db, "shop.fakes", "email") == [email(1), email(2)]

@@ -259,7 +259,7 @@ def test_a_pipeline_keeps_no_hidden_default_while_it_waits_for_rows(cli) -> None
     statement = f"ALTER TABLE t ADD email text DEFAULT '{MARKER}'"
     cli.write("landing/a.jsonl", [MYSQL | {"type": "ALTER", "isDdl": True, "es": 2, "id": 2, "sql": statement}])
     source = {"path": "landing", "format": "canal", "settle": "0s"}
-    pipeline = json.dumps({"name": "p", "source": source, "tables": [{"match": "t", "keys": ["id"]} | HIDDEN]})
+    pipeline = json.dumps({"name": "p", "source": source, "tables": [{"match": "d.*", "keys": ["id"]} | HIDDEN]})
     cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline)
     assert leaks(cli) == []
     cli.write("landing/b.jsonl", [FORMATS["canal"]({"id": 1})])

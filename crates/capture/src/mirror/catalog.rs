@@ -166,6 +166,11 @@ impl<D: Database> Driver<'_, D> {
             }
             return Ok(());
         }
+        if let Verdict::Alter { fills, .. } = &verdict {
+            for (column, text) in self.target.hidden_fills(table, fills).await? {
+                mirror.source.set_fill(&column, text);
+            }
+        }
         let was_gone = mirror.gone.take().is_some();
         let suspicion = Box::pin(self.follow_filter(table, source))
             .await?

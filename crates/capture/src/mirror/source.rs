@@ -126,6 +126,12 @@ pub trait Tracking: Clone + Debug + Send + Sync + 'static {
 
     /// Forgets what only changes before `next` needed. `is_settled` if the stream has passed the end of its last read.
     fn advance(&mut self, next: Lsn, is_settled: bool);
+    /// Replaces the value that a new column has in the changes from before it was added. None stands for NULL.
+    fn set_fill(&mut self, _column: &str, _text: Option<String>) {}
+    /// Whether it has such values.
+    fn has_fills(&self) -> bool {
+        false
+    }
     /// Whether the stream relies on the table being exactly a copy's snapshot plus the later changes.
     fn has_snapshot(&self) -> bool {
         false

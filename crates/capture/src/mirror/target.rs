@@ -305,6 +305,15 @@ pub trait Tables {
         Ok(None)
     }
 
+    /// What the checkpoint may keep instead of those `fills` that belong to hidden columns.
+    fn hidden_fills<'a>(
+        &'a self,
+        _table: &'a str,
+        _fills: &'a BTreeMap<String, String>,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, Option<String>>>> {
+        Box::pin(async { Ok(BTreeMap::new()) })
+    }
+
     /// How the rows of a source without a key must be identified in an existing table.
     fn row_ids<'a>(
         &'a self,

@@ -37,7 +37,7 @@ pub struct Former {
     numbers: Vec<i16>,
     last_number: i16,
     /// The values of added columns in older rows, unless they are NULL.
-    fills: BTreeMap<i16, String>,
+    pub fills: BTreeMap<i16, String>,
     /// The columns that no statement has altered, so that every message has their current names.
     #[serde(default)]
     unaltered: BTreeSet<i16>,

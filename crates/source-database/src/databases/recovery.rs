@@ -55,7 +55,8 @@ fn require_same_selection(spec: &StreamSpec, backup: &Checkpoint) -> Result<()> 
     Ok(())
 }
 
-/// Leaves out the cursors of reads, and errors. They can hold values of rows, which masks and erasures would not reach in the backup.
+/// Leaves out the cursors of reads, the defaults of columns that are being added, and errors.
+/// They can hold values of rows, which masks and erasures would not reach in the backup.
 fn backed_up(checkpoint: &Checkpoint) -> Option<Checkpoint> {
     let database = checkpoint.database();
     if database.postgres.log.slot.name.is_empty() && checkpoint.tables.is_empty() {
@@ -112,7 +113,7 @@ fn reset_copies<L: Clone, T: Tracking>(capture: &mut Capture<L, T>) {
     let copying = capture
         .tables
         .iter()
-        .filter(|(_, mirror)| mirror.is_copying());
+        .filter(|(_, mirror)| mirror.is_copying() || mirror.source.has_fills());
     for name in Vec::from_iter(copying.map(|(name, _)| name.clone())) {
         capture.reset(Some(&name));
     }

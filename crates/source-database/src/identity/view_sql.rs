@@ -52,11 +52,18 @@ impl Derivation {
     }
 }
 
+/// PostgreSQL prints `TRIM(BOTH FROM name)`, which the parser rejects.
+fn with_plain_trims(sql: &str) -> String {
+    sql.replace("TRIM(BOTH FROM ", "btrim(")
+        .replace("TRIM(LEADING FROM ", "ltrim(")
+        .replace("TRIM(TRAILING FROM ", "rtrim(")
+}
+
 /// The columns of a definition that reads the `tables`; None if it has SQL that cannot be followed.
 pub(super) fn trace(dialect: Dialect, sql: &str, tables: Vec<Named>) -> Option<Columns> {
     let parsed = match dialect {
         _ if sql.len() > SQL_BYTES_MAX => return None,
-        Dialect::Postgres => Parser::parse_sql(&PostgreSqlDialect {}, sql),
+        Dialect::Postgres => Parser::parse_sql(&PostgreSqlDialect {}, &with_plain_trims(sql)),
         Dialect::Mysql => Parser::parse_sql(&MySqlDialect {}, sql),
     };
     let Statement::Query(query) = parsed.ok()?.pop()? else {

@@ -1,7 +1,8 @@
 //! Gives a table the hidden columns and erased keys of its source's former names, before it receives rows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use tidegate_apply::Masks;
 use tidegate_capture::mirror::{member_name, split_member};
 use tidegate_capture::{Dialect, Layout};
 use tidegate_change::spec::{Hiding, ResolvedSpec};
@@ -113,6 +114,43 @@ impl MirrorSession {
         let is_displacing = findings.displacing.contains(table)
             && self.prepared.get(table) != findings.followed.get(table);
         Ok(is_displacing.then_some("a hidden column took the name of a stored one"))
+    }
+
+    /// The defaults of new hidden columns, in a form that may be stored and that gives the same rows.
+    pub(super) async fn mask_fills(
+        &self,
+        table: &str,
+        fills: &BTreeMap<String, String>,
+    ) -> Result<BTreeMap<String, Option<String>>> {
+        let mut masked = BTreeMap::new();
+        let Some(entry) = self.target(table).filter(|_| !fills.is_empty()) else {
+            return Ok(masked);
+        };
+        let mut resolved = self.resolved_spec(entry).await?;
+        self.followed(table).apply_to(&mut resolved.spec);
+        let hidden = resolved.hidden();
+        let excluded = target::hiding::exclusions(self, table)?;
+        for (field, text) in fills {
+            let name = target::renamed(&resolved.spec, field);
+            let is_listed = excluded
+                .iter()
+                .any(|listed| listed.eq_ignore_ascii_case(name));
+            let hiding = is_listed
+                .then_some(Hiding::Excluded)
+                .or_else(|| hidden.get(name));
+            if hiding.is_some() {
+                let kept = Masks::stored_default(
+                    Masks::of(&resolved)?.as_ref(),
+                    hiding,
+                    &text.as_str().into(),
+                );
+                masked.insert(
+                    field.clone(),
+                    kept.and_then(|value| value.as_str().map(str::to_owned)),
+                );
+            }
+        }
+        Ok(masked)
     }
 
     /// Runs before a table is created or altered for a copy. Returns the warnings for it.

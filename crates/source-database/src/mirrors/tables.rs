@@ -91,6 +91,14 @@ impl Tables for MirrorSession {
         self.identity_change(name, source)
     }
 
+    fn hidden_fills<'a>(
+        &'a self,
+        name: &'a str,
+        fills: &'a BTreeMap<String, String>,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, Option<String>>>> {
+        Box::pin(self.mask_fills(split_member(name).0, fills))
+    }
+
     fn row_ids<'a>(&'a self, name: &'a str, layout: &'a Layout) -> BoxFuture<'a, Result<RowIds>> {
         Box::pin(self.choose_row_ids(split_member(name).0, layout))
     }

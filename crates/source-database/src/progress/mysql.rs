@@ -84,6 +84,21 @@ impl Tracking for Tracked {
         self.shape.unrepresentable_rows(positions)
     }
 
+    fn set_fill(&mut self, column: &str, text: Option<String>) {
+        if let Some(former) = &mut self.former {
+            former.fills.remove(column);
+            former
+                .fills
+                .extend(text.map(|text| (column.to_owned(), text)));
+        }
+    }
+
+    fn has_fills(&self) -> bool {
+        self.former
+            .as_ref()
+            .is_some_and(|former| !former.fills.is_empty())
+    }
+
     fn advance(&mut self, next: Lsn, is_settled: bool) {
         if is_settled && self.defaults_read <= Some(next) {
             self.assumed = Some(Assumed::default());

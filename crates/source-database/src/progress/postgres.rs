@@ -50,6 +50,23 @@ impl Tracking for Tracked {
         self.shape.unrepresentable_rows(positions)
     }
 
+    fn set_fill(&mut self, column: &str, text: Option<String>) {
+        let found = self
+            .shape
+            .numbered_columns()
+            .find(|(_, name)| *name == column);
+        if let Some((former, (number, _))) = self.former.as_mut().zip(found) {
+            former.fills.remove(&number);
+            former.fills.extend(text.map(|text| (number, text)));
+        }
+    }
+
+    fn has_fills(&self) -> bool {
+        self.former
+            .as_ref()
+            .is_some_and(|former| !former.fills.is_empty())
+    }
+
     fn advance(&mut self, next: Lsn, is_settled: bool) {
         self.former.take_if(|former| former.until <= next);
         self.new_partitions.take_if(|new| new.until <= next);
