@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arrow::datatypes::{DataType, Field};
 use serde::{Deserialize, Serialize};
-use tidegate_change::spec::{ResolvedSpec, TableLayout};
+use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
 use tidegate_change::{ExpectationReport, Warnings};
+use tidegate_change::{capture, types};
 use tidegate_decode::DdlMemory;
 use tidegate_delta::TableSnapshot;
 
@@ -16,6 +18,9 @@ use crate::table::erased::Ledger;
 use crate::table::masks::{self, Masks, RecordIdentity, StoredMasks};
 use crate::table::progress;
 use crate::work::Work;
+
+/// Up to this size, a batch may have no events, and reading it twice costs little.
+const SMALL_BATCH_BYTES: u64 = 1 << 20;
 
 /// The domain that holds a table's [`DdlMemory`].
 pub(super) const DDL_DOMAIN: &str = "tidegate.source_ddl";
@@ -95,7 +100,7 @@ impl ReadSpec {
         let fingerprint = masks
             .map(|own| own.fingerprint(&work.resolved.spec.name, stored.fingerprint.as_ref()))
             .transpose()?;
-        Ok(Self {
+        let spec = Self {
             erased: Ledger::load_if_any(&work.root, &work.snapshot)
                 .await?
                 .map(Arc::new),
@@ -109,7 +114,27 @@ impl ReadSpec {
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
             ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
-        })
+        };
+        spec.with_captured_sequence(work)
+    }
+
+    /// Captured events always have the same type of sequence. Finding it would read the first chunk of a copy twice.
+    fn with_captured_sequence(mut self, work: &Work) -> tidegate_change::Result<Self> {
+        let spec = &self.resolved.spec;
+        if spec.source.format == SourceFormat::Postgres
+            && spec.sequence_by.is_none()
+            && spec.has_derived_sequence()
+            && self.resolved.sequence_type.is_none()
+            && work.source_bytes() > SMALL_BATCH_BYTES
+        {
+            let members = capture::SEQUENCE
+                .iter()
+                .map(|(name, _)| Field::new(*name, DataType::Int64, true));
+            self.resolved.sequence_type =
+                Some(types::type_name(&DataType::Struct(members.collect()))?);
+            self.evolved = true;
+        }
+        Ok(self)
     }
 
     /// The first round on a version of a table.
