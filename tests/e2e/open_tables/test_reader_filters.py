@@ -1,5 +1,6 @@
 """Whatever a reader skips by statistics, a filter returns the rows of a full scan."""
 
+import math
 import random
 from typing import Any
 
@@ -47,7 +48,7 @@ def fill(cli: Any, rng: random.Random) -> list[dict[str, Any]]:
 
 def sample_filters(rng: random.Random, per_column: int) -> list[Filter]:
     # Only NaN and infinity match these, although Parquet's bounds would omit NaN.
-    filters = [Filter("f32", ">", 2.0**100), Filter("f64", ">", float("inf"))]
+    filters = [Filter("f32", ">", 2.0**100), Filter("f64", ">", math.inf)]
     for name, column in COLUMNS.items():
         comparisons = [Filter(name, test, value) for test in rig.COMPARISONS for value in column.ascending]
         filters += rng.sample(comparisons, min(per_column, len(comparisons)))
@@ -57,8 +58,8 @@ def sample_filters(rng: random.Random, per_column: int) -> list[Filter]:
 
 def mismatches(cli: Any, rows: list[dict[str, Any]], filters: list[Filter], has_iceberg: bool) -> list[str]:
     location = cli.location("t")
-    # PyIceberg compares floats by IEEE 754.
-    without_nan = [own for own in filters if not rig.is_nan(own.value)]
+    # PyIceberg compares floats by IEEE 754, and assumes that no 32-bit float is infinite.
+    finite = [own for own in filters if not isinstance(own.value, float) or math.isfinite(own.value)]
     results = [
         ("Tidegate", filters, rig.tidegate_ids(cli, [own.sql({}) for own in filters]), rig.sql_order),
         ("DuckDB", filters, rig.duckdb_ids(location, filters), rig.sql_order),
@@ -66,7 +67,7 @@ def mismatches(cli: Any, rows: list[dict[str, Any]], filters: list[Filter], has_
         ("Polars", filters, rig.polars_ids(location, filters), rig.sql_order),
     ]
     if has_iceberg:
-        results.append(("PyIceberg", without_nan, rig.pyiceberg_ids(location, without_nan), lambda value: value))
+        results.append(("PyIceberg", finite, rig.pyiceberg_ids(location, finite), lambda value: value))
     wrong = []
     for reader, evaluated, found, order in results:
         for own, ids in zip(evaluated, found, strict=True):
