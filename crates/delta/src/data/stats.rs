@@ -257,6 +257,12 @@ fn sequence_bounds(sequences: &ArrayRef) -> Result<Option<(ArrayRef, ArrayRef)>>
     if is_plain || *sequences.data_type() == DataType::Utf8 {
         return Ok(bounds(sequences));
     }
+    // The rows of an initial copy share one sequence.
+    if let Some(pairs) = sequences.len().checked_sub(1)
+        && sequences.slice(0, pairs).to_data() == sequences.slice(1, pairs).to_data()
+    {
+        return Ok(Some((sequences.slice(0, 1), sequences.slice(0, 1))));
+    }
     let rows = SequenceEncoder::new(sequences.data_type())?.encode(sequences)?;
     let order = |(_, a): &(usize, _), (_, b): &(usize, _)| Ord::cmp(a, b);
     let least = rows.iter().enumerate().min_by(order);

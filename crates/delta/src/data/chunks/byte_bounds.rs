@@ -26,13 +26,14 @@ impl ByteBounds {
             return;
         };
         let mut greatest = least;
-        for value in values {
+        // Unlike a loop over `next`, this inlines the caller's adapters.
+        values.for_each(|value| {
             if greatest.is_below(value) {
                 greatest = value;
             } else if value.is_below(least) {
                 least = value;
             }
-        }
+        });
         let [least, greatest] = [least, greatest]
             .map(|value| value.bytes.get(..=self.bytes_max).unwrap_or(value.bytes));
         let known = self
