@@ -150,3 +150,21 @@ def test_an_invalid_last_event_fails_the_whole_load(cli: Any) -> None:
     assert "NULL_KEY" in cli.run("apply", "t", "in.parquet", *MEMORY, code=None).stderr
     assert_latest_rows(cli, first)
     data_files(cli)
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize(
+    "fields",
+    [{"change_data_feed": True}, {"stored_as_scd_type": 2}, {"partition_by": ["seq"]}, {"mask": {"value": "null"}}],
+    ids=lambda fields: next(iter(fields)),
+)
+def test_erased_keys_expectations_and_masks_apply_to_a_load(cli: Any, fields: dict[str, Any]) -> None:
+    rule = {"name": "kept", "expect": "id % 1000 <> 2", "on_violation": "quarantine"}
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "seq", "expectations": [rule]} | fields)
+    apply(cli, events([(10, 5, "U")]))
+    cli.run("erase", "t", "--key", 10)
+    kept = [key for key, _, _ in ascending() if key != 10 and key % 1000 != 2]
+    assert apply(cli, events(ascending()))["quarantined"] == ROWS - 1 - len(kept)
+    found = stored(cli, "SELECT id, value IS NULL AS is_masked FROM t ORDER BY id")
+    assert found == [{"id": key, "is_masked": "mask" in fields} for key in kept]
+    cli.run("verify", "t", "--index")
