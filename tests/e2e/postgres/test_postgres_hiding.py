@@ -159,3 +159,12 @@ def test_the_watermark_of_a_masked_column_is_not_stored(db, cli):
     assert holders(["91827364500"], files_below(cli.cwd / "data")) == []
     write_file(db, polled | {"name": "slim", "except_column_list": ["n"]})
     assert "a sequence column is not hidden" in sync(db)
+
+
+def test_a_view_can_drop_a_hidden_column(db):
+    create_people(db)
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    for selection in ("email, city, ssn, note", "city, note"):
+        hiding.create_views(db, selection)
+        sync(db)
+    assert values(db, "shop.shown", "note") == ["note1", "note2"]

@@ -257,10 +257,29 @@ def test_the_default_in_a_schema_is_hidden(cli) -> None:
 
 def test_a_pipeline_keeps_no_hidden_default_while_it_waits_for_rows(cli) -> None:
     statement = f"ALTER TABLE t ADD email text DEFAULT '{MARKER}'"
-    cli.write("landing/a.jsonl", [MYSQL | {"type": "ALTER", "isDdl": True, "es": 2, "id": 2, "sql": statement}])
-    source = {"path": "landing", "format": "canal", "settle": "0s"}
+    origin = {"connector": "mysql", "db": "d", "table": "t", "file": "b.000001", "pos": 1, "row": 0, "ts_ms": 1}
+    cli.write("landing/a.jsonl", [{"source": origin | {"pos": 2, "ts_ms": 2}, "databaseName": "d", "ddl": statement}])
+    source = {"path": "landing", "format": "debezium", "settle": "0s"}
     pipeline = json.dumps({"name": "p", "source": source, "tables": [{"match": "d.*", "keys": ["id"]} | HIDDEN]})
     cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline)
     assert leaks(cli) == []
-    cli.write("landing/b.jsonl", [FORMATS["canal"]({"id": 1})])
+    cli.write("landing/b.jsonl", [debezium({"id": 1}) | {"source": origin}])
     assert "COLUMN_NOT_FILLED" in cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline).stderr
+
+
+def test_an_answer_does_not_cover_a_later_swap(cli) -> None:
+    cli.create(FLAT)
+    cli.run("table", "alter", "t", "--allow-column", "note")
+    cli.apply("t", [person(1), person(2), person(3, note="help@example.com")])
+    swapped = [renamed(person(4), email="note", note="email")]
+    stops(cli, swapped, "note")
+    cli.run("table", "alter", "t", "--allow-column", "note")
+    cli.apply("t", swapped)
+
+
+def test_json_cannot_move_a_hidden_field_into_an_object_or_rename_an_optional_address(cli) -> None:
+    cli.create(FLAT)
+    cli.apply("t", [person(1)])
+    stops(cli, [renamed(person(2, ssn={"number": MARKER}), ssn="tax")], "tax")
+    cli.apply("t", [{"id": 2, "seq": 1}])
+    stops(cli, [renamed(person(3), email="address")], "address")

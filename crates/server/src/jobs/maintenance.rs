@@ -290,7 +290,7 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
         Work::AllowColumn(name) => {
             let derive = |stored: &ResolvedSpec| {
                 let mut spec = stored.spec.clone();
-                spec.allow(&name);
+                tidegate_apply::Guard::allow(&mut spec, &name);
                 Ok(spec)
             };
             Done::Alter(v1::AlterTableResponse {

@@ -221,10 +221,20 @@ impl SourceIdentity {
         if let Some(earlier) =
             earlier.filter(|earlier| !earlier.columns.is_empty() && *earlier != now)
         {
+            let is_traced = earlier.is_complete() && now.is_complete();
             for column in now.columns.keys() {
                 let gained = earlier.gained(&now, column, hidden);
                 if !gained.is_empty() {
                     self.suspect_redefined(column, gained);
+                } else if is_traced
+                    && earlier.columns.contains_key(column)
+                    && let Some((before, history)) = before.zip(self.histories.get_mut(column))
+                {
+                    // It reads what it did, whatever its position suggests.
+                    let known = before.histories.get(column);
+                    history.suspected = known
+                        .map(|known| known.suspected.clone())
+                        .unwrap_or_default();
                 }
             }
         }

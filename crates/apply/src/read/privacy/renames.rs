@@ -6,6 +6,7 @@ use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SOURCE_TA
 use tidegate_decode::Findings;
 
 use crate::read::spec::ReadSpec;
+use crate::table::guard::{Guard, KnownForms};
 use crate::table::masks::{Presence, StoredMasks};
 
 /// Fails if a clear column may be a hidden one. Otherwise records the batch's fields.
@@ -28,7 +29,11 @@ pub(super) fn check(spec: &ReadSpec, findings: &Findings, stored: &mut StoredMas
                 .map(|known| &known.column.type_name)
         };
         let fits = |name: &&&str| {
-            findings.has_fixed_fields || type_of(&old).is_none() || type_of(&old) == type_of(name)
+            let is_nested = type_of(name).is_some_and(|type_name| type_name.contains('<'));
+            findings.has_fixed_fields
+                || is_nested
+                || type_of(&old).is_none()
+                || type_of(&old) == type_of(name)
         };
         if let Some(name) = new.iter().find(fits) {
             let reason = format!(
@@ -75,20 +80,43 @@ pub(super) fn check(spec: &ReadSpec, findings: &Findings, stored: &mut StoredMas
         }
         stored.column_order.clone_from(order);
     }
+    let added: &[&str] = if spec.first { &[] } else { new.as_slice() };
+    check_forms(resolved, findings, added, &mut stored.forms)
+}
+
+/// Fails if a stored or `added` column has taken the forms of a hidden one. Otherwise records the batch's forms.
+fn check_forms(
+    resolved: &ResolvedSpec,
+    findings: &Findings,
+    added: &[&str],
+    known: &mut KnownForms,
+) -> Result<()> {
+    let table = &resolved.spec;
+    let hidden = resolved.hidden();
     for sample in &findings.samples {
-        let suspects = stored.forms.suspects(sample);
-        if let Some((name, old)) = suspects
-            .into_iter()
-            .find(|(name, old)| is_doubtful(name) && hidden.get(old).is_some())
-        {
+        let mut suspects = known.suspects(sample);
+        suspects.extend(
+            added
+                .iter()
+                .filter_map(|name| Some((*name, known.absent_original(sample, name)?))),
+        );
+        suspects.retain(|(name, old)| {
+            hidden.get(old).is_some()
+                && hidden.get(name).is_none()
+                && !table.excludes(name)
+                && table.keys.iter().all(|key| key.as_str() != *name)
+                && !known.is_newly_allowed(name, Guard::answers(table, name))
+        });
+        if let Some((name, old)) = suspects.first() {
             let reason = format!(
                 "the hidden column {old} has changed in the events, and another field now looks like it"
             );
-            return Err(resolved.spec.uncertain_column(name, &reason));
+            return Err(table.uncertain_column(name, &reason));
         }
-        stored
-            .forms
-            .learn(sample, |name| hidden.get(name).is_some());
+        known.learn(sample, |name| hidden.get(name).is_some());
+    }
+    for sample in &findings.samples {
+        known.use_answers(sample, |name| Guard::answers(table, name));
     }
     Ok(())
 }

@@ -26,6 +26,8 @@ struct ClearColumn {
     forms: Forms,
     /// For each hidden column: the bits of the placements that it had in events with this column.
     placements: Vec<u8>,
+    /// How often the user had allowed it when a batch last had values for it.
+    answers: u32,
 }
 
 /// A bit for whether a hidden field is absent, before a clear one, or after it.
@@ -72,12 +74,48 @@ impl KnownForms {
                 let hidden_values = position.and_then(|position| sample.forms.get(position));
                 let is_exchanged =
                     hidden_values.is_some_and(|values| resembles(values, &clear.forms, forms));
-                if (has_moved || is_exchanged) && resembles(values, forms, &clear.forms) {
+                // After both signs, it does not matter that the stored column has had such values before.
+                let is_swapped =
+                    has_moved && is_exchanged && resembles(values, forms, &Forms::new());
+                if is_swapped
+                    || ((has_moved || is_exchanged) && resembles(values, forms, &clear.forms))
+                {
                     suspects.push((name.as_str(), hidden.as_str()));
                 }
             }
         }
         suspects
+    }
+
+    /// The hidden column of email addresses that a sample lacks, if a `new` column has such addresses.
+    pub(crate) fn absent_original(&self, sample: &FieldSample, new: &str) -> Option<&str> {
+        let addresses = Forms::from_iter(ValueForm::of("@"));
+        let values = sample
+            .forms
+            .get(sample.columns.iter().position(|column| column == new)?)?;
+        let is_absent = |(name, forms): &&(String, Forms)| {
+            addresses.is_subset(forms) && !sample.columns.contains(name)
+        };
+        let (name, _) = self.hidden.iter().find(is_absent)?;
+        resembles(values, &addresses, &Forms::new()).then_some(name.as_str())
+    }
+
+    /// Whether the user has allowed a column since a batch last had values for it.
+    pub(crate) fn is_newly_allowed(&self, column: &str, answers: u32) -> bool {
+        answers > 0
+            && self
+                .clear
+                .get(column)
+                .is_none_or(|clear| clear.answers != answers)
+    }
+
+    /// Notes that the answers about the columns of an accepted sample do not cover later migrations.
+    pub(crate) fn use_answers(&mut self, sample: &FieldSample, answers: impl Fn(&str) -> u32) {
+        for (name, values) in sample.columns.iter().zip(&sample.forms) {
+            if let Some(clear) = self.clear.get_mut(name).filter(|_| !values.is_empty()) {
+                clear.answers = answers(name);
+            }
+        }
     }
 
     /// Records a sample that the table has accepted.
@@ -101,7 +139,16 @@ impl KnownForms {
             if values.is_empty() && !clear.forms.is_empty() {
                 continue;
             }
-            clear.forms.extend(values.iter().map(|(form, _)| *form));
+            // An occasional address in a comment does not make addresses usual there.
+            let all: u32 = values.iter().map(|(_, count)| count).sum();
+            let is_usual = |(form, count): &&(ValueForm, u32)| {
+                count * 2 > all
+                    || form.is_common()
+                    || self.hidden.iter().all(|(_, forms)| !forms.contains(form))
+            };
+            clear
+                .forms
+                .extend(values.iter().filter(is_usual).map(|(form, _)| *form));
             clear.placements.resize(positions.len(), 0);
             for (seen, position) in clear.placements.iter_mut().zip(&positions) {
                 *seen |= placement(*position, at);

@@ -30,6 +30,10 @@ pub struct Guard {
     masks: Option<Masks>,
 }
 
+fn answers_property(column: &str) -> String {
+    format!("column.{}.answers", column.trim().to_lowercase())
+}
+
 impl Guard {
     /// None if neither the table nor its stream has hidden columns.
     #[must_use]
@@ -42,6 +46,26 @@ impl Guard {
             columns: Arc::new(columns.collect()),
             masks: None,
         })
+    }
+
+    /// Records that a column may be stored. A repeated answer is counted, because it concerns a later migration.
+    pub fn allow(spec: &mut TableSpec, column: &str) {
+        match Self::answers(spec, column) {
+            0 => spec.allow(column),
+            count => drop(spec.properties.insert(
+                answers_property(column),
+                count.saturating_add(1).to_string(),
+            )),
+        }
+    }
+
+    /// How often the user has allowed a column.
+    pub(crate) fn answers(spec: &TableSpec, column: &str) -> u32 {
+        if !spec.allows(column) {
+            return 0;
+        }
+        let count = spec.properties.get(&answers_property(column));
+        count.and_then(|count| count.parse().ok()).unwrap_or(1)
     }
 
     /// The guard that also applies the table's masks.
