@@ -55,6 +55,7 @@ pub use reader::description::{HistoryLine, TableCondition, TableDescription, Tab
 pub use reader::tickets::{Opened, open as open_ticket};
 pub use spool::{RangeReader, RangeWriter, StagedRange};
 pub use stores::RemoteStores;
+pub use tidegate_apply::Guard;
 pub use tidegate_apply::erasure::Search as ErasureSearch;
 pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Limits, TableCheck};
 pub use tidegate_change::{Error, Result};

@@ -168,3 +168,14 @@ def test_a_view_can_drop_a_hidden_column(db):
         hiding.create_views(db, selection)
         sync(db)
     assert values(db, "shop.shown", "note") == ["note1", "note2"]
+
+
+def test_a_replaced_function_stops_the_view_that_calls_it(db):
+    create_people(db)
+    function = "CREATE OR REPLACE FUNCTION f(int) RETURNS text LANGUAGE sql AS 'SELECT {} FROM public.people LIMIT 1'"
+    db.sql(function.format("city"))
+    hiding.create_views(db, "email, ssn, f(id) AS city")
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    sync(db)
+    db.sql(function.format("email"))
+    assert "column city may hold hidden values" in sync(db, code=2)

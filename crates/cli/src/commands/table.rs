@@ -288,7 +288,7 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
     let spec = match &arguments.allow_column {
         Some(name) => {
             let mut spec = stored.spec;
-            tidegate_apply::Guard::allow(&mut spec, name);
+            tidegate_engine::Guard::allow(&mut spec, name);
             spec
         }
         None => with_column_change(&stored, &column)?,

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 
 use tidegate_capture::Dialect;
 use tidegate_expression::ast::{
-    Expr, Function, FunctionArguments, Ident, Query, Select, SelectItem, SetExpr, Statement,
-    TableAlias, TableFactor, TableWithJoins, Visit, visit_expressions,
+    Expr, Function, FunctionArguments, Ident, ObjectName, Query, Select, SelectItem, SetExpr,
+    Statement, TableAlias, TableFactor, TableWithJoins, Visit, visit_expressions,
 };
 use tidegate_expression::sqlparser::dialect::{MySqlDialect, PostgreSqlDialect};
 use tidegate_expression::sqlparser::parser::Parser;
@@ -60,7 +60,12 @@ fn with_plain_trims(sql: &str) -> String {
 }
 
 /// The columns of a definition that reads the `tables`; None if it has SQL that cannot be followed.
-pub(super) fn trace(dialect: Dialect, sql: &str, tables: Vec<Named>) -> Option<Columns> {
+pub(super) fn trace(
+    dialect: Dialect,
+    sql: &str,
+    tables: Vec<Named>,
+    functions: &[(String, i32)],
+) -> Option<Columns> {
     let parsed = match dialect {
         _ if sql.len() > SQL_BYTES_MAX => return None,
         Dialect::Postgres => Parser::parse_sql(&PostgreSqlDialect {}, &with_plain_trims(sql)),
@@ -72,6 +77,7 @@ pub(super) fn trace(dialect: Dialect, sql: &str, tables: Vec<Named>) -> Option<C
     Scope {
         tables,
         from: Vec::new(),
+        functions: functions.to_vec(),
     }
     .query(&query)
 }
@@ -82,6 +88,7 @@ struct Scope {
     tables: Vec<Named>,
     /// What expressions can name.
     from: Vec<Named>,
+    functions: Vec<(String, i32)>,
 }
 
 fn aliased(mut named: Named, alias: Option<&TableAlias>) -> Named {
@@ -192,6 +199,10 @@ impl Scope {
             | TableFactor::JsonTable { alias, .. } => {
                 let mut arguments = self.derive(factor)?;
                 arguments.add_term(&factor.to_string());
+                if let TableFactor::Table { name, .. } | TableFactor::Function { name, .. } = factor
+                {
+                    self.add_call(&mut arguments, name);
+                }
                 aliased(
                     Named {
                         arguments: Some(arguments),
@@ -221,7 +232,7 @@ impl Scope {
                 }
                 Expr::CompoundIdentifier(parts) => self.add_column(&mut derivation, parts),
                 Expr::Value(value) => derivation.add_term(&value.to_string()),
-                Expr::Function(function) => derivation.add_term(&function.name.to_string()),
+                Expr::Function(function) => self.add_call(&mut derivation, &function.name),
                 _ => {}
             }
             match subquery_of(expression).map(|query| self.query(query)) {
@@ -241,6 +252,27 @@ impl Scope {
             ControlFlow::Continue(())
         });
         visited.is_continue().then_some(derivation)
+    }
+
+    /// A user-defined function can read any table, so its body counts as an input.
+    fn add_call(&self, derivation: &mut Derivation, function: &ObjectName) {
+        derivation.add_term(&function.to_string());
+        let Some(name) = function.0.last().and_then(|part| part.as_ident()) else {
+            return;
+        };
+        for (known, body) in self
+            .functions
+            .iter()
+            .filter(|(known, _)| *known == name.value)
+        {
+            derivation
+                .inputs
+                .insert((String::new(), format!("{known}({body})")));
+        }
+        // MySQL quotes only the names of stored functions, and does not show their bodies to a reader.
+        if name.quote_style == Some('`') {
+            derivation.inputs.insert(BaseColumn::default());
+        }
     }
 
     /// A name that matches nothing is a keyword, or belongs to a subquery.

@@ -20,6 +20,8 @@ pub(crate) struct CatalogEntry {
     pub(crate) definition: Option<String>,
     /// The names of the entries that the definition refers to.
     pub(crate) reads: BTreeSet<String>,
+    /// In PostgreSQL: the user-defined functions that it calls, each with a digest of its body.
+    pub(crate) functions: Vec<(String, i32)>,
 }
 
 /// By qualified name.
@@ -81,8 +83,8 @@ fn resolve(
         .iter()
         .flat_map(|table| &table.columns)
         .filter(|column| sql.contains(&column.0));
-    let context = serde_json::json!([sql, Vec::from_iter(mentioned)]);
-    let results = view_sql::trace(dialect, sql, tables)
+    let context = serde_json::json!([sql, entry.functions, Vec::from_iter(mentioned)]);
+    let results = view_sql::trace(dialect, sql, tables, &entry.functions)
         .filter(|results| results.len() == named.columns.len());
     for (at, column) in named.columns.iter_mut().enumerate() {
         column.1 = match &results {
@@ -257,6 +259,7 @@ mod tests {
             name: name.to_owned(),
             table: BaseTable { id: None, columns },
             created: 0,
+            functions: Vec::new(),
             definition: definition.map(str::to_owned),
             reads: definition.iter().map(|_| "t".to_owned()).collect(),
         };

@@ -18,7 +18,10 @@ const POSTGRES_ENTRIES: &str = "WITH RECURSIVE reads(reader, oid) AS (\
     AND refobjid <> reads.oid) \
     SELECT nspname, relname, c.oid, reader, (SELECT xmin FROM pg_rewrite WHERE ev_class = c.oid AND ev_type = '1'), \
     (SELECT coalesce(json_agg(json_build_array(attname, attnum) ORDER BY attnum), '[]') FROM pg_attribute \
-    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) \
+    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped), \
+    (SELECT coalesce(json_agg(json_build_array(proname, hashtext(concat(prosrc, to_json(p) ->> 'prosqlbody'))) ORDER BY p.oid), '[]') \
+    FROM pg_rewrite r JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND objid = r.oid AND refclassid = 'pg_proc'::regclass \
+    JOIN pg_proc p ON p.oid = refobjid JOIN pg_language l ON l.oid = prolang WHERE ev_class = c.oid AND lanname <> 'c') \
     FROM reads JOIN pg_class c ON c.oid = reads.oid JOIN pg_namespace n ON n.oid = relnamespace";
 
 /// A cell of a catalog query; empty for NULL.
@@ -77,6 +80,7 @@ pub(super) async fn read_entries(
         text(row, 1).clone_into(&mut entry.name);
         entry.table.id = Some(TableId(database, parsed(row, 2)?));
         entry.table.columns = parsed(row, 5)?;
+        entry.functions = parsed(row, 6)?;
         if !text(row, 4).is_empty() {
             entry.created = parsed(row, 4)?;
             entry.definition = Some(String::new());
