@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, ArrowPrimitiveType, AsArray, PrimitiveArray, RecordBatch, StringArray,
+    UInt32Array,
 };
 use arrow::compute::kernels::aggregate::{max, max_string, min, min_string};
 use arrow::datatypes::{DataType, Date32Type, Decimal128Type, TimeUnit, TimestampMicrosecondType};
@@ -257,16 +258,48 @@ fn sequence_bounds(sequences: &ArrayRef) -> Result<Option<(ArrayRef, ArrayRef)>>
     if is_plain || *sequences.data_type() == DataType::Utf8 {
         return Ok(bounds(sequences));
     }
+    // A slice would keep its whole batch in memory until the file ends.
+    let copy = |row: usize| {
+        arrow::compute::take(
+            &sequences.slice(row, 1),
+            &UInt32Array::from(vec![0_u32]),
+            None,
+        )
+        .map_err(|e| Error::internal("failed to copy a sequence").with_source(e))
+    };
     // The rows of an initial copy share one sequence.
     if let Some(pairs) = sequences.len().checked_sub(1)
         && sequences.slice(0, pairs).to_data() == sequences.slice(1, pairs).to_data()
     {
-        return Ok(Some((sequences.slice(0, 1), sequences.slice(0, 1))));
+        return Ok(Some((copy(0)?, copy(0)?)));
     }
     let rows = SequenceEncoder::new(sequences.data_type())?.encode(sequences)?;
     let order = |(_, a): &(usize, _), (_, b): &(usize, _)| Ord::cmp(a, b);
     let least = rows.iter().enumerate().min_by(order);
     let greatest = rows.iter().enumerate().max_by(order);
-    let own = |(position, _)| sequences.slice(position, 1);
-    Ok(least.map(own).zip(greatest.map(own)))
+    match least.zip(greatest) {
+        Some(((least, _), (greatest, _))) => Ok(Some((copy(least)?, copy(greatest)?))),
+        None => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{Int64Array, StructArray};
+
+    use super::*;
+
+    #[test]
+    fn sequence_bounds_do_not_keep_their_batch_in_memory() {
+        for step in [0, 1] {
+            let numbers: ArrayRef =
+                Arc::new(Int64Array::from_iter_values((0..10_000).map(|n| n * step)));
+            let sequences: ArrayRef =
+                Arc::new(StructArray::try_from(vec![("n", numbers)]).unwrap());
+            let (least, greatest) = sequence_bounds(&sequences).unwrap().unwrap();
+            assert_eq!(least.to_data(), sequences.slice(0, 1).to_data());
+            assert_eq!(greatest.to_data(), sequences.slice(9_999, 1).to_data());
+            assert!(least.get_buffer_memory_size() + greatest.get_buffer_memory_size() < 1_000);
+        }
+    }
 }
