@@ -264,7 +264,7 @@ def test_a_pipeline_keeps_no_hidden_default_while_it_waits_for_rows(cli) -> None
     cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline)
     assert leaks(cli) == []
     cli.write("landing/b.jsonl", [debezium({"id": 1}) | {"source": origin}])
-    assert "COLUMN_NOT_FILLED" in cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline).stderr
+    assert "DDL_NOT_APPLIED" in cli.run("pipeline", "run", "-f", "-", "--once", stdin=pipeline).stderr
 
 
 def test_an_answer_does_not_cover_a_later_swap(cli) -> None:
@@ -281,5 +281,6 @@ def test_json_cannot_move_a_hidden_field_into_an_object_or_rename_an_optional_ad
     cli.create(FLAT)
     cli.apply("t", [person(1)])
     stops(cli, [renamed(person(2, ssn={"number": MARKER}), ssn="tax")], "tax")
-    cli.apply("t", [{"id": 2, "seq": 1}])
+    cli.apply("t", [{"id": 2, "seq": 1, "note": "x"}])
+    stops(cli, [{"id": key, "seq": 1, "note": f"{MARKER}@{key}"} for key in (3, 4)], "note")
     stops(cli, [renamed(person(3), email="address")], "address")

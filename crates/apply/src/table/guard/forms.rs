@@ -70,7 +70,12 @@ impl KnownForms {
             for (((hidden, forms), position), seen) in
                 self.hidden.iter().zip(&positions).zip(&clear.placements)
             {
-                let has_moved = seen & placement(*position, at) == 0;
+                // An optional field is often absent, so that counts again only with several addresses.
+                let has_addresses = values
+                    .iter()
+                    .any(|(form, count)| *count > 1 && Some(*form) == ValueForm::of("@"));
+                let has_moved =
+                    seen & placement(*position, at) == 0 || (position.is_none() && has_addresses);
                 let hidden_values = position.and_then(|position| sample.forms.get(position));
                 let is_exchanged =
                     hidden_values.is_some_and(|values| resembles(values, &clear.forms, forms));
