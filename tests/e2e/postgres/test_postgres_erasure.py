@@ -1,6 +1,7 @@
 """A mirror does not bring an erased person back."""
 
 import mirror_erasures
+import pytest
 
 
 def test_changes_from_before_the_erasure_are_dropped(db):
@@ -28,3 +29,21 @@ def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
         )
 
     mirror_erasures.assert_backlog_ends_at_a_position(db, update)
+
+
+@pytest.mark.slow
+def test_a_running_copy_omits_erased_keys(db, eventually) -> None:
+    rows = 300_000
+    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text)")
+    db.sql(f"INSERT INTO people SELECT n, md5(n::text) FROM generate_series(1, {rows}) n")
+    db.pipeline()
+
+    def bounds() -> list[int]:
+        return list(db.cli.json("sql", "SELECT min(id) AS a, max(id) AS b, count(*) AS c FROM shop.people")[0].values())
+
+    with db.running():
+        eventually((db.cli.cwd / f"data/lake/shop.people/_delta_log/{1:020}.json").exists)
+        db.cli.run("erase", "shop.people", "--key", 1, "--key", rows)
+        eventually(lambda: bounds()[2] >= rows - 2)
+        assert bounds() == [2, rows - 1, rows - 2]
+        db.cli.run("verify", "shop.people", "--erased")

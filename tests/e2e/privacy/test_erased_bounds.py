@@ -21,7 +21,7 @@ FORMS += [struct.pack("<q", value) for value in [MICROS, PAY]]
 
 def load(cli, **settings: object) -> None:
     schema = [{"name": name, "type": kind} for name, kind in COLUMNS.items()]
-    spec = {"name": "t", "schema": schema, "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "pay = -1"}
+    spec = {"name": "t", "schema": schema, "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "seq = 2"}
     properties = {"delta.dataSkippingStatsColumns": "id,name,born,pay"}
     cli.create(spec | {"properties": properties, "checkpoint": {"commits": 1}} | settings)
     other = {"seq": 1, "name": "bob", "born": "1990-01-01T00:00:00Z", "pay": 1}
@@ -52,7 +52,7 @@ def test_an_erased_value_is_no_bound(cli, is_deleted: bool) -> None:
     commit = cli.cwd / f"data/lake/t/_delta_log/{1:020}.json"
     original = commit.read_bytes()
     if is_deleted:
-        cli.apply("t", [{"id": ANN["id"], "seq": 2, "pay": -1}])
+        cli.apply("t", [{"id": ANN["id"], "seq": 2}])
     cli.run("erase", "t", "--key", ANN["id"])
     assert kinds_with_values(cli) == set()
     commit.write_bytes(original)
@@ -68,7 +68,7 @@ def test_a_hidden_value_is_no_bound(cli, settings: dict) -> None:
 
 def test_the_bounds_of_a_vacuumed_row_are_reported(cli) -> None:
     load(cli, deleted_file_retention="0s")
-    cli.apply("t", [{"id": ANN["id"], "seq": 2, "pay": -1}])
+    cli.apply("t", [{"id": ANN["id"], "seq": 2}])
     cli.run("optimize", "t", "--full")
     cli.run("vacuum", "t")
     assert "ERASURE_INCOMPLETE" in codes(cli.json("erase", "t", "--where", f"pay = {PAY}"))
