@@ -47,3 +47,13 @@ def test_a_running_copy_omits_erased_keys(db, eventually) -> None:
         eventually(lambda: bounds()[2] >= rows - 2)
         assert bounds() == [2, rows - 1, rows - 2]
         db.cli.run("verify", "shop.people", "--erased")
+
+
+def test_a_new_pipeline_knows_a_renamed_source_by_its_oid(db) -> None:
+    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text); INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+    db.sync()
+    db.cli.run("erase", "shop.people", "--key", 1)
+    db.sql("ALTER TABLE people RENAME TO persons")
+    spec = f"name: other\nsource: {db.source}\ntables: [{{match: public.persons, name: shop.persons}}]\n"
+    db.cli.run("pipeline", "run", "-f", db.cli.write("other.yaml", spec), "--once")
+    assert mirror_erasures.emails(db, "persons") == ["bob"]

@@ -152,7 +152,7 @@ def test_pipelines_on_one_directory_share_their_erasures(cli) -> None:
     run("second", cli.cwd / "firms/../landing")
     run("firms", "firms")
     cli.run("erase", "first", "--key", 1, "--cascade")
-    run("later", "landing")
+    run("later", "landing/people")
     assert (names(cli, "later"), names(cli, "firms"), traces(cli)) == (["bob"], ["acme"], [])
 
 

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 import tidegate
-from erasure_rig import files_below, holders
+from erasure_rig import codes, files_below, holders
 from hidden_rig import HIDDEN, SECRET, person
 
 TABLE = {"keys": ["id"], "sequence_by": "seq"}
@@ -49,8 +49,11 @@ def test_a_batch_is_recognized_without_its_plain_digest(cli, hiding: dict) -> No
     other = cli.write("other/one.jsonl", [person(1, email="other")])
     assert "BATCH_CONTENT_MISMATCH" in cli.fails("apply", "t", other, "--batch-id", "b", code=None)
     lose_data_directory(cli)
-    assert cli.apply("t", file, "--batch-id", "b")["version"] == 2
-    assert cli.apply("t", file)["version"] == (1 if "mask_secret" in hiding else 3)
+    results = [cli.apply("t", file, *flags) for flags in [["--batch-id", "b"], []]]
+    expected = [(2, False), (1, False)] if "mask_secret" in hiding else [(2, True), (3, True)]
+    assert [(result["version"], "REPLAY_MISMATCH" in codes(result)) for result in results] == expected
+    other = cli.write("two.jsonl", [person(2)])
+    assert "BATCH_CONTENT_MISMATCH" in cli.fails("apply", "t", other, "--batch-id", "b", code=None)
 
 
 def test_an_upload_is_not_named_after_its_plain_digest(serve) -> None:

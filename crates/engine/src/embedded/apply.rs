@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_apply::BatchObserver;
-use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion};
+use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion, Warning};
 use tidegate_cluster::coordinator::ViewCounts;
 use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
@@ -14,6 +14,7 @@ use tidegate_decode::FileFormat;
 
 use crate::embedded::Embedded;
 use crate::embedded::entrance::Origin;
+use crate::embedded::retry::lost_key_warning;
 use crate::input::DigestKeys;
 use crate::input::source::{SourceArgument, SourceSet};
 
@@ -99,6 +100,8 @@ impl Submission {
 pub struct IdentifiedBatch {
     pub table_id: TableId,
     pub request: BatchRequest,
+    /// What its result must report about its identity.
+    pub warning: Option<Warning>,
     /// Holds what was spooled until the batch is done.
     _sources: SourceSet,
 }
@@ -155,7 +158,7 @@ impl Embedded {
         Box::pin(async move {
             check_options(&submission.options, &submission.offsets)?;
             // What anybody was told before this call counts for the batch: from here on this member knows it.
-            let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
+            let (table_id, state) = self.coordinator.table_named(&submission.table).await?;
             let keys = if submission.sources.files.is_empty() {
                 DigestKeys::default()
             } else {
@@ -197,6 +200,7 @@ impl Embedded {
                 replacement: None,
             };
             Ok(IdentifiedBatch {
+                warning: lost_key_warning(&request.key, &state, &keys),
                 table_id,
                 request,
                 _sources: submission.sources,
@@ -213,7 +217,9 @@ impl Embedded {
             let requests = vec![batch.request.clone()];
             let mut results = self.run_batch(requests, Origin::Caller).await;
             let missing = || Error::internal("a batch has no result");
-            results.pop().ok_or_else(missing)?
+            let mut result = results.pop().ok_or_else(missing)??;
+            result.warnings.extend(batch.warning.clone());
+            Ok(result)
         })
     }
 

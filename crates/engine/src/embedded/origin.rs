@@ -16,6 +16,9 @@ pub struct SourceOrigin {
     unique: BTreeSet<String>,
     /// A replica has these too, but so may a clone whose keys now belong to other people.
     shared: BTreeSet<String>,
+    /// The directories above its own, each with the name that a pipeline on that directory gives to this one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    parents: BTreeSet<(String, String)>,
 }
 
 /// How two sources are related.
@@ -48,6 +51,23 @@ impl SourceOrigin {
         self.shared.insert(hash(fact));
     }
 
+    /// Adds a directory, prefix or pattern.
+    pub fn add_location(&mut self, path: &str) {
+        self.add_unique(path);
+        for (at, _) in path.match_indices('/') {
+            self.parents
+                .insert((hash(&path[..at]), path[at + 1..].replace('/', ".")));
+        }
+    }
+
+    /// The names of its directories within an outer source.
+    fn names_within<'a>(&'a self, outer: &'a Self) -> impl Iterator<Item = &'a String> {
+        self.parents
+            .iter()
+            .filter(|(parent, _)| outer.unique.contains(parent))
+            .map(|(_, name)| name)
+    }
+
     /// Whether nothing is known.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -72,7 +92,12 @@ impl SourceOrigin {
         if !self.unique.is_disjoint(&other.unique) {
             return Some(Relation::Same);
         }
-        (!self.shared.is_disjoint(&other.shared)).then_some(Relation::PossiblySame)
+        let is_nested = self
+            .names_within(other)
+            .chain(other.names_within(self))
+            .next()
+            .is_some();
+        (is_nested || !self.shared.is_disjoint(&other.shared)).then_some(Relation::PossiblySame)
     }
 }
 
@@ -82,17 +107,38 @@ pub struct SourcedTable {
     pub table: String,
     pub pipeline: String,
     pub origin: SourceOrigin,
-    /// The names of the source tables.
+    /// The names of the source tables, and the ids of those that have one.
     pub sources: BTreeSet<String>,
 }
 
 impl SourcedTable {
+    /// Whether the two may have a source table in common.
+    #[must_use]
+    pub fn is_related(&self, other: &Self) -> bool {
+        self.relation(other).is_some()
+    }
+
     /// None unless the two are different tables with a source table in common.
     pub(crate) fn relation(&self, other: &Self) -> Option<Relation> {
+        if self.table != other.table && (self.is_within(other) || other.is_within(self)) {
+            return Some(Relation::Same);
+        }
         if self.table == other.table || self.sources.is_disjoint(&other.sources) {
             return None;
         }
         self.origin.relation(&other.origin)
+    }
+
+    /// Whether the other's pipeline reads the same directory through one further up. Files at the top of a source are
+    /// named after its directory.
+    fn is_within(&self, outer: &Self) -> bool {
+        self.origin.names_within(&outer.origin).any(|directory| {
+            self.sources.iter().any(|source| {
+                let is_top = directory.rsplit('.').next() == Some(source.as_str());
+                (is_top && outer.sources.contains(directory))
+                    || outer.sources.contains(&format!("{directory}.{source}"))
+            })
+        })
     }
 
     /// The tables of the other pipelines that may read the same database, topic or directory.

@@ -1,12 +1,39 @@
 //! Retries of a committed batch whose files were archived or renamed since.
 
 use futures::future::BoxFuture;
-use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
+use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, Warning, WarningCode};
+
+use tidegate_cluster::metadata::{BatchKey, TableState};
 
 use crate::embedded::Embedded;
 use crate::embedded::apply::Submission;
 use crate::input::DigestKeys;
 use crate::input::source::SourceSet;
+
+/// A warning if a batch cannot be compared with the earlier ones, because the key of their digests is lost.
+pub(super) fn lost_key_warning(
+    key: &BatchKey,
+    table: &TableState,
+    keys: &DigestKeys,
+) -> Option<Warning> {
+    let is_new_content =
+        key.id.0.starts_with("content-") && table.marks.iter().all(|mark| mark.id != key.id);
+    let effect = if keys.has_lost_key(key.input_digest) {
+        "this batch was skipped by its id; if its content differs, apply it under a new id"
+    } else if is_new_content
+        && table
+            .marks
+            .iter()
+            .any(|mark| keys.has_lost_key(mark.input_digest))
+    {
+        "a batch from before then is applied again unless it has a batch id"
+    } else {
+        return None;
+    };
+    let message =
+        format!("the secret of the table's input digests was lost or changed, so {effect}");
+    Some(Warning::new(WarningCode::ReplayMismatch, message))
+}
 
 impl Embedded {
     /// The stored result of a batch whose sources no longer exist; `error` if its id is not committed.
@@ -46,6 +73,14 @@ impl Embedded {
             return Ok(sent);
         }
         let committed = self.coordinator.committed_batch(table, id).await?;
+        // The name of uploaded rows depends on the key.
+        let has_same_names = committed.as_ref().is_none_or(|batch| {
+            batch.sources.is_empty()
+                || files.iter().map(|file| &file.name).eq(&batch.sources)
+                || files
+                    .iter()
+                    .all(|file| keys.upload_name(&file.name, false).is_some())
+        });
         // A mark outlives its commit.
         let (_, state) = self.coordinator.known_table_named(table).await?;
         let mark = state.marks.iter().rev().find(|mark| mark.id == *id);
@@ -54,10 +89,7 @@ impl Embedded {
             .or(committed.as_ref().map(|batch| batch.digest))
         {
             Some(known) if keys.forms(content).contains(&known) => return Ok(known),
-            Some(known) if keys.has_lost_key(known) => {
-                tracing::warn!(table, batch = %id, "the batch is recognized only by its id, because the key of its digest is lost");
-                return Ok(known);
-            }
+            Some(known) if keys.has_lost_key(known) && has_same_names => return Ok(known),
             _ => {}
         }
         let Some(committed) = committed.filter(|batch| batch.sources.len() == files.len()) else {

@@ -19,7 +19,7 @@ const UNKNOWN_COPIES: [(&str, &str); 3] = [
     ),
     (
         "untracked_copies",
-        "exports, other lakes, and tables filled by a client, by another path, by a removed pipeline or without lineage",
+        "exports, other lakes, and tables filled by a client, from a moved or renamed source, by a removed pipeline or without lineage",
     ),
 ];
 const INPUT_DIGESTS: &str = "input_digests";

@@ -6,6 +6,7 @@ pub(crate) mod mirror;
 pub(crate) mod versions;
 
 use tidegate_change::Result;
+use tidegate_change::pipeline::member_name;
 use tidegate_cluster::metadata::{PipelineRecord, TableId};
 use tidegate_engine::{FeedPosition, TableInputs};
 use tidegate_source_database::DatabaseSpec;
@@ -43,9 +44,16 @@ pub(crate) fn status_of<'a>(
 /// # Errors
 /// `CORRUPT`.
 pub fn table_inputs(record: &PipelineRecord, table: &str) -> Result<Option<TableInputs>> {
-    let checkpoint = empty_checkpoint().with_table_part(record.parts.saved(), table)?;
+    let mut checkpoint = empty_checkpoint().with_table_part(record.parts.saved(), table)?;
+    let sources = checkpoint
+        .tables
+        .get(table)
+        .map(|progress| progress.sources.clone());
+    for source in sources.unwrap_or_default() {
+        checkpoint = checkpoint.with_table_part(record.parts.saved(), &member_name("", &source))?;
+    }
     Ok(checkpoint.tables.get(table).map(|progress| TableInputs {
-        sources: progress.sources.clone(),
+        sources: checkpoint.identified_sources(table),
         former_tables: progress.former_tables.clone(),
         watermark_column: DatabaseSpec::watermark_column(&checkpoint, table),
         feed: feed_position(progress).map(|(source, next_version)| FeedPosition {

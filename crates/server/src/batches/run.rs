@@ -28,7 +28,8 @@ pub(crate) async fn submit(serving: &Serving, submission: Submission) -> Result<
     let record = BatchRecord::of(request, batch.table_id.clone());
     let coordinator = &serving.embedded.coordinator;
     let (answer, table) = coordinator.looked_up(&request.table, &request.key).await?;
-    if let Some(answer) = answer {
+    if let Some(mut answer) = answer {
+        answer.warnings.extend(batch.warning.clone());
         record.set(BatchStatus::Succeeded(Arc::new(answer)));
         return Ok(Arc::new(record));
     }

@@ -289,6 +289,13 @@ impl Progress for DatabaseProgress {
         table.database().merged.is_some()
     }
 
+    fn source_id(&self, source: &str) -> Option<String> {
+        let id = [false, true]
+            .into_iter()
+            .find_map(|is_polled| self.identities(is_polled).get(source)?.id)?;
+        Some(format!("oid {} {}", id.0, id.1))
+    }
+
     fn copied_rows(&self, name: &str) -> Option<u64> {
         self.postgres
             .copied_rows(name)

@@ -156,6 +156,20 @@ impl Checkpoint {
         shared.or_else(|| Some(progress?.lag)).unwrap_or_default()
     }
 
+    /// The names of a table's sources, and the ids of those that have one.
+    #[must_use]
+    pub fn identified_sources(&self, table: &str) -> BTreeSet<String> {
+        let names = self
+            .tables
+            .get(table)
+            .into_iter()
+            .flat_map(|progress| &progress.sources);
+        let ids = names
+            .clone()
+            .filter_map(|name| self.by_source.iter().find_map(|kind| kind.source_id(name)));
+        names.cloned().chain(ids).collect()
+    }
+
     /// The names of the tables that the pipeline has created, with their sources.
     pub fn created_tables(&self) -> Vec<(String, BTreeSet<String>)> {
         let tables = self

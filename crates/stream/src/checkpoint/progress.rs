@@ -166,6 +166,11 @@ pub trait Progress: StoredFields {
         false
     }
 
+    /// What identifies a source table even after a rename.
+    fn source_id(&self, _source: &str) -> Option<String> {
+        None
+    }
+
     /// The rows that an unfinished copy has committed to a table.
     fn copied_rows(&self, _name: &str) -> Option<u64> {
         None

@@ -20,9 +20,9 @@ impl Session {
         for location in self.spec.source.locations() {
             let path = location.strip_prefix("file://").unwrap_or(location);
             match std::fs::canonicalize(path) {
-                Ok(path) => origin.add_unique(&path.to_string_lossy()),
+                Ok(path) => origin.add_location(&path.to_string_lossy()),
                 // A URL, a pattern, or a directory that does not exist yet.
-                Err(_) => origin.add_unique(path.trim_end_matches('/')),
+                Err(_) => origin.add_location(path.trim_end_matches('/')),
             }
         }
         self.set_origin(origin);
@@ -37,7 +37,7 @@ impl Session {
             table: table.to_owned(),
             pipeline: self.spec.name().to_owned(),
             origin: self.checkpoint.origin.clone(),
-            sources: self.progress(table).sources.clone(),
+            sources: self.checkpoint.identified_sources(table),
         };
         let tables = self.host.sink.shared_tables();
         if self.related_targets.is_none() {
@@ -79,7 +79,7 @@ impl Session {
             .related_targets
             .iter()
             .flatten()
-            .filter(|other| !other.sources.is_disjoint(&target.sources));
+            .filter(|other| other.is_related(target));
         siblings.chain(related.cloned()).collect()
     }
 }
