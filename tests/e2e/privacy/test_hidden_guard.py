@@ -284,3 +284,11 @@ def test_json_cannot_move_a_hidden_field_into_an_object_or_rename_an_optional_ad
     cli.apply("t", [{"id": 2, "seq": 1, "note": "x"}])
     stops(cli, [{"id": key, "seq": 1, "note": f"{MARKER}@{key}"} for key in (3, 4)], "note")
     stops(cli, [renamed(person(3), email="address")], "address")
+
+
+def test_similar_columns_cannot_change_positions_silently(cli) -> None:
+    cli.create(FLAT)
+    cli.run("apply", "t", cli.write("first", as_input("csv", person(1, note="ab-1"))))
+    stops(cli, as_input("csv", renamed(person(2, note="ab-2"), ssn="note", note="ssn")), "note")
+    cli.run("apply", "t", cli.write("second", "id,seq,email,note,n\n2,1,a@b,ab-2,1\n"))
+    assert "NEW_CLEAR_COLUMN" in codes(cli)

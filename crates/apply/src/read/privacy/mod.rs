@@ -62,7 +62,9 @@ pub(super) fn domains(
     if resolved.spec.guards_rejects() && all.events > 0 {
         // A mirror knows its columns by identity.
         if resolved.spec.source.format != SourceFormat::Postgres {
-            renames::check(spec, findings, &mut stored)?;
+            for warning in renames::check(spec, findings, &mut stored)? {
+                all.warnings.push(warning);
+            }
         }
         report(spec, &mut stored, &mut all.warnings);
     }

@@ -1,8 +1,8 @@
 //! Detects that change events may have renamed a hidden column. Events do not identify their columns, so the evidence
 //! is that a hidden field vanishes as another appears, or that another field takes its position or its forms. Pure.
 
-use tidegate_change::Result;
 use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SOURCE_TABLE};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_decode::Findings;
 
 use crate::read::spec::ReadSpec;
@@ -10,7 +10,11 @@ use crate::table::guard::{Guard, KnownForms};
 use crate::table::masks::{Presence, StoredMasks};
 
 /// Fails if a clear column may be a hidden one. Otherwise records the batch's fields.
-pub(super) fn check(spec: &ReadSpec, findings: &Findings, stored: &mut StoredMasks) -> Result<()> {
+pub(super) fn check(
+    spec: &ReadSpec,
+    findings: &Findings,
+    stored: &mut StoredMasks,
+) -> Result<Vec<Warning>> {
     let resolved = &spec.resolved;
     let hidden = resolved.hidden();
     let is_doubtful = |name: &str| {
@@ -81,16 +85,19 @@ pub(super) fn check(spec: &ReadSpec, findings: &Findings, stored: &mut StoredMas
         stored.column_order.clone_from(order);
     }
     let added: &[&str] = if spec.first { &[] } else { new.as_slice() };
+    stored.forms.is_strict |= spec.first;
     check_forms(resolved, findings, added, &mut stored.forms)
 }
 
-/// Fails if a stored or `added` column has taken the forms of a hidden one. Otherwise records the batch's forms.
+/// Fails if a stored or `added` column has taken the forms of a hidden one. Otherwise records the batch's forms, and
+/// returns a warning for each column that the forms cannot tell from a hidden one.
 fn check_forms(
     resolved: &ResolvedSpec,
     findings: &Findings,
     added: &[&str],
     known: &mut KnownForms,
-) -> Result<()> {
+) -> Result<Vec<Warning>> {
+    let mut warnings = Vec::new();
     let table = &resolved.spec;
     let hidden = resolved.hidden();
     for sample in &findings.samples {
@@ -100,13 +107,33 @@ fn check_forms(
                 .iter()
                 .filter_map(|name| Some((*name, known.absent_original(sample, name)?))),
         );
-        suspects.retain(|(name, old)| {
+        let is_open = |name: &str, old: &str| {
             hidden.get(old).is_some()
                 && hidden.get(name).is_none()
                 && !table.excludes(name)
-                && table.keys.iter().all(|key| key.as_str() != *name)
+                && table.keys.iter().all(|key| key != name)
                 && !known.is_newly_allowed(name, Guard::answers(table, name))
-        });
+        };
+        for field in known.lookalikes(sample) {
+            // The members of a JSON object, and the sources of a merged table, have no fixed order.
+            if field.is_exchange
+                && known.is_strict
+                && findings.has_fixed_fields
+                && resolved.column(SOURCE_TABLE).is_none()
+            {
+                suspects.push((field.clear, field.hidden));
+            } else if is_open(field.clear, field.hidden) && !table.is_control(field.clear) {
+                let message = format!(
+                    "it has taken the position of the hidden column {}, has similar values, and is stored in clear text; if \
+                     the source renamed that column, run `tidegate table hide {}` with --mask or --exclude",
+                    field.hidden, table.name
+                );
+                warnings.push(
+                    Warning::new(WarningCode::NewClearColumn, message).in_column(field.clear),
+                );
+            }
+        }
+        suspects.retain(|(name, old)| is_open(name, old));
         if let Some((name, old)) = suspects.first() {
             let reason = format!(
                 "the hidden column {old} has changed in the events, and another field now looks like it"
@@ -118,7 +145,7 @@ fn check_forms(
     for sample in &findings.samples {
         known.use_answers(sample, |name| Guard::answers(table, name));
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// Fails if a DDL record gives a hidden column the name of a stored one, and the table has not followed it. A new name

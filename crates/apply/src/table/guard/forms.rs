@@ -18,6 +18,18 @@ pub(crate) struct KnownForms {
     /// It only grows, because [`ClearColumn::placements`] refers to its positions.
     hidden: Vec<(String, Forms)>,
     clear: BTreeMap<String, ClearColumn>,
+    /// The columns of the latest sample that placed a hidden field in a new way.
+    order: Vec<String>,
+    /// Whether an exact exchange stops the table. Tables of earlier releases accepted one, so they only warn.
+    pub(crate) is_strict: bool,
+}
+
+/// A clear field in the former position of a hidden one, with values that could belong to either.
+pub(crate) struct Lookalike<'a> {
+    pub(crate) clear: &'a str,
+    pub(crate) hidden: &'a str,
+    /// Whether the two have exchanged their positions, and nothing else has changed.
+    pub(crate) is_exchange: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -92,6 +104,47 @@ impl KnownForms {
         suspects
     }
 
+    pub(crate) fn lookalikes<'a>(&'a self, sample: &'a FieldSample) -> Vec<Lookalike<'a>> {
+        let changed = self
+            .order
+            .iter()
+            .zip(&sample.columns)
+            .filter(|(old, new)| old != new)
+            .count();
+        let is_pair = changed == 2 && self.order.len() == sample.columns.len();
+        let mut found = Vec::new();
+        for (index, ((hidden, forms), position)) in self
+            .hidden
+            .iter()
+            .zip(self.hidden_positions(sample))
+            .enumerate()
+        {
+            let Some(place) = self.order.iter().position(|column| column == hidden) else {
+                continue;
+            };
+            // A column that is renamed onto a dropped, earlier one moves up.
+            let first = place.saturating_sub(usize::from(position.is_none()));
+            let fields = sample.columns.iter().zip(&sample.forms).enumerate();
+            for (at, (clear, values)) in fields.take(place + 1).skip(first) {
+                let seen = self
+                    .clear
+                    .get(clear)
+                    .and_then(|known| known.placements.get(index));
+                let has_moved = seen.is_some_and(|seen| seen & placement(position, at) == 0);
+                if has_moved && values.iter().any(|(form, _)| forms.contains(form)) {
+                    let is_exchange = is_pair
+                        && position.and_then(|position| self.order.get(position)) == Some(clear);
+                    found.push(Lookalike {
+                        clear,
+                        hidden,
+                        is_exchange,
+                    });
+                }
+            }
+        }
+        found
+    }
+
     /// The hidden column of email addresses that a sample lacks, if a `new` column has such addresses.
     pub(crate) fn absent_original(&self, sample: &FieldSample, new: &str) -> Option<&str> {
         let addresses = Forms::from_iter(ValueForm::of("@"));
@@ -156,6 +209,9 @@ impl KnownForms {
                 .extend(values.iter().filter(is_usual).map(|(form, _)| *form));
             clear.placements.resize(positions.len(), 0);
             for (seen, position) in clear.placements.iter_mut().zip(&positions) {
+                if *seen & placement(*position, at) == 0 && self.order != sample.columns {
+                    self.order.clone_from(&sample.columns);
+                }
                 *seen |= placement(*position, at);
             }
         }
