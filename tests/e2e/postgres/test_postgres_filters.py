@@ -146,3 +146,12 @@ def test_a_filter_that_the_database_cannot_evaluate_warns(db, cli):
     assert "INEXACT_FILTER" not in db.warnings("shop.doc")
     filtered(db, due="due > 'soon'")
     assert "soon" in cli.run("pipeline", "validate", "-f", "shop.yaml", code=2).stderr
+
+
+def test_a_transform_warns_of_a_column_that_the_database_compares_differently(db, cli):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, country char(3), name text); ALTER TABLE t REPLICA IDENTITY FULL")
+    query = "SELECT * FROM source WHERE country = 'NO' AND name = 'a' AND id > 0"
+    db.pipeline(json.dumps([{"match": "public.t", "name": "shop.t", "transform": query}]))
+    db.sync()
+    warnings = cli.json("table", "describe", "shop.t")["warnings"]
+    assert [warning["column"] for warning in warnings if warning["code"] == "INEXACT_FILTER"] == ["country"]

@@ -1,15 +1,19 @@
 //! Warns where a table's rows may not be those that its `filter` selects in the database.
 
+use arrow::datatypes::DataType;
 use tidegate_capture::Layout;
 use tidegate_capture::mirror::{Status, Tables, split_member};
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Result, Warning, WarningCode};
 
 use super::MirrorSession;
-use crate::rows::RowFilter;
+use crate::rows::{Reader, RowFilter, WhereClause};
 
 const KEEPS_ROWS: &str = "the filter may now select other rows, and mode insert_only keeps those that it selected before; to \
     select them again, drop the table";
+
+const COMPARES_STRINGS: &str = "the transform's WHERE clause reads this column as a plain string, not by its type and \
+    collation, so it may select other rows than the database; `filter` compares as the database does";
 
 impl MirrorSession {
     fn never_deletes(&self, name: &str) -> Result<bool> {
@@ -37,8 +41,44 @@ impl MirrorSession {
                 }
                 Ok(warnings)
             }
-            None => Ok(Vec::new()),
+            None => Box::pin(self.check_transform(name, layout)).await,
         }
+    }
+
+    /// The warnings for the strings that a transform selects rows by. Only the catalog has their types.
+    async fn check_transform(&self, name: &str, layout: &Layout) -> Result<Vec<Warning>> {
+        let target = self.target(split_member(name).0);
+        let clause = target.and_then(|target| WhereClause::of(target.transform.as_deref()?));
+        let Some((target, clause)) = target.zip(clause) else {
+            return Ok(Vec::new());
+        };
+        let mut strings = Vec::from_iter(&layout.fields);
+        strings
+            .retain(|field| *field.data_type() == DataType::Utf8 && clause.compares(field.name()));
+        if strings.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut reader = Box::pin(Reader::open(&crate::spec::address(&self.spec)?)).await?;
+        let tables = reader.list().await?;
+        let listed = tables.iter().find(|table| table.source == layout.source);
+        let relation = match listed {
+            Some(listed) => Box::pin(reader.relation(&self.spec, listed, target)).await?,
+            None => None,
+        };
+        reader.close().await;
+        let types = relation
+            .map(|relation| relation.source_types())
+            .unwrap_or_default();
+        strings.retain(|field| {
+            types
+                .get(field.name())
+                .is_some_and(|column| clause.may_differ(field.name(), column.family))
+        });
+        let warnings = strings.iter().map(|field| {
+            Warning::new(WarningCode::InexactFilter, COMPARES_STRINGS)
+                .in_column(field.name().as_str())
+        });
+        Ok(warnings.collect())
     }
 
     pub(super) async fn replace_filter_warnings(

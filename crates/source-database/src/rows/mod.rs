@@ -19,7 +19,7 @@ use tidegate_change::TableSpec;
 
 pub(crate) use compared::{Columns, explain_duplicate, filter_of, masked};
 pub(crate) use corrections::{Corrector, Stored, check_deletes, row_filter};
-pub(crate) use filter::{Evaluator, RowFilter, filter_types};
+pub(crate) use filter::{Evaluator, RowFilter, WhereClause, filter_types};
 pub(crate) use generated::GeneratedPolicy;
 pub(crate) use member_events::MemberEvents;
 pub(crate) use reader::{Clock, Listed, Reader, Relation, Scan, Selection};

@@ -16,6 +16,7 @@ mod scope;
 #[cfg(test)]
 mod tests;
 mod translate;
+mod where_clause;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,6 +35,7 @@ use tidegate_stream::spec::{Target, invalid};
 use tidegate_stream::staging::failed;
 
 pub(crate) use self::evaluator::Evaluator;
+pub(crate) use self::where_clause::WhereClause;
 
 use self::literals::Syntax;
 use self::lossy::{LossyRows, Originals};
