@@ -96,7 +96,7 @@ impl Target for MirrorSession {
             once: self.options.once,
             interval: trigger.interval,
             reads_max: self.spec.copy_connections(),
-            rows_max: trigger.chunk_rows_max(),
+            rows_max: self.spec.chunk_rows_max,
             compare_interval: compare.interval,
             once_rows_max: compare.once_max_rows,
         }

@@ -56,6 +56,8 @@ pub struct StreamSpec {
     pub format: SourceFormat,
     pub reading: ReadSettings,
     pub trigger: Trigger,
+    /// Most rows in a chunk of a database copy. Unless the file sets `trigger.max_events`, only its bytes are limited.
+    pub chunk_rows_max: usize,
     pub verify: Option<VerifySpec>,
     pub notify: Option<NotifySpec>,
     pub views: Vec<ViewSpec>,
@@ -77,23 +79,10 @@ pub struct Trigger {
     #[schemars(with = "String")]
     pub interval: Duration,
     /// Most Kafka records in a batch, which also ends when its read buffer is full. A database's batch ends at the first
-    /// commit after this many changes, or after 256 MiB. A value other than the default also limits the rows in a chunk
-    /// of a copy.
+    /// commit after this many changes, or after 256 MiB. If it is set, it also limits the rows in a chunk of a copy.
     pub max_events: NonZeroUsize,
     /// Most files in a batch. A batch also ends at 1 GiB; files are never divided.
     pub max_files: NonZeroUsize,
-}
-
-impl Trigger {
-    /// Most rows in a chunk of a database copy. By default only its bytes are limited.
-    #[must_use]
-    pub fn chunk_rows_max(&self) -> usize {
-        if self.max_events == Self::default().max_events {
-            usize::MAX
-        } else {
-            self.max_events.get()
-        }
-    }
 }
 
 impl Default for Trigger {
@@ -161,6 +150,9 @@ impl StreamSpec {
             format: choice.format,
             reading: choice.reading,
             trigger: document.trigger,
+            chunk_rows_max: json
+                .pointer("/trigger/max_events")
+                .map_or(usize::MAX, |_| document.trigger.max_events.get()),
             verify: document.verify,
             notify: document.notify,
             views: document.views,
