@@ -124,10 +124,11 @@ fn common_operation(letters: &StringArray) -> Option<SourceOperation> {
     let first = letters.iter().next()??;
     let operation = capture::operation(first)?;
     let offsets = letters.offsets();
-    let text = &letters.value_data()[offsets[0] as usize..offsets[letters.len()] as usize];
+    let start = *letters.value_offsets().first()? as usize;
+    let text = letters.value_data().get(start..start + letters.len())?;
     let is_common = letters.null_count() == 0
         && offsets.lengths().all(|length| length == 1)
-        && text[1..] == text[..text.len() - 1];
+        && text.get(1..) == text.get(..text.len() - 1);
     is_common.then_some(operation)
 }
 

@@ -86,7 +86,7 @@ impl Embedded {
         let mark = state.marks.iter().rev().find(|mark| mark.id == *id);
         match mark
             .map(|mark| mark.input_digest)
-            .or(committed.as_ref().map(|batch| batch.digest))
+            .or_else(|| committed.as_ref().map(|batch| batch.digest))
         {
             Some(known) if keys.forms(content).contains(&known) => return Ok(known),
             Some(known) if keys.has_lost_key(known) && has_same_names => return Ok(known),

@@ -114,10 +114,10 @@ impl Probe {
         let mut values = Vec::from_iter(texts(column).ok()?.into_iter().flatten());
         match column.data_type() {
             DataType::Utf8 if values.iter().all(|value| !value.contains('\\')) => {
-                values.sort_unstable()
+                values.sort_unstable();
             }
             data_type if data_type.is_integer() => {
-                values.sort_by_key(|value| value.parse::<i64>().ok())
+                values.sort_by_key(|value| value.parse::<i64>().ok());
             }
             _ => return None,
         }
