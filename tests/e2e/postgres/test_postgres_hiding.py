@@ -145,6 +145,7 @@ def test_a_running_mirror_stops_before_it_stores_a_replaced_view(db, eventually)
     sync(db, code=2)
 
 
+@pytest.mark.slow
 def test_the_watermark_of_a_masked_column_is_not_stored(db, cli):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, n bigint); INSERT INTO t VALUES (1, 918273645001)")
     polled = entry(db, "t", poll={"column": "n", "overlap": "0s", "count": False})
@@ -161,6 +162,7 @@ def test_the_watermark_of_a_masked_column_is_not_stored(db, cli):
     assert "a sequence column is not hidden" in sync(db)
 
 
+@pytest.mark.slow
 def test_a_view_can_drop_a_hidden_column(db):
     create_people(db)
     write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
@@ -170,6 +172,7 @@ def test_a_view_can_drop_a_hidden_column(db):
     assert values(db, "shop.shown", "note") == ["note1", "note2"]
 
 
+@pytest.mark.slow
 def test_a_replaced_function_stops_the_view_that_calls_it(db):
     create_people(db)
     function = "CREATE OR REPLACE FUNCTION f(int) RETURNS text LANGUAGE sql AS 'SELECT {} FROM public.people LIMIT 1'"
