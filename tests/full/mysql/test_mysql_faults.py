@@ -87,7 +87,9 @@ def test_a_large_copy_is_exact_under_writes_and_kills(db, eventually) -> None:
     numbers = "WITH RECURSIVE s(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM s WHERE n < 599)"
     db.sql("CREATE TABLE t (id int PRIMARY KEY, v int)")
     db.sql(f"INSERT INTO t {numbers} SELECT 2 * (a.n * 600 + b.n), b.n FROM s a, s b")
-    assert_exact_under_writes_and_kills(db, eventually, 360_000, lambda script: db.sql(script, "--force"), "DO sleep(0.01)")
+    assert_exact_under_writes_and_kills(
+        db, eventually, 360_000, lambda script: db.sql(script, "--force"), "DO sleep(0.01)"
+    )
 
 
 def test_a_copy_resumes_after_a_kill(db, eventually):
