@@ -137,6 +137,16 @@ def test_a_full_optimize_adds_statistics_to_files_of_an_earlier_release(cli: Any
     assert cli.rows("history", "--where", "v > ''") == before
 
 
+def test_a_full_optimize_extends_a_list_of_only_keys(cli: Any) -> None:
+    table = create(cli)
+    cli.apply("t", [ROW])
+    first = table / f"_delta_log/{0:020}.json"
+    first.write_text(first.read_text().replace("id,born,seen", "id"))
+    assert listed(table) == "id"
+    cli.run("optimize", "t", "--full")
+    assert listed(table) == "id,born,seen"
+
+
 def test_a_small_table_has_a_checkpoint_after_ten_commits(cli: Any) -> None:
     table = create(cli, maintenance="manual")
     for key in range(10):

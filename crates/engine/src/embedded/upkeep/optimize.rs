@@ -7,9 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tidegate_apply::compaction::{CompactionBounds, CompactionCounts, CompactionScope};
-use tidegate_change::spec::MaintenanceMode;
+use tidegate_change::spec::{MaintenanceMode, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::{Compacted, CompactionJob};
+use tidegate_delta::TableDefinition;
+use tidegate_delta::properties::STATS_COLUMNS;
 use tokio::sync::watch;
 
 use crate::embedded::Embedded;
@@ -133,6 +135,10 @@ impl Embedded {
                         self.finish_compaction(job).await
                     }
                     Ok(None) => {
+                        drop(turn);
+                        if full && version.is_some() {
+                            version = self.declare_statistics(table).await?.or(version);
+                        }
                         self.publish(table).await;
                         return Ok(Optimized::of(table, version, &counts));
                     }
@@ -159,6 +165,22 @@ impl Embedded {
             Err(Error::new(Code::CommitConflict, message)
                 .with_hint("the finished jobs are committed; run it again to continue"))
         })
+    }
+
+    /// Lists the columns that rewritten files have statistics for, if an earlier release listed only the keys.
+    async fn declare_statistics(&self, table: &str) -> Result<Option<TableVersion>> {
+        let snapshot = self.coordinator.snapshot(table).await?;
+        let metadata =
+            TableDefinition::evolve(&resolved_spec(table, &snapshot)?, &snapshot)?.metadata;
+        let columns = metadata.configuration.get(STATS_COLUMNS);
+        if columns.map(String::as_str) == snapshot.property(STATS_COLUMNS) {
+            return Ok(None);
+        }
+        let unchanged = |stored: &ResolvedSpec| Ok(stored.spec.clone());
+        self.coordinator
+            .alter_with(table, &unchanged)
+            .await
+            .map(Some)
     }
 
     /// The first half of a job, as [`tidegate_cluster::Coordinator::begin_compaction`].
