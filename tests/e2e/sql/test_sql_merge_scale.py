@@ -48,7 +48,8 @@ def test_matches_in_different_pieces_of_the_source_are_duplicates(cli):
 
 
 def test_other_columns_are_read_only_for_matching_rows(cli):
-    cli.run("sql", "CREATE TABLE t AS SELECT md5(string(id)) AS k, id AS n FROM range(20000)")
+    # The first page has a single key, because one of many would pass the Bloom filter by chance.
+    cli.run("sql", "CREATE TABLE t AS SELECT md5(string(greatest(id, 19000))) AS k, id AS n FROM range(20000)")
     (path,) = Path(cli.location("t")).glob("*.parquet")
     last = pq.read_table(path)["n"][-1].as_py()
     chunk, content = pq.read_metadata(path).row_group(0).column(1), bytearray(path.read_bytes())
