@@ -114,6 +114,42 @@ def test_a_polled_table_stops_for_exchanged_columns_but_not_for_maintenance(db, 
 
 
 @pytest.mark.sampled(1)
+@pytest.mark.parametrize("first_rows", ["equal", "unchanged", "only_stored"])
+def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
+    create_people(db)
+    pair = {"equal": "'n/a', 'n/a'", "unchanged": "'a', 'b'", "only_stored": "NULL, NULL"}[first_rows]
+    db.sql("INSERT INTO people (id, ssn, note) VALUES " + ", ".join(f"({-key}, {pair})" for key in range(300)))
+    db.sql("CREATE TABLE later SELECT * FROM people WHERE id > 0")
+    if first_rows == "only_stored":
+        db.sql("UPDATE people SET city = 'Oslo'; DELETE FROM people WHERE id > 0")
+    write_file(db, entry(db, "people", poll={}, **HIDING))
+    sync(db)
+    db.sql("REPLACE INTO people SELECT * FROM later")
+    alter(db, "CHANGE note ssn varchar(40) AFTER city, CHANGE ssn note varchar(40) AFTER ssn")
+    db.sql("UPDATE people SET ssn = 'a', note = 'b' WHERE ssn = 'b'")
+    hiding.assert_stops_until_masked(db, "shop.people", "note")
+    sync(db)
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_a_bulk_update_under_an_unreadable_view_stops_only_a_strict_table(db, cli, is_strict):
+    create_people(db)
+    hiding.create_views(db, "email, city, ssn, note")
+    properties = {"hiddenColumns.strict": "true"} if is_strict else {}
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, properties=properties, **HIDING))
+    sync(db)
+    db.sql("UPDATE people SET city = 'Bergen'")
+    if is_strict:
+        assert "column city may hold hidden values" in sync(db, code=2)
+        cli.run("table", "alter", "shop.shown", "--allow-column", "city")
+    assert ("SHOW VIEW" in sync(db)) != is_strict
+    assert values(db, "shop.shown", "city") == ["Bergen", "Bergen"]
+    hiding.create_views(db, "email, city, ssn, concat('#', ssn) AS note")
+    assert "column note may hold hidden values" in sync(db, code=2)
+
+
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("privilege", ["PROCESS", "USAGE"])
 def test_hiding_follows_a_swap_of_polled_tables_with_equal_definitions(db, privilege):
     db.sql(f"GRANT {privilege} ON *.* TO {db.name}")

@@ -172,13 +172,33 @@ def test_a_view_can_drop_a_hidden_column(db):
     assert values(db, "shop.shown", "note") == ["note1", "note2"]
 
 
-@pytest.mark.slow
-def test_a_replaced_function_stops_the_view_that_calls_it(db):
+CALLER = "CREATE FUNCTION g(int) RETURNS text LANGUAGE "
+CALLS = {
+    "direct": ("", "f(id)"),
+    "string": (CALLER + "sql AS 'SELECT public.F($1)'", "g(id)"),
+    "parsed": (CALLER + "sql RETURN f($1)", "g(id)"),
+    "dynamic": (
+        CALLER + "plpgsql AS $$DECLARE r text; BEGIN EXECUTE 'SELECT public.' || chr(102) || '(1)' INTO r; RETURN r; END$$",
+        "g(id)",
+    ),
+    "view": (f"CREATE VIEW w AS SELECT f(1) AS x; {CALLER} sql AS 'SELECT x FROM public.w'", "g(id)"),
+    "operator": ("CREATE OPERATOR !! (RIGHTARG = int, FUNCTION = f)", "!! id"),
+}
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("call", CALLS)
+def test_a_replaced_function_stops_the_view_that_reaches_it(db, call):
     create_people(db)
     function = "CREATE OR REPLACE FUNCTION f(int) RETURNS text LANGUAGE sql AS 'SELECT {} FROM public.people LIMIT 1'"
-    db.sql(function.format("city"))
-    hiding.create_views(db, "email, ssn, f(id) AS city")
+    caller, expression = CALLS[call]
+    db.sql(f"{function.format('city')}; {caller}")
+    hiding.create_views(db, f"email, ssn, {expression} AS city")
     write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
     sync(db)
+    if call != "dynamic":
+        db.sql("CREATE FUNCTION unrelated() RETURNS int RETURN 1; ALTER TABLE people ADD extra int")
+    db.sql(function.format("city"))
+    sync(db)
     db.sql(function.format("email"))
-    assert "column city may hold hidden values" in sync(db, code=2)
+    assert "may hold hidden values" in sync(db, code=2)

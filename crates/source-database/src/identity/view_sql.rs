@@ -74,10 +74,16 @@ pub(super) fn trace(
     let Statement::Query(query) = parsed.ok()?.pop()? else {
         return None;
     };
+    let mut functions = functions.to_vec();
+    for (name, _) in &mut functions {
+        if !sql.contains(&format!("{name}(")) && !sql.contains(&format!("{name}\"(")) {
+            name.clear();
+        }
+    }
     Scope {
         tables,
         from: Vec::new(),
-        functions: functions.to_vec(),
+        functions,
     }
     .query(&query)
 }
@@ -88,6 +94,7 @@ struct Scope {
     tables: Vec<Named>,
     /// What expressions can name.
     from: Vec<Named>,
+    /// The name is empty if an operator or a cast calls it.
     functions: Vec<(String, i32)>,
 }
 
@@ -233,7 +240,7 @@ impl Scope {
                 Expr::CompoundIdentifier(parts) => self.add_column(&mut derivation, parts),
                 Expr::Value(value) => derivation.add_term(&value.to_string()),
                 Expr::Function(function) => self.add_call(&mut derivation, &function.name),
-                _ => {}
+                _ => self.add_bodies(&mut derivation, ""),
             }
             match subquery_of(expression).map(|query| self.query(query)) {
                 Some(None) => return ControlFlow::Break(()),
@@ -260,18 +267,21 @@ impl Scope {
         let Some(name) = function.0.last().and_then(|part| part.as_ident()) else {
             return;
         };
-        for (known, body) in self
-            .functions
-            .iter()
-            .filter(|(known, _)| *known == name.value)
-        {
-            derivation
-                .inputs
-                .insert((String::new(), format!("{known}({body})")));
-        }
+        self.add_bodies(derivation, &name.value);
         // MySQL quotes only the names of stored functions, and does not show their bodies to a reader.
         if name.quote_style == Some('`') {
             derivation.inputs.insert(BaseColumn::default());
+        }
+    }
+
+    /// Adds the functions with a name, and those that any expression may call without one.
+    fn add_bodies(&self, derivation: &mut Derivation, name: &str) {
+        for (known, body) in &self.functions {
+            if known.is_empty() || known == name {
+                derivation
+                    .inputs
+                    .insert((String::new(), format!("{known}({body})")));
+            }
         }
     }
 

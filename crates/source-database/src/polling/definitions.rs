@@ -19,10 +19,13 @@ const POSTGRES_ENTRIES: &str = "WITH RECURSIVE reads(reader, oid) AS (\
     SELECT nspname, relname, c.oid, reader, (SELECT xmin FROM pg_rewrite WHERE ev_class = c.oid AND ev_type = '1'), \
     (SELECT coalesce(json_agg(json_build_array(attname, attnum) ORDER BY attnum), '[]') FROM pg_attribute \
     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped), \
-    (SELECT coalesce(json_agg(json_build_array(proname, hashtext(concat(prosrc, to_json(p) ->> 'prosqlbody'))) ORDER BY p.oid), '[]') \
-    FROM pg_rewrite r JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND objid = r.oid AND refclassid = 'pg_proc'::regclass \
-    JOIN pg_proc p ON p.oid = refobjid JOIN pg_language l ON l.oid = prolang WHERE ev_class = c.oid AND lanname <> 'c') \
+    (SELECT coalesce(json_agg(json_build_array(coalesce(proname, ''), refclassid::int8, refobjid::int8) ORDER BY refobjid), '[]') \
+    FROM pg_rewrite r JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND objid = r.oid \
+    AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass) \
+    LEFT JOIN pg_proc p ON p.tableoid = refclassid AND p.oid = refobjid WHERE ev_class = c.oid) \
     FROM reads JOIN pg_class c ON c.oid = reads.oid JOIN pg_namespace n ON n.oid = relnamespace";
+
+const FUNCTION_DIGEST: &str = include_str!("function_digest.sql");
 
 /// A cell of a catalog query; empty for NULL.
 fn text(row: &[Option<String>], position: usize) -> &str {
@@ -80,13 +83,31 @@ pub(super) async fn read_entries(
         text(row, 1).clone_into(&mut entry.name);
         entry.table.id = Some(TableId(database, parsed(row, 2)?));
         entry.table.columns = parsed(row, 5)?;
-        entry.functions = parsed(row, 6)?;
+        entry.functions = function_digests(reader, parsed(row, 6)?).await?;
         if !text(row, 4).is_empty() {
             entry.created = parsed(row, 4)?;
             entry.definition = Some(String::new());
         }
     }
     Ok(entries)
+}
+
+/// Each call has a name, which is empty for an operator, the OID of its catalog, and its own OID.
+async fn function_digests(
+    reader: &mut Reader,
+    calls: Vec<(String, u32, u32)>,
+) -> Result<Vec<(String, i32)>> {
+    let mut digests = Vec::new();
+    for (name, class, oid) in calls {
+        let sql = FUNCTION_DIGEST
+            .replace("{class}", &class.to_string())
+            .replace("{oid}", &oid.to_string());
+        let row = reader.last_row(&sql).await?;
+        if !text(&row, 0).is_empty() {
+            digests.push((name, parsed(&row, 0)?));
+        }
+    }
+    Ok(digests)
 }
 
 async fn mysql_entries(

@@ -3,13 +3,14 @@
 //! - `catalog` describes them, `clock` stands in for the log, and `copy` reads all their rows.
 //! - `poll` reads the changed rows and counts all, and `watermark` decides where that starts.
 //! - `tracked` is the progress of a table, and `pool` has the connections of all reads.
-//! - `views`, `revisions` and `emptied` find hidden columns under other names, with `definitions` and `probe`.
+//! - `views`, `revisions` and `emptied` find hidden columns under other names, with `definitions`, `probe` and `evidence`.
 
 mod catalog;
 mod clock;
 mod copy;
 mod definitions;
 mod emptied;
+mod evidence;
 mod poll;
 mod pool;
 mod probe;

@@ -1,4 +1,4 @@
-//! Compares a few rows of a polled source with a table, column by column. It stores nothing about them.
+//! Compares rows of a polled source with a table, column by column. It stores nothing about them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -7,18 +7,17 @@ use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::DataType;
 use arrow::util::display::array_value_to_string;
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, ValueRange};
+use tidegate_change::spec::{Hiding, Mask};
 use tidegate_change::{Error, Result};
 use tidegate_stream::staging::failed;
 
 use super::{Polling, Source};
-use crate::rows::{Stored, events, renamed};
-
-const PROBE_ROWS: usize = 200;
+use crate::rows::{Scan, Stored, events, renamed};
 
 /// The values of a column as text.
-type Texts = Vec<Option<String>>;
+pub(super) type Texts = Vec<Option<String>>;
 
-/// The first rows of a source, as its table receives them.
+/// Consecutive rows of a source, as its table receives them.
 pub(super) struct Probe {
     layout: Layout,
     rows: RecordBatch,
@@ -33,10 +32,22 @@ pub(super) enum Counterpart {
     Equal,
 }
 
-/// By clear field: the row and the counterpart of each value that is not NULL.
-pub(super) type Counterparts = BTreeMap<String, Vec<(usize, Counterpart)>>;
+/// What a table has for the rows of a probe.
+pub(super) struct Compared {
+    /// By clear field: the row and the counterpart of each value that is not NULL.
+    pub(super) counterparts: BTreeMap<String, Vec<(usize, Counterpart)>>,
+    /// By clear or hashed field: the stored value for each row. All are NULL if there is no key.
+    pub(super) stored: BTreeMap<String, Texts>,
+}
 
-fn texts(values: &ArrayRef) -> Result<Texts> {
+/// A read of a source, one probe at a time.
+pub(super) struct ProbeScan {
+    scan: Scan,
+    is_ordered: bool,
+    pub(super) has_ended: bool,
+}
+
+pub(super) fn texts(values: &ArrayRef) -> Result<Texts> {
     // Printing a time zone by its name would need the zone database.
     let values = match values.data_type() {
         DataType::Timestamp(..) => &cast(values, &DataType::Int64).map_err(failed)?,
@@ -55,8 +66,11 @@ fn key_at(keys: &[Texts], row: usize) -> Texts {
 }
 
 impl Polling {
-    /// Reads the first rows that meet a condition.
-    pub(super) async fn probe(&mut self, source: &Source, filter: Option<String>) -> Result<Probe> {
+    pub(super) async fn start_probes(
+        &mut self,
+        source: &Source,
+        rows_max: usize,
+    ) -> Result<ProbeScan> {
         let layout = &source.relation.layout;
         let has_integer_key = layout
             .key_positions
@@ -65,18 +79,34 @@ impl Polling {
         let is_ordered = source.relation.has_ranges || (layout.has_key && has_integer_key);
         let plan = CopyPlan {
             is_exact: !is_ordered,
-            rows_max: PROBE_ROWS,
+            rows_max,
             directory: self.directory.clone(),
-            filter,
             ..CopyPlan::default()
         };
         // The loop must not wait for a permit that one of its own reads holds.
         let reader = self.pool.connection().await?;
-        let mut scan = reader.scan(&source.relation, plan).await?;
-        let mut chunk = scan.next_chunk().await?;
-        if is_ordered || chunk.is_last {
-            self.pool.give_back(scan.finish());
+        let scan = reader.scan(&source.relation, plan).await?;
+        Ok(ProbeScan {
+            scan,
+            is_ordered,
+            has_ended: false,
+        })
+    }
+
+    /// A connection in the middle of a result cannot be reused.
+    pub(super) fn finish_probes(&self, probes: ProbeScan) {
+        if probes.is_ordered || probes.has_ended {
+            self.pool.give_back(probes.scan.finish());
         }
+    }
+
+    pub(super) async fn next_probe(
+        &mut self,
+        source: &Source,
+        probes: &mut ProbeScan,
+    ) -> Result<Probe> {
+        let mut chunk = probes.scan.next_chunk().await?;
+        probes.has_ended = chunk.is_last;
         if let Some(transform) = &source.transform {
             for file in std::mem::take(&mut chunk.files) {
                 chunk.files.extend(
@@ -135,7 +165,7 @@ impl Probe {
     }
 
     /// Looks up each value in the table's rows with the same key, or in all of them if there is no key.
-    pub(super) async fn compare(&self, stored: &Stored) -> Result<Counterparts> {
+    pub(super) async fn compare(&self, stored: &Stored) -> Result<Compared> {
         let resolved = &stored.resolved;
         let hidden = resolved.hidden();
         let stored_name = |field: &String| renamed(&resolved.spec, field).to_owned();
@@ -162,7 +192,13 @@ impl Probe {
             .iter()
             .map(|field| texts(self.column(field)?))
             .collect::<Result<Vec<_>>>()?;
-        let mut matcher = Matcher::new(columns, key_count);
+        let is_hashed = |field: &&String| {
+            hidden.get(field) == Some(Hiding::Masked(Mask::Hash))
+                && resolved.column(&stored_name(field)).is_some()
+        };
+        let names = self.layout.fields.iter().map(|field| field.name());
+        fields.extend(names.filter(is_hashed).cloned());
+        let mut matcher = Matcher::new(columns, key_count, fields.len());
         if !matcher.rows_by_key.is_empty() {
             let ranges = fields[..key_count].first().and_then(|key| self.range(key));
             let mut rows =
@@ -180,7 +216,11 @@ impl Probe {
                 }
             }
         }
-        Ok(fields.into_iter().zip(matcher.counterparts()).collect())
+        let stored_values = std::mem::take(&mut matcher.stored);
+        Ok(Compared {
+            stored: fields.iter().cloned().zip(stored_values).collect(),
+            counterparts: fields.into_iter().zip(matcher.counterparts()).collect(),
+        })
     }
 }
 
@@ -190,10 +230,12 @@ struct Matcher {
     key_count: usize,
     rows_by_key: HashMap<Texts, Vec<usize>>,
     best: Vec<Vec<Counterpart>>,
+    /// The stored columns, in the order of the source's rows. Those after `columns` are not compared.
+    stored: Vec<Texts>,
 }
 
 impl Matcher {
-    fn new(columns: Vec<Texts>, key_count: usize) -> Self {
+    fn new(columns: Vec<Texts>, key_count: usize, stored_count: usize) -> Self {
         let rows = columns.first().map_or(0, Vec::len);
         let mut rows_by_key = HashMap::<_, Vec<_>>::new();
         for row in 0..rows {
@@ -208,6 +250,7 @@ impl Matcher {
             key_count,
             rows_by_key,
             best,
+            stored: vec![vec![None; rows]; stored_count],
         }
     }
 
@@ -222,6 +265,17 @@ impl Matcher {
             }
         }
         for (key, stored_rows) in groups {
+            for row in self
+                .rows_by_key
+                .get(key)
+                .filter(|_| !key.is_empty())
+                .into_iter()
+                .flatten()
+            {
+                for (aligned, values) in self.stored.iter_mut().zip(stored) {
+                    aligned[*row].clone_from(&values[stored_rows[0]]);
+                }
+            }
             for ((values, stored), best) in self.columns.iter().zip(stored).zip(&mut self.best) {
                 let known: HashSet<_> = stored_rows
                     .iter()
@@ -229,6 +283,7 @@ impl Matcher {
                     .collect();
                 for row in self.rows_by_key.get(key).into_iter().flatten() {
                     let counterpart = match &values[*row] {
+                        _ if best[*row] == Counterpart::Equal => continue,
                         Some(_) if known.is_empty() => Counterpart::Null,
                         Some(value) if !known.contains(value) => Counterpart::Different,
                         _ => Counterpart::Equal,

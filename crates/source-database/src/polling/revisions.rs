@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use arrow::array::Array;
-use arrow::datatypes::DataType;
-use tidegate_change::Result;
+use tidegate_apply::{Guard, Masks};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_mysql as mysql;
 use tidegate_stream::spec::Target;
 
 use super::emptied::{Relations, hidden_fields};
-use super::probe::{Counterpart, Probe};
+use super::evidence::{Evidence, add_evidence};
+use super::probe::{Counterpart, Probe, texts};
 use super::{Polling, Source};
 use crate::identity::{Entries, dependencies};
 use crate::mirrors::MirrorSession;
@@ -21,8 +21,14 @@ use crate::progress::HasDatabase;
 use crate::progress::identities::{Descent, Identities, Revision, ViewLineage};
 use crate::rows::{Reader, Relation, Stored, renamed};
 
-/// Most estimated rows of a table that is searched for the values of a column that is NULL in its first rows.
-const SEARCHED_ROWS_MAX: u64 = 10_000_000;
+/// The rows of a check that every poll repeats.
+const SAMPLE_ROWS: usize = 200;
+/// The rows that a comparison of a whole source holds at a time.
+const PROBE_ROWS: usize = 20_000;
+/// DDL affects every row, so later probes are compared only for the columns about which these showed nothing.
+const FULL_PROBES_MAX: usize = 50;
+/// The same for a source without key ranges, where each probe may read the whole table.
+const UNORDERED_PROBES_MAX: usize = 5;
 const SECOND_US: i64 = 1_000_000;
 
 /// The source of one target.
@@ -35,6 +41,8 @@ struct Watched<'a> {
     is_view: bool,
     /// Whether it is a view whose definition or tables the catalog does not show.
     is_opaque: bool,
+    /// Whether the catalog shows none of its tables, so that DDL cannot be told from an update.
+    is_unreadable: bool,
 }
 
 impl Watched<'_> {
@@ -73,35 +81,6 @@ fn is_mostly_equal(values: &[(usize, Counterpart)]) -> bool {
     equal.count() * 2 >= values.len()
 }
 
-/// How many values of a field differ from the stored ones, if most do and a hidden column could have supplied them.
-fn replaced_values(
-    probe: &Probe,
-    watched: &Watched<'_>,
-    field: &str,
-    values: &[(usize, Counterpart)],
-) -> Result<usize> {
-    let data_type = probe.column(field)?.data_type();
-    let hidden = watched
-        .hidden
-        .iter()
-        .filter_map(|name| probe.column(name).ok());
-    let alike = Vec::from_iter(hidden.filter(|column| column.data_type() == data_type));
-    if alike.is_empty() && *data_type != DataType::Utf8 {
-        return Ok(0);
-    }
-    let is_replaced = |(row, counterpart): &&(usize, Counterpart)| match counterpart {
-        // Unlike a backfill, an exchange leaves the NULL in the hidden column.
-        Counterpart::Null => alike.iter().any(|column| column.is_null(*row)),
-        other => *other == Counterpart::Different,
-    };
-    let replaced = values.iter().filter(is_replaced).count();
-    let compared = values
-        .iter()
-        .filter(|value| value.1 != Counterpart::NoRow)
-        .count();
-    Ok(if replaced * 2 > compared { replaced } else { 0 })
-}
-
 /// What the check of one target found.
 #[derive(Default)]
 struct Exchanges {
@@ -109,6 +88,41 @@ struct Exchanges {
     tables: Vec<String>,
     /// The fields that may have the values of a hidden one.
     fields: BTreeSet<String>,
+    warnings: Vec<Warning>,
+}
+
+impl Exchanges {
+    fn judge(&mut self, watched: &Watched<'_>, stored: &Stored, field: String, evidence: Evidence) {
+        let spec = &stored.resolved.spec;
+        let column = renamed(spec, &field);
+        let is_replaced = evidence.replaced > evidence.confirming;
+        if watched.is_revised() {
+            let is_unproven = evidence.confirming == 0 && evidence.unmatched > 0;
+            if is_replaced || evidence.moved > 0 || (is_unproven && !spec.allows(column)) {
+                self.fields.insert(field);
+            }
+            return;
+        }
+        // Without a sign in the catalog, one row is an ordinary update, and an earlier answer still holds.
+        if spec.allows(column) {
+            return;
+        }
+        let is_bulk_change = is_replaced && evidence.replaced > 1;
+        let accepts_bulk_change =
+            watched.is_unreadable && watched.relation.layout.has_key && !Guard::is_strict(spec);
+        if evidence.moved > 1 || (is_bulk_change && !accepts_bulk_change) {
+            self.fields.insert(field);
+        } else if is_bulk_change {
+            let message = format!(
+                "most of its values changed, and are stored in clear text; the account cannot see whether {} now derives \
+                 them from a hidden column; grant it SHOW VIEW and access to the view's tables, or {}",
+                watched.name(),
+                Guard::STRICT_HINT
+            );
+            self.warnings
+                .push(Warning::new(WarningCode::NewClearColumn, message).in_column(column));
+        }
+    }
 }
 
 fn has_table(session: &MirrorSession, target: &Target) -> bool {
@@ -139,7 +153,13 @@ impl Polling {
         );
         let mut errors = Vec::new();
         for watched in &all {
-            match Box::pin(self.check(session, watched, &hiding)).await {
+            let mut checked = Box::pin(self.check(session, watched, &hiding)).await;
+            if let Ok(found) = &mut checked {
+                for warning in std::mem::take(&mut found.warnings) {
+                    session.warn(Some(&watched.target.name), warning).await?;
+                }
+            }
+            match checked {
                 Ok(found) if found.tables.is_empty() && found.fields.is_empty() => {}
                 Ok(found) => {
                     let identity = session
@@ -219,6 +239,7 @@ impl Polling {
                     },
                     is_view: table.is_view,
                     is_opaque: table.is_view && !lineage.is_some_and(ViewLineage::is_complete),
+                    is_unreadable: lineage.is_none_or(|lineage| lineage.tables.is_empty()),
                 });
             }
         }
@@ -297,61 +318,86 @@ impl Polling {
         ))
         .await?;
         let stored = Stored::open(&self.host, &watched.target.name).await?;
-        let probe = Box::pin(self.probe(&source, None)).await?;
-        if !unidentified.is_empty() && !is_stored_in(&probe, &stored).await? {
-            for other in unidentified {
-                if is_stored_in(&probe, &Stored::open(&self.host, &other.target.name).await?)
-                    .await?
-                {
-                    found.tables.push(other.name().to_owned());
+        if !unidentified.is_empty() {
+            let mut probes = Box::pin(self.start_probes(&source, SAMPLE_ROWS)).await?;
+            let probe = Box::pin(self.next_probe(&source, &mut probes)).await?;
+            self.finish_probes(probes);
+            if !is_stored_in(&probe, &stored).await? {
+                for other in unidentified {
+                    if is_stored_in(&probe, &Stored::open(&self.host, &other.target.name).await?)
+                        .await?
+                    {
+                        found.tables.push(other.name().to_owned());
+                    }
                 }
             }
         }
         if checks_columns {
-            found.fields = Box::pin(self.replaced_fields(watched, &source, &stored, probe)).await?;
+            for (field, evidence) in Box::pin(self.read_evidence(watched, &source, &stored)).await?
+            {
+                found.judge(watched, &stored, field, evidence);
+            }
         }
         Ok(found)
     }
 
-    async fn replaced_fields(
+    async fn read_evidence(
         &mut self,
         watched: &Watched<'_>,
         source: &Source,
         stored: &Stored,
-        mut probe: Probe,
-    ) -> Result<BTreeSet<String>> {
-        let spec = &stored.resolved.spec;
-        let may_search = watched.is_revised()
-            && source.transform.is_none()
-            && watched.relation.rows <= SEARCHED_ROWS_MAX;
-        let mut replaced = BTreeSet::new();
-        let mut judged = BTreeSet::new();
+    ) -> Result<BTreeMap<String, Evidence>> {
+        // An incremental poll must not read the whole source each time.
+        let is_sample = !watched.is_revised()
+            && source.column.is_some()
+            && !Guard::is_strict(&stored.resolved.spec);
+        let rows = if is_sample { SAMPLE_ROWS } else { PROBE_ROWS };
+        let mut full_probes = if watched.relation.has_ranges {
+            FULL_PROBES_MAX
+        } else {
+            UNORDERED_PROBES_MAX
+        };
+        let masks = Masks::of(&stored.resolved)?;
+        let mut totals = BTreeMap::<String, Evidence>::new();
+        let mut undecided = Vec::<String>::new();
+        let mut probes = Box::pin(self.start_probes(source, rows)).await?;
         loop {
-            let judged_before = judged.len();
-            let mut conditions = Vec::new();
-            for (field, values) in probe.compare(stored).await? {
-                if judged.contains(&field) {
-                    continue;
-                }
-                if values.is_empty() {
-                    conditions.push(format!("{} IS NOT NULL", watched.relation.quoted(&field).1));
-                    continue;
-                }
-                let count = replaced_values(&probe, watched, &field, &values)?;
-                // Without a sign in the catalog, one row is an ordinary update, and an earlier answer still holds.
-                if (count > 0 && watched.is_revised())
-                    || (count > 1 && !spec.allows(renamed(spec, &field)))
-                {
-                    replaced.insert(field.clone());
-                }
-                judged.insert(field);
+            let probe = Box::pin(self.next_probe(source, &mut probes)).await?;
+            if full_probes > 0 || has_values(&probe, &undecided)? {
+                let compared = probe.compare(stored).await?;
+                add_evidence(
+                    &mut totals,
+                    &probe,
+                    &compared,
+                    &watched.hidden,
+                    masks.as_ref(),
+                )?;
             }
-            if !may_search || conditions.is_empty() || judged.len() == judged_before {
-                return Ok(replaced);
+            full_probes = full_probes.saturating_sub(1);
+            undecided = totals
+                .iter()
+                .filter(|(_, total)| total.confirming + total.replaced == 0)
+                .map(|(field, _)| field.clone())
+                .collect();
+            if is_sample || probes.has_ended || (full_probes == 0 && undecided.is_empty()) {
+                self.finish_probes(probes);
+                return Ok(totals);
             }
-            probe = Box::pin(self.probe(source, Some(conditions.join(" OR ")))).await?;
         }
     }
+}
+
+fn has_values(probe: &Probe, fields: &[String]) -> Result<bool> {
+    for field in fields {
+        if texts(probe.column(field)?)?
+            .iter()
+            .flatten()
+            .any(|value| !value.is_empty())
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether a table has most values of every clear column of some rows.
@@ -359,6 +405,7 @@ async fn is_stored_in(probe: &Probe, stored: &Stored) -> Result<bool> {
     Ok(probe
         .compare(stored)
         .await?
+        .counterparts
         .values()
         .all(|values| is_mostly_equal(values)))
 }

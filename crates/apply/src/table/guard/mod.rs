@@ -35,6 +35,18 @@ fn answers_property(column: &str) -> String {
 }
 
 impl Guard {
+    /// Ends a warning about input that a strict table rejects.
+    pub const STRICT_HINT: &'static str =
+        "set the table property hiddenColumns.strict to \"true\" to stop on such input";
+
+    /// Whether the table stops, instead of warning, on input that is equally likely to be harmless.
+    #[must_use]
+    pub fn is_strict(spec: &TableSpec) -> bool {
+        spec.properties
+            .get("hiddenColumns.strict")
+            .is_some_and(|value| value == "true")
+    }
+
     /// None if neither the table nor its stream has hidden columns.
     #[must_use]
     pub fn of(resolved: &ResolvedSpec) -> Option<Self> {

@@ -1,0 +1,130 @@
+//! Counts the rows that speak for and against the identity of a stored column. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::datatypes::DataType;
+use tidegate_apply::Masks;
+use tidegate_change::Result;
+use tidegate_stream::staging::failed;
+
+use super::probe::{Compared, Counterpart, Probe, Texts, texts};
+
+/// Unrelated columns share shorter texts by chance.
+const MOVED_BYTES_MIN: usize = 6;
+
+/// Numbers of a clear field's values.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Evidence {
+    /// Those that an exchange with a hidden column cannot have produced.
+    pub(super) confirming: usize,
+    /// Those that differ from the stored ones, as after an exchange or an update.
+    pub(super) replaced: usize,
+    /// Those that came from a hidden column of their row, or whose predecessor is now in one.
+    pub(super) moved: usize,
+    /// Those in rows that the table lacks.
+    pub(super) unmatched: usize,
+}
+
+struct HiddenField<'a> {
+    name: &'a str,
+    data_type: &'a DataType,
+    values: Texts,
+    stored_hashes: Option<&'a Texts>,
+}
+
+impl HiddenField<'_> {
+    /// Whether the table has the hash of a clear column's value in this field.
+    fn had(&self, column: &ArrayRef, row: usize, masks: Option<&Masks>) -> Result<bool> {
+        let stored = self.stored_hashes.and_then(|hashes| hashes[row].as_ref());
+        let Some((stored, masks)) = stored.zip(masks) else {
+            return Ok(false);
+        };
+        let value =
+            RecordBatch::try_from_iter([(self.name, column.slice(row, 1))]).map_err(failed)?;
+        let hashes = texts(masks.apply(&value)?.column(0))?;
+        Ok(hashes[0].as_ref() == Some(stored))
+    }
+
+    /// Whether its value is within a clear column's `value`, or is what that column had `before`.
+    fn shares(&self, row: usize, value: &str, before: Option<&str>) -> bool {
+        self.values[row].as_deref().is_some_and(|hidden| {
+            hidden.len() >= MOVED_BYTES_MIN
+                && (before == Some(hidden) || value.to_lowercase().contains(&hidden.to_lowercase()))
+        })
+    }
+}
+
+/// Adds a probe to the totals of each clear field whose type can hold the values of a hidden one.
+pub(super) fn add_evidence(
+    totals: &mut BTreeMap<String, Evidence>,
+    probe: &Probe,
+    compared: &Compared,
+    hidden_names: &BTreeSet<String>,
+    masks: Option<&Masks>,
+) -> Result<()> {
+    let mut hidden = Vec::new();
+    for name in hidden_names {
+        // A transform may leave it out.
+        if let Ok(column) = probe.column(name) {
+            hidden.push(HiddenField {
+                name,
+                data_type: column.data_type(),
+                values: texts(column)?,
+                stored_hashes: compared.stored.get(name),
+            });
+        }
+    }
+    for (field, counterparts) in &compared.counterparts {
+        let column = probe.column(field)?;
+        let is_text = *column.data_type() == DataType::Utf8;
+        let alike = Vec::from_iter(
+            hidden
+                .iter()
+                .filter(|other| other.data_type == column.data_type()),
+        );
+        if alike.is_empty() && !is_text {
+            continue;
+        }
+        let values = texts(column)?;
+        let total = totals.entry(field.clone()).or_default();
+        for &(row, counterpart) in counterparts {
+            let Some(value) = values[row].as_deref().filter(|value| !value.is_empty()) else {
+                continue;
+            };
+            let before = compared
+                .stored
+                .get(field)
+                .and_then(|stored| stored[row].as_deref());
+            let is_in_hidden = |text: Option<&str>| {
+                alike
+                    .iter()
+                    .any(|other| other.values[row].as_deref() == text)
+            };
+            match counterpart {
+                Counterpart::NoRow => total.unmatched += 1,
+                // An exchange of equal values changes nothing.
+                Counterpart::Equal => total.confirming += usize::from(!is_in_hidden(Some(value))),
+                // Unlike a backfill, an exchange leaves the NULL or the empty text in the hidden column.
+                _ if before.map_or(counterpart == Counterpart::Null, str::is_empty)
+                    && !is_in_hidden(before)
+                    && !is_in_hidden(None) =>
+                {
+                    total.confirming += 1
+                }
+                Counterpart::Null | Counterpart::Different => total.replaced += 1,
+            }
+            if is_text && matches!(counterpart, Counterpart::Null | Counterpart::Different) {
+                for other in &hidden {
+                    if other.shares(row, value, before)
+                        || (value.len() >= MOVED_BYTES_MIN && other.had(column, row, masks)?)
+                    {
+                        total.moved += 1;
+                        break;
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
