@@ -245,7 +245,7 @@ impl<'p> FieldOrder<'p> {
             defaults: BTreeMap::new(),
             ddl: Announcements::default(),
             column_orders: Vec::new(),
-            sampler: plan.samples_forms.then(Sampler::default),
+            sampler: plan.samples_forms.then(|| Sampler::new(plan)),
             has_events: false,
             position: None,
             position_at: None,

@@ -10,6 +10,7 @@ from hidden_rig import HIDDEN, MARKER, SECRET, debezium, hashed, leaks, person, 
 FLAT = {"name": "t", "keys": ["id"], "sequence_by": "seq"} | HIDDEN
 DEBEZIUM = {"name": "t", "keys": ["id"], "source": {"format": "debezium"}} | HIDDEN
 QUARANTINE = {"expectations": [{"name": "low", "expect": "id < 9", "on_violation": "quarantine"}]}
+STRICT = {"properties": {"hiddenColumns.strict": "true"}}
 TIME = "2026-01-01T00:00:00Z"
 MYSQL = {"database": "d", "table": "t", "type": "insert"}
 DMS = {"record-type": "data", "operation": "insert", "timestamp": TIME, "transaction-id": 1, "user": MARKER}
@@ -286,9 +287,31 @@ def test_json_cannot_move_a_hidden_field_into_an_object_or_rename_an_optional_ad
     stops(cli, [renamed(person(3), email="address")], "address")
 
 
-def test_similar_columns_cannot_change_positions_silently(cli) -> None:
+@pytest.mark.parametrize("is_strict", [False, True])
+@pytest.mark.parametrize("change", ["reordered", "absent"])
+def test_an_ambiguous_change_warns_and_stops_only_a_strict_table(cli, change: str, is_strict: bool) -> None:
+    cli.create(FLAT | {"schema": [{"name": "note", "type": "string"}]} | (STRICT if is_strict else {}))
+    if change == "reordered":
+        first = as_input("csv", person(1, note="ab-1"))
+        second = f"id,seq,email,note,n,ssn\n2,1,a@b,ab-2,1,{MARKER}-2\n"
+    else:
+        first = [person(1, note=None)]
+        second = [{"id": 2, "seq": 1, "email": "a@b", "n": 1, "note": "ab-2"}]
+    cli.run("apply", "t", cli.write("first", first))
+    if is_strict:
+        stops(cli, second, "note")
+        cli.run("table", "alter", "t", "--allow-column", "note")
+    cli.run("apply", "t", cli.write("second", second))
+    assert cli.rows("t")[1]["note"] == "ab-2"
+    assert ("NEW_CLEAR_COLUMN" in codes(cli)) != is_strict
+
+
+@pytest.mark.parametrize("rows_before", [40, 500])
+def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before: int) -> None:
     cli.create(FLAT)
-    cli.run("apply", "t", cli.write("first", as_input("csv", person(1, note="ab-1"))))
-    stops(cli, as_input("csv", renamed(person(2, note="ab-2"), ssn="note", note="ssn")), "note")
-    cli.run("apply", "t", cli.write("second", "id,seq,email,note,n\n2,1,a@b,ab-2,1\n"))
-    assert "NEW_CLEAR_COLUMN" in codes(cli)
+    rows = [person(key) for key in range(rows_before)]
+    rows.append(renamed(person(rows_before), email="note", note="email"))
+    stops(cli, [dict(sorted(row.items())) for row in rows], "note")
+    # One record with confused fields is not a migration.
+    rows[-1] = person(rows_before, email="none", note="help@example.com")
+    cli.apply("t", rows + [person(-key) for key in (1, 2)])

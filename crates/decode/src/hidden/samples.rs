@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::DecodePlan;
 use crate::scan::Raw;
 
-/// Most rows that a chunk samples for one order of fields.
+/// Most rows in one sample.
 const ROWS_MAX: usize = 64;
 /// Most orders of fields that are sampled.
 const SAMPLES_MAX: usize = 64;
@@ -104,9 +104,43 @@ struct Tally {
     forms: Vec<BTreeMap<ValueForm, u32>>,
 }
 
-/// Samples the rows of one chunk.
+impl Tally {
+    fn new(order: &[usize]) -> Self {
+        Self {
+            order: order.to_vec(),
+            rows: 0,
+            forms: vec![BTreeMap::new(); order.len()],
+        }
+    }
+
+    /// Whether a hidden column has a new form in a row, while a clear one has an unusual form that the hidden one had.
+    fn is_contradicted(
+        &self,
+        is_hidden: &[bool],
+        form_of: &impl Fn(usize) -> Option<ValueForm>,
+    ) -> bool {
+        let columns = |hidden: bool| {
+            let all = self.order.iter().zip(&self.forms);
+            all.filter(move |(column, _)| is_hidden.get(**column) == Some(&hidden))
+                .filter_map(move |(column, counts)| Some((form_of(*column)?, counts)))
+        };
+        columns(true).any(|(hidden_form, hidden_counts)| {
+            !hidden_counts.contains_key(&hidden_form)
+                && columns(false).any(|(form, counts)| {
+                    let is_unusual = counts
+                        .get(&form)
+                        .is_none_or(|count| *count as usize * 2 < self.rows);
+                    is_unusual && hidden_counts.contains_key(&form)
+                })
+        })
+    }
+}
+
+/// Samples the rows of one chunk. A row that may be the first after an exchange of columns starts a new sample.
 #[derive(Debug, Default)]
 pub(crate) struct Sampler {
+    /// By column.
+    is_hidden: Vec<bool>,
     tallies: Vec<Tally>,
     by_order: HashMap<Vec<usize>, usize>,
     /// The columns of the current row, in the order of its fields.
@@ -116,6 +150,17 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
+    pub(crate) fn new(plan: &DecodePlan) -> Self {
+        Self {
+            is_hidden: plan
+                .columns
+                .iter()
+                .map(|column| column.hiding.is_some())
+                .collect(),
+            ..Self::default()
+        }
+    }
+
     /// Sets the order of the next rows from the position of each column's field.
     pub(crate) fn set_positions(&mut self, positions: impl Iterator<Item = Option<usize>>) {
         let present = positions
@@ -126,19 +171,23 @@ impl Sampler {
         self.order.clear();
         self.order
             .extend(present.into_iter().map(|(_, column)| column));
-        if self.tallies.len() < SAMPLES_MAX && !self.by_order.contains_key(&self.order) {
+        if self.by_order.len() < SAMPLES_MAX && !self.by_order.contains_key(&self.order) {
             self.by_order.insert(self.order.clone(), self.tallies.len());
-            self.tallies.push(Tally {
-                order: self.order.clone(),
-                rows: 0,
-                forms: vec![BTreeMap::new(); self.order.len()],
-            });
+            self.tallies.push(Tally::new(&self.order));
         }
         self.current = self.by_order.get(&self.order).copied();
     }
 
     /// Counts the form of each column of a row, if the sample has room.
     pub(crate) fn add_row(&mut self, form_of: impl Fn(usize) -> Option<ValueForm>) {
+        let latest = self.current.and_then(|index| self.tallies.get(index));
+        if self.tallies.len() < 2 * SAMPLES_MAX
+            && latest.is_some_and(|tally| tally.is_contradicted(&self.is_hidden, &form_of))
+        {
+            self.current = Some(self.tallies.len());
+            self.by_order.insert(self.order.clone(), self.tallies.len());
+            self.tallies.push(Tally::new(&self.order));
+        }
         let tally = self.current.and_then(|index| self.tallies.get_mut(index));
         let Some(tally) = tally.filter(|tally| tally.rows < ROWS_MAX) else {
             return;
@@ -173,7 +222,7 @@ impl Sampler {
             }
         }
         self.set_positions(positions.iter().copied());
-        for row in 0..batch.num_rows().min(ROWS_MAX) {
+        for row in 0..batch.num_rows() {
             self.add_row(|column| {
                 let values = batch.columns().get((*positions.get(column)?)?);
                 ValueForm::of(

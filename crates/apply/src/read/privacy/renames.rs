@@ -1,6 +1,8 @@
 //! Detects that change events may have renamed a hidden column. Events do not identify their columns, so the evidence
 //! is that a hidden field vanishes as another appears, or that another field takes its position or its forms. Pure.
 
+use std::collections::BTreeSet;
+
 use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_decode::Findings;
@@ -85,7 +87,6 @@ pub(super) fn check(
         stored.column_order.clone_from(order);
     }
     let added: &[&str] = if spec.first { &[] } else { new.as_slice() };
-    stored.forms.is_strict |= spec.first;
     check_forms(resolved, findings, added, &mut stored.forms)
 }
 
@@ -101,7 +102,14 @@ fn check_forms(
     let table = &resolved.spec;
     let hidden = resolved.hidden();
     for sample in &findings.samples {
-        let mut suspects = known.suspects(sample);
+        // Any flat JSON field may be absent, and the first values of a column contradict nothing.
+        let (mut suspects, mut ambiguous): (Vec<_>, Vec<_>) =
+            known.suspects(sample).into_iter().partition(|(name, old)| {
+                findings.has_fixed_fields
+                    || known.has_values(name)
+                    || sample.columns.iter().any(|column| column == old)
+            });
+        ambiguous.extend(known.lookalikes(sample));
         suspects.extend(
             added
                 .iter()
@@ -114,24 +122,18 @@ fn check_forms(
                 && table.keys.iter().all(|key| key != name)
                 && !known.is_newly_allowed(name, Guard::answers(table, name))
         };
-        for field in known.lookalikes(sample) {
-            // The members of a JSON object, and the sources of a merged table, have no fixed order.
-            if field.is_exchange
-                && known.is_strict
-                && findings.has_fixed_fields
-                && resolved.column(SOURCE_TABLE).is_none()
-            {
-                suspects.push((field.clear, field.hidden));
-            } else if is_open(field.clear, field.hidden) && !table.is_control(field.clear) {
-                let message = format!(
-                    "it has taken the position of the hidden column {}, has similar values, and is stored in clear text; if \
-                     the source renamed that column, run `tidegate table hide {}` with --mask or --exclude",
-                    field.hidden, table.name
-                );
-                warnings.push(
-                    Warning::new(WarningCode::NewClearColumn, message).in_column(field.clear),
-                );
-            }
+        ambiguous.retain(|(name, old)| is_open(name, old) && !table.is_control(name));
+        if Guard::is_strict(table) {
+            suspects.append(&mut ambiguous);
+        }
+        for (name, old) in BTreeSet::from_iter(ambiguous) {
+            let message = format!(
+                "it has taken the place of the hidden column {old}, has similar values, and is stored in clear text; if \
+                 the source renamed that column, run `tidegate table hide {}` with --mask or --exclude; {}",
+                table.name,
+                Guard::STRICT_HINT
+            );
+            warnings.push(Warning::new(WarningCode::NewClearColumn, message).in_column(name));
         }
         suspects.retain(|(name, old)| is_open(name, old));
         if let Some((name, old)) = suspects.first() {

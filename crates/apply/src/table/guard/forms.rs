@@ -20,16 +20,6 @@ pub(crate) struct KnownForms {
     clear: BTreeMap<String, ClearColumn>,
     /// The columns of the latest sample that placed a hidden field in a new way.
     order: Vec<String>,
-    /// Whether an exact exchange stops the table. Tables of earlier releases accepted one, so they only warn.
-    pub(crate) is_strict: bool,
-}
-
-/// A clear field in the former position of a hidden one, with values that could belong to either.
-pub(crate) struct Lookalike<'a> {
-    pub(crate) clear: &'a str,
-    pub(crate) hidden: &'a str,
-    /// Whether the two have exchanged their positions, and nothing else has changed.
-    pub(crate) is_exchange: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -104,14 +94,15 @@ impl KnownForms {
         suspects
     }
 
-    pub(crate) fn lookalikes<'a>(&'a self, sample: &'a FieldSample) -> Vec<Lookalike<'a>> {
-        let changed = self
-            .order
-            .iter()
-            .zip(&sample.columns)
-            .filter(|(old, new)| old != new)
-            .count();
-        let is_pair = changed == 2 && self.order.len() == sample.columns.len();
+    /// Whether a clear column has had values.
+    pub(crate) fn has_values(&self, column: &str) -> bool {
+        self.clear
+            .get(column)
+            .is_some_and(|clear| !clear.forms.is_empty())
+    }
+
+    /// Each clear field in the former position of a hidden one, with that one, if its values could belong to either.
+    pub(crate) fn lookalikes<'a>(&'a self, sample: &'a FieldSample) -> Vec<(&'a str, &'a str)> {
         let mut found = Vec::new();
         for (index, ((hidden, forms), position)) in self
             .hidden
@@ -132,13 +123,7 @@ impl KnownForms {
                     .and_then(|known| known.placements.get(index));
                 let has_moved = seen.is_some_and(|seen| seen & placement(position, at) == 0);
                 if has_moved && values.iter().any(|(form, _)| forms.contains(form)) {
-                    let is_exchange = is_pair
-                        && position.and_then(|position| self.order.get(position)) == Some(clear);
-                    found.push(Lookalike {
-                        clear,
-                        hidden,
-                        is_exchange,
-                    });
+                    found.push((clear.as_str(), hidden.as_str()));
                 }
             }
         }
