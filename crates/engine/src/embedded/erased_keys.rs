@@ -1,7 +1,7 @@
 //! Keeps the erased keys of a dropped table for the next table of its name, so that a full refresh omits them.
 //! Passes erased keys on to a new target of the same source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,20 @@ struct FormerTable {
 }
 
 impl FormerTable {
+    /// Whether a table shares most value columns with it. Either may omit columns of the source.
+    fn resembles(&self, new: &ResolvedSpec) -> bool {
+        let [before, after] = [&self.spec, new].map(|resolved| {
+            let names = resolved.columns.iter().map(|known| &known.column.name);
+            let values =
+                names.filter(|name| !name.starts_with('_') && !resolved.spec.keys.contains(name));
+            BTreeSet::from_iter(values.map(|name| name.to_lowercase()))
+        });
+        match before.len().min(after.len()) {
+            0 => self.spec.spec.keys == new.spec.keys,
+            fewest => 2 * before.intersection(&after).count() > fewest,
+        }
+    }
+
     /// Whether its hashes and sequences identify the same rows in another target of its source.
     fn fits(&self, new: &ResolvedSpec, is_transformed: bool) -> Result<bool> {
         let before = &self.spec.spec;
@@ -193,6 +207,76 @@ impl Embedded {
         self.lake().top().write(&path, bytes).await
     }
 
+    async fn source_records(&self) -> Result<Vec<SourceRecord>> {
+        let mut records = Vec::new();
+        for file in self.lake().top().list(SOURCES_DIRECTORY).await? {
+            let name = file.location.filename().unwrap_or_default();
+            records.extend(
+                self.read_saved::<SourceRecord>(&format!("{SOURCES_DIRECTORY}/{name}"))
+                    .await?,
+            );
+        }
+        Ok(records)
+    }
+
+    /// The erased keys of a current target, or of a recorded table, whose name another table may have taken.
+    async fn erased_table(
+        &self,
+        table: &str,
+        recorded_id: Option<&String>,
+        is_target: bool,
+    ) -> Result<Option<FormerTable>> {
+        let id = self
+            .member()
+            .with_state(|state| state.table_named(table).map(|(id, _)| id.0.clone()));
+        let current = match self.reloadable_keys(table).await {
+            Err(error) if error.code() == Code::TableNotFound => None,
+            current => current?,
+        };
+        match current.filter(|_| is_target || recorded_id == id.as_ref()) {
+            None if recorded_id.is_some() => self.read_saved(&path_of(table)).await,
+            current => Ok(current),
+        }
+    }
+
+    /// The erased tables that resemble an empty target and come from other tables of its database, unless it has their keys.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub fn similar_erased_tables<'a>(
+        &'a self,
+        target: &'a SourcedTable,
+    ) -> BoxFuture<'a, Result<Vec<SourcedTable>>> {
+        Box::pin(async move {
+            let snapshot = self.coordinator.snapshot(&target.table).await?;
+            let mut similar = Vec::new();
+            if !snapshot.files.is_empty() {
+                return Ok(similar);
+            }
+            let resolved = resolved_spec(&target.table, &snapshot)?;
+            let erasures = Erasures::of(&snapshot)?;
+            for record in self.source_records().await? {
+                for other in record.sources {
+                    if other.table == target.table
+                        || target.is_related(&other)
+                        || target.origin.relation(&other.origin).is_none()
+                    {
+                        continue;
+                    }
+                    let former = self
+                        .erased_table(&other.table, Some(&record.table_id), false)
+                        .await?;
+                    if former.is_some_and(|former| {
+                        !former.keys.are_in(&erasures) && former.resembles(&resolved)
+                    }) {
+                        similar.push(other);
+                    }
+                }
+            }
+            Ok(similar)
+        })
+    }
+
     /// The tables of other pipelines that may have the same source as a target. Earlier releases did not record theirs.
     ///
     /// # Errors
@@ -218,20 +302,14 @@ impl Embedded {
         Box::pin(async move {
             let current_targets = Vec::from_iter(known.iter().map(|other| other.table.clone()));
             let mut recorded_ids = BTreeMap::new();
-            for file in self.lake().top().list(SOURCES_DIRECTORY).await? {
-                let path = format!(
-                    "{SOURCES_DIRECTORY}/{}",
-                    file.location.filename().unwrap_or_default()
+            for record in self.source_records().await? {
+                recorded_ids.extend(
+                    record
+                        .sources
+                        .iter()
+                        .map(|source| (source.table.clone(), record.table_id.clone())),
                 );
-                if let Some(record) = self.read_saved::<SourceRecord>(&path).await? {
-                    recorded_ids.extend(
-                        record
-                            .sources
-                            .iter()
-                            .map(|source| (source.table.clone(), record.table_id.clone())),
-                    );
-                    known.extend(record.sources);
-                }
+                known.extend(record.sources);
             }
             let mut is_same_source = BTreeMap::<String, bool>::new();
             for other in known {
@@ -242,22 +320,10 @@ impl Embedded {
             let table = target.table.as_str();
             let mut missed = Vec::new();
             for (other, is_same) in is_same_source {
-                let id = self
-                    .member()
-                    .with_state(|state| state.table_named(&other).map(|(id, _)| id.0.clone()));
-                let current = match self.reloadable_keys(&other).await {
-                    Err(error) if error.code() == Code::TableNotFound => None,
-                    current => current?,
-                };
-                // Another table may have taken the name of a recorded one.
-                let former = match current.filter(|_| {
-                    current_targets.contains(&other) || recorded_ids.get(&other) == id.as_ref()
-                }) {
-                    None if recorded_ids.contains_key(&other) => {
-                        self.read_saved(&path_of(&other)).await?
-                    }
-                    current => current,
-                };
+                let is_target = current_targets.contains(&other);
+                let former = self
+                    .erased_table(&other, recorded_ids.get(&other), is_target)
+                    .await?;
                 let Some(former) = former else {
                     continue;
                 };

@@ -14,6 +14,7 @@ mod filters;
 mod hidden_names;
 mod hiding;
 mod merged;
+mod renamed_erasures;
 mod routing;
 mod status;
 mod tables;

@@ -290,10 +290,14 @@ impl Progress for DatabaseProgress {
     }
 
     fn source_id(&self, source: &str) -> Option<String> {
-        let id = [false, true]
-            .into_iter()
-            .find_map(|is_polled| self.identities(is_polled).get(source)?.id)?;
-        Some(format!("oid {} {}", id.0, id.1))
+        [false, true].into_iter().find_map(|is_polled| {
+            let identity = self.identities(is_polled).get(source)?;
+            Some(match identity.id {
+                Some(id) => format!("oid {} {}", id.0, id.1),
+                // MySQL can create several tables in one second, so the time is no id without the name.
+                None => format!("created {} {source}", identity.created?),
+            })
+        })
     }
 
     fn copied_rows(&self, name: &str) -> Option<u64> {

@@ -33,20 +33,32 @@ impl Session {
         if self.checkpoint.origin.is_empty() {
             return Ok(());
         }
-        let target = SourcedTable {
+        let target = self.sourced_table(table);
+        self.inherit_erasures_as(&target).await
+    }
+
+    /// A target with what this pipeline fills it from.
+    #[must_use]
+    pub fn sourced_table(&self, table: &str) -> SourcedTable {
+        SourcedTable {
             table: table.to_owned(),
             pipeline: self.spec.name().to_owned(),
             origin: self.checkpoint.origin.clone(),
             sources: self.checkpoint.identified_sources(table),
-        };
+        }
+    }
+
+    /// Gives an empty target the keys that were erased in the other targets of these sources.
+    pub async fn inherit_erasures_as(&mut self, target: &SourcedTable) -> Result<()> {
+        let table = target.table.as_str();
         let tables = self.host.sink.shared_tables();
         if self.related_targets.is_none() {
-            self.related_targets = Some(tables.related_targets(&target)?);
+            self.related_targets = Some(tables.related_targets(target)?);
         }
-        let known = self.other_targets(&target);
+        let known = self.other_targets(target);
         let is_transformed = self.transform_of(table).is_some();
         for other in tables
-            .inherit_from_source(&target, is_transformed, known)
+            .inherit_from_source(target, is_transformed, known)
             .await?
         {
             let message = format!(
