@@ -52,6 +52,7 @@ pub use resources::{limits, observer};
 pub use table::context::JobTable;
 pub use table::erased::inherited::InheritedKeys;
 pub use table::guard::{Guard, WITHHELD};
+pub use table::input_names::NameKey;
 pub use table::masks::{DOMAIN as MASK_DOMAIN, Masks};
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{

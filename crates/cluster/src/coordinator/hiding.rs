@@ -1,14 +1,14 @@
 //! The commit that hides columns of an existing table. It replaces the first step of an erasure.
 
 use futures::future::BoxFuture;
-use tidegate_apply::{HidePlan, HideStep};
+use tidegate_apply::{HidePlan, HideStep, NameKey};
 use tidegate_change::spec::HideRequest;
 use tidegate_change::{Result, TableVersion};
 
 use super::submit::resolved_spec;
 use super::{Coordinator, JobRun, marks};
 use crate::format::{self, Feature};
-use crate::metadata::{BatchMark, LogProgress};
+use crate::metadata::{BatchMark, Entry, Job, JobChange, LogProgress};
 use crate::workers::with_pool;
 
 /// That of an erasure, so that a flow which accepts only inserts passes the version.
@@ -41,6 +41,18 @@ impl Coordinator {
         })
     }
 
+    /// Replaces the records of finished jobs.
+    ///
+    /// # Errors
+    /// Those of the metadata log.
+    pub fn redact_jobs(&self, jobs: Vec<Job>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.propose(Entry::Job(JobChange::Redact(jobs)))
+                .await
+                .map(drop)
+        })
+    }
+
     /// Commits a version in which no file has the clear values, unless another job has. Batches wait meanwhile.
     ///
     /// # Errors
@@ -49,6 +61,7 @@ impl Coordinator {
         &'a self,
         name: &'a str,
         request: &'a HideRequest,
+        name_key: Option<NameKey>,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
             Feature::HIDING.require(self.state().await?.protocol)?;
@@ -56,7 +69,8 @@ impl Coordinator {
             let _quiet = self.background.stop(&id).await;
             let one_try = || async {
                 let (table, snapshot) = self.writable_head(&id, name).await?;
-                let plan = HidePlan::new(&snapshot, &resolved_spec(name, &snapshot)?, request)?;
+                let plan = HidePlan::new(&snapshot, &resolved_spec(name, &snapshot)?, request)?
+                    .with_name_key(name_key);
                 if plan.step != HideStep::Rewrite {
                     return Ok(Some(snapshot.version));
                 }

@@ -176,9 +176,7 @@ impl Embedded {
                 )
                 .await?;
             let input_digest = self.digest_of(&submission, &id, &keys).await?;
-            submission
-                .sources
-                .key_upload_names(&keys, submission.options.batch_id.is_some());
+            submission.sources.key_upload_names(&keys);
             let request = BatchRequest {
                 key: BatchKey {
                     id,
@@ -199,8 +197,13 @@ impl Embedded {
                 editor: None,
                 replacement: None,
             };
+            let warning = lost_key_warning(&request.key, &state, &keys);
+            if let Some(warning) = &warning {
+                // The commit stores it, because a job's result is read from there.
+                request.view_counts.warn(warning.clone());
+            }
             Ok(IdentifiedBatch {
-                warning: lost_key_warning(&request.key, &state, &keys),
+                warning,
                 table_id,
                 request,
                 _sources: submission.sources,
@@ -218,7 +221,11 @@ impl Embedded {
             let mut results = self.run_batch(requests, Origin::Caller).await;
             let missing = || Error::internal("a batch has no result");
             let mut result = results.pop().ok_or_else(missing)??;
-            result.warnings.extend(batch.warning.clone());
+            let unreported = batch
+                .warning
+                .clone()
+                .filter(|own| !result.warnings.contains(own));
+            result.warnings.extend(unreported);
             Ok(result)
         })
     }

@@ -57,6 +57,27 @@ impl Embedded {
         })
     }
 
+    /// Whether a committed batch cannot be compared with a retry, because the key of its digest is lost.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or a storage error.
+    pub async fn has_lost_digest(&self, table: &str, id: &BatchId) -> Result<bool> {
+        let keys = self.input_keys(table).await?;
+        if keys.is_empty() {
+            return Ok(false);
+        }
+        let (_, state) = self.coordinator.known_table_named(table).await?;
+        let digest = match state.marks.iter().rev().find(|mark| mark.id == *id) {
+            Some(mark) => Some(mark.input_digest),
+            None => self
+                .coordinator
+                .committed_batch(table, id)
+                .await?
+                .map(|batch| batch.digest),
+        };
+        Ok(digest.is_some_and(|digest| keys.has_lost_key(digest)))
+    }
+
     /// The digest of a submission: that of the committed batch with its id, if only file names or the digest's key differ.
     pub(crate) async fn digest_of(
         &self,
@@ -79,7 +100,7 @@ impl Embedded {
                 || files.iter().map(|file| &file.name).eq(&batch.sources)
                 || files
                     .iter()
-                    .all(|file| keys.upload_name(&file.name, false).is_some())
+                    .all(|file| keys.upload_name(&file.name).is_some())
         });
         // A mark outlives its commit.
         let (_, state) = self.coordinator.known_table_named(table).await?;

@@ -1,6 +1,7 @@
 //! Hides columns of an existing table: one commit rewrites its files, and the later steps are those of an erasure.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
@@ -9,13 +10,15 @@ use tidegate_apply::{HidePlan, HideStep, VerifyWork};
 use tidegate_change::spec::{HideRequest, Hiding, Mask, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SecretPlace, TableVersion, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
-use tidegate_cluster::metadata::{BatchMark, PIPELINE_PREFIX, Passage};
+use tidegate_cluster::metadata::{BatchMark, JobType, PIPELINE_PREFIX, Passage};
 use tidegate_delta::actions::{Action, Metadata};
 use tidegate_rpc::v1;
 
 use super::Order;
+use super::remains::sequence_warning;
 use super::report::{Cost, Receipt};
 use crate::embedded::Embedded;
+use crate::input::DigestKeys;
 use crate::lineage::Lineage;
 
 const CONCURRENT_READS: usize = 32;
@@ -90,6 +93,7 @@ impl Embedded {
         }
         plan.warnings
             .extend(self.watermark_warning(table, work, request)?);
+        plan.warnings.extend(sequence_warning(&work.resolved.spec));
         Ok((plan, is_in_history))
     }
 
@@ -227,6 +231,58 @@ impl Embedded {
         Ok(cost)
     }
 
+    /// Keys the digests in a table's batch marks and finished jobs. Returns whether a batch after the rewrite had a plain one.
+    async fn key_batches(
+        &self,
+        table: &str,
+        keys: &DigestKeys,
+        rewrite: TableVersion,
+    ) -> Result<bool> {
+        let has_waited = AtomicBool::new(false);
+        let key_mark = |mark: &mut BatchMark| {
+            if keys.key_mark(mark) && mark.version > rewrite {
+                has_waited.store(true, Ordering::Relaxed);
+            }
+        };
+        self.coordinator.edit_marks(table, &key_mark).await?;
+        let state = self.member().state();
+        let mut keyed = Vec::new();
+        for job in state.jobs.all() {
+            if job.request.kind == JobType::Batch
+                && job.request.table_name == table
+                && job.end.is_some()
+            {
+                keyed.extend(keys.keyed_job(job)?);
+            }
+        }
+        if !keyed.is_empty() {
+            self.coordinator.redact_jobs(keyed).await?;
+        }
+        Ok(has_waited.into_inner())
+    }
+
+    /// Whether a batch that got its id before the rewrite has been committed since, or is still a job.
+    async fn has_plain_batches(
+        &self,
+        table: &str,
+        keys: &DigestKeys,
+        rewrite: TableVersion,
+    ) -> Result<bool> {
+        let is_queued = self.member().with_state(|state| {
+            state.jobs.unfinished().any(|job| {
+                job.request.kind == JobType::Batch
+                    && job.request.table_name == table
+                    && job.version_before < Some(rewrite)
+            })
+        });
+        let (_, state) = self.coordinator.table_named(table).await?;
+        let is_committed = state
+            .marks
+            .iter()
+            .any(|mark| keys.key_mark(&mut mark.clone()));
+        Ok(is_committed || (is_queued && !keys.is_empty()))
+    }
+
     /// Runs or continues the job, and returns its receipt.
     pub(super) async fn run_hiding(
         &self,
@@ -254,13 +310,35 @@ impl Embedded {
         }
         let no_columns = HideRequest::default();
         let remaining = if is_in_history { &no_columns } else { request };
-        self.coordinator.hide_columns(table, remaining).await?;
-        let keys = self.input_keys(table).await?;
-        let key_mark = |mark: &mut BatchMark| keys.key_mark(mark);
-        self.coordinator.edit_marks(table, &key_mark).await?;
+        let spec = request.apply_to(&work.resolved)?.spec;
+        let keys = if spec.guards_rejects() {
+            self.table_keys(&spec).await?
+        } else {
+            DigestKeys::default()
+        };
+        let version = self
+            .coordinator
+            .hide_columns(table, remaining, keys.name_key())
+            .await?;
+        let has_waited = Box::pin(self.key_batches(table, &keys, version)).await?;
         self.after_commit(table).await;
         let start = Box::pin(self.purge_history(table, order, &mut receipt)).await?;
         let snapshot = self.coordinator.snapshot(table).await?;
+        let has_waited =
+            has_waited || Box::pin(self.has_plain_batches(table, &keys, version)).await?;
+        if has_waited {
+            let message = format!(
+                "batches that waited for this command keep plain digests of their input; when they have finished, run \
+                 `tidegate table hide {table}` without options"
+            );
+            receipt
+                .warnings
+                .push(Warning::new(WarningCode::HiddenValuesStored, message));
+        }
+        let are_keyed = spec.hides_columns() && !keys.is_empty() && !has_waited;
+        receipt
+            .remains
+            .note_hiding(are_keyed, &Erasures::of(&snapshot)?);
         let outdated = HidePlan::outdated_files(&work.root, &snapshot).await?;
         if let Some(first) = outdated.first() {
             let message = format!(

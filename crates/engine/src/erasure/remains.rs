@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tidegate_change::TableSpec;
+use tidegate_apply::erasure::Erasures;
 use tidegate_change::spec::SourceFormat;
+use tidegate_change::{TableSpec, Warning, WarningCode};
 
 use super::Order;
 
@@ -23,6 +24,21 @@ const UNKNOWN_COPIES: [(&str, &str); 3] = [
     ),
 ];
 const INPUT_DIGESTS: &str = "input_digests";
+const PLAIN_DIGESTS: &str = "plain digests of whole inputs, in batch ids, finished jobs, a pipeline's list of files, and the \
+    upload names in row ids, rejects and warnings; they can confirm a guess of a whole input";
+const KEYED_DIGESTS: &str = "keyed digests of whole inputs, which confirm no guess without the secret; a file pipeline keys \
+    its own list at its next batch";
+const KEY_HASHES: &str =
+    "a hash of each key or row, to drop its late events; a reader of the lake can test a guess";
+
+/// Keying the file names in a sequence would change the order of the stored events.
+pub(super) fn sequence_warning(spec: &TableSpec) -> Option<Warning> {
+    let names = spec.sequence_by.as_ref()?.names();
+    let name = names.iter().find(|name| *name == "_source_file")?;
+    let message = "the sequence keeps the names of earlier inputs; if a client uploaded rows instead of files, those names \
+                   are digests that can confirm a guess of a whole upload, so load the rows into a new table";
+    Some(Warning::new(WarningCode::HiddenValuesStored, message).in_column(name))
+}
 
 /// Each item is a kind with its explanation.
 #[derive(Debug, Default, Serialize)]
@@ -34,10 +50,8 @@ pub(super) struct Remains {
 impl Remains {
     /// What holds for every erasure and every hidden column.
     pub(super) fn new() -> Self {
-        let digests = "digests of input files, to recognize a repeated batch; \
-            they can confirm a guess of a whole file, unless the table has hidden columns and they have been keyed";
         Self {
-            retained: [(INPUT_DIGESTS, digests)].into(),
+            retained: [(INPUT_DIGESTS, PLAIN_DIGESTS)].into(),
             not_searched: UNKNOWN_COPIES.into(),
         }
     }
@@ -49,11 +63,24 @@ impl Remains {
         }
     }
 
+    pub(super) fn note_hiding(&mut self, are_keyed: bool, erasures: &Erasures) {
+        if are_keyed && let Some(text) = self.retained.get_mut(INPUT_DIGESTS) {
+            *text = KEYED_DIGESTS;
+        }
+        if erasures.file.is_some() {
+            self.retained.insert("key_hashes", KEY_HASHES);
+        }
+    }
+
     pub(super) fn note_erasure(&mut self, order: &Order, spec: &TableSpec, has_pipeline: bool) {
+        if spec.hides_columns() {
+            let text = "digests of whole inputs; they are keyed, except those from before the table hid a column or from an \
+                earlier release, until `tidegate table hide` has rewritten the table";
+            self.retained.insert(INPUT_DIGESTS, text);
+        }
         self.note_source(spec);
         if !order.selection.has_no_hashes() {
-            let text = "a hash of each key or row, to drop its late events; a reader of the lake can test a guess";
-            self.retained.insert("key_hashes", text);
+            self.retained.insert("key_hashes", KEY_HASHES);
         }
         if !order.selection.alias_columns.is_empty()
             || (order.request_path.is_some() && spec.keys.is_empty())

@@ -4,8 +4,9 @@
 
 use std::fmt;
 
-use tidegate_change::{BatchId, Digest};
-use tidegate_cluster::metadata::{BatchMark, PIPELINE_PREFIX};
+use tidegate_apply::NameKey;
+use tidegate_change::{BatchId, Digest, Result};
+use tidegate_cluster::metadata::{BatchMark, Job, PIPELINE_PREFIX};
 
 const MAGIC: &[u8] = b"keyed1";
 /// The length of the magic and the key's id.
@@ -39,21 +40,11 @@ fn keyed(key: &[u8; 32], plain: Digest) -> Digest {
     Digest(bytes)
 }
 
-/// Keys the digits of a name that consists of a prefix, a plain digest of this length, and a suffix.
-fn keyed_name(
-    key: &[u8; 32],
-    name: &str,
-    (prefix, digits, suffix): (&str, usize, &str),
-) -> Option<String> {
-    let digest = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
-    let is_digest = digest.len() == digits && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let hex = keyed(key, Digest::of(name.as_bytes())).to_hex();
-    is_digest.then(|| format!("{prefix}{}{suffix}", &hex[hex.len() - digits..]))
-}
-
 /// An id that the submitter chose stays as it is.
 fn keyed_batch(key: &[u8; 32], id: &BatchId, plain: Digest) -> (BatchId, Digest) {
-    let derived = keyed_name(key, &id.0, ("content-", 32, ""));
+    let derived = NameKey(Digest(*key))
+        .key_name(&id.0)
+        .filter(|name| name.starts_with("content-"));
     (
         derived.map_or_else(|| id.clone(), BatchId),
         keyed(key, plain),
@@ -102,14 +93,25 @@ impl DigestKeys {
     }
 
     /// The name to store for an upload that is named after its digest: by the node for a stream of rows, or by the
-    /// Python client for rows without a batch id.
-    pub(crate) fn upload_name(&self, name: &str, has_batch_id: bool) -> Option<String> {
-        let form = match name.split_once('-')? {
-            ("stream", _) => ("stream-", 16, ""),
-            ("rows", _) if !has_batch_id => ("rows-", 32, ".parquet"),
-            _ => return None,
+    /// Python client. The client hashes the batch id if there is one, but a rewrite cannot tell those names apart.
+    pub(crate) fn upload_name(&self, name: &str) -> Option<String> {
+        self.name_key()?.key_name(name)
+    }
+
+    pub(crate) fn name_key(&self) -> Option<NameKey> {
+        self.keys.first().map(|key| NameKey(Digest(*key)))
+    }
+
+    /// The record of a batch job with keyed digests; None if it has no plain one.
+    pub(crate) fn keyed_job(&self, job: &Job) -> Result<Option<Job>> {
+        let Some(key) = self.name_key() else {
+            return Ok(None);
         };
-        keyed_name(self.keys.first()?, name, form)
+        let mut keyed = key.key_record(job)?;
+        if !job.request.fingerprint.0.starts_with(MAGIC) {
+            keyed.request.fingerprint = self.stored(job.request.fingerprint);
+        }
+        Ok((keyed != *job).then_some(keyed))
     }
 
     /// Like [`Self::forms`], for a batch with its plain id.
@@ -122,17 +124,23 @@ impl DigestKeys {
     }
 
     /// Keys the mark of an earlier batch. Those of pipelines and statements are not derived from input files.
-    pub(crate) fn key_mark(&self, mark: &mut BatchMark) {
+    /// Returns whether it changed.
+    pub(crate) fn key_mark(&self, mark: &mut BatchMark) -> bool {
+        let before = mark.clone();
         let is_pipeline = mark
             .sequence
             .as_ref()
             .is_some_and(|sequence| sequence.source.starts_with(PIPELINE_PREFIX));
-        let is_plain = !is_pipeline
-            && !mark.id.0.starts_with("sql-")
-            && !mark.input_digest.0.starts_with(MAGIC);
-        if let Some(key) = self.keys.first().filter(|_| is_plain) {
-            (mark.id, mark.input_digest) = keyed_batch(key, &mark.id, mark.input_digest);
+        let is_of_files = !is_pipeline && !mark.id.0.starts_with("sql-");
+        if let Some(key) = self.keys.first().filter(|_| is_of_files) {
+            let (id, digest) = keyed_batch(key, &mark.id, mark.input_digest);
+            // A job that waited while a column was hidden has a plain id with a keyed digest.
+            mark.id = id;
+            if !mark.input_digest.0.starts_with(MAGIC) {
+                mark.input_digest = digest;
+            }
         }
+        *mark != before
     }
 }
 

@@ -287,9 +287,9 @@ impl SourceSet {
     }
 
     /// Renames an upload whose name is a plain digest of its content.
-    pub(crate) fn key_upload_names(&mut self, keys: &DigestKeys, has_batch_id: bool) {
+    pub(crate) fn key_upload_names(&mut self, keys: &DigestKeys) {
         if let (Some(_), [file]) = (&self.upload, self.files.as_mut_slice())
-            && let Some(name) = keys.upload_name(&file.name, has_batch_id)
+            && let Some(name) = keys.upload_name(&file.name)
         {
             file.name = name;
         }

@@ -218,7 +218,12 @@ pub(crate) async fn accept(
     let is_uploading = named_id
         .as_ref()
         .is_some_and(|id| runs_without_job(serving, &table, id));
-    if (is_committed && is_small) || is_uploading || work.len() > WORK_BYTES_MAX {
+    // A job would report the stored result, which does not warn that the comparison was impossible.
+    let is_compared_here = match named_id.as_ref().filter(|_| is_committed) {
+        Some(id) => is_small || Box::pin(embedded.has_lost_digest(&asked.table, id)).await?,
+        None => false,
+    };
+    if is_compared_here || is_uploading || work.len() > WORK_BYTES_MAX {
         return run_directly(serving, &asked, listed).await;
     }
     if let Some(result) = earlier_result(serving, fingerprint, is_committed).await? {

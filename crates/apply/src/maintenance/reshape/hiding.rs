@@ -19,6 +19,7 @@ use crate::read::deliveries;
 use crate::table::context::{JobTable, WRITERS_MAX};
 use crate::table::erased::{Erasures, Rewritten};
 use crate::table::guard::{Guard, WITHHELD};
+use crate::table::input_names::NameKey;
 use crate::table::masks::{self, Masks, RecordIdentity, StoredMasks, has_row_ids};
 use crate::table::progress::{self, Progress, RejectsChange, RejectsFile, StateManifest};
 
@@ -46,6 +47,7 @@ pub struct HidePlan {
     snapshot: Arc<TableSnapshot>,
     masks: Option<Masks>,
     stored: StoredMasks,
+    name_key: Option<NameKey>,
 }
 
 impl HidePlan {
@@ -114,7 +116,18 @@ impl HidePlan {
             snapshot: Arc::clone(snapshot),
             masks,
             stored,
+            name_key: None,
         })
+    }
+
+    /// Makes the rewrite key the upload names and batch ids in row ids, rejects and warnings.
+    #[must_use]
+    pub fn with_name_key(mut self, key: Option<NameKey>) -> Self {
+        self.name_key = key;
+        if let Some(reshape) = &mut self.reshape {
+            reshape.name_key = key;
+        }
+        self
     }
 
     /// Fails if a table whose columns were hidden afterwards would store one of them again under a replacing spec.
@@ -207,6 +220,9 @@ impl HidePlan {
         };
         domains.push(DomainMetadata::of(masks::DOMAIN, &stored)?);
         let mut lasting: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+        if let Some(key) = &self.name_key {
+            lasting = key.key_record(&lasting)?;
+        }
         lasting.withdraw_if(|warning| {
             let is_hidden = warning
                 .column
@@ -240,12 +256,15 @@ impl HidePlan {
         let guard =
             Guard::masking(&self.after, self.masks.clone()).filter(|_| !self.replaces_keys());
         let mut change = RejectsChange::default();
-        for file in progress::rejects_files(&self.snapshot)? {
+        for mut file in progress::rejects_files(&self.snapshot)? {
+            if let Some(key) = &self.name_key {
+                file.batch = file.batch.map(|id| key.key_text(&id));
+            }
             change.removed.insert(file.path.clone());
             let stored = read_rows(&table.root, &file.path, None, RowSelection::All).await?;
             let mut batches = stored.collect().await?;
             for rejects in &mut batches {
-                *rejects = safe_rejects(guard.as_ref(), rejects)?;
+                *rejects = safe_rejects(guard.as_ref(), self.name_key, rejects)?;
             }
             let Some(first) = batches.first() else {
                 continue;
@@ -325,7 +344,11 @@ impl HidePlan {
 }
 
 /// Stored rejects with only their safe fields. Without a guard, all records are withheld.
-fn safe_rejects(guard: Option<&Guard>, rejects: &RecordBatch) -> Result<RecordBatch> {
+fn safe_rejects(
+    guard: Option<&Guard>,
+    name_key: Option<NameKey>,
+    rejects: &RecordBatch,
+) -> Result<RecordBatch> {
     let at = rejects.schema_ref().index_of("event").map_err(failed)?;
     let reasons = column(rejects, "reason")?.as_string::<i32>();
     let events = reasons.iter().zip(rejects.column(at).as_string::<i32>());
@@ -338,6 +361,14 @@ fn safe_rejects(guard: Option<&Guard>, rejects: &RecordBatch) -> Result<RecordBa
         );
     let mut columns = rejects.columns().to_vec();
     columns[at] = Arc::new(StringArray::from_iter_values(safe));
+    for (field, values) in rejects.schema_ref().fields().iter().zip(&mut columns) {
+        if let Some(key) = name_key.filter(|_| ["file", "detail"].contains(&field.name().as_str()))
+        {
+            let texts = values.as_string::<i32>().iter();
+            let keyed: StringArray = texts.map(|text| Some(key.key_text(text?))).collect();
+            *values = Arc::new(keyed);
+        }
+    }
     RecordBatch::try_new(rejects.schema(), columns).map_err(failed)
 }
 
@@ -375,6 +406,13 @@ fn redelivery_warning(reshape: &Reshape) -> Option<Warning> {
     let records = match reshape.row_ids {
         _ if reshape.before.spec.mode != TableMode::Append => return None,
         RowIds::Kept => return None,
+        // Its name has the former key, and cannot be keyed again.
+        RowIds::Recomputed(_)
+            if reshape.before.spec.guards_rejects()
+                && reshape.before.spec.mask_secret != reshape.plan.resolved.spec.mask_secret =>
+        {
+            "an uploaded, deleted or erased record"
+        }
         RowIds::Recomputed(_) => "a deleted or erased record",
         RowIds::Numbered => "any earlier record",
     };

@@ -31,6 +31,7 @@ use crate::read::settle::Settled;
 use crate::resources::limits::Limits;
 use crate::table::context::JobTable;
 use crate::table::digests::with_digests;
+use crate::table::input_names::NameKey;
 use crate::table::progress::{self, StateFile, StateManifest};
 use crate::table::reader_features::report_reader_features;
 use crate::table::{TableView, state_files};
@@ -65,6 +66,7 @@ pub struct Reshape {
     /// Whether the table has column mapping afterwards.
     is_mapped: bool,
     row_ids: RowIds,
+    name_key: Option<NameKey>,
 }
 
 /// The files that one task of a [`Reshape`] rewrites.
@@ -79,6 +81,9 @@ pub struct ReshapeTask {
     /// Whether the rewrite hides columns.
     #[serde(default)]
     pub is_hiding: bool,
+    /// Keys the upload names in the row ids that are replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name_key: Option<NameKey>,
 }
 
 /// What a task wrote.
@@ -190,6 +195,7 @@ impl Reshape {
             plan,
             is_mapped,
             row_ids: RowIds::Kept,
+            name_key: None,
             identity: keep_record_identity(snapshot, before, after)?,
         }))
     }
@@ -259,6 +265,7 @@ impl Reshape {
             before: Arc::clone(&self.before),
             after: Arc::new(self.plan.resolved.clone()),
             is_hiding: self.plan.is_hiding,
+            name_key: self.name_key,
             files: self.affected().cloned().collect(),
             states: match self.plan.changes_states() {
                 true => states.files,
@@ -353,7 +360,8 @@ impl Reshape {
             true => Self::hiding(&table.snapshot, &task.before, &task.after)?,
             false => Self::between(&table.snapshot, &task.before, &task.after)?,
         };
-        let reshape = reshape.ok_or_else(|| Error::internal("a rewrite changes no column"))?;
+        let mut reshape = reshape.ok_or_else(|| Error::internal("a rewrite changes no column"))?;
+        reshape.name_key = task.name_key;
         let table = reshape
             .table_after(table, &reshape.definition()?.0)?
             .view(writer)?;
@@ -410,7 +418,13 @@ impl Reshape {
         let mut open: Option<DataFileWriter> = None;
         while let Some(batch) = stream.next_batch().await? {
             let rows = rows::convert(&self.plan, &batch.rows, &table.file_schema, &table.encoder)?;
-            let rows = row_ids.replace(&table.resolved, rows, &file.path, &batch.positions)?;
+            let rows = row_ids.replace(
+                &table.resolved,
+                rows,
+                &file.path,
+                &batch.positions,
+                self.name_key,
+            )?;
             if let Some(versions) = versions {
                 versions.add(table, &rows)?;
             }
@@ -445,7 +459,13 @@ impl Reshape {
         let after = state_files::stored_schema(&table.layout);
         let rows = rows::convert(&self.plan, &rows, &after, &table.encoder)?;
         let positions = Vec::from_iter((0..).take(rows.num_rows()));
-        let rows = row_ids.replace(&table.resolved, rows, &state.path, &positions)?;
+        let rows = row_ids.replace(
+            &table.resolved,
+            rows,
+            &state.path,
+            &positions,
+            self.name_key,
+        )?;
         // The index is rebuilt, so the keys' hashes are not needed.
         let mut output = Output::default();
         output.write_tombstones(table, &rows, &[]).await?;

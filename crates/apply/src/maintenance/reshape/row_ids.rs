@@ -11,6 +11,7 @@ use tidegate_delta::TableSnapshot;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::rows::failed;
+use crate::table::input_names::NameKey;
 use crate::table::masks::{self, ROW_ID, StoredMasks, has_row_ids};
 
 /// Most rows of an append table whose ids are recomputed. One task remembers a hash of each, to keep them distinct.
@@ -39,8 +40,12 @@ impl RowIds {
         let stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
         let is_append = after.spec.mode == TableMode::Append;
         let rows = snapshot.files.iter().map(|file| file.num_records());
+        // An upload that waited for an earlier rewrite still has its plain name.
         let may_depend = after.spec.hides_columns()
-            && (before != after || stored.identity.is_none() || stored.may_hold_values);
+            && (is_append
+                || before != after
+                || stored.identity.is_none()
+                || stored.may_hold_values);
         Ok(
             match (
                 may_depend && (is_append || has_row_ids(&after.spec)),
@@ -62,6 +67,7 @@ impl RowIds {
         rows: RecordBatch,
         path: &str,
         positions: &[u32],
+        name_key: Option<NameKey>,
     ) -> Result<RecordBatch> {
         if *self == Self::Kept {
             return Ok(rows);
@@ -77,7 +83,9 @@ impl RowIds {
                 .zip(digests)
                 .zip(positions);
             let replaced = ids.map(|((id, digest), position)| {
-                Some(self.record_id(id?, digest, file.wrapping_add(u64::from(*position))))
+                let keyed = name_key.and_then(|key| key.key_position(id?));
+                let id = keyed.as_deref().or(id)?;
+                Some(self.record_id(id, digest, file.wrapping_add(u64::from(*position))))
             });
             columns[at] = Arc::new(replaced.collect::<BinaryArray>());
         } else if let Ok(at) = rows.schema_ref().index_of(ROW_ID)

@@ -77,6 +77,8 @@ pub enum JobChange {
         /// The proposer's time, milliseconds.
         now_ms: i64,
     },
+    /// Replaces finished jobs by copies without plain digests. Needs [`Feature::KEYED_DIGESTS`].
+    Redact(Vec<Job>),
     /// Records the outcome, unless the job has a prepared commit.
     Finish {
         /// The job.
@@ -132,6 +134,13 @@ impl JobChange {
             Self::Seal { job, owner } => {
                 require_owner(state, *job, owner)?;
                 job_mut(state, *job)?.is_sealed = true;
+            }
+            Self::Redact(jobs) => {
+                for known in &mut Arc::make_mut(&mut state.jobs).finished {
+                    if let Some(job) = jobs.iter().find(|job| job.number == known.number) {
+                        *known = Arc::new(job.clone());
+                    }
+                }
             }
             Self::Cancel { job, now_ms } => {
                 if unprepared(state, *job)?.is_sealed {
