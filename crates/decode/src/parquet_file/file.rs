@@ -9,14 +9,14 @@ use std::sync::Arc;
 use arrow::datatypes::Schema;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
-use parquet::basic::Type;
+use parquet::basic::{Encoding, Type};
 use parquet::file::metadata::{
     ColumnChunkMetaData, FileMetaData, ParquetMetaData, RowGroupMetaData,
 };
 use parquet::file::reader::{ChunkReader, Length};
 use tidegate_change::{Error, Result, leaf_types};
 
-use super::size::{decoded_sizes, size};
+use super::size::{DecodedSize, decoded_sizes, size};
 use super::{broken, guarded};
 use crate::input::Input;
 
@@ -222,7 +222,7 @@ pub(crate) struct ParquetCutter {
     /// The row groups that are read.
     groups: Range<usize>,
     /// The estimated decoded size of each.
-    sizes: Vec<u64>,
+    sizes: Vec<DecodedSize>,
     next: GroupRows,
     /// Bytes of values that are decoded at a time, about.
     decoded_bytes: u64,
@@ -246,21 +246,23 @@ impl ParquetCutter {
         })
     }
 
-    /// Cuts less often, since whoever begins within a row group unpacks its dictionaries again: parts decode to these
-    /// bytes at most, and each of the readers still gets one.
+    /// Allows chunks of up to `bytes_max`, as long as each reader still gets one. A chunk that starts inside a row group
+    /// decompresses its dictionaries and first pages again, and DuckDB writes a whole column as one page.
     ///
-    /// Not where the size of texts is a guess.
+    /// Has no effect if strings share prefixes and their size is not recorded, because nothing bounds it then.
     pub(crate) fn allow(&mut self, bytes_max: u64, readers: usize) {
         let groups = self.file.metadata.metadata().row_groups();
         let mut columns = groups.iter().flat_map(RowGroupMetaData::columns);
         let is_guess = |column: &ColumnChunkMetaData| {
-            column.column_type() == Type::BYTE_ARRAY
+            column
+                .encodings()
+                .any(|encoding| encoding == Encoding::DELTA_BYTE_ARRAY)
                 && column.unencoded_byte_array_data_bytes().is_none()
         };
         if columns.any(is_guess) {
             return;
         }
-        let all = self.sizes.iter().copied();
+        let all = self.sizes.iter().map(|decoded| decoded.least);
         let all = all.fold(0, u64::saturating_add);
         let share = all.div_ceil(u64::try_from(readers).unwrap_or(u64::MAX).max(1));
         self.decoded_bytes = share.min(bytes_max).max(DECODED_BYTES);
@@ -294,9 +296,8 @@ impl ParquetCutter {
 }
 
 /// Rows of a row group that are decoded at a time: all of a usual one.
-fn rows_at_once(rows: usize, bytes: u64, bytes_max: u64) -> usize {
-    let parts = bytes.div_ceil(bytes_max).max(1);
-    let parts = usize::try_from(parts).unwrap_or(usize::MAX);
+fn rows_at_once(rows: usize, decoded: DecodedSize, bytes_max: u64) -> usize {
+    let parts = usize::try_from(decoded.chunks(bytes_max)).unwrap_or(usize::MAX);
     rows.div_ceil(parts).max(1)
 }
 
@@ -306,10 +307,27 @@ mod tests {
 
     #[test]
     fn large_row_groups_are_cut_and_usual_ones_are_not() {
-        let rows_at_once = |rows, bytes| rows_at_once(rows, bytes, DECODED_BYTES);
+        let rows_at_once = |rows, least| {
+            let decoded = DecodedSize {
+                least,
+                worst_case: 0,
+            };
+            rows_at_once(rows, decoded, DECODED_BYTES)
+        };
         assert_eq!(rows_at_once(100_000, 10 << 20), 100_000);
         assert_eq!(rows_at_once(1_000_000, 160 << 20), 100_000);
         assert_eq!(rows_at_once(2_000, 1 << 40), 1);
         assert_eq!(rows_at_once(0, 0), 1);
+    }
+
+    #[test]
+    fn long_dictionary_entries_bound_a_chunk_whatever_size_is_allowed() {
+        let decoded = DecodedSize {
+            least: 20 << 20,
+            worst_case: 1 << 30,
+        };
+        for bytes_max in [DECODED_BYTES, 64 << 20] {
+            assert_eq!(rows_at_once(80_000, decoded, bytes_max), 10_000);
+        }
     }
 }

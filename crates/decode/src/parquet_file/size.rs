@@ -18,8 +18,24 @@ const ROW_BYTES_MAX: u64 = 64 << 20;
 /// Decoded bytes that are accepted at any compression ratio.
 const RATIO_FREE_BYTES: u64 = 1 << 30;
 const RATIO_MAX: u64 = 10_000;
-/// How far a chunk may exceed its target size if every row uses the longest dictionary entry.
-const WORST_CASE_FACTOR: u64 = 8;
+/// The size of a chunk in which every row uses the longest dictionary entry.
+const WORST_CASE_BYTES: u64 = 128 << 20;
+
+/// The estimated decoded size of a row group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DecodedSize {
+    pub(super) least: u64,
+    /// The size of the strings that only a dictionary bounds, if every row uses its longest entry.
+    pub(super) worst_case: u64,
+}
+
+impl DecodedSize {
+    /// The number of chunks of about `bytes_max` each.
+    pub(super) fn chunks(self, bytes_max: u64) -> u64 {
+        let in_worst_case = self.worst_case.div_ceil(WORST_CASE_BYTES);
+        self.least.div_ceil(bytes_max).max(in_worst_case).max(1)
+    }
+}
 
 pub(super) fn size(bytes: i64) -> u64 {
     u64::try_from(bytes).unwrap_or(0)
@@ -29,7 +45,7 @@ pub(super) fn size(bytes: i64) -> u64 {
 ///
 /// # Errors
 /// `RESOURCE_EXHAUSTED` for rows or a compression ratio beyond the limits.
-pub(super) fn decoded_sizes(file: &ParquetFile, groups: Range<usize>) -> Result<Vec<u64>> {
+pub(super) fn decoded_sizes(file: &ParquetFile, groups: Range<usize>) -> Result<Vec<DecodedSize>> {
     let (mut sizes, mut total) = (Vec::new(), 0u64);
     let all = file.metadata.metadata().row_groups().iter();
     for group in all.take(groups.end).skip(groups.start) {
@@ -53,7 +69,10 @@ pub(super) fn decoded_sizes(file: &ParquetFile, groups: Range<usize>) -> Result<
         let least = least.max(recorded);
         check(file, group, least, total)?;
         total = total.saturating_add(least);
-        sizes.push(least.max(most / WORST_CASE_FACTOR));
+        sizes.push(DecodedSize {
+            least,
+            worst_case: most,
+        });
     }
     Ok(sizes)
 }
