@@ -31,6 +31,8 @@ use crate::serving::Serving;
 
 /// Bytes of a stream that a caller may send ahead.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// The largest HTTP/2 frame of an upload. With the default of 16 KiB, each frame costs a system call.
+const FRAME_BYTES: u32 = 128 << 10;
 /// Bytes of all streams of a connection that HTTP/2 lets a caller send ahead at most.
 const CONNECTION_WINDOW_BYTES_MAX: u32 = i32::MAX.unsigned_abs();
 
@@ -117,6 +119,7 @@ fn server(config: &Config) -> Server {
         .max_concurrent_streams(limits.streams)
         .http2_max_pending_accept_reset_streams(Some(RESETS_MAX))
         .http2_max_header_list_size(headers)
+        .max_frame_size(FRAME_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(connection_window.min(CONNECTION_WINDOW_BYTES_MAX))
         .http2_keepalive_interval(Some(config.keep_alive.interval.duration()))
