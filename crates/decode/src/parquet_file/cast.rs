@@ -1,6 +1,7 @@
 //! Arrow arrays of any type to columns of the declared type, without loss (R-K8).
 
 use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::compute::{max, min};
 use arrow::datatypes::{
     DataType, Date32Type, Date64Type, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type,
     DurationMicrosecondType, DurationMillisecondType, DurationNanosecondType, DurationSecondType,
@@ -80,14 +81,15 @@ pub(super) fn is_ready(array: &ArrayRef, declared: &DataType) -> bool {
     match declared {
         DataType::Date32 => {
             let days = array.as_primitive::<Date32Type>();
-            days.iter()
+            [min(days), max(days)]
+                .into_iter()
                 .flatten()
                 .all(|days| time::date_in_range(days).is_ok())
         }
         DataType::Timestamp(..) => {
             let micros = array.as_primitive::<TimestampMicrosecondType>();
-            micros
-                .iter()
+            [min(micros), max(micros)]
+                .into_iter()
                 .flatten()
                 .all(|micros| time::timestamp_in_range(micros).is_ok())
         }

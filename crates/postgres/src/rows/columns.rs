@@ -105,13 +105,21 @@ fn append_numbers<T: ArrowPrimitiveType>(
     column: &mut PrimitiveBuilder<T>,
     convert: impl Fn(&[u8]) -> Option<T::Native>,
 ) -> usize {
-    take_fields(rows, |field| {
-        match field {
-            Some(bytes) => column.append_value(convert(bytes)?),
-            None => column.append_null(),
-        }
+    // The values before the first NULL are appended together, without updating the validity of each.
+    let mut leading = Vec::with_capacity(rows.len());
+    let count = take_fields(rows, |field| {
+        leading.push(convert(field?)?);
         Some(())
-    })
+    });
+    column.append_slice(&leading);
+    count
+        + take_fields(&mut rows[count..], |field| {
+            match field {
+                Some(bytes) => column.append_value(convert(bytes)?),
+                None => column.append_null(),
+            }
+            Some(())
+        })
 }
 
 /// Joins the strings first, because validating them one by one costs more than copying them twice.
