@@ -54,8 +54,9 @@ WARNINGS = """# Warning codes
 A warning does not fail its batch. It stays with the table until you [acknowledge it](../warnings.md), unless its entry
 says otherwise. Rule ids refer to the [semantics](../semantics.md)."""
 
-# Sentences that several errors share.
+# Sentences that follow the descriptions of errors.
 ERROR_NOTES = {
+    "A source can also deny access, as a database does after a wrong password.": "PERMISSION_DENIED",
     "It rejects the whole batch, or only the event with `on_invalid: quarantine`.": (
         "NULL_KEY NULL_SEQUENCE INVALID_VALUE INVALID_RECORD APPEND_ONLY"
     ),
@@ -162,6 +163,8 @@ def settings_page(reference: Json, links: Links) -> Iterator[str]:
 
 
 def exit_sentence(data: int, query: int, definition: int) -> str:
+    if (data, query, definition) == (1, 1, 2):
+        return ""  # The page states this default once.
     if data == query == definition:
         return f"Exit code {data}."
     if data == query:
@@ -174,14 +177,16 @@ def errors_page(reference: Json, links: Links) -> Iterator[str]:
     yield table(["Exit code", "Meaning"], ([str(number), meaning] for number, meaning in reference["exit_codes"]))
     yield (
         "Some exit codes depend on the command. A *query* is `read` or `sql`. A *definition* is a command that checks "
-        "a spec, a pipeline file or settings, such as `table create`, `table alter`, `config` or `serve`."
+        "a spec, a pipeline file or settings, such as `table create`, `table alter`, `config` or `serve`. "
+        "Unless its entry says otherwise, an error has exit code 1, or 2 in a definition."
     )
     yield "## Error codes"
     for error in sorted(reference["errors"], key=lambda error: error["name"]):
         name = error["name"]
         notes = [note for note, names in ERROR_NOTES.items() if name in names.split()]
         yield from [f"### {name}", links.add(name, error["description"])]
-        yield " ".join([*notes, exit_sentence(*error["exit_codes"])])
+        if paragraph := " ".join([*notes, exit_sentence(*error["exit_codes"])]).strip():
+            yield paragraph
 
 
 def warnings_page(reference: Json, links: Links) -> Iterator[str]:
