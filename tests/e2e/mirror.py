@@ -8,6 +8,7 @@ import random
 import re
 import signal
 import subprocess
+import sys
 import threading
 import time
 
@@ -29,6 +30,13 @@ class Mirror:
         if not (self.cli.cwd / "shop.yaml").exists():
             self.pipeline()
         return self.cli.run("pipeline", "run", "-f", "shop.yaml", "--once", **options).stderr
+
+    def peak_bytes_of_sync(self, memory: str) -> int:
+        """Runs the pipeline once below a new process, so that the peak memory of earlier tests does not count."""
+        peak = "import resource, subprocess, sys; subprocess.check_call(sys.argv[1:]); print(resource.getrusage(-1)[2])"
+        command = [sys.executable, "-c", peak, self.cli.binary, "pipeline", "run", "-f", "shop.yaml", "--once"]
+        output = subprocess.check_output(command, cwd=self.cli.cwd, env=self.cli.env | {"TIDEGATE_MEMORY": memory})
+        return int(output.split()[-1]) << 10
 
     @contextlib.contextmanager
     def running(self, *arguments):

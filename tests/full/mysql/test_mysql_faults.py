@@ -1,8 +1,6 @@
 """Every table equals the database after a concurrent workload and faults."""
 
 import shutil
-import subprocess
-import sys
 import threading
 import time
 
@@ -112,10 +110,7 @@ def test_a_transaction_may_exceed_memory(db):
         f"{db.server.compression}; SET {depth} = 400000;"
         f"INSERT INTO t {numbers} SELECT n, repeat(n % 10, 2000) FROM numbers"
     )
-    peak = "import resource, subprocess, sys; subprocess.check_call(sys.argv[1:]); print(resource.getrusage(-1)[2])"
-    command = [sys.executable, "-c", peak, db.cli.binary, "pipeline", "run", "-f", "shop.yaml", "--once"]
-    output = subprocess.check_output(command, cwd=db.cli.cwd, env=db.cli.env | {"TIDEGATE_MEMORY": "64MiB"})
-    assert int(output.split()[-1]) < 600 << 10
+    assert db.peak_bytes_of_sync(memory="64MiB") < 600 << 20
     totals = "SELECT count(*) AS n, sum(length(body)) AS bytes FROM shop.t"
     assert db.cli.json("sql", totals) == [{"n": 400_000, "bytes": 800_000_000}]
 

@@ -1,6 +1,5 @@
 """Every table equals the database after a concurrent workload and faults."""
 
-import resource
 import shutil
 import threading
 
@@ -133,8 +132,7 @@ def test_a_transaction_may_exceed_memory(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, body text)")
     db.sync()
     db.sql("INSERT INTO t SELECT n, repeat(md5(n::text), 50) FROM generate_series(1, 600000) n")
-    db.sync(env={"TIDEGATE_MEMORY": "64MiB"})
-    assert resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss < 700 << 10
+    assert db.peak_bytes_of_sync(memory="64MiB") < 700 << 20
     totals = "SELECT count(*) AS n, sum(length(body)) AS bytes FROM shop.t"
     assert db.cli.json("sql", totals) == [{"n": 600_000, "bytes": 960_000_000}]
 
