@@ -149,6 +149,20 @@ def test_a_bulk_update_under_an_unreadable_view_stops_only_a_strict_table(db, cl
     assert "column note may hold hidden values" in sync(db, code=2)
 
 
+@pytest.mark.slow
+def test_a_replaced_function_stops_the_view_that_reaches_it(db):
+    create_people(db)
+    db.sql(f"GRANT SHOW VIEW, EXECUTE ON {db.name}.* TO {db.name}")
+    function = "CREATE FUNCTION {}(n int) RETURNS text READS SQL DATA RETURN (SELECT {} FROM people WHERE id = n)"
+    db.sql(f"{function.format('f', 'city')}; {function.format('g', 'f(n)')}")
+    hiding.create_views(db, "email, ssn, g(id) AS city")
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    sync(db)
+    sync(db)
+    db.sql(f"DO sleep(1); DROP FUNCTION f; {function.format('f', 'if(n = 1, ssn, city)')}")
+    assert "column city may hold hidden values" in sync(db, code=2)
+
+
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("privilege", ["PROCESS", "USAGE"])
 def test_hiding_follows_a_swap_of_polled_tables_with_equal_definitions(db, privilege):

@@ -76,7 +76,10 @@ pub(super) fn trace(
     };
     let mut functions = functions.to_vec();
     for (name, _) in &mut functions {
-        if !sql.contains(&format!("{name}(")) && !sql.contains(&format!("{name}\"(")) {
+        let is_named = ["", "\"", "`"]
+            .iter()
+            .any(|quote| sql.contains(&format!("{name}{quote}(")));
+        if !is_named {
             name.clear();
         }
     }

@@ -20,7 +20,7 @@ pub(crate) struct CatalogEntry {
     pub(crate) definition: Option<String>,
     /// The names of the entries that the definition refers to.
     pub(crate) reads: BTreeSet<String>,
-    /// In PostgreSQL: the user-defined functions and operators that it calls, each with a digest of all that it reaches.
+    /// The user-defined functions and operators that it calls, each with a digest of all that it reaches.
     pub(crate) functions: Vec<(String, i32)>,
 }
 

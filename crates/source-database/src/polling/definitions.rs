@@ -25,6 +25,11 @@ const POSTGRES_ENTRIES: &str = "WITH RECURSIVE reads(reader, oid) AS (\
     LEFT JOIN pg_proc p ON p.tableoid = refclassid AND p.oid = refobjid WHERE ev_class = c.oid) \
     FROM reads JOIN pg_class c ON c.oid = reads.oid JOIN pg_namespace n ON n.oid = relnamespace";
 
+/// MySQL rarely shows a body to a reader, so the digest of each function covers all routines that the account can see.
+const MYSQL_FUNCTIONS: &str = "SELECT routine_name, (SELECT bit_xor(crc32(concat_ws(' ', crc32(routine_name), \
+    unix_timestamp(created), crc32(routine_definition)))) >> 1 FROM information_schema.routines WHERE routine_schema <> 'sys') \
+    FROM information_schema.routines WHERE routine_type = 'FUNCTION' ORDER BY 1";
+
 const FUNCTION_DIGEST: &str = include_str!("function_digest.sql");
 
 /// A cell of a catalog query; empty for NULL.
@@ -144,6 +149,16 @@ async fn mysql_entries(
                 .iter()
                 .filter(|(_, (_, quoted))| sql.contains(quoted.as_str()));
             entry.reads = mentioned.map(|(source, _)| source.clone()).collect();
+            if sql.contains("`(") {
+                for row in connection.query(MYSQL_FUNCTIONS).await? {
+                    let function = text(&row, 0);
+                    if sql.contains(&format!("{}(", mysql::identifier(function))) {
+                        entry
+                            .functions
+                            .push((function.to_owned(), parsed(&row, 1)?));
+                    }
+                }
+            }
         }
         pending.extend(entry.reads.iter().cloned());
         entries.insert(source, entry);
