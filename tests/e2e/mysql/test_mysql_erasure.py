@@ -1,5 +1,8 @@
 """A mirror does not bring an erased person back."""
 
+import json
+import re
+
 import mirror_erasures
 import pytest
 
@@ -25,3 +28,35 @@ def test_other_targets_of_the_source_follow_an_erasure(db) -> None:
 def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
     future = "SET timestamp = 2140000000 /*!80001 , original_commit_timestamp = 2140000000000000 */"
     mirror_erasures.assert_backlog_ends_at_a_position(db, lambda sql: db.server.sql(f"USE {db.name}; {future}; {sql}"))
+
+
+@pytest.mark.parametrize("case", ["renamed", *(pytest.param(case, marks=pytest.mark.slow) for case in ["polled", "rotated"])])
+def test_a_new_pipeline_stops_at_a_table_that_may_be_an_erased_one(db, case: str) -> None:
+    def run(*names: str) -> list:
+        settings = {"poll": {"column": "id"}} if case == "polled" else {}
+        tables = json.dumps([mirror_erasures.target(db, name, name, **settings) for name in names])
+        file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
+        return ["pipeline", "run", "-f", file, "--once"]
+
+    columns = "(id int PRIMARY KEY, email text)"
+    db.sql(f"CREATE TABLE people {columns}; INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+    db.sync()
+    db.cli.run("erase", "shop.people", "--key", 1)
+    db.sql(f"CREATE TABLE staff {columns}; INSERT INTO staff VALUES (1, 'eve')")
+    db.cli.run(*run("staff"))
+    db.sql("RENAME TABLE people TO persons; CREATE TABLE items (id int PRIMARY KEY, price int)")
+    if case == "rotated":
+        db.sql(f"DO sleep(1); CREATE TABLE people {columns}")
+    db.cli.run(*run("staff", "items"))
+    for _ in range(2):
+        error = db.cli.fails(*run("staff", "items", "persons"), code=None)
+        assert mirror_erasures.emails(db, "persons") == []
+    db.cli.run("sql", re.findall(r'tidegate sql "(.*?)"', error)[0])
+    db.cli.run(*run("staff", "items", "persons"))
+    assert [mirror_erasures.emails(db, name) for name in ["staff", "persons"]] == [["eve"], ["bob"]]
+    if case == "renamed":
+        db.sql(f"CREATE TABLE guests {columns}; INSERT INTO guests VALUES (1, 'joe')")
+        db.cli.fails(*run("guests"), code=None)
+        db.cli.run("sql", "ALTER TABLE shop.guests SET TBLPROPERTIES ('erasure.sameSourceAs' = 'none')")
+        db.cli.run(*run("guests"))
+        assert mirror_erasures.emails(db, "guests") == ["joe"]

@@ -5,10 +5,12 @@ import json
 import re
 import shutil
 
+import pyarrow as pa
 import pytest
 import tidegate
 from erasure_rig import codes, files_below, holders
 from hidden_rig import HIDDEN, SECRET, person
+from pyarrow import parquet
 
 TABLE = {"keys": ["id"], "sequence_by": "seq"}
 WITHOUT_SECRET = {"mask": {"email": "null"}}
@@ -76,6 +78,58 @@ def test_hiding_a_column_keys_the_digests_of_earlier_batches(cli) -> None:
     cli.run("table", "hide", "t", "--mask", "email=null")
     assert len(plain) == 2 and holders(plain, files_below(cli.cwd / "data")) == []
     assert [cli.apply("t", file, *flags)["version"] for flags in [[], ["--batch-id", "b"]]] == [1, 2]
+
+
+def serve_with_sources(cli, serve):
+    (cli.cwd / "in").mkdir(exist_ok=True)
+    return serve("--config", cli.write("node.yaml", "sources: {directories: [in]}"), data="data")
+
+
+@pytest.mark.filterwarnings("ignore::tidegate.TidegateWarning")
+def test_hiding_a_column_keys_upload_names_and_finished_jobs(cli, serve) -> None:
+    node = serve_with_sources(cli, serve)
+    rule = {"name": "positive", "expr": "n > 0", "on_violation": "quarantine"}
+    node.create({"name": "t", "mode": "append", "expectations": [rule]})
+    url = cli.write("in/1.jsonl", [person(4)]).as_uri()
+    with tidegate.connect(node.endpoint) as lake:
+        uploads = [([person(1), person(1), person(2, n=0)], None), ([person(3, added=1)], "b")]
+        for rows, batch_id in [*uploads, (url, None)]:
+            lake.apply("t", rows, batch_id)
+        plain = digests(cli, "t")
+        assert len(plain) >= 7
+        for flags in [["--mask", "email=null"], []]:
+            receipt = node.json("table", "hide", "t", *flags)
+            assert receipt["retained"]["input_digests"].startswith("keyed")
+            assert holders(plain, files_below(cli.cwd / "data")) == []
+        assert [lake.apply("t", rows, batch_id).version for rows, batch_id in [*uploads, (url, None)]] == [1, 2, 3]
+    # Under another batch id, only the row ids can recognize the upload.
+    again = cli.cwd / f"rows-{hashlib.sha256(b'b').hexdigest()[:32]}.parquet"
+    parquet.write_table(pa.Table.from_pylist(uploads[1][0]), again)
+    node.apply("t", again, "--batch-id", "c")
+    assert sorted(row["id"] for row in node.json("read", "t")) == [1, 1, 3, 4]
+    assert len(node.json("rejects", "t")) == 1
+    node.run("verify", "t")
+
+
+def test_the_receipt_names_a_sequence_of_file_names(cli) -> None:
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": ["seq", "_source_file"]})
+    cli.apply("t", [person(1)])
+    assert "HIDDEN_VALUES_STORED" in codes(cli.json("table", "hide", "t", "--mask", "email=null"))
+
+
+@pytest.mark.parametrize("padding", [0, pytest.param(1 << 20, marks=pytest.mark.slow)], ids=["small", "large"])
+def test_a_job_warns_of_a_lost_key(cli, serve, padding: int) -> None:
+    cli.create({"name": "t"} | TABLE | WITHOUT_SECRET)
+    file = cli.write("in/1.jsonl", [person(key, email="x" * padding) for key in range(65)])
+    cli.apply("t", file, "--batch-id", "b")
+    lose_data_directory(cli)
+    node = serve_with_sources(cli, serve)
+    with tidegate.connect(node.endpoint) as lake:
+        for batch_id, version in [("b", 1), (None, 2)]:
+            with pytest.warns(tidegate.TidegateWarning) as raised:
+                assert lake.apply("t", file.as_uri(), batch_id).version == version
+            assert sum("input digests was lost" in str(warning.message) for warning in raised) == 1
+    assert "REPLAY_MISMATCH" in codes(node.apply("t", file.as_uri(), "--batch-id", "b"))
 
 
 def test_a_pipeline_keys_its_list_of_applied_files(cli) -> None:
