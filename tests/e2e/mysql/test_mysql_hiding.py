@@ -84,6 +84,16 @@ def test_a_polled_table_stops_when_a_migration_restores_its_definition(db, cli):
 
 
 @pytest.mark.slow
+def test_a_placeholder_does_not_confirm_a_column(db):
+    create_people(db)
+    db.sql("INSERT INTO people (id, ssn, note) VALUES " + ", ".join(f"({-key}, 'n/a', 'n/a')" for key in range(300)))
+    write_file(db, entry(db, "people", poll={}, **HIDING))
+    sync(db)
+    alter(db, "DROP note", "RENAME COLUMN ssn TO note", "ADD ssn varchar(40) AFTER city")
+    hiding.assert_stops_until_masked(db, "shop.people", "note")
+
+
+@pytest.mark.slow
 def test_defaults_are_hidden(db):
     hiding.assert_defaults_are_hidden(db)
 
@@ -133,17 +143,16 @@ def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_strict", [False, True])
-def test_a_bulk_update_under_an_unreadable_view_stops_only_a_strict_table(db, cli, is_strict):
+def test_an_unreadable_view_warns_and_accepts_bulk_updates(db, is_strict):
     create_people(db)
     hiding.create_views(db, "email, city, ssn, note")
     properties = {"hiddenColumns.strict": "true"} if is_strict else {}
     write_file(db, entry(db, "shown", keys=["id"], poll={}, properties=properties, **HIDING))
-    sync(db)
-    db.sql("UPDATE people SET city = 'Bergen'")
+    assert "SHOW VIEW" in sync(db, code=2 if is_strict else 0)
     if is_strict:
-        assert "column city may hold hidden values" in sync(db, code=2)
-        cli.run("table", "alter", "shop.shown", "--allow-column", "city")
-    assert ("SHOW VIEW" in sync(db)) != is_strict
+        db.sql(f"GRANT SHOW VIEW ON {db.name}.* TO {db.name}")
+    db.sql("UPDATE people SET city = 'Bergen'")
+    sync(db)
     assert values(db, "shop.shown", "city") == ["Bergen", "Bergen"]
     hiding.create_views(db, "email, city, ssn, concat('#', ssn) AS note")
     assert "column note may hold hidden values" in sync(db, code=2)

@@ -315,3 +315,12 @@ def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before:
     # One record with confused fields is not a migration.
     rows[-1] = person(rows_before, email="none", note="help@example.com")
     cli.apply("t", rows + [person(-key) for key in (1, 2)])
+
+
+def test_rows_that_were_not_examined_are_reported(cli) -> None:
+    rows = [person(key) | {f"c{bit}": 1 for bit in range(9) if not key >> bit & 1} for key in range(300)]
+    cli.create(FLAT)
+    cli.apply("t", rows)
+    assert "POSSIBLE_RENAME" in codes(cli)
+    cli.create(FLAT | STRICT | {"name": "strict"})
+    assert "lists of fields" in cli.fails("apply", "strict", cli.write("rows", rows), code=2)

@@ -13,8 +13,8 @@ use crate::scan::Raw;
 
 /// Most rows in one sample.
 const ROWS_MAX: usize = 64;
-/// Most orders of fields that are sampled.
-const SAMPLES_MAX: usize = 64;
+/// Most samples of a chunk or a batch.
+const SAMPLES_MAX: usize = 256;
 /// Only the start of a longer value is examined.
 const VALUE_BYTES_MAX: usize = 256;
 /// Fewest digits of a number that looks like an identifier.
@@ -64,7 +64,7 @@ impl ValueForm {
     }
 }
 
-/// Some rows that have the same fields in the same order.
+/// Some rows that have the same fields in the same order. A sample without columns stands for the rows that had no room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FieldSample {
     /// The columns of the fields.
@@ -84,15 +84,17 @@ impl FieldSample {
     }
 }
 
-/// Adds the samples of a later chunk that show something new. Half of the room is reserved for new orders of fields.
+/// Adds the samples of a later chunk that show something new.
 pub(crate) fn merge_samples(samples: &mut Vec<FieldSample>, later: Vec<FieldSample>) {
     for sample in later {
-        let is_crowded = samples.len() >= SAMPLES_MAX;
-        let is_known = samples.iter().any(|known| {
-            known.has_forms_of(&sample) || (is_crowded && known.columns == sample.columns)
-        });
-        if !is_known && samples.len() < 2 * SAMPLES_MAX {
-            samples.push(sample);
+        if samples.len() <= SAMPLES_MAX && !samples.iter().any(|known| known.has_forms_of(&sample))
+        {
+            let has_room = samples.len() < SAMPLES_MAX;
+            samples.push(if has_room {
+                sample
+            } else {
+                FieldSample::default()
+            });
         }
     }
 }
@@ -171,7 +173,7 @@ impl Sampler {
         self.order.clear();
         self.order
             .extend(present.into_iter().map(|(_, column)| column));
-        if self.by_order.len() < SAMPLES_MAX && !self.by_order.contains_key(&self.order) {
+        if self.tallies.len() < SAMPLES_MAX && !self.by_order.contains_key(&self.order) {
             self.by_order.insert(self.order.clone(), self.tallies.len());
             self.tallies.push(Tally::new(&self.order));
         }
@@ -181,7 +183,7 @@ impl Sampler {
     /// Counts the form of each column of a row, if the sample has room.
     pub(crate) fn add_row(&mut self, form_of: impl Fn(usize) -> Option<ValueForm>) {
         let latest = self.current.and_then(|index| self.tallies.get(index));
-        if self.tallies.len() < 2 * SAMPLES_MAX
+        if self.tallies.len() < SAMPLES_MAX
             && latest.is_some_and(|tally| tally.is_contradicted(&self.is_hidden, &form_of))
         {
             self.current = Some(self.tallies.len());
@@ -239,10 +241,12 @@ impl Sampler {
             columns: tally.order.iter().filter_map(name).collect(),
             forms: tally.forms.into_iter().map(Vec::from_iter).collect(),
         };
+        let overflow = (self.tallies.len() == SAMPLES_MAX).then(FieldSample::default);
         self.tallies
             .into_iter()
-            .filter(|tally| tally.rows > 0)
+            .filter(|tally| tally.rows > 0 && !tally.order.is_empty())
             .map(sample)
+            .chain(overflow)
             .collect()
     }
 }

@@ -30,10 +30,26 @@ struct HiddenField<'a> {
     name: &'a str,
     data_type: &'a DataType,
     values: Texts,
+    placeholder: Option<String>,
     stored_hashes: Option<&'a Texts>,
 }
 
+/// The most frequent value, if it is repeated.
+fn placeholder<'a>(values: impl Iterator<Item = &'a Option<String>>) -> Option<String> {
+    let mut counts = BTreeMap::<&String, usize>::new();
+    for value in values.flatten() {
+        *counts.entry(value).or_default() += 1;
+    }
+    let (value, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+    (count > 1).then(|| value.clone())
+}
+
 impl HiddenField<'_> {
+    /// Whether a row's former value is unknown, because the column may have been added again with a default.
+    fn may_be_reset(&self, row: usize) -> bool {
+        self.values[row].is_none() || self.values[row] == self.placeholder
+    }
+
     /// Whether the table has the hash of a clear column's value in this field.
     fn had(&self, column: &ArrayRef, row: usize, masks: Option<&Masks>) -> Result<bool> {
         let stored = self.stored_hashes.and_then(|hashes| hashes[row].as_ref());
@@ -67,10 +83,12 @@ pub(super) fn add_evidence(
     for name in hidden_names {
         // A transform may leave it out.
         if let Ok(column) = probe.column(name) {
+            let values = texts(column)?;
             hidden.push(HiddenField {
                 name,
                 data_type: column.data_type(),
-                values: texts(column)?,
+                placeholder: placeholder(values.iter()),
+                values,
                 stored_hashes: compared.stored.get(name),
             });
         }
@@ -87,6 +105,10 @@ pub(super) fn add_evidence(
             continue;
         }
         let values = texts(column)?;
+        let unchanged = counterparts
+            .iter()
+            .filter(|value| value.1 == Counterpart::Equal);
+        let common = placeholder(unchanged.map(|value| &values[value.0]));
         let total = totals.entry(field.clone()).or_default();
         for &(row, counterpart) in counterparts {
             let Some(value) = values[row].as_deref().filter(|value| !value.is_empty()) else {
@@ -101,7 +123,11 @@ pub(super) fn add_evidence(
                     .iter()
                     .any(|other| other.values[row].as_deref() == text)
             };
+            let is_placeholder =
+                values[row] == common && alike.iter().any(|other| other.may_be_reset(row));
             match counterpart {
+                // The hidden column may have had the same placeholder.
+                Counterpart::Equal | Counterpart::NoRow if is_placeholder => {}
                 Counterpart::NoRow => total.unmatched += 1,
                 // An exchange of equal values changes nothing.
                 Counterpart::Equal => total.confirming += usize::from(!is_in_hidden(Some(value))),

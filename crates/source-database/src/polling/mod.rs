@@ -55,6 +55,8 @@ pub(crate) struct Polling {
     rejected: BTreeMap<String, Error>,
     /// The targets whose sources can change without a sign in their descriptions. Each commit of one reads the catalog.
     always_checked: BTreeSet<String>,
+    /// The targets whose unreadable views this run has reported.
+    reported_views: BTreeSet<String>,
     /// For temporary files.
     directory: PathBuf,
 }
@@ -102,6 +104,7 @@ impl Connector for Polling {
                 position: Lsn(clock.now),
                 rejected: BTreeMap::new(),
                 always_checked: BTreeSet::new(),
+                reported_views: BTreeSet::new(),
                 directory: directory.to_owned(),
             })
         })

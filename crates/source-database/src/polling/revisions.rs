@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidegate_apply::{Guard, Masks};
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_mysql as mysql;
 use tidegate_stream::spec::Target;
 
@@ -15,7 +15,7 @@ use super::emptied::{Relations, hidden_fields};
 use super::evidence::{Evidence, add_evidence};
 use super::probe::{Counterpart, Probe, texts};
 use super::{Polling, Source};
-use crate::identity::{Entries, dependencies};
+use crate::identity::{CatalogEntry, Entries, dependencies};
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
 use crate::progress::identities::{Descent, Identities, Revision, ViewLineage};
@@ -41,7 +41,7 @@ struct Watched<'a> {
     is_view: bool,
     /// Whether it is a view whose definition or tables the catalog does not show.
     is_opaque: bool,
-    /// Whether the catalog shows none of its tables, so that DDL cannot be told from an update.
+    /// Whether the catalog shows none of its tables or functions, so that DDL cannot be told from an update.
     is_unreadable: bool,
 }
 
@@ -88,7 +88,6 @@ struct Exchanges {
     tables: Vec<String>,
     /// The fields that may have the values of a hidden one.
     fields: BTreeSet<String>,
-    warnings: Vec<Warning>,
 }
 
 impl Exchanges {
@@ -108,21 +107,20 @@ impl Exchanges {
             return;
         }
         let is_bulk_change = is_replaced && evidence.replaced > 1;
-        let accepts_bulk_change =
-            watched.is_unreadable && watched.relation.layout.has_key && !Guard::is_strict(spec);
+        let accepts_bulk_change = watched.is_unreadable && watched.relation.layout.has_key;
         if evidence.moved > 1 || (is_bulk_change && !accepts_bulk_change) {
             self.fields.insert(field);
-        } else if is_bulk_change {
-            let message = format!(
-                "most of its values changed, and are stored in clear text; the account cannot see whether {} now derives \
-                 them from a hidden column; grant it SHOW VIEW and access to the view's tables, or {}",
-                watched.name(),
-                Guard::STRICT_HINT
-            );
-            self.warnings
-                .push(Warning::new(WarningCode::NewClearColumn, message).in_column(column));
         }
     }
+}
+
+/// MySQL quotes only the names of stored functions.
+fn calls_unseen_function(entry: &CatalogEntry) -> bool {
+    let sql = entry.definition.as_deref().unwrap_or_default();
+    sql.match_indices("`(").any(|(end, _)| {
+        let mut known = entry.functions.iter();
+        !known.any(|(name, _)| sql[..=end].ends_with(&mysql::identifier(name)))
+    })
 }
 
 fn has_table(session: &MirrorSession, target: &Target) -> bool {
@@ -153,12 +151,10 @@ impl Polling {
         );
         let mut errors = Vec::new();
         for watched in &all {
-            let mut checked = Box::pin(self.check(session, watched, &hiding)).await;
-            if let Ok(found) = &mut checked {
-                for warning in std::mem::take(&mut found.warnings) {
-                    session.warn(Some(&watched.target.name), warning).await?;
-                }
-            }
+            let checked = match Box::pin(self.report_unreadable(session, watched)).await {
+                Ok(()) => Box::pin(self.check(session, watched, &hiding)).await,
+                Err(error) => Err(error),
+            };
             match checked {
                 Ok(found) if found.tables.is_empty() && found.fields.is_empty() => {}
                 Ok(found) => {
@@ -193,6 +189,35 @@ impl Polling {
             relations
                 .entry(table)
                 .and_modify(|(_, relation)| *relation = Err(error));
+        }
+        Ok(())
+    }
+
+    /// Warns about a view that could reveal a hidden column unnoticed, or rejects it for a strict table.
+    async fn report_unreadable(
+        &mut self,
+        session: &mut MirrorSession,
+        watched: &Watched<'_>,
+    ) -> Result<()> {
+        if !watched.is_unreadable || watched.hidden.is_empty() {
+            return Ok(());
+        }
+        let table = &watched.target.name;
+        let message = format!(
+            "table {table}: the account cannot see how {} computes its columns, so a change of that view could store \
+             hidden values; grant it SHOW VIEW, SELECT on the view's tables, and EXECUTE on its functions",
+            watched.name()
+        );
+        if Guard::is_strict(&session.resolved_spec(watched.target).await?.spec) {
+            return Err(Error::new(Code::InvalidSpec, message));
+        }
+        if !self.reported_views.contains(table) {
+            let warning = Warning::new(
+                WarningCode::HiddenValuesStored,
+                format!("{message}, or {}", Guard::STRICT_HINT),
+            );
+            session.warn(None, warning.at(table)).await?;
+            self.reported_views.insert(table.clone());
         }
         Ok(())
     }
@@ -239,7 +264,11 @@ impl Polling {
                     },
                     is_view: table.is_view,
                     is_opaque: table.is_view && !lineage.is_some_and(ViewLineage::is_complete),
-                    is_unreadable: lineage.is_none_or(|lineage| lineage.tables.is_empty()),
+                    is_unreadable: table.is_view
+                        && (lineage.is_none_or(|lineage| lineage.tables.is_empty())
+                            || dependencies(entries, source)
+                                .values()
+                                .any(calls_unseen_function)),
                 });
             }
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SOURCE_TABLE};
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_decode::Findings;
 
 use crate::read::spec::ReadSpec;
@@ -90,6 +90,25 @@ pub(super) fn check(
     check_forms(resolved, findings, added, &mut stored.forms)
 }
 
+/// Warns if some rows were not sampled, or fails for a strict table.
+fn check_coverage(resolved: &ResolvedSpec, findings: &Findings) -> Result<Option<Warning>> {
+    if findings
+        .samples
+        .iter()
+        .all(|sample| !sample.columns.is_empty())
+    {
+        return Ok(None);
+    }
+    let problem = "the batch has too many different lists of fields to check all of them for renamed hidden columns";
+    let remedy = "send the same fields in every record, or smaller batches";
+    if Guard::is_strict(&resolved.spec) {
+        let message = format!("table {}: {problem}", resolved.spec.name);
+        return Err(Error::new(Code::InvalidSpec, message).with_hint(remedy));
+    }
+    let message = format!("{problem}; {remedy}, or {}", Guard::STRICT_HINT);
+    Ok(Some(Warning::new(WarningCode::PossibleRename, message)))
+}
+
 /// Fails if a stored or `added` column has taken the forms of a hidden one. Otherwise records the batch's forms, and
 /// returns a warning for each column that the forms cannot tell from a hidden one.
 fn check_forms(
@@ -98,7 +117,7 @@ fn check_forms(
     added: &[&str],
     known: &mut KnownForms,
 ) -> Result<Vec<Warning>> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(check_coverage(resolved, findings)?);
     let table = &resolved.spec;
     let hidden = resolved.hidden();
     for sample in &findings.samples {
