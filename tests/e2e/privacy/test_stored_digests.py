@@ -88,7 +88,7 @@ def serve_with_sources(cli, serve):
 @pytest.mark.filterwarnings("ignore::tidegate.TidegateWarning")
 def test_hiding_a_column_keys_upload_names_and_finished_jobs(cli, serve) -> None:
     node = serve_with_sources(cli, serve)
-    rule = {"name": "positive", "expr": "n > 0", "on_violation": "quarantine"}
+    rule = {"name": "positive", "expect": "n > 0", "on_violation": "quarantine"}
     node.create({"name": "t", "mode": "append", "expectations": [rule]})
     url = cli.write("in/1.jsonl", [person(4)]).as_uri()
     with tidegate.connect(node.endpoint) as lake:

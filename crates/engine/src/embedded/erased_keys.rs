@@ -21,6 +21,8 @@ use crate::reader::resolved_spec;
 /// Has a file for each erased table that a pipeline fills, with its source. It outlives the table and the pipeline.
 const SOURCES_DIRECTORY: &str = ".erased/.sources";
 
+type SimilarTable = (SourcedTable, Option<InheritedKeys>);
+
 #[derive(Serialize, Deserialize)]
 struct SourceRecord {
     table_id: String,
@@ -240,13 +242,15 @@ impl Embedded {
     }
 
     /// The erased tables that resemble an empty target and come from other tables of its database, unless it has their keys.
+    /// Each comes with its keys, if they fit the target.
     ///
     /// # Errors
     /// Storage failures.
     pub fn similar_erased_tables<'a>(
         &'a self,
         target: &'a SourcedTable,
-    ) -> BoxFuture<'a, Result<Vec<SourcedTable>>> {
+        is_followed: &'a (dyn Fn(&SourcedTable) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Vec<SimilarTable>>> {
         Box::pin(async move {
             let snapshot = self.coordinator.snapshot(&target.table).await?;
             let mut similar = Vec::new();
@@ -258,6 +262,7 @@ impl Embedded {
             for record in self.source_records().await? {
                 for other in record.sources {
                     if other.table == target.table
+                        || is_followed(&other)
                         || target.is_related(&other)
                         || target.origin.relation(&other.origin).is_none()
                     {
@@ -266,10 +271,11 @@ impl Embedded {
                     let former = self
                         .erased_table(&other.table, Some(&record.table_id), false)
                         .await?;
-                    if former.is_some_and(|former| {
+                    if let Some(former) = former.filter(|former| {
                         !former.keys.are_in(&erasures) && former.resembles(&resolved)
                     }) {
-                        similar.push(other);
+                        let keys = former.fits(&resolved, false)?.then_some(former.keys);
+                        similar.push((other, keys));
                     }
                 }
             }

@@ -108,6 +108,9 @@ impl DigestKeys {
             return Ok(None);
         };
         let mut keyed = key.key_record(job)?;
+        // Clients choose these.
+        keyed.request.id.clone_from(&job.request.id);
+        keyed.aliases.clone_from(&job.aliases);
         if !job.request.fingerprint.0.starts_with(MAGIC) {
             keyed.request.fingerprint = self.stored(job.request.fingerprint);
         }

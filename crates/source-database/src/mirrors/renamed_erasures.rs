@@ -3,21 +3,29 @@
 //! MySQL has no table id that every account can read and that survives a rebuild, so the user decides.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use arrow::array::{ArrayRef, Int64Array};
+use tidegate_apply::InheritedKeys;
 use tidegate_capture::{Dialect, source_name};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_engine::embedded::origin::SourcedTable;
 
 use super::MirrorSession;
 use crate::rows::Reader;
 use crate::spec::DatabaseSpec;
 
-/// The table property with that decision: the name of the erased table, or `none`.
+/// The table property with that decision: the names of the erased tables, separated by commas, or `none`.
 const SAME_SOURCE: &str = "erasure.sameSourceAs";
+const KEYS_PER_QUERY: usize = 50_000;
 
 /// The tables that the account can see.
 struct VisibleTables {
     /// The creation time of each, which a rename keeps in MySQL.
     created: BTreeMap<String, String>,
+    /// The quoted name of each.
+    relations: BTreeMap<String, String>,
     sees_all: bool,
 }
 
@@ -26,13 +34,34 @@ impl VisibleTables {
         let sql = "SELECT table_schema, table_name, coalesce(floor(unix_timestamp(create_time)), 0) \
                    FROM information_schema.tables";
         let mut created = BTreeMap::new();
+        let mut relations = BTreeMap::new();
         for row in reader.query(sql).await? {
             if let [Some(schema), Some(table), Some(time)] = row.as_slice() {
                 created.insert(source_name(schema, table), time.clone());
+                relations.insert(
+                    source_name(schema, table),
+                    format!("{}.{}", quoted(schema), quoted(table)),
+                );
             }
         }
         let sees_all = created.contains_key("mysql.db");
-        Ok(Self { created, sees_all })
+        Ok(Self {
+            created,
+            relations,
+            sees_all,
+        })
+    }
+
+    /// Whether all recorded sources still have their names and creation times.
+    fn has_unchanged(&self, recorded: &BTreeSet<String>) -> bool {
+        recorded
+            .iter()
+            .filter(|source| !source.starts_with("created "))
+            .all(|name| {
+                self.created
+                    .get(name)
+                    .is_some_and(|time| recorded.contains(&format!("created {time} {name}")))
+            })
     }
 
     /// Whether a recorded source, which is a name or `created TIME NAME`, may now be one of `sources`.
@@ -51,6 +80,88 @@ impl VisibleTables {
     }
 }
 
+fn quoted(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// Whether a source may have an erased key. Only a key of one integer column is searched.
+async fn may_have_keys(
+    reader: &mut Reader,
+    relation: &str,
+    resolved: &ResolvedSpec,
+    erased: &InheritedKeys,
+) -> Result<bool> {
+    let [key] = resolved.spec.keys.as_slice() else {
+        return Ok(true);
+    };
+    let is_integer = resolved
+        .column(key)
+        .is_some_and(|known| known.column.data_type().is_ok_and(|own| own.is_integer()));
+    if !is_integer
+        || resolved
+            .spec
+            .source
+            .columns
+            .values()
+            .any(|name| name == key)
+    {
+        return Ok(true);
+    }
+    let key = quoted(key);
+    let mut range = "IS NOT NULL".to_owned();
+    loop {
+        let sql = format!(
+            "SELECT {key} FROM {relation} WHERE {key} {range} ORDER BY 1 LIMIT {KEYS_PER_QUERY}"
+        );
+        let cells = reader.query(&sql).await?.into_iter().flatten();
+        let Some(values) = cells
+            .map(|text| text?.parse().ok())
+            .collect::<Option<Vec<i64>>>()
+        else {
+            return Ok(true);
+        };
+        let Some(last) = values.last() else {
+            return Ok(false);
+        };
+        range = format!("> {last}");
+        let values: ArrayRef = Arc::new(Int64Array::from(values));
+        if erased.contains_any(&[values])? {
+            return Ok(true);
+        }
+    }
+}
+
+/// The similar tables whose erased rows a target may get, each with whether there is a sign of a rename.
+async fn find_suspects(
+    reader: &mut Reader,
+    target: &SourcedTable,
+    resolved: &ResolvedSpec,
+    similar: Vec<(SourcedTable, Option<InheritedKeys>)>,
+) -> Result<Vec<(String, bool)>> {
+    let visible = VisibleTables::read(reader).await?;
+    let relation = target
+        .sources
+        .iter()
+        .find_map(|source| visible.relations.get(source));
+    let mut suspects = Vec::new();
+    for (other, keys) in similar {
+        if visible.has_unchanged(&other.sources) {
+            continue;
+        }
+        if let Some((relation, keys)) = relation.zip(keys)
+            && !may_have_keys(reader, relation, resolved, &keys).await?
+        {
+            continue;
+        }
+        let is_likely = other
+            .sources
+            .iter()
+            .any(|source| visible.may_be_renamed(source, &target.sources));
+        suspects.push((other.table, is_likely));
+    }
+    Ok(suspects)
+}
+
 impl MirrorSession {
     /// Runs before each copy, once the target exists.
     pub(super) async fn check_renamed_erasures(&mut self, table: &str) -> Result<()> {
@@ -60,44 +171,65 @@ impl MirrorSession {
         }
         let sink = self.host.sink.clone();
         let mut target = self.sourced_table(table);
-        let mut similar = sink.shared_tables().similar_erased_tables(&target).await?;
         // A pipeline follows the renames of its own sources.
-        similar.retain(|other| !self.checkpoint.tables.contains_key(&other.table));
+        let checkpoint = &self.checkpoint;
+        let is_followed = |other: &SourcedTable| {
+            checkpoint.tables.contains_key(&other.table)
+                && checkpoint
+                    .identified_sources(&other.table)
+                    .is_subset(&other.sources)
+        };
+        let mut similar = sink
+            .shared_tables()
+            .similar_erased_tables(&target, &is_followed)
+            .await?;
         if similar.is_empty() {
             return Ok(());
         }
         let resolved = sink.resolved(table).await?;
         let decision = resolved.spec.properties.get(SAME_SOURCE);
-        if let Some(same) = similar.iter().find(|other| Some(&other.table) == decision) {
-            target.sources.clone_from(&same.sources);
-            target.origin.clone_from(&same.origin);
-            return Box::pin(self.inherit_erasures_as(&target)).await;
+        let is_named = |name: &str| {
+            decision.is_some_and(|names| names.split(',').any(|own| own.trim() == name))
+        };
+        if is_named("none") {
+            return Ok(());
         }
-        if decision.is_some_and(|decision| decision == "none") {
+        if similar.iter().any(|(other, _)| is_named(&other.table)) {
+            similar.retain(|(other, _)| is_named(&other.table));
+            for (same, _) in similar {
+                target.sources = same.sources;
+                target.origin = same.origin;
+                Box::pin(self.inherit_erasures_as(&target)).await?;
+            }
             return Ok(());
         }
         let address = crate::spec::address(&self.spec)?;
         let mut reader = Box::pin(Reader::open(&address)).await?;
-        let visible = Box::pin(VisibleTables::read(&mut reader)).await;
+        let suspects = Box::pin(find_suspects(&mut reader, &target, &resolved, similar)).await;
         reader.close().await;
-        let visible = visible?;
-        similar.retain(|other| {
-            other
-                .sources
-                .iter()
-                .any(|source| visible.may_be_renamed(source, &target.sources))
-        });
-        let names = Vec::from_iter(similar.into_iter().map(|other| other.table));
-        let Some(first) = names.first() else {
-            return Ok(());
-        };
-        let message = format!(
-            "table {table}: its source may be the renamed source of {}, where rows were erased",
-            names.join(" or ")
-        );
-        Err(Error::new(Code::InvalidSpec, message).with_hint(format!(
-            "to keep those rows out, run `tidegate sql \"ALTER TABLE {table} SET TBLPROPERTIES ('{SAME_SOURCE}' = \
-             '{first}')\"`; if it is another table, use the value 'none'"
-        )))
+        let suspects = suspects?;
+        if let Some((other, _)) = suspects.iter().find(|(_, is_likely)| *is_likely) {
+            let message = format!(
+                "table {table}: its source may be the renamed source of {other}, where rows were erased"
+            );
+            return Err(Error::new(Code::InvalidSpec, message).with_hint(format!(
+                "to keep those rows out, run `tidegate sql \"ALTER TABLE {table} SET TBLPROPERTIES ('{SAME_SOURCE}' = \
+                 '{other}')\"`; if it is another table, use the value 'none', or set that under `defaults.properties` \
+                 for the whole pipeline"
+            )));
+        }
+        for (other, _) in suspects {
+            let message = format!(
+                "rows were erased in the similar table {other}, whose source was rebuilt or replaced, or is not visible; \
+                 if this table reads that source under a new name, erase them here too"
+            );
+            self.session
+                .warn(
+                    Some(table),
+                    Warning::new(WarningCode::ErasureIncomplete, message),
+                )
+                .await?;
+        }
+        Ok(())
     }
 }

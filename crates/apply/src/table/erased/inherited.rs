@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use arrow::array::ArrayRef;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{AttemptId, Result};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot, names};
 
-use super::hash::ErasedHash;
+use super::hash::{ErasedHash, KeyHasher};
 use super::{Entry, Erasures, HistoryStart, Ledger};
 
 /// A ledger outside of its table. It has only hashes.
@@ -44,6 +45,28 @@ impl InheritedKeys {
             entry.has_erased_floor = false;
             entry.log_end = None;
         }
+    }
+
+    /// Whether a row of some key columns has one of these keys.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` for a type that cannot be a key.
+    pub fn contains_any(&self, keys: &[ArrayRef]) -> Result<bool> {
+        let ids = self
+            .entries
+            .values()
+            .map(|entry| entry.hash_id.as_ref().unwrap_or(&self.hash_id));
+        for id in BTreeSet::from_iter(ids) {
+            let hashes = KeyHasher::new(id).hashes(keys)?;
+            if hashes
+                .iter()
+                .flatten()
+                .any(|hash| self.entries.contains_key(hash))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether a table has taken these over.
