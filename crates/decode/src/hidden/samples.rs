@@ -127,7 +127,8 @@ impl Tally {
                 .filter_map(move |(column, counts)| Some((form_of(*column)?, counts)))
         };
         columns(true).any(|(hidden_form, hidden_counts)| {
-            !hidden_counts.contains_key(&hidden_form)
+            !hidden_counts.is_empty()
+                && !hidden_counts.contains_key(&hidden_form)
                 && columns(false).any(|(form, counts)| {
                     let is_unusual = counts
                         .get(&form)

@@ -62,11 +62,12 @@ impl HiddenField<'_> {
         Ok(hashes[0].as_ref() == Some(stored))
     }
 
-    /// Whether its value is within a clear column's `value`, or is what that column had `before`.
+    /// Whether its value is newly within a clear column's `value`, or is what that column had `before`.
     fn shares(&self, row: usize, value: &str, before: Option<&str>) -> bool {
         self.values[row].as_deref().is_some_and(|hidden| {
+            let is_within = |text: &str| text.to_lowercase().contains(&hidden.to_lowercase());
             hidden.len() >= MOVED_BYTES_MIN
-                && (before == Some(hidden) || value.to_lowercase().contains(&hidden.to_lowercase()))
+                && (before == Some(hidden) || (is_within(value) && !before.is_some_and(is_within)))
         })
     }
 }
@@ -125,6 +126,18 @@ pub(super) fn add_evidence(
             };
             let is_placeholder =
                 values[row] == common && alike.iter().any(|other| other.may_be_reset(row));
+            if is_text && matches!(counterpart, Counterpart::Null | Counterpart::Different) {
+                let mut has_moved = false;
+                for other in &hidden {
+                    has_moved |= other.shares(row, value, before)
+                        || (value.len() >= MOVED_BYTES_MIN && other.had(column, row, masks)?);
+                }
+                if has_moved {
+                    total.moved += 1;
+                    total.replaced += 1;
+                    continue;
+                }
+            }
             match counterpart {
                 // The hidden column may have had the same placeholder.
                 Counterpart::Equal | Counterpart::NoRow if is_placeholder => {}
@@ -139,16 +152,6 @@ pub(super) fn add_evidence(
                     total.confirming += 1
                 }
                 Counterpart::Null | Counterpart::Different => total.replaced += 1,
-            }
-            if is_text && matches!(counterpart, Counterpart::Null | Counterpart::Different) {
-                for other in &hidden {
-                    if other.shares(row, value, before)
-                        || (value.len() >= MOVED_BYTES_MIN && other.had(column, row, masks)?)
-                    {
-                        total.moved += 1;
-                        break;
-                    }
-                }
             }
         }
     }

@@ -70,6 +70,7 @@ impl Polling {
         &mut self,
         source: &Source,
         rows_max: usize,
+        filter: Option<String>,
     ) -> Result<ProbeScan> {
         let layout = &source.relation.layout;
         let has_integer_key = layout
@@ -81,6 +82,7 @@ impl Polling {
             is_exact: !is_ordered,
             rows_max,
             directory: self.directory.clone(),
+            filter,
             ..CopyPlan::default()
         };
         // The loop must not wait for a permit that one of its own reads holds.

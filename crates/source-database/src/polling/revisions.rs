@@ -97,7 +97,10 @@ impl Exchanges {
         let is_replaced = evidence.replaced > evidence.confirming;
         if watched.is_revised() {
             let is_unproven = evidence.confirming == 0 && evidence.unmatched > 0;
-            if is_replaced || evidence.moved > 0 || (is_unproven && !spec.allows(column)) {
+            if is_replaced
+                || evidence.moved > evidence.confirming.min(1)
+                || (is_unproven && !spec.allows(column))
+            {
                 self.fields.insert(field);
             }
             return;
@@ -108,7 +111,7 @@ impl Exchanges {
         }
         let is_bulk_change = is_replaced && evidence.replaced > 1;
         let accepts_bulk_change = watched.is_unreadable && watched.relation.layout.has_key;
-        if evidence.moved > 1 || (is_bulk_change && !accepts_bulk_change) {
+        if evidence.moved > evidence.confirming.max(1) || (is_bulk_change && !accepts_bulk_change) {
             self.fields.insert(field);
         }
     }
@@ -348,7 +351,7 @@ impl Polling {
         .await?;
         let stored = Stored::open(&self.host, &watched.target.name).await?;
         if !unidentified.is_empty() {
-            let mut probes = Box::pin(self.start_probes(&source, SAMPLE_ROWS)).await?;
+            let mut probes = Box::pin(self.start_probes(&source, SAMPLE_ROWS, None)).await?;
             let probe = Box::pin(self.next_probe(&source, &mut probes)).await?;
             self.finish_probes(probes);
             if !is_stored_in(&probe, &stored).await? {
@@ -389,11 +392,14 @@ impl Polling {
         let masks = Masks::of(&stored.resolved)?;
         let mut totals = BTreeMap::<String, Evidence>::new();
         let mut undecided = Vec::<String>::new();
-        let mut probes = Box::pin(self.start_probes(source, rows)).await?;
+        let mut probes = Box::pin(self.start_probes(source, rows, None)).await?;
         loop {
             let probe = Box::pin(self.next_probe(source, &mut probes)).await?;
             if full_probes > 0 || has_values(&probe, &undecided)? {
-                let compared = probe.compare(stored).await?;
+                let mut compared = probe.compare(stored).await?;
+                compared
+                    .counterparts
+                    .retain(|field, _| full_probes > 0 || undecided.contains(field));
                 add_evidence(
                     &mut totals,
                     &probe,
@@ -402,6 +408,7 @@ impl Polling {
                     masks.as_ref(),
                 )?;
             }
+            let is_last_full_probe = full_probes == 1;
             full_probes = full_probes.saturating_sub(1);
             undecided = totals
                 .iter()
@@ -411,6 +418,14 @@ impl Polling {
             if is_sample || probes.has_ended || (full_probes == 0 && undecided.is_empty()) {
                 self.finish_probes(probes);
                 return Ok(totals);
+            }
+            if is_last_full_probe && source.transform.is_none() {
+                let conditions = undecided
+                    .iter()
+                    .map(|field| format!("length({}) > 0", watched.relation.quoted(field).1));
+                let filter = Vec::from_iter(conditions).join(" OR ");
+                self.finish_probes(probes);
+                probes = Box::pin(self.start_probes(source, rows, Some(filter))).await?;
             }
         }
     }
