@@ -60,3 +60,18 @@ def test_a_new_pipeline_stops_at_a_table_that_may_be_an_erased_one(db, case: str
         db.cli.run("sql", "ALTER TABLE shop.guests SET TBLPROPERTIES ('erasure.sameSourceAs' = 'none')")
         db.cli.run(*run("guests"))
         assert mirror_erasures.emails(db, "guests") == ["joe"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_deleted", [True, False], ids=["deleted in the source", "rebuilt and replaced"])
+def test_a_renamed_table_is_copied_without_a_sign_of_erased_rows(db, is_deleted: bool) -> None:
+    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text); INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+    db.sync()
+    db.cli.run("erase", "shop.people", "--key", 1)
+    db.sql("RENAME TABLE people TO persons")
+    rebuild = "DO sleep(1); CREATE TABLE people LIKE persons; ALTER TABLE persons FORCE, ALGORITHM = COPY"
+    db.sql("DELETE FROM persons WHERE id = 1" if is_deleted else rebuild)
+    tables = json.dumps([mirror_erasures.target(db, "persons", "persons")])
+    file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
+    assert ("ERASURE_INCOMPLETE" in db.cli.run("pipeline", "run", "-f", file, "--once").stderr) != is_deleted
+    assert "bob" in mirror_erasures.emails(db, "persons")
