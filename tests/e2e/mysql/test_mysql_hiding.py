@@ -166,7 +166,7 @@ def test_a_replaced_function_stops_the_view_that_reaches_it(db):
     db.sql(f"{function.format('f', 'city')}; {function.format('g', 'f(n)')}")
     hiding.create_views(db, "email, ssn, g(id) AS city")
     write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
-    sync(db)
+    assert "SHOW_ROUTINE" in sync(db)
     sync(db)
     db.sql(f"DO sleep(1); DROP FUNCTION f; {function.format('f', 'if(n = 1, ssn, city)')}")
     assert "column city may hold hidden values" in sync(db, code=2)

@@ -22,6 +22,8 @@ pub(crate) struct CatalogEntry {
     pub(crate) reads: BTreeSet<String>,
     /// The user-defined functions and operators that it calls, each with a digest of all that it reaches.
     pub(crate) functions: Vec<(String, i32)>,
+    /// In MySQL: whether it calls a stored function, and the account may not see all routines.
+    pub(crate) has_unseen_calls: bool,
 }
 
 /// By qualified name.
@@ -260,6 +262,7 @@ mod tests {
             table: BaseTable { id: None, columns },
             created: 0,
             functions: Vec::new(),
+            has_unseen_calls: false,
             definition: definition.map(str::to_owned),
             reads: definition.iter().map(|_| "t".to_owned()).collect(),
         };

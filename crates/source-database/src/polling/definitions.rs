@@ -30,6 +30,10 @@ const MYSQL_FUNCTIONS: &str = "SELECT routine_name, (SELECT bit_xor(crc32(concat
     unix_timestamp(created), crc32(routine_definition)))) >> 1 FROM information_schema.routines WHERE routine_schema <> 'sys') \
     FROM information_schema.routines WHERE routine_type = 'FUNCTION' ORDER BY 1";
 
+/// Returns a row if the account sees the routines of every database.
+const MYSQL_SEES_ROUTINES: &str = "SELECT 1 FROM information_schema.user_privileges \
+    WHERE privilege_type IN ('SHOW_ROUTINE', 'EXECUTE') AND hex(replace(grantee, '''', '')) = hex(current_user())";
+
 const FUNCTION_DIGEST: &str = include_str!("function_digest.sql");
 
 /// A cell of a catalog query; empty for NULL.
@@ -149,7 +153,9 @@ async fn mysql_entries(
                 .iter()
                 .filter(|(_, (_, quoted))| sql.contains(quoted.as_str()));
             entry.reads = mentioned.map(|(source, _)| source.clone()).collect();
+            // MySQL quotes only the names of stored functions.
             if sql.contains("`(") {
+                entry.has_unseen_calls = connection.query(MYSQL_SEES_ROUTINES).await?.is_empty();
                 for row in connection.query(MYSQL_FUNCTIONS).await? {
                     let function = text(&row, 0);
                     if sql.contains(&format!("{}(", mysql::identifier(function))) {

@@ -15,7 +15,7 @@ use super::emptied::{Relations, hidden_fields};
 use super::evidence::{Evidence, add_evidence};
 use super::probe::{Counterpart, Probe, texts};
 use super::{Polling, Source};
-use crate::identity::{CatalogEntry, Entries, dependencies};
+use crate::identity::{Entries, dependencies};
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
 use crate::progress::identities::{Descent, Identities, Revision, ViewLineage};
@@ -41,7 +41,7 @@ struct Watched<'a> {
     is_view: bool,
     /// Whether it is a view whose definition or tables the catalog does not show.
     is_opaque: bool,
-    /// Whether the catalog shows none of its tables or functions, so that DDL cannot be told from an update.
+    /// Whether the catalog shows none of its tables, or not all functions, so that DDL cannot be told from an update.
     is_unreadable: bool,
 }
 
@@ -115,15 +115,6 @@ impl Exchanges {
             self.fields.insert(field);
         }
     }
-}
-
-/// MySQL quotes only the names of stored functions.
-fn calls_unseen_function(entry: &CatalogEntry) -> bool {
-    let sql = entry.definition.as_deref().unwrap_or_default();
-    sql.match_indices("`(").any(|(end, _)| {
-        let mut known = entry.functions.iter();
-        !known.any(|(name, _)| sql[..=end].ends_with(&mysql::identifier(name)))
-    })
 }
 
 fn has_table(session: &MirrorSession, target: &Target) -> bool {
@@ -208,7 +199,8 @@ impl Polling {
         let table = &watched.target.name;
         let message = format!(
             "table {table}: the account cannot see how {} computes its columns, so a change of that view could store \
-             hidden values; grant it SHOW VIEW, SELECT on the view's tables, and EXECUTE on its functions",
+             hidden values; grant it SHOW VIEW, SELECT on the view's tables, and SHOW_ROUTINE or EXECUTE on *.* \
+             if it calls stored functions",
             watched.name()
         );
         if Guard::is_strict(&session.resolved_spec(watched.target).await?.spec) {
@@ -271,7 +263,7 @@ impl Polling {
                         && (lineage.is_none_or(|lineage| lineage.tables.is_empty())
                             || dependencies(entries, source)
                                 .values()
-                                .any(calls_unseen_function)),
+                                .any(|entry| entry.has_unseen_calls)),
                 });
             }
         }
