@@ -123,7 +123,7 @@ def test_a_polled_table_stops_for_exchanged_columns_but_not_for_maintenance(db, 
     assert values(db, "shop.people", "note", "id > 0") == [email(1), email(2)]
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("first_rows", ["equal", "unchanged", "only_stored"])
 def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
     create_people(db)
@@ -131,7 +131,7 @@ def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
     db.sql("INSERT INTO people (id, ssn, note) VALUES " + ", ".join(f"({-key}, {pair})" for key in range(300)))
     db.sql("CREATE TABLE later SELECT * FROM people WHERE id > 0")
     if first_rows == "only_stored":
-        db.sql("UPDATE people SET city = 'Oslo'; DELETE FROM people WHERE id > 0")
+        db.sql("UPDATE people SET city = id; DELETE FROM people WHERE id > 0")
     write_file(db, entry(db, "people", poll={}, **HIDING))
     sync(db)
     db.sql("REPLACE INTO people SELECT * FROM later")
@@ -141,7 +141,7 @@ def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
     sync(db)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_strict", [False, True])
 def test_an_unreadable_view_warns_and_accepts_bulk_updates(db, is_strict):
     create_people(db)

@@ -186,7 +186,7 @@ CALLS = {
 }
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("call", CALLS)
 def test_a_replaced_function_stops_the_view_that_reaches_it(db, call):
     create_people(db)

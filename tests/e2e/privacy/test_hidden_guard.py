@@ -290,12 +290,12 @@ def test_json_cannot_move_a_hidden_field_into_an_object_or_rename_an_optional_ad
 @pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize("change", ["reordered", "absent"])
 def test_an_ambiguous_change_warns_and_stops_only_a_strict_table(cli, change: str, is_strict: bool) -> None:
-    cli.create(FLAT | {"schema": [{"name": "note", "type": "string"}]} | (STRICT if is_strict else {}))
+    cli.create(FLAT | (STRICT if is_strict else {}))
     if change == "reordered":
         first = as_input("csv", person(1, note="ab-1"))
         second = f"id,seq,email,note,n,ssn\n2,1,a@b,ab-2,1,{MARKER}-2\n"
     else:
-        first = [person(1, note=None)]
+        first = [person(1, note="")]
         second = [{"id": 2, "seq": 1, "email": "a@b", "n": 1, "note": "ab-2"}]
     cli.run("apply", "t", cli.write("first", first))
     if is_strict:

@@ -181,15 +181,28 @@ impl Sampler {
         self.current = self.by_order.get(&self.order).copied();
     }
 
+    /// Starts another sample for the current order. A single row between two contradictions was no exchange.
+    fn restart_sample(&mut self) {
+        let outlier = self.current.filter(|index| {
+            let mut earlier = self.tallies[..*index].iter();
+            self.tallies[*index].rows == 1 && earlier.any(|tally| tally.order == self.order)
+        });
+        if let Some(index) = outlier {
+            self.tallies[index] = Tally::new(&self.order);
+        } else {
+            self.current = Some(self.tallies.len());
+            self.by_order.insert(self.order.clone(), self.tallies.len());
+            self.tallies.push(Tally::new(&self.order));
+        }
+    }
+
     /// Counts the form of each column of a row, if the sample has room.
     pub(crate) fn add_row(&mut self, form_of: impl Fn(usize) -> Option<ValueForm>) {
         let latest = self.current.and_then(|index| self.tallies.get(index));
         if self.tallies.len() < SAMPLES_MAX
             && latest.is_some_and(|tally| tally.is_contradicted(&self.is_hidden, &form_of))
         {
-            self.current = Some(self.tallies.len());
-            self.by_order.insert(self.order.clone(), self.tallies.len());
-            self.tallies.push(Tally::new(&self.order));
+            self.restart_sample();
         }
         let tally = self.current.and_then(|index| self.tallies.get_mut(index));
         let Some(tally) = tally.filter(|tally| tally.rows < ROWS_MAX) else {

@@ -22,7 +22,7 @@ pub(super) struct Evidence {
     pub(super) replaced: usize,
     /// Those that came from a hidden column of their row, or whose predecessor is now in one.
     pub(super) moved: usize,
-    /// Those in rows that the table lacks.
+    /// Those in rows that the table lacks, except for the column's placeholder.
     pub(super) unmatched: usize,
 }
 
@@ -140,8 +140,8 @@ pub(super) fn add_evidence(
             }
             match counterpart {
                 // The hidden column may have had the same placeholder.
-                Counterpart::Equal | Counterpart::NoRow if is_placeholder => {}
-                Counterpart::NoRow => total.unmatched += 1,
+                Counterpart::Equal if is_placeholder => {}
+                Counterpart::NoRow => total.unmatched += usize::from(values[row] != common),
                 // An exchange of equal values changes nothing.
                 Counterpart::Equal => total.confirming += usize::from(!is_in_hidden(Some(value))),
                 // Unlike a backfill, an exchange leaves the NULL or the empty text in the hidden column.
