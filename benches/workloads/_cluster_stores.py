@@ -124,6 +124,23 @@ class SeaweedStore(Store):
             self.uploaded.add(path)
         return f"s3://{SOURCES}/{directory.name}/"
 
+    def list_keys(self, bucket: str, prefix: str = "") -> Iterator[str]:
+        for page in self.client.get_paginator("list_objects_v2").paginate(Bucket=bucket, Prefix=prefix):
+            yield from (item["Key"] for item in page.get("Contents", []))
+
+    def read_objects(self, bucket: str) -> Iterator[tuple[str, bytes]]:
+        for key in self.list_keys(bucket):
+            try:
+                yield key, self.client.get_object(Bucket=bucket, Key=key)["Body"].read()
+            except self.client.exceptions.NoSuchKey:
+                continue  # It was deleted after the listing.
+
+    def delete_directory(self, url: str) -> None:
+        """SeaweedFS frees the space at its next garbage collection."""
+        bucket, _, path = url.removeprefix("s3://").partition("/")
+        for key in self.list_keys(bucket, f"{path.rstrip('/')}/"):
+            self.client.delete_object(Bucket=bucket, Key=key)
+
     def delete_sources(self) -> None:
         self.delete(SOURCES)
         self.create(SOURCES)

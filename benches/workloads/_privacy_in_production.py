@@ -54,15 +54,8 @@ class Customers:
 
     def problems(self, store: SeaweedStore, bucket: str) -> list[str]:
         """Searches every object of the lake for hidden and erased values, and checks that the others remain."""
-        objects = []
-        for page in store.client.get_paginator("list_objects_v2").paginate(Bucket=bucket):
-            for key in (item["Key"] for item in page.get("Contents", [])):
-                try:
-                    objects.append((key, store.client.get_object(Bucket=bucket, Key=key)["Body"].read()))
-                except store.client.exceptions.NoSuchKey:
-                    continue  # It was vacuumed meanwhile.
         markers = [HIDDEN, *(f"zq{key}name" for key in self.erased)]
-        holders = import_module("privacy.erasure_rig").holders(markers, objects)
+        holders = import_module("privacy.erasure_rig").holders(markers, store.read_objects(bucket))
         problems = [f"object {key} has a hidden or erased value" for key in holders]
         expected = {f"zq{key}name" for key in range(1, CUSTOMERS + 1) if key not in self.erased}
         for table in (self.name, HISTORY, SILVER, GOLD):

@@ -49,7 +49,7 @@ class Timeline:
 
     def render(self) -> str:
         header = ["Second", "Small batches", "Slowest (s)", "Resubmitted", "Mirror lag (s)", "Jobs", "Events"]
-        return table(header, map(self.row, range(max(number for number, _ in self.values) + 1)))
+        return table(header, map(self.row, range(max((number for number, _ in self.values), default=0) + 1)))
 
     def row(self, number: int) -> list[object]:
         def values(series: str) -> list[Any]:
@@ -227,11 +227,19 @@ class Load:
         seconds = time.monotonic() - start
         self.timeline.add("job", f"{kind} {name} {seconds:.0f} s, {retries + job['takeovers']} retries")
         if missed := (job.get("result") or {}).get("not_reached"):
-            self.problems.append(f"{kind} of {name} did not reach {missed}")
+            self.report_problem(f"{kind} of {name} did not reach {missed}")
         elif job["state"] == "succeeded":
             self.succeeded[kind] += 1
+            if kind in ("backfill", "snapshot", "export"):
+                # The inputs and exports of a long run would fill the disk.
+                _, _, url, *_ = command
+                self.store.delete_directory(str(url))
         else:
-            self.problems.append(f"{kind} of {name} {job['state']}: {job.get('error')}")
+            self.report_problem(f"{kind} of {name} {job['state']}: {job.get('error')}")
+
+    def report_problem(self, problem: str) -> None:
+        self.problems.append(problem)
+        print(f"Second {time.monotonic() - self.timeline.start:.0f}: {problem}", file=sys.stderr)
 
     def compare(self) -> str:
         """Reads every table with DuckDB, and returns the result as a Markdown table."""
@@ -280,9 +288,12 @@ def main() -> None:
         cluster.start()
         load = Load(cluster, store, postgres, arguments)
         load.create_tables()
-        load.run(arguments.seconds)
+        try:
+            load.run(arguments.seconds)
+        finally:
+            print(f"\n{load.timeline.render()}", flush=True)
         jobs = ", ".join(f"{count} {kind}" for kind, count in sorted(load.succeeded.items()))
-        text = f"{load.timeline.render()}\n\n{load.compare()}\n\nJobs that succeeded: {jobs}."
+        text = f"{load.compare()}\n\nJobs that succeeded: {jobs}."
     publish("production", text, arguments.bin, record=False)
     if load.problems:
         sys.exit("\n".join(load.problems))
