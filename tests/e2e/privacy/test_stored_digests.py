@@ -129,7 +129,8 @@ def test_a_job_warns_of_a_lost_key(cli, serve, padding: int) -> None:
             with pytest.warns(tidegate.TidegateWarning) as raised:
                 assert lake.apply("t", file.as_uri(), batch_id).version == version
             assert sum("input digests was lost" in str(warning.message) for warning in raised) == 1
-    assert "REPLAY_MISMATCH" in codes(node.apply("t", file.as_uri(), "--batch-id", "b"))
+    for source in [file, file.as_uri()]:
+        assert "REPLAY_MISMATCH" in codes(node.apply("t", source, "--batch-id", "b"))
 
 
 def test_a_pipeline_keys_its_list_of_applied_files(cli) -> None:

@@ -62,10 +62,6 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
     pub async fn has_lost_digest(&self, table: &str, id: &BatchId) -> Result<bool> {
-        let keys = self.input_keys(table).await?;
-        if keys.is_empty() {
-            return Ok(false);
-        }
         let (_, state) = self.coordinator.known_table_named(table).await?;
         let digest = match state.marks.iter().rev().find(|mark| mark.id == *id) {
             Some(mark) => Some(mark.input_digest),
@@ -75,7 +71,16 @@ impl Embedded {
                 .await?
                 .map(|batch| batch.digest),
         };
-        Ok(digest.is_some_and(|digest| keys.has_lost_key(digest)))
+        let Some(digest) =
+            digest.filter(|digest| digest.to_hex().starts_with(DigestKeys::HEX_PREFIX))
+        else {
+            return Ok(false);
+        };
+        match self.input_keys(table).await {
+            // This node lacks the table's own secret, which is no loss.
+            Err(error) if error.code() == Code::InvalidArgument => Ok(false),
+            keys => keys.map(|keys| !keys.is_empty() && keys.has_lost_key(digest)),
+        }
     }
 
     /// The digest of a submission: that of the committed batch with its id, if only file names or the digest's key differ.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use tidegate_apply::BatchPhase;
-use tidegate_change::{BatchId, Code, Error, Result};
+use tidegate_change::{BatchId, Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::JobOutcome;
 use tidegate_engine::access::Caller;
@@ -100,7 +100,15 @@ impl BatchApi {
         {
             return Ok(Found::Here(Submitted::Job(Arc::clone(job))));
         }
-        if let Some(result) = embedded.coordinator.result_of(table, &batch).await? {
+        if let Some(mut result) = embedded.coordinator.result_of(table, &batch).await? {
+            // A client that does not wait in its submission gets the result of a skipped retry here.
+            if Box::pin(embedded.has_lost_digest(table, &batch)).await? {
+                let message = "the secret of the table's input digests was lost or changed, so a retry of this batch is \
+                               skipped by its id; if its content differs, apply it under a new id";
+                result
+                    .warnings
+                    .push(Warning::new(WarningCode::ReplayMismatch, message));
+            }
             return Ok(Found::Here(Submitted::succeeded(&result)));
         }
         let record_ms = record
