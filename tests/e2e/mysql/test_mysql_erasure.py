@@ -6,6 +6,8 @@ import re
 import mirror_erasures
 import pytest
 
+SLOW_CASES = [pytest.param(case, marks=pytest.mark.slow) for case in ["polled", "rotated"]]
+
 
 def test_changes_from_before_the_erasure_are_dropped(db):
     mirror_erasures.assert_backlog_is_dropped(db)
@@ -30,7 +32,7 @@ def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
     mirror_erasures.assert_backlog_ends_at_a_position(db, lambda sql: db.server.sql(f"USE {db.name}; {future}; {sql}"))
 
 
-@pytest.mark.parametrize("case", ["renamed", *(pytest.param(case, marks=pytest.mark.slow) for case in ["polled", "rotated"])])
+@pytest.mark.parametrize("case", ["renamed", *SLOW_CASES])
 def test_a_new_pipeline_stops_at_a_table_that_may_be_an_erased_one(db, case: str) -> None:
     def run(*names: str) -> list:
         settings = {"poll": {"column": "id"}} if case == "polled" else {}
@@ -43,7 +45,7 @@ def test_a_new_pipeline_stops_at_a_table_that_may_be_an_erased_one(db, case: str
     db.sync()
     db.cli.run("erase", "shop.people", "--key", 1)
     db.sql(f"CREATE TABLE staff {columns}; INSERT INTO staff VALUES (1, 'eve')")
-    db.cli.run(*run("staff"))
+    assert "ERASURE_INCOMPLETE" not in db.cli.run(*run("staff")).stderr
     db.sql("RENAME TABLE people TO persons; CREATE TABLE items (id int PRIMARY KEY, price int)")
     if case == "rotated":
         db.sql(f"DO sleep(1); CREATE TABLE people {columns}")

@@ -50,7 +50,9 @@ pub fn table_inputs(record: &PipelineRecord, table: &str) -> Result<Option<Table
         .get(table)
         .map(|progress| progress.sources.clone());
     for source in sources.unwrap_or_default() {
-        checkpoint = checkpoint.with_table_part(record.parts.saved(), &member_name("", &source))?;
+        for part in [member_name("", &source), member_name(table, &source)] {
+            checkpoint = checkpoint.with_table_part(record.parts.saved(), &part)?;
+        }
     }
     Ok(checkpoint.tables.get(table).map(|progress| TableInputs {
         sources: checkpoint.identified_sources(table),

@@ -208,7 +208,10 @@ impl MirrorSession {
         let suspects = Box::pin(find_suspects(&mut reader, &target, &resolved, similar)).await;
         reader.close().await;
         let suspects = suspects?;
-        if let Some((other, _)) = suspects.iter().find(|(_, is_likely)| *is_likely) {
+        if let Some((other, _)) = suspects
+            .iter()
+            .find(|(other, is_likely)| *is_likely && !self.checkpoint.tables.contains_key(other))
+        {
             let message = format!(
                 "table {table}: its source may be the renamed source of {other}, where rows were erased"
             );

@@ -289,15 +289,23 @@ impl Progress for DatabaseProgress {
         table.database().merged.is_some()
     }
 
-    fn source_id(&self, source: &str) -> Option<String> {
-        [false, true].into_iter().find_map(|is_polled| {
-            let identity = self.identities(is_polled).get(source)?;
-            Some(match identity.id {
-                Some(id) => format!("oid {} {}", id.0, id.1),
-                // MySQL can create several tables in one second, so the time is no id without the name.
-                None => format!("created {} {source}", identity.created?),
-            })
-        })
+    fn source_id(&self, table: &str, source: &str) -> Option<String> {
+        let id = [false, true]
+            .into_iter()
+            .find_map(|is_polled| self.identities(is_polled).get(source)?.id);
+        if let Some(id) = id {
+            return Some(format!("oid {} {}", id.0, id.1));
+        }
+        let mirror = self
+            .mysql
+            .get(table)
+            .or_else(|| self.mysql.get(&member_name(table, source)));
+        let created = match mirror {
+            Some(mirror) => mirror.source.created?.1,
+            None => self.polled_identities.get(source)?.created?,
+        };
+        // MySQL can create several tables in one second, so the time is no id without the name.
+        Some(format!("created {created} {source}"))
     }
 
     fn copied_rows(&self, name: &str) -> Option<u64> {

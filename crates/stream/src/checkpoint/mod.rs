@@ -164,9 +164,11 @@ impl Checkpoint {
             .get(table)
             .into_iter()
             .flat_map(|progress| &progress.sources);
-        let ids = names
-            .clone()
-            .filter_map(|name| self.by_source.iter().find_map(|kind| kind.source_id(name)));
+        let ids = names.clone().filter_map(|name| {
+            self.by_source
+                .iter()
+                .find_map(|kind| kind.source_id(table, name))
+        });
         names.cloned().chain(ids).collect()
     }
 

@@ -167,7 +167,7 @@ pub trait Progress: StoredFields {
     }
 
     /// What identifies a source table even after a rename.
-    fn source_id(&self, _source: &str) -> Option<String> {
+    fn source_id(&self, _table: &str, _source: &str) -> Option<String> {
         None
     }
 
