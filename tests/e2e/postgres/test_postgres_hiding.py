@@ -178,7 +178,8 @@ CALLS = {
     "string": (CALLER + "sql AS 'SELECT public.F($1)'", "g(id)"),
     "parsed": (CALLER + "sql RETURN f($1)", "g(id)"),
     "dynamic": (
-        CALLER + "plpgsql AS $$DECLARE r text; BEGIN EXECUTE 'SELECT public.' || chr(102) || '(1)' INTO r; RETURN r; END$$",
+        CALLER + "plpgsql AS $$DECLARE r text; "
+        "BEGIN EXECUTE 'SELECT public.' || chr(102) || '(1)' INTO r; RETURN r; END$$",
         "g(id)",
     ),
     "view": (f"CREATE VIEW w AS SELECT f(1) AS x; {CALLER} sql AS 'SELECT x FROM public.w'", "g(id)"),
