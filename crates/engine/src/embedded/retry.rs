@@ -1,6 +1,7 @@
 //! Retries of a committed batch whose files were archived or renamed since.
 
 use futures::future::BoxFuture;
+use tidegate_change::spec::Mask;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, Warning, WarningCode};
 
 use tidegate_cluster::metadata::{BatchKey, TableState};
@@ -76,11 +77,15 @@ impl Embedded {
         else {
             return Ok(false);
         };
-        match self.input_keys(table).await {
-            // This node lacks the table's own secret, which is no loss.
-            Err(error) if error.code() == Code::InvalidArgument => Ok(false),
-            keys => keys.map(|keys| !keys.is_empty() && keys.has_lost_key(digest)),
+        // A table with hashes cannot lose its secret, and this node need not have it.
+        let resolved = self.readable_spec(table).await?;
+        if resolved
+            .is_none_or(|resolved| resolved.spec.mask.values().any(|mask| *mask == Mask::Hash))
+        {
+            return Ok(false);
         }
+        let keys = self.input_keys(table).await?;
+        Ok(!keys.is_empty() && keys.has_lost_key(digest))
     }
 
     /// The digest of a submission: that of the committed batch with its id, if only file names or the digest's key differ.

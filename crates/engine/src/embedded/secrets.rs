@@ -62,7 +62,7 @@ impl Embedded {
     }
 
     /// None if the log is invalid. The batch then fails too, and quarantines the table.
-    async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
+    pub(super) async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
         let is_outage = |code| matches!(code, Code::Io | Code::Unavailable | Code::TimedOut);
         let snapshot = match self.coordinator.known_snapshot(table).await {
             // Stale metadata can name a version that has expired.
