@@ -99,7 +99,7 @@ def test_hiding_a_column_keys_upload_names_and_finished_jobs(cli, serve) -> None
         assert len(plain) >= 7
         for flags in [["--mask", "email=null"], []]:
             receipt = node.json("table", "hide", "t", *flags)
-            assert receipt["retained"]["input_digests"].startswith("keyed")
+            assert receipt["retained"]["input_digests"].startswith("keyed") and len(receipt["retained"]) == 1
             assert holders(plain, files_below(cli.cwd / "data")) == []
         assert [lake.apply("t", rows, batch_id).version for rows, batch_id in [*uploads, (url, None)]] == [1, 2, 3]
     # Under another batch id, only the row ids can recognize the upload.

@@ -336,9 +336,8 @@ impl Embedded {
                 .push(Warning::new(WarningCode::HiddenValuesStored, message));
         }
         let are_keyed = spec.hides_columns() && !keys.is_empty() && !has_waited;
-        receipt
-            .remains
-            .note_hiding(are_keyed, &Erasures::of(&snapshot)?);
+        let has_erased_keys = receipt.search.keys + receipt.search.returned_count > 0;
+        receipt.remains.note_hiding(are_keyed, has_erased_keys);
         let outdated = HidePlan::outdated_files(&work.root, &snapshot).await?;
         if let Some(first) = outdated.first() {
             let message = format!(

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tidegate_apply::erasure::Erasures;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{TableSpec, Warning, WarningCode};
 
@@ -63,11 +62,11 @@ impl Remains {
         }
     }
 
-    pub(super) fn note_hiding(&mut self, are_keyed: bool, erasures: &Erasures) {
+    pub(super) fn note_hiding(&mut self, are_keyed: bool, has_erased_keys: bool) {
         if are_keyed && let Some(text) = self.retained.get_mut(INPUT_DIGESTS) {
             *text = KEYED_DIGESTS;
         }
-        if erasures.file.is_some() {
+        if has_erased_keys {
             self.retained.insert("key_hashes", KEY_HASHES);
         }
     }
