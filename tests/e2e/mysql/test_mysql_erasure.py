@@ -77,3 +77,14 @@ def test_a_renamed_table_is_copied_without_a_sign_of_erased_rows(db, is_deleted:
     file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
     assert ("ERASURE_INCOMPLETE" in db.cli.run("pipeline", "run", "-f", file, "--once").stderr) != is_deleted
     assert "bob" in mirror_erasures.emails(db, "persons")
+
+
+@pytest.mark.slow
+def test_a_table_that_was_renamed_with_its_columns_warns(db) -> None:
+    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text); INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+    db.sync()
+    db.cli.run("erase", "shop.people", "--key", 1)
+    db.sql("ALTER TABLE people RENAME COLUMN email TO address, RENAME TO persons")
+    tables = json.dumps([mirror_erasures.target(db, "persons", "persons")])
+    file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
+    assert "ERASURE_INCOMPLETE" in db.cli.run("pipeline", "run", "-f", file, "--once").stderr

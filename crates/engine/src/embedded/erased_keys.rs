@@ -21,7 +21,15 @@ use crate::reader::resolved_spec;
 /// Has a file for each erased table that a pipeline fills, with its source. It outlives the table and the pipeline.
 const SOURCES_DIRECTORY: &str = ".erased/.sources";
 
-type SimilarTable = (SourcedTable, Option<InheritedKeys>);
+/// An erased table whose source a new target may read under another name.
+#[derive(Debug)]
+pub struct SimilarTable {
+    pub sourced: SourcedTable,
+    /// Its erased keys, if they fit the target.
+    pub keys: Option<InheritedKeys>,
+    /// Whether most column names are the same. Otherwise only the types are.
+    pub shares_names: bool,
+}
 
 #[derive(Serialize, Deserialize)]
 struct SourceRecord {
@@ -53,6 +61,16 @@ impl FormerTable {
             0 => self.spec.spec.keys == new.spec.keys,
             fewest => 2 * before.intersection(&after).count() > fewest,
         }
+    }
+
+    /// Whether a table starts with columns of its types, as after renaming and adding columns.
+    fn has_types_of(&self, new: &ResolvedSpec) -> bool {
+        let [before, after] = [&self.spec, new].map(|resolved| {
+            let columns = resolved.columns.iter().map(|known| &known.column);
+            let own = columns.filter(|column| !column.name.starts_with('_'));
+            Vec::from_iter(own.map(|column| column.data_type().ok()))
+        });
+        after.starts_with(&before)
     }
 
     /// Whether its hashes and sequences identify the same rows in another target of its source.
@@ -242,7 +260,6 @@ impl Embedded {
     }
 
     /// The erased tables that resemble an empty target and come from other tables of its database, unless it has their keys.
-    /// Each comes with its keys, if they fit the target.
     ///
     /// # Errors
     /// Storage failures.
@@ -271,11 +288,18 @@ impl Embedded {
                     let former = self
                         .erased_table(&other.table, Some(&record.table_id), false)
                         .await?;
-                    if let Some(former) = former.filter(|former| {
-                        !former.keys.are_in(&erasures) && former.resembles(&resolved)
-                    }) {
+                    let Some(former) = former.filter(|former| !former.keys.are_in(&erasures))
+                    else {
+                        continue;
+                    };
+                    let shares_names = former.resembles(&resolved);
+                    if shares_names || former.has_types_of(&resolved) {
                         let keys = former.fits(&resolved, false)?.then_some(former.keys);
-                        similar.push((other, keys));
+                        similar.push(SimilarTable {
+                            sourced: other,
+                            keys,
+                            shares_names,
+                        });
                     }
                 }
             }

@@ -10,6 +10,7 @@ use tidegate_apply::InheritedKeys;
 use tidegate_capture::{Dialect, source_name};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_engine::embedded::SimilarTable;
 use tidegate_engine::embedded::origin::SourcedTable;
 
 use super::MirrorSession;
@@ -136,7 +137,7 @@ async fn find_suspects(
     reader: &mut Reader,
     target: &SourcedTable,
     resolved: &ResolvedSpec,
-    similar: Vec<(SourcedTable, Option<InheritedKeys>)>,
+    similar: Vec<SimilarTable>,
 ) -> Result<Vec<(String, bool)>> {
     let visible = VisibleTables::read(reader).await?;
     let relation = target
@@ -144,19 +145,21 @@ async fn find_suspects(
         .iter()
         .find_map(|source| visible.relations.get(source));
     let mut suspects = Vec::new();
-    for (other, keys) in similar {
+    for table in similar {
+        let other = table.sourced;
         if visible.has_unchanged(&other.sources) {
             continue;
         }
-        if let Some((relation, keys)) = relation.zip(keys)
+        if let Some((relation, keys)) = relation.zip(table.keys)
             && !may_have_keys(reader, relation, resolved, &keys).await?
         {
             continue;
         }
-        let is_likely = other
-            .sources
-            .iter()
-            .any(|source| visible.may_be_renamed(source, &target.sources));
+        let is_likely = table.shares_names
+            && other
+                .sources
+                .iter()
+                .any(|source| visible.may_be_renamed(source, &target.sources));
         suspects.push((other.table, is_likely));
     }
     Ok(suspects)
@@ -194,11 +197,11 @@ impl MirrorSession {
         if is_named("none") {
             return Ok(());
         }
-        if similar.iter().any(|(other, _)| is_named(&other.table)) {
-            similar.retain(|(other, _)| is_named(&other.table));
-            for (same, _) in similar {
-                target.sources = same.sources;
-                target.origin = same.origin;
+        if similar.iter().any(|other| is_named(&other.sourced.table)) {
+            similar.retain(|other| is_named(&other.sourced.table));
+            for same in similar {
+                target.sources = same.sourced.sources;
+                target.origin = same.sourced.origin;
                 Box::pin(self.inherit_erasures_as(&target)).await?;
             }
             return Ok(());
@@ -223,7 +226,7 @@ impl MirrorSession {
         }
         for (other, _) in suspects {
             let message = format!(
-                "rows were erased in the similar table {other}, whose source was rebuilt or replaced, or is not visible; \
+                "rows were erased in the similar table {other}, whose source was renamed, rebuilt or replaced, or is not visible; \
                  if this table reads that source under a new name, erase them here too"
             );
             self.session
