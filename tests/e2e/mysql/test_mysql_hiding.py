@@ -93,6 +93,25 @@ def test_a_placeholder_does_not_confirm_a_column(db):
     hiding.assert_stops_until_masked(db, "shop.people", "note")
 
 
+def test_a_bulk_update_beside_ddl_only_warns(db):
+    create_people(db)
+    write_file(db, entry(db, "people", poll={}, **HIDING))
+    sync(db)
+    db.sql("UPDATE people SET city = 'Bergen'; OPTIMIZE TABLE people")
+    assert "NEW_CLEAR_COLUMN" in sync(db)
+    assert values(db, "shop.people", "city") == ["Bergen", "Bergen"]
+
+
+@pytest.mark.slow
+def test_an_unreadable_view_stops_when_a_hidden_column_is_added_again(db):
+    create_people(db)
+    hiding.create_views(db, "email, city, ssn, note")
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    sync(db)
+    alter(db, "DROP note", "RENAME COLUMN ssn TO note", "ADD ssn varchar(40)")
+    hiding.assert_stops_until_masked(db, "shop.shown", "note")
+
+
 @pytest.mark.slow
 def test_defaults_are_hidden(db):
     hiding.assert_defaults_are_hidden(db)
@@ -132,7 +151,8 @@ def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
     db.sql("CREATE TABLE later SELECT * FROM people WHERE id > 0")
     if first_rows == "only_stored":
         db.sql("UPDATE people SET city = id; DELETE FROM people WHERE id > 0")
-    write_file(db, entry(db, "people", poll={}, **HIDING))
+    properties = {"hiddenColumns.strict": "true"} if first_rows == "only_stored" else {}
+    write_file(db, entry(db, "people", poll={}, properties=properties, **HIDING))
     sync(db)
     db.sql("REPLACE INTO people SELECT * FROM later")
     alter(db, "CHANGE note ssn varchar(40) AFTER city, CHANGE ssn note varchar(40) AFTER ssn")

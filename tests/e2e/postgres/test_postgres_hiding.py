@@ -203,3 +203,12 @@ def test_a_replaced_function_stops_the_view_that_reaches_it(db, call):
     sync(db)
     db.sql(function.format("email"))
     assert "may hold hidden values" in sync(db, code=2)
+
+
+def test_a_rename_stops_a_view_that_reads_a_whole_row(db):
+    create_people(db)
+    db.sql("CREATE VIEW shown AS SELECT id, email, ssn, to_jsonb(p) ->> 'note' AS note FROM people p")
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    sync(db)
+    hiding.alter(db, *hiding.SWAP)
+    assert "column note may hold hidden values" in sync(db, code=2)

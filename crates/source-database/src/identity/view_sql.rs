@@ -231,8 +231,15 @@ impl Scope {
         let mut derivation = Derivation::default();
         // PostgreSQL prints a whole row as `people.*`.
         if node.to_string().contains(".*") {
-            for (_, column) in self.from.iter().flat_map(|named| &named.columns) {
-                derivation.add(column);
+            for named in &self.from {
+                for (_, column) in &named.columns {
+                    derivation.add(column);
+                }
+                // Its fields are looked up by name, so a rename changes what is read.
+                let names = Vec::from_iter(named.columns.iter().map(|column| column.0.as_str()));
+                derivation
+                    .inputs
+                    .insert((String::new(), format!("({})", names.join(", "))));
             }
         }
         let visited = visit_expressions(node, |expression| {

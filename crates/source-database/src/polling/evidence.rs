@@ -20,6 +20,8 @@ pub(super) struct Evidence {
     pub(super) confirming: usize,
     /// Those that differ from the stored ones, as after an exchange or an update.
     pub(super) replaced: usize,
+    /// The replaced ones whose rows look as they would after a rename of a hidden column.
+    pub(super) suspicious: usize,
     /// Those that came from a hidden column of their row, or whose predecessor is now in one.
     pub(super) moved: usize,
     /// Those in rows that the table lacks, except for the column's placeholder.
@@ -62,12 +64,11 @@ impl HiddenField<'_> {
         Ok(hashes[0].as_ref() == Some(stored))
     }
 
-    /// Whether its value is newly within a clear column's `value`, or is what that column had `before`.
+    /// Whether its value is newly within a clear column's `value`, which was `before`.
     fn shares(&self, row: usize, value: &str, before: Option<&str>) -> bool {
         self.values[row].as_deref().is_some_and(|hidden| {
             let is_within = |text: &str| text.to_lowercase().contains(&hidden.to_lowercase());
-            hidden.len() >= MOVED_BYTES_MIN
-                && (before == Some(hidden) || (is_within(value) && !before.is_some_and(is_within)))
+            hidden.len() >= MOVED_BYTES_MIN && is_within(value) && !before.is_some_and(is_within)
         })
     }
 }
@@ -110,6 +111,10 @@ pub(super) fn add_evidence(
             .iter()
             .filter(|value| value.1 == Counterpart::Equal);
         let common = placeholder(unchanged.map(|value| &values[value.0]));
+        let changed = counterparts
+            .iter()
+            .filter(|value| value.1 != Counterpart::Equal);
+        let assigned = placeholder(changed.map(|value| &values[value.0]));
         let total = totals.entry(field.clone()).or_default();
         for &(row, counterpart) in counterparts {
             let Some(value) = values[row].as_deref().filter(|value| !value.is_empty()) else {
@@ -124,16 +129,17 @@ pub(super) fn add_evidence(
                     .iter()
                     .any(|other| other.values[row].as_deref() == text)
             };
-            let is_placeholder =
-                values[row] == common && alike.iter().any(|other| other.may_be_reset(row));
+            let may_be_reset = alike.iter().any(|other| other.may_be_reset(row));
+            let is_placeholder = values[row] == common && may_be_reset;
             if is_text && matches!(counterpart, Counterpart::Null | Counterpart::Different) {
-                let mut has_moved = false;
+                let mut has_moved = before.is_some_and(|text| text.len() >= MOVED_BYTES_MIN)
+                    && is_in_hidden(before);
                 for other in &hidden {
-                    has_moved |= other.shares(row, value, before)
-                        || (value.len() >= MOVED_BYTES_MIN && other.had(column, row, masks)?);
+                    has_moved |= value.len() >= MOVED_BYTES_MIN && other.had(column, row, masks)?;
                 }
-                if has_moved {
-                    total.moved += 1;
+                if has_moved || hidden.iter().any(|other| other.shares(row, value, before)) {
+                    total.moved += usize::from(has_moved);
+                    total.suspicious += 1;
                     total.replaced += 1;
                     continue;
                 }
@@ -151,7 +157,14 @@ pub(super) fn add_evidence(
                 {
                     total.confirming += 1
                 }
-                Counterpart::Null | Counterpart::Different => total.replaced += 1,
+                Counterpart::Null | Counterpart::Different => {
+                    let is_exchanged = before.is_some() && is_in_hidden(before);
+                    // A bulk update usually assigns one value.
+                    let may_be_renamed =
+                        values[row] != assigned && (may_be_reset || !probe.has_key());
+                    total.suspicious += usize::from(is_exchanged || may_be_renamed);
+                    total.replaced += 1;
+                }
             }
         }
     }

@@ -134,6 +134,10 @@ impl Polling {
 }
 
 impl Probe {
+    pub(super) fn has_key(&self) -> bool {
+        self.layout.has_key
+    }
+
     pub(super) fn column(&self, field: &str) -> Result<&ArrayRef> {
         self.rows
             .column_by_name(field)

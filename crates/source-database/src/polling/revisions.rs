@@ -88,31 +88,35 @@ struct Exchanges {
     tables: Vec<String>,
     /// The fields that may have the values of a hidden one.
     fields: BTreeSet<String>,
+    warnings: Vec<Warning>,
 }
 
 impl Exchanges {
     fn judge(&mut self, watched: &Watched<'_>, stored: &Stored, field: String, evidence: Evidence) {
         let spec = &stored.resolved.spec;
         let column = renamed(spec, &field);
-        let is_replaced = evidence.replaced > evidence.confirming;
-        if watched.is_revised() {
-            let is_unproven = evidence.confirming == 0 && evidence.unmatched > 0;
-            if is_replaced
-                || evidence.moved > evidence.confirming.min(1)
-                || (is_unproven && !spec.allows(column))
-            {
-                self.fields.insert(field);
-            }
-            return;
-        }
+        let is_revised = watched.is_revised();
         // Without a sign in the catalog, one row is an ordinary update, and an earlier answer still holds.
-        if spec.allows(column) {
+        if !is_revised && (evidence.replaced <= 1 || spec.allows(column)) {
             return;
         }
-        let is_bulk_change = is_replaced && evidence.replaced > 1;
-        let accepts_bulk_change = watched.is_unreadable && watched.relation.layout.has_key;
-        if evidence.moved > evidence.confirming.max(1) || (is_bulk_change && !accepts_bulk_change) {
+        let is_suspicious = evidence.suspicious > 1
+            && evidence.suspicious * 2 > evidence.replaced + evidence.confirming;
+        let has_moved = is_revised && evidence.moved > evidence.confirming.min(1);
+        let is_unproven = evidence.replaced > evidence.confirming
+            || (evidence.confirming == 0 && evidence.unmatched > 0 && !spec.allows(column));
+        if is_suspicious || has_moved || (is_unproven && Guard::is_strict(spec)) {
             self.fields.insert(field);
+        } else if is_unproven {
+            let message = format!(
+                "{} may have been altered, and too few unchanged values confirm this column, which is stored in clear \
+                 text; if a hidden column has taken its name, run `tidegate table hide {}` with --mask or --exclude; {}",
+                watched.name(),
+                spec.name,
+                Guard::STRICT_HINT
+            );
+            self.warnings
+                .push(Warning::new(WarningCode::NewClearColumn, message).in_column(column));
         }
     }
 }
@@ -145,10 +149,15 @@ impl Polling {
         );
         let mut errors = Vec::new();
         for watched in &all {
-            let checked = match Box::pin(self.report_unreadable(session, watched)).await {
+            let mut checked = match Box::pin(self.report_unreadable(session, watched)).await {
                 Ok(()) => Box::pin(self.check(session, watched, &hiding)).await,
                 Err(error) => Err(error),
             };
+            if let Ok(found) = &mut checked {
+                for warning in std::mem::take(&mut found.warnings) {
+                    session.warn(Some(&watched.target.name), warning).await?;
+                }
+            }
             match checked {
                 Ok(found) if found.tables.is_empty() && found.fields.is_empty() => {}
                 Ok(found) => {
