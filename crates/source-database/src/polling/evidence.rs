@@ -155,7 +155,7 @@ pub(super) fn add_evidence(
                     && !is_in_hidden(before)
                     && !is_in_hidden(None) =>
                 {
-                    total.confirming += 1
+                    total.confirming += 1;
                 }
                 Counterpart::Null | Counterpart::Different => {
                     let is_exchanged = before.is_some() && is_in_hidden(before);
