@@ -24,6 +24,8 @@ TABLES = {
 }
 # A range, and a deleted, an updated and an untouched key.
 FILTERS = ["id >= 0", "id >= 17000 AND id <= 17500", f"id IN ({97 * 150}, {89 * 150}, 15001)"]
+# These meet the bounds of columns that are not keys.
+VALUE_FILTERS = {"typed": ["ratio >= 4999.5", "day = DATE '2026-03-03' AND id < 500"]}
 SCALARS = {"typed": ["tiny", "price", "ratio"], "changed": ["new"], "pages": list(PAGE_COLUMNS)}
 # The vectorized reader of 1.7.1 crashes Spark 3.5.4 and later, which frees the vectors that it reuses.
 ICEBERG_RUNTIME = "org.apache.iceberg:iceberg-spark-runtime-3.5_2.12:1.8.1"
@@ -71,7 +73,7 @@ def compare(lake, query):
     """`query(table, columns, condition)` returns rows."""
     for name in TABLES:
         columns, table = ["id", "seq", "note", *SCALARS.get(name, [])], f"shop.{name}"
-        for where in [*FILTERS, "note = 'n 1/é'"]:
+        for where in [*FILTERS, "note = 'n 1/é'", *VALUE_FILTERS.get(name, [])]:
             expected = delta_rows(lake, table, "--where", where, "--columns", ",".join(columns)).to_pylist()
             found = query(name, ", ".join(columns), f"WHERE {where}")
             assert plain(found) == plain(row.values() for row in expected), f"{name}: {where}"
@@ -186,6 +188,8 @@ def test_trino(lake, tmp_path_factory, free_port, eventually):
         compare(lake, lambda name, columns, where: trino.sql(f"SELECT {columns} FROM tidegate.shop.{name} {where}"))
         at = "SELECT to_iso8601(at), place.point.y, tags FROM tidegate.shop.typed WHERE id = 15002"
         assert trino.sql(at) == [["2026-03-01T10:00:00.000001Z", 1, ["t1", None]]]
+        latest = "SELECT id FROM tidegate.shop.typed WHERE at > TIMESTAMP '2026-03-01 10:00:00.000001 UTC' AND id < 8"
+        assert sorted(trino.sql(latest)) == [[1], [3], [5]]
         # The Delta connector reads the same files, with their field ids.
         statements = lake.run("table", "connect", "shop.versions", "--engine", "trino").stdout
         for statement in statements.split(";")[:-1]:
