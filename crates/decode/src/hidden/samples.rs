@@ -183,12 +183,13 @@ impl Sampler {
 
     /// Starts another sample for the current order. A single row between two contradictions was no exchange.
     fn restart_sample(&mut self) {
-        let outlier = self.current.filter(|index| {
-            let mut earlier = self.tallies[..*index].iter();
-            self.tallies[*index].rows == 1 && earlier.any(|tally| tally.order == self.order)
+        let restarted = self.current.filter(|index| {
+            let mut earlier = self.tallies.iter().take(*index);
+            earlier.any(|tally| tally.order == self.order)
         });
-        if let Some(index) = outlier {
-            self.tallies[index] = Tally::new(&self.order);
+        let latest = restarted.and_then(|index| self.tallies.get_mut(index));
+        if let Some(outlier) = latest.filter(|tally| tally.rows == 1) {
+            *outlier = Tally::new(&self.order);
         } else {
             self.current = Some(self.tallies.len());
             self.by_order.insert(self.order.clone(), self.tallies.len());
