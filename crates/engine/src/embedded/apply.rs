@@ -224,7 +224,7 @@ impl Embedded {
             let unreported = batch
                 .warning
                 .clone()
-                .filter(|own| !result.warnings.contains(own));
+                .filter(|warning| !result.warnings.contains(warning));
             result.warnings.extend(unreported);
             Ok(result)
         })

@@ -67,8 +67,8 @@ impl FormerTable {
     fn has_types_of(&self, new: &ResolvedSpec) -> bool {
         let [before, after] = [&self.spec, new].map(|resolved| {
             let columns = resolved.columns.iter().map(|known| &known.column);
-            let own = columns.filter(|column| !column.name.starts_with('_'));
-            Vec::from_iter(own.map(|column| column.data_type().ok()))
+            let source_columns = columns.filter(|column| !column.name.starts_with('_'));
+            Vec::from_iter(source_columns.map(|column| column.data_type().ok()))
         });
         after.starts_with(&before)
     }

@@ -12,6 +12,7 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_engine::embedded::SimilarTable;
 use tidegate_engine::embedded::origin::SourcedTable;
+use tidegate_mysql::identifier;
 
 use super::MirrorSession;
 use crate::rows::Reader;
@@ -41,7 +42,7 @@ impl VisibleTables {
                 created.insert(source_name(schema, table), time.clone());
                 relations.insert(
                     source_name(schema, table),
-                    format!("{}.{}", quoted(schema), quoted(table)),
+                    format!("{}.{}", identifier(schema), identifier(table)),
                 );
             }
         }
@@ -71,7 +72,11 @@ impl VisibleTables {
             .strip_prefix("created ")
             .and_then(|rest| rest.split_once(' '))
         {
-            let is_as_old = |name: &str| self.created.get(name).is_some_and(|own| own == time);
+            let is_as_old = |name: &str| {
+                self.created
+                    .get(name)
+                    .is_some_and(|created| created == time)
+            };
             return !is_as_old(name) && sources.iter().any(|source| is_as_old(source));
         }
         // The account of one tenant does not see the database of another.
@@ -79,10 +84,6 @@ impl VisibleTables {
         !self.created.contains_key(recorded)
             && (self.sees_all || self.created.keys().any(|name| name.starts_with(database)))
     }
-}
-
-fn quoted(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
 }
 
 /// Whether a source may have an erased key. Only a key of one integer column is searched.
@@ -95,9 +96,12 @@ async fn may_have_keys(
     let [key] = resolved.spec.keys.as_slice() else {
         return Ok(true);
     };
-    let is_integer = resolved
-        .column(key)
-        .is_some_and(|known| known.column.data_type().is_ok_and(|own| own.is_integer()));
+    let is_integer = resolved.column(key).is_some_and(|known| {
+        known
+            .column
+            .data_type()
+            .is_ok_and(|key_type| key_type.is_integer())
+    });
     if !is_integer
         || resolved
             .spec
@@ -108,7 +112,7 @@ async fn may_have_keys(
     {
         return Ok(true);
     }
-    let key = quoted(key);
+    let key = identifier(key);
     let mut range = "IS NOT NULL".to_owned();
     loop {
         let sql = format!(
@@ -192,7 +196,7 @@ impl MirrorSession {
         let resolved = sink.resolved(table).await?;
         let decision = resolved.spec.properties.get(SAME_SOURCE);
         let is_named = |name: &str| {
-            decision.is_some_and(|names| names.split(',').any(|own| own.trim() == name))
+            decision.is_some_and(|names| names.split(',').any(|listed| listed.trim() == name))
         };
         if is_named("none") {
             return Ok(());
