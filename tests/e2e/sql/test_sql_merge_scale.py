@@ -49,9 +49,14 @@ def test_matches_in_different_pieces_of_the_source_are_duplicates(cli):
 
 def test_other_columns_are_read_only_for_matching_rows(cli):
     # The first page has a single key, because one of many would pass the Bloom filter by chance.
-    cli.run("sql", "CREATE TABLE t AS SELECT md5(string(greatest(id, 19000))) AS k, id AS n FROM range(20000)")
-    (path,) = Path(cli.location("t")).glob("*.parquet")
-    last = pq.read_table(path)["n"][-1].as_py()
+    insert = "INSERT INTO t SELECT md5(string(greatest(id, 19000))), id FROM range(20000)"
+    cli.run("sql", f"CREATE TABLE t (k STRING, n BIGINT) CLUSTER BY (n); {insert}")
+    # An insert stores its rows in any order.
+    unsorted = set(Path(cli.location("t")).glob("*.parquet"))
+    cli.run("optimize", "t", "--full")
+    (path,) = set(Path(cli.location("t")).glob("*.parquet")) - unsorted
+    assert pq.read_table(path)["n"].to_pylist() == list(range(20000))
+    last = 19999
     chunk, content = pq.read_metadata(path).row_group(0).column(1), bytearray(path.read_bytes())
     # A scan of `n` would fail on its first page.
     content[chunk.data_page_offset : chunk.data_page_offset + 8] = bytes(8)
@@ -60,7 +65,7 @@ def test_other_columns_are_read_only_for_matching_rows(cli):
     merge = f"""MERGE INTO t USING (SELECT md5('{last}') AS k) s ON t.k = s.k
         WHEN MATCHED AND t.n = {last} THEN UPDATE SET n = 0"""
     cli.run("sql", merge)
-    (added,) = set(path.parent.glob("*.parquet")) - {path}
+    (added,) = set(path.parent.glob("*.parquet")) - unsorted - {path}
     assert pq.read_table(added, columns=["k", "n"]).to_pylist() == [{"k": md5(str(last).encode()).hexdigest(), "n": 0}]
 
 

@@ -230,7 +230,9 @@ fn random_kills() -> Result<()> {
 fn a_new_cluster_adopts_the_tables_of_one_whose_directories_are_lost() -> Result<()> {
     const BATCHES: u64 = 12;
     let mut cluster = Cluster::start_with_workers(META, WORKERS)?;
-    cluster.client(0)?.create(&ledger::spec())?;
+    // A background compaction would add a version between those that are compared.
+    let spec = format!("{}maintenance: manual\n", ledger::spec());
+    cluster.client(0)?.create(&spec)?;
     let endpoints: Vec<String> = (0..META).map(|n| cluster.endpoints_from(n)).collect();
     let directory = cluster.directory().to_owned();
     let apply = |batches_count| {
