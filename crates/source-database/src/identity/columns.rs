@@ -67,8 +67,6 @@ impl SourceIdentity {
             }
         }
         self.histories = histories;
-        self.varied
-            .retain(|name| successors.iter().any(|(column, _)| column.0 == *name));
         self.columns = successors.into_iter().map(|(column, _)| column).collect();
     }
 
@@ -113,24 +111,6 @@ impl SourceIdentity {
         for (new, names) in suspicions {
             let history = self.histories.entry(columns[new].0.clone()).or_default();
             history.suspected.extend(names);
-            history.is_unreviewed = true;
-            if history.age == Age::Added {
-                history.age = Age::Original;
-            }
-        }
-    }
-
-    /// Notes that the values of a column may now be in the nearest one on either side that is not `hidden`.
-    pub(crate) fn suspect_neighbors(&mut self, emptied: &str, hidden: &BTreeSet<String>) {
-        let Some(at) = position(&self.columns, emptied) else {
-            return;
-        };
-        let is_clear = |column: &&SourceColumn| !hidden.contains(&column.0);
-        let before = self.columns[..at].iter().rfind(is_clear);
-        let after = self.columns[at..].iter().find(is_clear);
-        for column in before.into_iter().chain(after) {
-            let history = self.histories.entry(column.0.clone()).or_default();
-            history.suspected.insert(emptied.to_owned());
             history.is_unreviewed = true;
             if history.age == Age::Added {
                 history.age = Age::Original;

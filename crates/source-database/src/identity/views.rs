@@ -24,6 +24,9 @@ pub(crate) struct CatalogEntry {
     pub(crate) functions: Vec<(String, i32)>,
     /// In MySQL: whether it calls a stored function, and the account may not see all routines.
     pub(crate) has_unseen_calls: bool,
+    /// The visible bodies of the functions that it may reach, and the names of the columns that they depend on.
+    #[serde(skip)]
+    pub(crate) called_code: String,
 }
 
 /// By qualified name.
@@ -98,6 +101,30 @@ fn resolve(
     named
 }
 
+impl Derivation {
+    /// Whether it depends on a function's body, on a whole row, or on SQL that cannot be followed.
+    fn is_untraced(&self) -> bool {
+        self.inputs.iter().any(|(table, _)| table.is_empty())
+    }
+
+    fn reads_whole_row(&self) -> bool {
+        self.inputs
+            .iter()
+            .any(|(table, name)| table.is_empty() && name.starts_with('(') && name.contains(", "))
+    }
+}
+
+/// Whether a text has a name that is not part of a longer one. Both are in lowercase.
+fn has_name(text: &str, name: &str) -> bool {
+    let is_in_name = |character: char| character.is_alphanumeric() || character == '_';
+    text.match_indices(name).any(|(at, _)| {
+        !text[..at].ends_with(is_in_name) && !text[at + name.len()..].starts_with(is_in_name)
+    })
+}
+
+/// By untraced column whose computation may have changed: whether the catalog links it to a hidden column.
+pub(crate) type Recomputed = BTreeMap<String, bool>;
+
 impl ViewLineage {
     /// `entries` are the view's [`dependencies`].
     pub(crate) fn trace(dialect: Dialect, entries: &Entries, view: &str, signature: u64) -> Self {
@@ -125,6 +152,73 @@ impl ViewLineage {
     /// Whether the catalog shows the origin of every column.
     pub(crate) fn is_complete(&self) -> bool {
         !self.columns.is_empty() && self.readers(&BaseColumn::default()).is_empty()
+    }
+
+    /// A digest for each of its columns, and for the other names in its tables. Empty if all columns are traced.
+    pub(crate) fn digests(&self) -> BTreeMap<String, u32> {
+        let mut digests = BTreeMap::<String, u32>::new();
+        if !self.columns.values().any(Derivation::is_untraced) {
+            return digests;
+        }
+        for column in self.tables.values().flat_map(|table| &table.columns) {
+            *digests.entry(column.0.clone()).or_default() += u32::from(column.1.unsigned_abs());
+        }
+        for (name, derivation) in &self.columns {
+            let numbered = Vec::from_iter(derivation.inputs.iter().filter_map(|(table, input)| {
+                self.tables
+                    .get(table)?
+                    .columns
+                    .iter()
+                    .find(|column| column.0 == *input)
+            }));
+            let text = serde_json::json!([derivation, numbered]).to_string();
+            digests.insert(
+                name.clone(),
+                xxhash_rust::xxh3::xxh3_64(text.as_bytes()) as u32,
+            );
+        }
+        digests
+    }
+
+    /// The clear columns that only their values can confirm, given earlier [`Self::digests`] and the view's [`dependencies`].
+    pub(crate) fn recomputed(
+        &self,
+        before: &BTreeMap<String, u32>,
+        entries: &Entries,
+        hidden: &BTreeSet<String>,
+    ) -> Recomputed {
+        let now = self.digests();
+        if hidden.is_empty() || now == *before {
+            return Recomputed::new();
+        }
+        let has_changed = |name: &String| before.get(name) != now.get(name);
+        let code = String::from_iter(
+            entries
+                .values()
+                .map(|entry| entry.called_code.to_lowercase()),
+        );
+        let inputs = hidden
+            .iter()
+            .filter_map(|name| self.columns.get(name))
+            .flat_map(|derivation| &derivation.inputs);
+        let mut names = inputs
+            .filter(|input| !input.0.is_empty())
+            .map(|input| &input.1)
+            .chain(hidden);
+        let is_linked = hidden.iter().any(has_changed)
+            || names.any(|name| has_name(&code, &name.to_lowercase()));
+        let mut recomputed = Recomputed::new();
+        for (name, derivation) in &self.columns {
+            if derivation.is_untraced()
+                && before.contains_key(name)
+                && has_changed(name)
+                && !hidden.contains(name)
+            {
+                let may_read_anything = derivation.inputs.iter().all(|input| input.1.is_empty());
+                recomputed.insert(name.clone(), is_linked || may_read_anything);
+            }
+        }
+        recomputed
     }
 
     fn readers(&self, input: &BaseColumn) -> BTreeSet<String> {
@@ -182,7 +276,17 @@ impl ViewLineage {
                 .as_ref()
                 .map(|(origin, _)| self.readers(origin))
                 .unwrap_or_default();
-            if readers.is_empty() {
+            // `recomputed` reports these two cases.
+            let is_code = input.0.is_empty() && (readers.is_empty() || input.1.is_empty());
+            if is_code && before.is_some_and(Derivation::is_untraced) {
+                continue;
+            }
+            if origins.is_none()
+                && now.reads_whole_row()
+                && before.is_some_and(Derivation::reads_whole_row)
+            {
+                names.insert(input.1.clone());
+            } else if readers.is_empty() {
                 names.insert(input.1.clone());
                 names.extend(hidden.iter().filter(|_| before.is_some()).cloned());
             } else if !readers.contains(column)
@@ -263,6 +367,7 @@ mod tests {
             created: 0,
             functions: Vec::new(),
             has_unseen_calls: false,
+            called_code: String::new(),
             definition: definition.map(str::to_owned),
             reads: definition.iter().map(|_| "t".to_owned()).collect(),
         };

@@ -14,7 +14,6 @@ use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_stream::source::Listing;
 use tidegate_stream::spec::Target;
 
-use super::emptied::{remove_emptied, suspect_neighbors};
 use super::views::{follow_views, remove_redefined};
 use super::{Polling, Source, Tracked};
 use crate::databases::mysql::add_revoked_tables;
@@ -233,12 +232,6 @@ impl Catalog for Polling {
             ))
             .await?;
             Box::pin(self.check_revisions(session, &before, &entries, relations)).await?;
-            Box::pin(suspect_neighbors(
-                &mut self.reader,
-                session,
-                &mut catalog.relations,
-            ))
-            .await;
             let withheld = session.review_sources(true, &mut listing).await?;
             for target in withheld
                 .iter()
@@ -314,12 +307,6 @@ impl Catalog for Polling {
                     false,
                 )
                 .await?;
-            Box::pin(remove_emptied(
-                &mut self.reader,
-                session,
-                &mut catalog.relations,
-            ))
-            .await;
             Box::pin(remove_redefined(
                 &mut self.reader,
                 session,

@@ -27,8 +27,8 @@ const POSTGRES_ENTRIES: &str = "WITH RECURSIVE reads(reader, oid) AS (\
 
 /// MySQL rarely shows a body to a reader, so the digest of each function covers all routines that the account can see.
 const MYSQL_FUNCTIONS: &str = "SELECT routine_name, (SELECT bit_xor(crc32(concat_ws(' ', crc32(routine_name), \
-    unix_timestamp(created), crc32(routine_definition)))) >> 1 FROM information_schema.routines WHERE routine_schema <> 'sys') \
-    FROM information_schema.routines WHERE routine_type = 'FUNCTION' ORDER BY 1";
+    unix_timestamp(created), crc32(routine_definition)))) >> 1 FROM information_schema.routines WHERE routine_schema <> 'sys'), \
+    if(routine_schema = 'sys', NULL, routine_definition) FROM information_schema.routines WHERE routine_type = 'FUNCTION' ORDER BY 1";
 
 /// Returns a row if the account sees the routines of every database.
 const MYSQL_SEES_ROUTINES: &str = "SELECT 1 FROM information_schema.user_privileges \
@@ -92,7 +92,7 @@ pub(super) async fn read_entries(
         text(row, 1).clone_into(&mut entry.name);
         entry.table.id = Some(TableId(database, parsed(row, 2)?));
         entry.table.columns = parsed(row, 5)?;
-        entry.functions = function_digests(reader, parsed(row, 6)?).await?;
+        read_functions(reader, entry, parsed(row, 6)?).await?;
         if !text(row, 4).is_empty() {
             entry.created = parsed(row, 4)?;
             entry.definition = Some(String::new());
@@ -102,24 +102,38 @@ pub(super) async fn read_entries(
 }
 
 /// Each call has a name, which is empty for an operator, the OID of its catalog, and its own OID.
-async fn function_digests(
+async fn read_functions(
     reader: &mut Reader,
+    entry: &mut CatalogEntry,
     calls: Vec<(String, u32, u32)>,
-) -> Result<Vec<(String, i32)>> {
-    let mut digests = Vec::new();
+) -> Result<()> {
+    // An entry is listed once for each view that reads it.
+    if !entry.functions.is_empty() {
+        return Ok(());
+    }
     for (name, class, oid) in calls {
         let sql = FUNCTION_DIGEST
             .replace("{class}", &class.to_string())
             .replace("{oid}", &oid.to_string());
         let row = reader.last_row(&sql).await?;
         if !text(&row, 0).is_empty() {
-            digests.push((name, parsed(&row, 0)?));
+            entry.functions.push((name, parsed(&row, 0)?));
+            entry.called_code.extend([text(&row, 1), " "]);
         }
     }
-    Ok(digests)
+    Ok(())
 }
 
-async fn mysql_entries(
+/// The creation times of the MySQL tables among some entries.
+pub(super) fn creation_times(entries: &Entries) -> Vec<i64> {
+    entries
+        .values()
+        .map(|entry| entry.created)
+        .filter(|time| *time > 0)
+        .collect()
+}
+
+pub(super) async fn mysql_entries(
     connection: &mut mysql::Connection,
     mut pending: BTreeSet<String>,
 ) -> Result<Entries> {
@@ -158,6 +172,7 @@ async fn mysql_entries(
                 entry.has_unseen_calls = connection.query(MYSQL_SEES_ROUTINES).await?.is_empty();
                 for row in connection.query(MYSQL_FUNCTIONS).await? {
                     let function = text(&row, 0);
+                    entry.called_code.extend([text(&row, 2), " "]);
                     if sql.contains(&format!("{}(", mysql::identifier(function))) {
                         entry
                             .functions

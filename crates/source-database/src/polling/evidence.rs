@@ -9,9 +9,13 @@ use tidegate_change::Result;
 use tidegate_stream::staging::failed;
 
 use super::probe::{Compared, Counterpart, Probe, Texts, texts};
+use crate::identity::Recomputed;
+use crate::progress::identities::DistinctCounts;
 
 /// Unrelated columns share shorter texts by chance.
-const MOVED_BYTES_MIN: usize = 6;
+pub(super) const MOVED_BYTES_MIN: usize = 6;
+/// A rename changes every row. At most one in this many keeps its value by chance.
+const ROWS_PER_COINCIDENCE: usize = 10;
 
 /// Numbers of a clear field's values.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,12 +24,61 @@ pub(super) struct Evidence {
     pub(super) confirming: usize,
     /// Those that differ from the stored ones, as after an exchange or an update.
     pub(super) replaced: usize,
-    /// The replaced ones whose rows look as they would after a rename of a hidden column.
+    /// The replaced ones that repeat a hidden value of their row, or whose predecessor is now one.
     pub(super) suspicious: usize,
     /// Those that came from a hidden column of their row, or whose predecessor is now in one.
     pub(super) moved: usize,
     /// Those in rows that the table lacks, except for the column's placeholder.
     pub(super) unmatched: usize,
+    /// The replaced ones that differ from each other, in rows where a hidden column has just lost its value.
+    pub(super) beside_emptied: usize,
+    /// In a recomputed field: the new ones that contain a hidden text of their row, or are part of one.
+    pub(super) new_overlaps: usize,
+    /// Those whose predecessors did so too.
+    pub(super) old_overlaps: usize,
+    /// Whether values have moved between it and a hidden column, in any rows.
+    pub(super) is_crossed: bool,
+}
+
+impl Evidence {
+    pub(super) fn is_mostly_replaced(&self) -> bool {
+        self.replaced > self.confirming
+    }
+
+    pub(super) fn has_only_new_rows(&self) -> bool {
+        self.confirming == 0 && self.unmatched > 0
+    }
+
+    /// Whether the rows show hidden values in the field. Without known DDL, most rows must show them.
+    pub(super) fn shows_leak(&self, is_revised: bool, emptied: &DistinctCounts) -> bool {
+        let is_repeating =
+            self.suspicious > 1 && self.suspicious * 2 > self.replaced + self.confirming;
+        let has_moved = is_revised && self.moved > self.confirming.min(1);
+        let has_taken_over = self.beside_emptied > (self.confirming * ROWS_PER_COINCIDENCE).max(1)
+            && emptied
+                .values()
+                .any(|lost| self.beside_emptied * 2 >= *lost);
+        let has_begun_to_overlap = self.new_overlaps > 0 && self.old_overlaps == 0;
+        is_repeating || has_moved || has_taken_over || has_begun_to_overlap || self.is_crossed
+    }
+}
+
+/// What is known about a source before its rows are compared.
+pub(super) struct Premises<'a> {
+    pub(super) hidden: &'a BTreeSet<String>,
+    pub(super) emptied: &'a DistinctCounts,
+    pub(super) recomputed: &'a Recomputed,
+    pub(super) masks: Option<&'a Masks>,
+}
+
+/// Whether two texts differ at most in case, spaces and punctuation.
+fn is_same_text(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|text| {
+        text.chars()
+            .filter(|character| character.is_alphanumeric())
+            .flat_map(char::to_lowercase)
+    });
+    one.eq(other)
 }
 
 struct HiddenField<'a> {
@@ -33,6 +86,7 @@ struct HiddenField<'a> {
     data_type: &'a DataType,
     values: Texts,
     placeholder: Option<String>,
+    is_emptied: bool,
     stored_hashes: Option<&'a Texts>,
 }
 
@@ -64,6 +118,37 @@ impl HiddenField<'_> {
         Ok(hashes[0].as_ref() == Some(stored))
     }
 
+    /// Whether it may just have lost a clear column's value. A stored hash settles that.
+    fn may_have_lost(&self, column: &ArrayRef, row: usize, masks: Option<&Masks>) -> Result<bool> {
+        let has_hash = self
+            .stored_hashes
+            .is_some_and(|hashes| hashes[row].is_some());
+        Ok(self.is_emptied
+            && self.may_be_reset(row)
+            && (!has_hash
+                || (*column.data_type() == DataType::Utf8 && self.had(column, row, masks)?)))
+    }
+
+    /// Whether it now has the text that a clear column had `before` its `value`.
+    fn has_received(&self, row: usize, value: &str, before: Option<&str>) -> bool {
+        self.values[row]
+            .as_deref()
+            .zip(before)
+            .is_some_and(|(hidden, before)| {
+                before.len() >= MOVED_BYTES_MIN
+                    && (hidden == before
+                        || (is_same_text(hidden, before) && !is_same_text(value, before)))
+            })
+    }
+
+    fn overlaps(&self, row: usize, value: &str) -> bool {
+        let contains_value =
+            |hidden: &String| hidden.to_lowercase().contains(&value.to_lowercase());
+        self.shares(row, value, None)
+            || (value.len() >= MOVED_BYTES_MIN
+                && self.values[row].as_ref().is_some_and(contains_value))
+    }
+
     /// Whether its value is newly within a clear column's `value`, which was `before`.
     fn shares(&self, row: usize, value: &str, before: Option<&str>) -> bool {
         self.values[row].as_deref().is_some_and(|hidden| {
@@ -73,16 +158,15 @@ impl HiddenField<'_> {
     }
 }
 
-/// Adds a probe to the totals of each clear field whose type can hold the values of a hidden one.
+/// Adds a probe to the totals of each clear field that can hold the values of a hidden one.
 pub(super) fn add_evidence(
     totals: &mut BTreeMap<String, Evidence>,
     probe: &Probe,
     compared: &Compared,
-    hidden_names: &BTreeSet<String>,
-    masks: Option<&Masks>,
+    premises: &Premises<'_>,
 ) -> Result<()> {
     let mut hidden = Vec::new();
-    for name in hidden_names {
+    for name in premises.hidden {
         // A transform may leave it out.
         if let Ok(column) = probe.column(name) {
             let values = texts(column)?;
@@ -90,22 +174,61 @@ pub(super) fn add_evidence(
                 name,
                 data_type: column.data_type(),
                 placeholder: placeholder(values.iter()),
+                is_emptied: premises.emptied.contains_key(name),
                 values,
                 stored_hashes: compared.stored.get(name),
             });
         }
     }
     for (field, counterparts) in &compared.counterparts {
-        let column = probe.column(field)?;
+        let clear = ClearField {
+            column: probe.column(field)?,
+            counterparts,
+            stored: compared.stored.get(field),
+            is_recomputed: premises.recomputed.contains_key(field),
+        };
+        let data_type = clear.column.data_type();
+        if clear.is_recomputed
+            || *data_type == DataType::Utf8
+            || hidden
+                .iter()
+                .any(|other| other.is_emptied || other.data_type == data_type)
+        {
+            clear.add_to(
+                totals.entry(field.clone()).or_default(),
+                &hidden,
+                premises.masks,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+struct ClearField<'a> {
+    column: &'a ArrayRef,
+    counterparts: &'a [(usize, Counterpart)],
+    stored: Option<&'a Texts>,
+    is_recomputed: bool,
+}
+
+impl ClearField<'_> {
+    fn add_to(
+        &self,
+        total: &mut Evidence,
+        hidden: &[HiddenField<'_>],
+        masks: Option<&Masks>,
+    ) -> Result<()> {
+        let Self {
+            column,
+            counterparts,
+            ..
+        } = *self;
         let is_text = *column.data_type() == DataType::Utf8;
         let alike = Vec::from_iter(
             hidden
                 .iter()
-                .filter(|other| other.data_type == column.data_type()),
+                .filter(|other| other.is_emptied || other.data_type == column.data_type()),
         );
-        if alike.is_empty() && !is_text {
-            continue;
-        }
         let values = texts(column)?;
         let unchanged = counterparts
             .iter()
@@ -115,15 +238,17 @@ pub(super) fn add_evidence(
             .iter()
             .filter(|value| value.1 != Counterpart::Equal);
         let assigned = placeholder(changed.map(|value| &values[value.0]));
-        let total = totals.entry(field.clone()).or_default();
         for &(row, counterpart) in counterparts {
             let Some(value) = values[row].as_deref().filter(|value| !value.is_empty()) else {
                 continue;
             };
-            let before = compared
-                .stored
-                .get(field)
-                .and_then(|stored| stored[row].as_deref());
+            let before = self.stored.and_then(|stored| stored[row].as_deref());
+            let overlaps = |text: &str| hidden.iter().any(|other| other.overlaps(row, text));
+            if self.is_recomputed && !column.data_type().is_temporal() && overlaps(value) {
+                let is_old = counterpart == Counterpart::Equal || before.is_some_and(overlaps);
+                total.old_overlaps += usize::from(is_old);
+                total.new_overlaps += usize::from(!is_old);
+            }
             let is_in_hidden = |text: Option<&str>| {
                 alike
                     .iter()
@@ -132,9 +257,10 @@ pub(super) fn add_evidence(
             let may_be_reset = alike.iter().any(|other| other.may_be_reset(row));
             let is_placeholder = values[row] == common && may_be_reset;
             if is_text && matches!(counterpart, Counterpart::Null | Counterpart::Different) {
-                let mut has_moved = before.is_some_and(|text| text.len() >= MOVED_BYTES_MIN)
-                    && is_in_hidden(before);
-                for other in &hidden {
+                let mut has_moved = alike
+                    .iter()
+                    .any(|other| other.has_received(row, value, before));
+                for other in hidden {
                     has_moved |= value.len() >= MOVED_BYTES_MIN && other.had(column, row, masks)?;
                 }
                 if has_moved || hidden.iter().any(|other| other.shares(row, value, before)) {
@@ -145,28 +271,33 @@ pub(super) fn add_evidence(
                 }
             }
             match counterpart {
+                Counterpart::Equal if self.is_recomputed => total.confirming += 1,
                 // The hidden column may have had the same placeholder.
                 Counterpart::Equal if is_placeholder => {}
                 Counterpart::NoRow => total.unmatched += usize::from(values[row] != common),
                 // An exchange of equal values changes nothing.
                 Counterpart::Equal => total.confirming += usize::from(!is_in_hidden(Some(value))),
-                // Unlike a backfill, an exchange leaves the NULL or the empty text in the hidden column.
+                // Unlike a backfill, a rename leaves NULL, the empty text or a default in the hidden column.
                 _ if before.map_or(counterpart == Counterpart::Null, str::is_empty)
                     && !is_in_hidden(before)
-                    && !is_in_hidden(None) =>
+                    && !may_be_reset
+                    && !self.is_recomputed =>
                 {
                     total.confirming += 1;
                 }
                 Counterpart::Null | Counterpart::Different => {
                     let is_exchanged = before.is_some() && is_in_hidden(before);
+                    let mut may_be_renamed = false;
+                    for other in hidden {
+                        may_be_renamed |= other.may_have_lost(column, row, masks)?;
+                    }
                     // A bulk update usually assigns one value.
-                    let may_be_renamed =
-                        values[row] != assigned && (may_be_reset || !probe.has_key());
-                    total.suspicious += usize::from(is_exchanged || may_be_renamed);
+                    total.beside_emptied += usize::from(may_be_renamed && values[row] != assigned);
+                    total.suspicious += usize::from(is_exchanged);
                     total.replaced += 1;
                 }
             }
         }
+        Ok(())
     }
-    Ok(())
 }

@@ -1,4 +1,5 @@
 -- A digest of everything that a function or operator can reach; NULL if that is only compiled code. It takes no locks.
+-- The second result has the bodies that it reaches, and the names of the columns that parsed bodies and views depend on.
 -- PostgreSQL records no dependencies for a body that is a string, so such a body reaches every object that it names.
 -- Dynamic SQL, and a body in another language, reach every function and view. Users' objects have OIDs from 16384.
 WITH RECURSIVE bodies AS NOT MATERIALIZED (
@@ -32,4 +33,8 @@ WITH RECURSIVE bodies AS NOT MATERIALIZED (
     WHERE class = 'pg_class'::regclass AND attnum > 0
         AND EXISTS (SELECT FROM called WHERE is_opaque OR strpos(lower(prosrc), lower(attname)) > 0)
 )
-SELECT hashtext(string_agg(hashtext(part)::text, '' ORDER BY hashtext(part)::text)) FROM parts
+SELECT hashtext(string_agg(hashtext(part)::text, '' ORDER BY hashtext(part)::text)), concat_ws(' ',
+    (SELECT string_agg(prosrc, ' ') FROM called),
+    (SELECT string_agg(DISTINCT attname::text, ' ') FROM reached JOIN pg_depend ON classid = class AND objid = oid
+        JOIN pg_attribute ON refclassid = 'pg_class'::regclass AND attrelid = refobjid AND attnum = refobjsubid)
+) FROM parts

@@ -3,13 +3,16 @@
 //! - `catalog` describes them, `clock` stands in for the log, and `copy` reads all their rows.
 //! - `poll` reads the changed rows and counts all, and `watermark` decides where that starts.
 //! - `tracked` is the progress of a table, and `pool` has the connections of all reads.
-//! - `views`, `revisions` and `emptied` find hidden columns under other names, with `definitions`, `probe` and `evidence`.
+//! - `views` and `revisions` find hidden columns under other names, from the catalog's `definitions` of `watched` sources.
+//! - `comparison` asks the rows where the catalog cannot tell, with `probe`, `evidence`, `crossed` and `distinct`.
 
 mod catalog;
 mod clock;
+mod comparison;
 mod copy;
+mod crossed;
 mod definitions;
-mod emptied;
+mod distinct;
 mod evidence;
 mod poll;
 mod pool;
@@ -17,6 +20,7 @@ mod probe;
 mod revisions;
 mod tracked;
 mod views;
+mod watched;
 mod watermark;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +61,8 @@ pub(crate) struct Polling {
     always_checked: BTreeSet<String>,
     /// The targets whose unreadable views this run has reported.
     reported_views: BTreeSet<String>,
+    /// When the distinct values of hidden columns are counted again.
+    distinct_count_due: Duration,
     /// For temporary files.
     directory: PathBuf,
 }
@@ -105,6 +111,7 @@ impl Connector for Polling {
                 rejected: BTreeMap::new(),
                 always_checked: BTreeSet::new(),
                 reported_views: BTreeSet::new(),
+                distinct_count_due: Duration::ZERO,
                 directory: directory.to_owned(),
             })
         })

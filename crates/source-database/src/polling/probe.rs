@@ -77,7 +77,9 @@ impl Polling {
             .key_positions
             .iter()
             .all(|at| layout.fields[*at].data_type().is_integer());
-        let is_ordered = source.relation.has_ranges || (layout.has_key && has_integer_key);
+        let is_mysql = source.relation.mysql_table().is_some();
+        let is_ordered =
+            source.relation.has_ranges || (is_mysql && layout.has_key && has_integer_key);
         let plan = CopyPlan {
             is_exact: !is_ordered,
             rows_max,
@@ -134,10 +136,6 @@ impl Polling {
 }
 
 impl Probe {
-    pub(super) fn has_key(&self) -> bool {
-        self.layout.has_key
-    }
-
     pub(super) fn column(&self, field: &str) -> Result<&ArrayRef> {
         self.rows
             .column_by_name(field)

@@ -1,79 +1,31 @@
-//! Finds the polled MySQL sources that have exchanged columns, or names, without a change of their definitions.
+//! Finds the polled sources that have exchanged columns, or names, without a change of their definitions.
 //!
-//! The catalog shows only that a table was altered or replaced, as it does after `OPTIMIZE TABLE`. Rows then decide: a
-//! column that still has its stored values is the same column. Where the catalog shows nothing, every poll checks rows.
+//! The catalog shows only that a table was altered or replaced, as it does after `OPTIMIZE TABLE`, or that a function
+//! has changed. Rows then decide: a column that still has its stored values is the same column.
+//! Where the catalog shows nothing, every poll checks rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidegate_apply::{Guard, Masks};
+use tidegate_apply::Guard;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
-use tidegate_mysql as mysql;
-use tidegate_stream::spec::Target;
 
-use super::emptied::{Relations, hidden_fields};
-use super::evidence::{Evidence, add_evidence};
-use super::probe::{Counterpart, Probe, texts};
-use super::{Polling, Source};
-use crate::identity::{Entries, dependencies};
+use super::Polling;
+use super::comparison::{SAMPLE_ROWS, Verdicts};
+use super::definitions::{creation_times, mysql_entries};
+use super::distinct::{count_distinct, emptied};
+use super::probe::{Counterpart, Probe};
+use super::views::Relations;
+use super::watched::Watched;
+use crate::identity::Entries;
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
-use crate::progress::identities::{Descent, Identities, Revision, ViewLineage};
-use crate::rows::{Reader, Relation, Stored, renamed};
+use crate::progress::identities::{Age, Descent, DistinctCounts, Identities};
+use crate::rows::{Reader, Stored};
 
-/// The rows of a check that every poll repeats.
-const SAMPLE_ROWS: usize = 200;
-/// The rows that a comparison of a whole source holds at a time.
-const PROBE_ROWS: usize = 20_000;
-/// DDL affects every row, so later probes are compared only for the columns about which these showed nothing.
-const FULL_PROBES_MAX: usize = 50;
-/// The same for a source without key ranges, where each probe may read the whole table.
-const UNORDERED_PROBES_MAX: usize = 5;
+/// The pause after the distinct values of all sources were counted, as a multiple of the time that it took.
+const COUNT_PAUSE_FACTOR: u32 = 100;
 const SECOND_US: i64 = 1_000_000;
-
-/// The source of one target.
-struct Watched<'a> {
-    target: &'a Target,
-    relation: &'a Relation,
-    hidden: BTreeSet<String>,
-    before: Option<Revision>,
-    now: Revision,
-    is_view: bool,
-    /// Whether it is a view whose definition or tables the catalog does not show.
-    is_opaque: bool,
-    /// Whether the catalog shows none of its tables, or not all functions, so that DDL cannot be told from an update.
-    is_unreadable: bool,
-}
-
-impl Watched<'_> {
-    fn name(&self) -> &str {
-        &self.relation.layout.source
-    }
-
-    fn is_revised(&self) -> bool {
-        self.before.as_ref().is_some_and(|before| {
-            let ids = before.storage.zip(self.now.storage);
-            before.created != self.now.created || ids.is_some_and(|(before, now)| before != now)
-        })
-    }
-
-    /// Whether its table would store hidden values if it took the place of the other source.
-    fn would_reveal(&self, other: &Self) -> bool {
-        let [own, others] = [self, other].map(|source| {
-            source
-                .relation
-                .layout
-                .source_fields()
-                .iter()
-                .map(|field| field.name())
-        });
-        !self.is_view
-            && !other.is_view
-            && self.name() != other.name()
-            && !other.hidden.is_subset(&self.hidden)
-            && own.eq(others)
-    }
-}
 
 /// Whether a table has most of some values.
 fn is_mostly_equal(values: &[(usize, Counterpart)]) -> bool {
@@ -82,47 +34,37 @@ fn is_mostly_equal(values: &[(usize, Counterpart)]) -> bool {
 }
 
 /// What the check of one target found.
-#[derive(Default)]
 struct Exchanges {
     /// The sources whose rows it may have now.
     tables: Vec<String>,
-    /// The fields that may have the values of a hidden one.
-    fields: BTreeSet<String>,
-    warnings: Vec<Warning>,
+    columns: Verdicts,
+    /// The new columns that only their positions made suspects, and that lack the hidden values.
+    unrelated: Vec<String>,
 }
 
 impl Exchanges {
-    fn judge(&mut self, watched: &Watched<'_>, stored: &Stored, field: String, evidence: Evidence) {
-        let spec = &stored.resolved.spec;
-        let column = renamed(spec, &field);
-        let is_revised = watched.is_revised();
-        // Without a sign in the catalog, one row is an ordinary update, and an earlier answer still holds.
-        if !is_revised && (evidence.replaced <= 1 || spec.allows(column)) {
-            return;
+    async fn record(self, session: &mut MirrorSession, watched: &Watched<'_>) -> Result<()> {
+        for warning in self.columns.warnings {
+            session.warn(Some(&watched.target.name), warning).await?;
         }
-        let is_suspicious = evidence.suspicious > 1
-            && evidence.suspicious * 2 > evidence.replaced + evidence.confirming;
-        let has_moved = is_revised && evidence.moved > evidence.confirming.min(1);
-        let is_unproven = evidence.replaced > evidence.confirming
-            || (evidence.confirming == 0 && evidence.unmatched > 0 && !spec.allows(column));
-        if is_suspicious || has_moved || (is_unproven && Guard::is_strict(spec)) {
-            self.fields.insert(field);
-        } else if is_unproven {
-            let message = format!(
-                "{} may have been altered, and too few unchanged values confirm this column, which is stored in clear \
-                 text; if a hidden column has taken its name, run `tidegate table hide {}` with --mask or --exclude; {}",
-                watched.name(),
-                spec.name,
-                Guard::STRICT_HINT
-            );
-            self.warnings
-                .push(Warning::new(WarningCode::NewClearColumn, message).in_column(column));
+        if self.tables.is_empty() && self.columns.stopping.is_empty() && self.unrelated.is_empty() {
+            return Ok(());
         }
+        let identities = session.checkpoint.database_mut().identities_mut(true);
+        let identity = identities.get_or_default(watched.name());
+        for table in &self.tables {
+            identity.add_ancestor(table, Descent::Copied);
+        }
+        for field in &self.unrelated {
+            if let Some(history) = identity.histories.get_mut(field) {
+                history.suspected.clear();
+            }
+        }
+        for field in &self.columns.stopping {
+            identity.suspect_redefined(field, watched.hidden_names.clone());
+        }
+        Ok(())
     }
-}
-
-fn has_table(session: &MirrorSession, target: &Target) -> bool {
-    session.stored(&target.name).is_some() && !session.has_missing_files(&target.name)
 }
 
 impl Polling {
@@ -145,50 +87,41 @@ impl Polling {
         self.always_checked.clear();
         let mut revisions = BTreeMap::from_iter(
             all.iter()
-                .map(|watched| (watched.name(), Some(&watched.now))),
+                .map(|watched| (watched.name(), Some(watched.now.clone()))),
         );
         let mut errors = Vec::new();
-        for watched in &all {
-            let mut checked = match Box::pin(self.report_unreadable(session, watched)).await {
-                Ok(()) => Box::pin(self.check(session, watched, &hiding)).await,
+        let all_counts = Box::pin(self.count_hidden(&all)).await;
+        for (watched, counts) in all.iter().zip(all_counts) {
+            let checked = match counts {
+                Ok(counts) => {
+                    let checked = Box::pin(self.check(session, watched, &hiding, &counts)).await;
+                    if let Some(Some(revision)) = revisions.get_mut(watched.name()) {
+                        revision.counts.extend(counts);
+                    }
+                    checked
+                }
                 Err(error) => Err(error),
             };
-            if let Ok(found) = &mut checked {
-                for warning in std::mem::take(&mut found.warnings) {
-                    session.warn(Some(&watched.target.name), warning).await?;
-                }
-            }
             match checked {
-                Ok(found) if found.tables.is_empty() && found.fields.is_empty() => {}
-                Ok(found) => {
-                    let identity = session
-                        .checkpoint
-                        .database_mut()
-                        .identities_mut(true)
-                        .get_or_default(watched.name());
-                    for table in &found.tables {
-                        identity.add_ancestor(table, Descent::Copied);
-                    }
-                    for field in &found.fields {
-                        identity.suspect_redefined(field, watched.hidden.clone());
-                    }
-                }
-                Err(error) => {
-                    revisions.insert(watched.name(), watched.before.as_ref());
-                    errors.push((watched.target.name.clone(), error));
-                }
+                Ok(found) => Box::pin(found.record(session, watched)).await?,
+                Err(error) => errors.push((watched, error)),
             }
+        }
+        let mut failures = Vec::new();
+        for (watched, error) in errors {
+            revisions.insert(watched.name(), watched.before.clone());
+            failures.push((watched.target.name.clone(), error));
         }
         let identities = session.checkpoint.database_mut().identities_mut(true);
         for (source, revision) in revisions {
             if identities
                 .get(source)
-                .is_some_and(|known| known.revision.as_ref() != revision)
+                .is_some_and(|known| known.revision != revision)
             {
-                identities.get_or_default(source).revision = revision.cloned();
+                identities.get_or_default(source).revision = revision;
             }
         }
-        for (table, error) in errors {
+        for (table, error) in failures {
             relations
                 .entry(table)
                 .and_modify(|(_, relation)| *relation = Err(error));
@@ -226,72 +159,6 @@ impl Polling {
         Ok(())
     }
 
-    async fn watch<'a>(
-        &mut self,
-        session: &MirrorSession,
-        before: &Identities,
-        entries: &Entries,
-        relations: &'a Relations,
-    ) -> Result<Vec<Watched<'a>>> {
-        let identities = session.checkpoint.database().identities(true);
-        let mut all = Vec::new();
-        let mut tables = Vec::new();
-        for (target, relation) in relations.values() {
-            // A table whose spec cannot be read fails on its own.
-            if let Ok(relation) = relation
-                && let Some(table) = relation.mysql_table()
-                && let Ok(hidden) = hidden_fields(session, target, relation).await
-            {
-                let source = &relation.layout.source;
-                let lineage = identities
-                    .get(source)
-                    .and_then(|identity| identity.view.as_ref());
-                let created = match table.is_view {
-                    true => dependencies(entries, source)
-                        .values()
-                        .map(|entry| entry.created)
-                        .filter(|time| *time > 0)
-                        .collect(),
-                    false => Vec::from_iter(table.created.map(|(_, time)| time)),
-                };
-                tables.push(table.clone());
-                all.push(Watched {
-                    target,
-                    relation,
-                    hidden,
-                    before: before
-                        .get(source)
-                        .and_then(|identity| identity.revision.clone()),
-                    now: Revision {
-                        created,
-                        storage: None,
-                    },
-                    is_view: table.is_view,
-                    is_opaque: table.is_view && !lineage.is_some_and(ViewLineage::is_complete),
-                    is_unreadable: table.is_view
-                        && (lineage.is_none_or(|lineage| lineage.tables.is_empty())
-                            || dependencies(entries, source)
-                                .values()
-                                .any(|entry| entry.has_unseen_calls)),
-                });
-            }
-        }
-        if let Reader::Mysql(connection) = &mut self.reader
-            && all
-                .iter()
-                .any(|watched| !watched.is_view && !watched.hidden.is_empty())
-        {
-            mysql::add_storage_ids(connection, &mut tables).await?;
-        }
-        for (watched, table) in all.iter_mut().zip(tables) {
-            watched.now.storage = table
-                .created
-                .zip(table.storage_ids)
-                .map(|((server, _), ids)| (server, *ids.start()));
-        }
-        Ok(all)
-    }
-
     /// Waits for the end of the second in which a table was created, because a change within it keeps the creation time.
     async fn outlast(&mut self, created: Option<i64>) -> Result<()> {
         if let Some(created) = created {
@@ -306,13 +173,108 @@ impl Polling {
         Ok(())
     }
 
+    /// The counts of each source's hidden columns. They are the earlier ones, unless it has changed or a count is due.
+    async fn count_hidden(&mut self, all: &[Watched<'_>]) -> Vec<Result<DistinctCounts>> {
+        let began = self.host.elapsed();
+        let is_due = began >= self.distinct_count_due;
+        let mut counts = Vec::new();
+        for watched in all {
+            counts.push(
+                match is_due || watched.is_revised() || watched.before.is_none() {
+                    true => self.recount(watched).await,
+                    false => Ok(watched.earlier_counts()),
+                },
+            );
+        }
+        if is_due {
+            let now = self.host.elapsed();
+            self.distinct_count_due = now + now.saturating_sub(began) * COUNT_PAUSE_FACTOR;
+        }
+        counts
+    }
+
+    async fn recount(&mut self, watched: &Watched<'_>) -> Result<DistinctCounts> {
+        if watched.relation.mysql_table().is_none() {
+            return Ok(DistinctCounts::new());
+        }
+        let earlier = watched.earlier_counts();
+        let counts = count_distinct(&mut self.reader, watched.relation, &watched.hidden).await?;
+        // After DDL since the catalog was read, the next check needs the earlier counts.
+        if !watched.needs_comparison()
+            && !emptied(&earlier, &counts).is_empty()
+            && let Reader::Mysql(connection) = &mut self.reader
+        {
+            let entries =
+                mysql_entries(connection, BTreeSet::from([watched.name().to_owned()])).await?;
+            if creation_times(&entries) != watched.now.created {
+                return Ok(earlier);
+            }
+        }
+        Ok(counts)
+    }
+
     async fn check(
+        &mut self,
+        session: &mut MirrorSession,
+        watched: &Watched<'_>,
+        hiding: &[&Watched<'_>],
+        counts: &DistinctCounts,
+    ) -> Result<Exchanges> {
+        Box::pin(self.report_unreadable(session, watched)).await?;
+        if watched.is_opaque && !watched.hidden.is_empty() {
+            self.always_checked.insert(watched.target.name.clone());
+        }
+        Ok(Exchanges {
+            tables: Box::pin(self.exchanged_tables(session, watched, hiding)).await?,
+            columns: Box::pin(self.compare_columns(session, watched, counts)).await?,
+            unrelated: Box::pin(self.unrelated_columns(session, watched, counts)).await?,
+        })
+    }
+
+    /// A column that is added in front of a hidden one looks like its new name, until the values show otherwise.
+    async fn unrelated_columns(
+        &mut self,
+        session: &MirrorSession,
+        watched: &Watched<'_>,
+        counts: &DistinctCounts,
+    ) -> Result<Vec<String>> {
+        let identities = session.checkpoint.database().identities(true);
+        let Some(identity) = identities
+            .get(watched.name())
+            .filter(|_| watched.is_revised())
+        else {
+            return Ok(Vec::new());
+        };
+        let earlier = watched.earlier_counts();
+        let has_kept_values = |name: &String| {
+            let both = earlier.get(name).zip(counts.get(name));
+            both.is_some_and(|(before, now)| *before > 1 && now * 2 > *before)
+        };
+        let mut names = BTreeSet::new();
+        for field in watched.relation.layout.source_fields() {
+            if let Some(history) = identity.histories.get(field.name())
+                && history.age == Age::Fresh
+                && history.is_unreviewed
+                && !history.is_redefined
+                && !history.suspected.is_empty()
+                && history.suspected.iter().all(has_kept_values)
+            {
+                names.insert(field.name().clone());
+            }
+        }
+        let mut added = count_distinct(&mut self.reader, watched.relation, &names).await?;
+        added.retain(|_, count| *count <= 1);
+        Ok(added.into_keys().collect())
+    }
+
+    /// The sources with hidden columns whose rows it may have now.
+    async fn exchanged_tables(
         &mut self,
         session: &MirrorSession,
         watched: &Watched<'_>,
         hiding: &[&Watched<'_>],
-    ) -> Result<Exchanges> {
-        let mut found = Exchanges::default();
+    ) -> Result<Vec<String>> {
+        let mut tables = Vec::new();
         let mut unidentified = Vec::new();
         for other in hiding {
             if !watched.would_reveal(other) {
@@ -329,29 +291,14 @@ impl Polling {
                 .and_then(|before| before.storage)
                 .zip(watched.now.storage);
             if ids.is_some_and(|(before, now)| before == now) {
-                found.tables.push(other.name().to_owned());
+                tables.push(other.name().to_owned());
             } else if (watched.is_revised() && other.is_revised()) || (is_as_old && ids.is_none()) {
-                unidentified.extend(has_table(session, other.target).then_some(*other));
+                unidentified.extend(other.has_table(session).then_some(*other));
             }
         }
-        let is_hiding = !watched.hidden.is_empty();
-        if is_hiding && watched.is_opaque {
-            self.always_checked.insert(watched.target.name.clone());
-        }
-        let checks_columns = is_hiding && (watched.is_opaque || watched.is_revised());
-        if !has_table(session, watched.target) || (unidentified.is_empty() && !checks_columns) {
-            return Ok(found);
-        }
-        let source = Box::pin(Source::new(
-            &self.host,
-            &session.spec,
-            &session.checkpoint,
-            watched.target,
-            watched.relation.clone(),
-        ))
-        .await?;
-        let stored = Stored::open(&self.host, &watched.target.name).await?;
-        if !unidentified.is_empty() {
+        if !unidentified.is_empty() && watched.has_table(session) {
+            let source = Box::pin(watched.source(session)).await?;
+            let stored = Stored::open(&self.host, &watched.target.name).await?;
             let mut probes = Box::pin(self.start_probes(&source, SAMPLE_ROWS, None)).await?;
             let probe = Box::pin(self.next_probe(&source, &mut probes)).await?;
             self.finish_probes(probes);
@@ -360,89 +307,13 @@ impl Polling {
                     if is_stored_in(&probe, &Stored::open(&self.host, &other.target.name).await?)
                         .await?
                     {
-                        found.tables.push(other.name().to_owned());
+                        tables.push(other.name().to_owned());
                     }
                 }
             }
         }
-        if checks_columns {
-            for (field, evidence) in Box::pin(self.read_evidence(watched, &source, &stored)).await?
-            {
-                found.judge(watched, &stored, field, evidence);
-            }
-        }
-        Ok(found)
+        Ok(tables)
     }
-
-    async fn read_evidence(
-        &mut self,
-        watched: &Watched<'_>,
-        source: &Source,
-        stored: &Stored,
-    ) -> Result<BTreeMap<String, Evidence>> {
-        // An incremental poll must not read the whole source each time.
-        let is_sample = !watched.is_revised()
-            && source.column.is_some()
-            && !Guard::is_strict(&stored.resolved.spec);
-        let rows = if is_sample { SAMPLE_ROWS } else { PROBE_ROWS };
-        let mut full_probes = if watched.relation.has_ranges {
-            FULL_PROBES_MAX
-        } else {
-            UNORDERED_PROBES_MAX
-        };
-        let masks = Masks::of(&stored.resolved)?;
-        let mut totals = BTreeMap::<String, Evidence>::new();
-        let mut undecided = Vec::<String>::new();
-        let mut probes = Box::pin(self.start_probes(source, rows, None)).await?;
-        loop {
-            let probe = Box::pin(self.next_probe(source, &mut probes)).await?;
-            if full_probes > 0 || has_values(&probe, &undecided)? {
-                let mut compared = probe.compare(stored).await?;
-                compared
-                    .counterparts
-                    .retain(|field, _| full_probes > 0 || undecided.contains(field));
-                add_evidence(
-                    &mut totals,
-                    &probe,
-                    &compared,
-                    &watched.hidden,
-                    masks.as_ref(),
-                )?;
-            }
-            let is_last_full_probe = full_probes == 1;
-            full_probes = full_probes.saturating_sub(1);
-            undecided = totals
-                .iter()
-                .filter(|(_, total)| total.confirming + total.replaced == 0)
-                .map(|(field, _)| field.clone())
-                .collect();
-            if is_sample || probes.has_ended || (full_probes == 0 && undecided.is_empty()) {
-                self.finish_probes(probes);
-                return Ok(totals);
-            }
-            if is_last_full_probe && source.transform.is_none() {
-                let conditions = undecided
-                    .iter()
-                    .map(|field| format!("length({}) > 0", watched.relation.quoted(field).1));
-                let filter = Vec::from_iter(conditions).join(" OR ");
-                self.finish_probes(probes);
-                probes = Box::pin(self.start_probes(source, rows, Some(filter))).await?;
-            }
-        }
-    }
-}
-
-fn has_values(probe: &Probe, fields: &[String]) -> Result<bool> {
-    for field in fields {
-        if texts(probe.column(field)?)?
-            .iter()
-            .flatten()
-            .any(|value| !value.is_empty())
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Whether a table has most values of every clear column of some rows.

@@ -1,16 +1,39 @@
 //! Follows the definitions of polled views, which can put a hidden column under the name of a stored one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_change::Result;
+use tidegate_stream::spec::Target;
 
 use super::definitions::{read_entries, signature, trace};
-use super::emptied::{Relations, hidden_fields};
 use crate::identity::{Entries, dependencies};
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
 use crate::progress::identities::Identities;
-use crate::rows::Reader;
+use crate::rows::{Reader, Relation};
+
+/// The source of each target, by the target's name.
+pub(super) type Relations = BTreeMap<String, (Target, Result<Relation>)>;
+
+/// The fields that a target hides, first without and then with the names that its source lacks at present.
+pub(super) async fn hidden_fields(
+    session: &MirrorSession,
+    target: &Target,
+    relation: &Relation,
+) -> Result<(BTreeSet<String>, BTreeSet<String>)> {
+    let resolved = session.resolved_spec(target).await?;
+    let hidden = resolved.hidden();
+    let fields = relation
+        .layout
+        .source_fields()
+        .iter()
+        .map(|field| field.name());
+    let present = BTreeSet::from_iter(fields.filter(|name| hidden.get(name).is_some()).cloned());
+    let mut names = present.clone();
+    names.extend(resolved.spec.mask.into_keys());
+    names.extend(resolved.spec.except_column_list.into_iter().flatten());
+    Ok((present, names))
+}
 
 /// The names that the targets of a view hide, including those that it lacks at present.
 async fn hidden_names(
@@ -25,13 +48,8 @@ async fn hidden_names(
             .ok()
             .filter(|relation| relation.layout.source == view)
         {
-            names.extend(hidden_fields(session, target, relation).await?);
-            let spec = session.resolved_spec(target).await?.spec;
-            names.extend(
-                spec.mask
-                    .into_keys()
-                    .chain(spec.except_column_list.into_iter().flatten()),
-            );
+            let (_, own) = hidden_fields(session, target, relation).await?;
+            names.extend(own);
         }
     }
     Ok(names)

@@ -36,13 +36,10 @@ pub(crate) struct SourceIdentity {
     /// By name: the tables whose hidden columns it may have.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) ancestors: BTreeMap<String, Descent>,
-    /// In a polled MySQL table: the hidden columns whose first rows had mostly distinct values.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) varied: BTreeSet<String>,
     /// For a polled view: what its columns read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) view: Option<ViewLineage>,
-    /// For a polled MySQL source: its storage when its rows were last known to be under their own column names.
+    /// For a polled view or MySQL table: its state when its rows were last known to be under their own column names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) revision: Option<Revision>,
     /// Whether it has taken the name of an unrelated, selected table since the last review.
@@ -56,7 +53,7 @@ pub(crate) struct SourceIdentity {
     pub(crate) is_gone: bool,
 }
 
-/// What changes when MySQL alters, rebuilds or replaces a table.
+/// What changes when MySQL alters, rebuilds or replaces a table, or when a function below a view changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Revision {
@@ -64,7 +61,16 @@ pub(crate) struct Revision {
     pub(crate) created: Vec<i64>,
     /// The server's id and InnoDB's id for the table, if the account may read it.
     pub(crate) storage: Option<(u32, u64)>,
+    /// In MySQL: those of the hidden columns.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) counts: DistinctCounts,
+    /// For a view with untraced columns: a digest of what each name refers to.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) digests: BTreeMap<String, u32>,
 }
+
+/// By column: the number of distinct values in a sample of rows.
+pub(crate) type DistinctCounts = BTreeMap<String, usize>;
 
 /// The name of a table, and that of its column. Both are empty for values whose origin is not known.
 pub(crate) type BaseColumn = (String, String);
