@@ -55,7 +55,7 @@ pub use evolve::evolve;
 pub use evolve::memory::{BatchRows, DdlMemory};
 pub use findings::{Findings, FoundAt, SeenField};
 pub use flat::{DetectedExport, detect_text_export, numbered_column};
-pub use hidden::samples::{FieldSample, ValueForm};
+pub use hidden::samples::{FieldSample, MIGRATION_ROWS_MIN, ValueForm};
 pub use input::{FileFormat, Input};
 pub use lines::{json_lines, transaction_records};
 pub use metadata::metadata_columns;

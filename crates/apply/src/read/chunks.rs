@@ -30,7 +30,7 @@ use crate::read::classify::Classifier;
 use crate::read::deliveries::twins;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
-use crate::table::guard::Guard;
+use crate::table::guard::{Guard, ValidChanges, VersionSample, VersionSampler};
 use crate::work::SourceInput;
 
 /// What classifying events needs.
@@ -40,6 +40,7 @@ pub(crate) struct Classifying {
     encoder: SequenceEncoder,
     former: Option<FormerPlan>,
     erased: Option<ErasedKeys>,
+    sampler: Option<VersionSampler>,
 }
 
 /// A chunk of a source.
@@ -57,6 +58,7 @@ pub(crate) struct Decoded {
     pub summary: ReadSummary,
     pub parts: Vec<EventPart>,
     pub rejects: Vec<RecordBatch>,
+    pub versions: VersionSample,
 }
 
 /// How a round decodes its sources, and how it classifies their events once the columns are known.
@@ -85,11 +87,15 @@ pub(crate) fn prepare(
         return Ok((plan, None));
     };
     let sequence = layout.sequence_type.clone().unwrap_or(DataType::Int64);
+    let sampler = spec
+        .index_seed
+        .map(|seed| VersionSampler::new(&spec.resolved, &layout, seed));
     let classifying = Classifying {
         classifier: classifier.for_batch(spec)?.with_order(&spec.order.rules),
         encoder: SequenceEncoder::new(&sequence)?,
         former: FormerPlan::new(spec)?,
         erased: ErasedKeys::of(spec, &layout)?,
+        sampler: sampler.transpose()?,
         layout,
     };
     Ok((plan, Some(classifying)))
@@ -182,6 +188,7 @@ pub(crate) fn decode(
         },
         parts: Vec::with_capacity(decoded.batches.len()),
         rejects: Vec::new(),
+        versions: VersionSample::default(),
     };
     let former = classifying.and_then(|own| {
         Some(
@@ -195,6 +202,7 @@ pub(crate) fn decode(
         if let Some(guard) = guard {
             guard.check_events(&batch)?;
         }
+        let unmasked = guard.map(|_| batch.columns.clone());
         let batch = Guard::events(guard, batch)?;
         own.summary.take_source(&batch);
         let on_invalid = spec.resolved.spec.on_invalid;
@@ -216,6 +224,10 @@ pub(crate) fn decode(
         }
         spec.deliveries
             .identify(chunk.source, &mut classified.keys, fingerprint);
+        if let Some((sampler, unmasked)) = known.sampler.as_ref().zip(unmasked.as_ref()) {
+            let changes = valid_changes(chunk.source, &batch, unmasked, &classified);
+            own.versions.merge(sampler.sample(&changes)?);
+        }
         let part = known.events(chunk.source, (&batch, &mut classified), &mut own.summary)?;
         let part = spec.as_snapshot_rows(part)?;
         own.summary
@@ -250,6 +262,24 @@ impl Classifying {
             ),
             None => Ok(part),
         }
+    }
+}
+
+fn valid_changes<'a>(
+    source: u32,
+    batch: &'a SourceBatch,
+    unmasked: &'a RecordBatch,
+    classified: &'a Classified,
+) -> ValidChanges<'a> {
+    ValidChanges {
+        source,
+        batch,
+        unmasked,
+        positions: classified.events_in_batch.values(),
+        records: &classified.rows,
+        kinds: &classified.kinds,
+        keys: &classified.keys,
+        sequence: &classified.sequence,
     }
 }
 

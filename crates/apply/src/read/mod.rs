@@ -16,7 +16,7 @@ pub(crate) mod known_rows;
 pub(crate) mod matches;
 mod mismatch;
 pub(crate) mod order;
-mod privacy;
+pub(crate) mod privacy;
 pub(crate) mod scope;
 pub(crate) mod settle;
 pub(crate) mod snapshot;
@@ -345,6 +345,9 @@ impl<'a> Round<'a> {
         self.findings.merge(decoded.summary.findings.clone())?;
         if let Some(summary) = self.summaries.get_mut(decoded.position) {
             summary.merge(decoded.summary)?;
+        }
+        if let Some(first) = self.summaries.first_mut() {
+            first.versions.merge(decoded.versions);
         }
         for rejects in decoded.rejects {
             self.rejects.push(rejects)?;

@@ -65,6 +65,9 @@ pub struct ReadSpec {
     /// Whether an older coordinator may still apply unguarded batches. Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) has_unguarded_nodes: bool,
+    /// The seed of the key index, if the guard compares events with earlier versions of their rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) index_seed: Option<u64>,
     /// How often they were read before.
     pub round: u32,
     /// The table's latest event time before the batch, in microseconds.
@@ -110,6 +113,8 @@ impl ReadSpec {
                 .unwrap_or_else(|| privacy::first_identity(work)),
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
             has_unguarded_nodes: work.has_unguarded_nodes,
+            index_seed: privacy::compares_versions(&work.resolved.spec)
+                .then(|| progress::index_of(&work.snapshot).seed()),
             stored_masks: stored,
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
@@ -159,6 +164,7 @@ impl ReadSpec {
             identity: RecordIdentity::All,
             may_hold_hidden: false,
             has_unguarded_nodes: false,
+            index_seed: None,
             resolved,
             first,
             snapshot: None,

@@ -15,6 +15,7 @@ use tidegate_decode::Findings;
 use crate::events::event_part::EventPart;
 use crate::read::classify::Classified;
 use crate::read::deliveries::Fingerprint;
+use crate::table::guard::VersionSample;
 
 /// What a source holds, events apart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -73,6 +74,9 @@ pub(crate) struct ReadSummary {
     /// The format that a source without valid events looks like.
     #[serde(default)]
     pub format_hint: Option<String>,
+    /// In the first summary of a task: the sample of all its sources.
+    #[serde(default, skip_serializing_if = "VersionSample::is_empty")]
+    pub versions: VersionSample,
 }
 
 /// An event that refuses its batch.

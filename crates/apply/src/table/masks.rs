@@ -44,6 +44,9 @@ pub(crate) struct StoredMasks {
     /// The columns in the order of the latest event's fields.
     pub column_order: Vec<String>,
     pub forms: KnownForms,
+    /// By clear and hidden column: how often the user had allowed the clear one before values first moved to it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub answers_before_move: BTreeMap<String, BTreeMap<String, u32>>,
     /// The attempt that last rewrote all files to hide columns.
     pub rewritten_by: Option<String>,
 }
@@ -178,7 +181,7 @@ impl Masks {
         self.by_name.get(&name.trim().to_lowercase()).copied()
     }
 
-    fn hash(&self, text: &str) -> Option<String> {
+    pub(super) fn hash(&self, text: &str) -> Option<String> {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         if let Some(hash) = text.strip_prefix(MASKED).filter(|hash| is_hash(hash)) {
             return Some(hash.to_owned());

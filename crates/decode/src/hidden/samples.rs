@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::plan::DecodePlan;
 use crate::scan::Raw;
 
+/// Fewest rows whose values show a migration. Fewer may have been misfiled or corrected.
+pub const MIGRATION_ROWS_MIN: u32 = 3;
 /// Most rows in one sample.
 const ROWS_MAX: usize = 64;
 /// Most samples of a chunk or a batch.
@@ -75,11 +77,15 @@ pub struct FieldSample {
 
 impl FieldSample {
     fn has_forms_of(&self, other: &Self) -> bool {
+        let covers = |&(known_form, known_count): &(ValueForm, u32),
+                      &(form, count): &(ValueForm, u32)| {
+            known_form == form && known_count >= count.min(MIGRATION_ROWS_MIN)
+        };
         let mut columns = self.forms.iter().zip(&other.forms);
         self.columns == other.columns
             && columns.all(|(known, new)| {
                 new.iter()
-                    .all(|new| known.iter().any(|known| known.0 == new.0))
+                    .all(|new| known.iter().any(|known| covers(known, new)))
             })
     }
 }

@@ -1,12 +1,14 @@
 //! A batch as a job: reads its sources until the columns are known, merges the events, and composes the commit.
 //!
 //! - `splitting` cuts large sources into parts, and `reading` runs and repeats the read tasks;
+//! - `guarding` looks for hidden values that have moved to a clear column;
 //! - `ranges` divides the keys among merge tasks, and `merging` runs those, in `rounds` if workers are lost or join;
 //! - `aligned` finds the reads whose events can be merged on the worker that holds them;
 //! - `sweeping` runs the tasks for rows without an event, and `feeds` has the change rows of both kinds written.
 
 mod aligned;
 mod feeds;
+mod guarding;
 mod merging;
 mod ranges;
 mod reading;
@@ -84,7 +86,7 @@ async fn run(
             .map(Arc::new);
         snapshot.known.clone_from(&known);
     }
-    let (mut reads, settled, rejects) = Box::pin(Reads::settle(&job, work, spec)).await?;
+    let (mut reads, mut settled, rejects) = Box::pin(Reads::settle(&job, work, spec)).await?;
     if work.role != BatchRole::Ordinary && !passing::may_pass(&settled) {
         return Ok(Manifest {
             must_wait: true,
@@ -106,6 +108,11 @@ async fn run(
         Arc::get_mut(&mut table.view)
             .ok_or_else(|| Error::internal("a table is shared before its batch starts"))?
             .number_files_from(first_file);
+    }
+    // A replay repeats batches that have been checked and committed.
+    if !reads.versions.is_empty() && !matches!(work.role, BatchRole::Replay { .. }) {
+        let sample = std::mem::take(&mut reads.versions);
+        Box::pin(guarding::check(&table.view, sample, &mut settled)).await?;
     }
     let plan = Arc::new(MergePlan::new(&table, settled).await?);
     let mut composer = Composer::new(&table, &plan, &job.means)?;

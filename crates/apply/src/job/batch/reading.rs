@@ -20,6 +20,7 @@ use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
 use crate::resources::observer::BatchProgress;
 use crate::resources::stage::{RowKind, Stage};
+use crate::table::guard::VersionSample;
 use crate::work::{BatchRole, Work};
 
 /// Read tasks whose samples give the bounds for the others.
@@ -39,6 +40,8 @@ pub(super) struct Reads {
     pub bytes: u64,
     pub deletes: u64,
     pub keys: KeySample,
+    /// Empty unless the table has hidden columns.
+    pub versions: VersionSample,
     /// By task.
     pub extents: Vec<Extent>,
     /// Whether each merge task takes most of its events from one read.
@@ -142,9 +145,12 @@ impl Reads {
         self.extents = vec![Extent::default(); tasks.len()];
         let (mut phase, mut summaries) = (job.start(tasks, Some(progress))?, BTreeMap::new());
         while let Some(mut done) = phase.next().await? {
-            let Outcome::Read(own, outline) = done.outcome else {
+            let Outcome::Read(mut own, outline) = done.outcome else {
                 return Err(unexpected());
             };
+            if let Some(first) = own.first_mut() {
+                self.versions.merge(std::mem::take(&mut first.versions));
+            }
             summaries.insert(done.task, own);
             for rows in done.rows.take(RowKind::Rejects) {
                 rejects.push(RowKind::Rejects, rows?)?;

@@ -5,10 +5,11 @@ mod renames;
 use std::collections::BTreeSet;
 
 use tidegate_change::spec::{RETIRED, ResolvedSpec, SourceFormat, TableMode};
-use tidegate_change::{Code, Error, Result, Warning, WarningCode, Warnings};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, Warnings};
 use tidegate_decode::Findings;
 use tidegate_delta::actions::DomainMetadata;
 
+pub(crate) use self::renames::check_moves;
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
 use crate::table::erased::{Erasures, Ledger};
@@ -94,6 +95,17 @@ pub(super) fn guard_columns(
         next.spec.guard_added(name);
     }
     (next != spec.resolved).then_some(next)
+}
+
+/// Whether events are compared with earlier versions of their rows. Mirrors and Delta sources report their renames.
+pub(super) fn compares_versions(spec: &TableSpec) -> bool {
+    spec.hides_columns()
+        && !spec.keys.is_empty()
+        && spec.mode != TableMode::Append
+        && !matches!(
+            spec.source.format,
+            SourceFormat::Postgres | SourceFormat::Delta
+        )
 }
 
 /// What identifies the records of a table that has had no guarded batch. Stored and erased records keep their identity.

@@ -1,14 +1,14 @@
 //! Detects that change events may have renamed a hidden column. Events do not identify their columns, so the evidence
-//! is that a hidden field vanishes as another appears, or that another field takes its position or its forms. Pure.
+//! is that a hidden field vanishes as another appears, or that another field takes its position, forms or values. Pure.
 
 use std::collections::BTreeSet;
 
-use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SOURCE_TABLE};
-use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_change::spec::{HiddenColumns, ResolvedSpec, SOURCE_TABLE};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_decode::Findings;
 
 use crate::read::spec::ReadSpec;
-use crate::table::guard::{Guard, KnownForms};
+use crate::table::guard::{Evidence, Guard, KnownForms, MovedColumn};
 use crate::table::masks::{Presence, StoredMasks};
 
 /// Fails if a clear column may be a hidden one. Otherwise records the batch's fields.
@@ -120,7 +120,7 @@ fn check_forms(
     let mut warnings = Vec::from_iter(check_coverage(resolved, findings)?);
     let table = &resolved.spec;
     let hidden = resolved.hidden();
-    for sample in &findings.samples {
+    for sample in known.checking_order(&findings.samples) {
         // Any flat JSON field may be absent, and the first values of a column contradict nothing.
         let (mut suspects, mut ambiguous): (Vec<_>, Vec<_>) =
             known.suspects(sample).into_iter().partition(|(name, old)| {
@@ -141,18 +141,22 @@ fn check_forms(
                 && table.keys.iter().all(|key| key != name)
                 && !known.is_newly_allowed(name, Guard::answers(table, name))
         };
+        let misfiled = suspects.extract_if(.., |(name, old)| {
+            is_open(name, old) && known.may_be_misfiled(sample, name, old)
+        });
+        let mut misfiled = Vec::from_iter(misfiled);
+        // The forms of misfiled values must not become usual, or a later exchange would pass.
+        let is_typical = misfiled.is_empty();
         ambiguous.retain(|(name, old)| is_open(name, old) && !table.is_control(name));
+        ambiguous.append(&mut misfiled);
         if Guard::is_strict(table) {
             suspects.append(&mut ambiguous);
         }
         for (name, old) in BTreeSet::from_iter(ambiguous) {
-            let message = format!(
-                "it has taken the place of the hidden column {old}, has similar values, and is stored in clear text; if \
-                 the source renamed that column, run `tidegate table hide {}` with --mask or --exclude; {}",
-                table.name,
-                Guard::STRICT_HINT
+            let sign = format!(
+                "its values look like those of the hidden column {old}, whose field has changed"
             );
-            warnings.push(Warning::new(WarningCode::NewClearColumn, message).in_column(name));
+            warnings.push(possible_leak(table, name, &sign));
         }
         suspects.retain(|(name, old)| is_open(name, old));
         if let Some((name, old)) = suspects.first() {
@@ -161,10 +165,55 @@ fn check_forms(
             );
             return Err(table.uncertain_column(name, &reason));
         }
-        known.learn(sample, |name| hidden.get(name).is_some());
+        if is_typical {
+            known.learn(sample, |name| hidden.get(name).is_some());
+        }
     }
     for sample in &findings.samples {
         known.use_answers(sample, |name| Guard::answers(table, name));
+    }
+    Ok(warnings)
+}
+
+fn possible_leak(table: &TableSpec, column: &str, sign: &str) -> Warning {
+    let message = format!(
+        "stored in clear text, although {sign}; if the source renamed that column, run `tidegate table hide {}` with \
+         --mask or --exclude; {}",
+        table.name,
+        Guard::STRICT_HINT
+    );
+    Warning::new(WarningCode::NewClearColumn, message).in_column(column)
+}
+
+/// Fails if a clear column has taken the values of a hidden one, and warns if it may have. `known` predates the batch.
+pub(crate) fn check_moves(
+    table: &TableSpec,
+    moved: &[MovedColumn<'_>],
+    known: &KnownForms,
+    stored: &mut StoredMasks,
+) -> Result<Vec<Warning>> {
+    let mut warnings = Vec::new();
+    for &MovedColumn {
+        hidden,
+        clear,
+        evidence,
+    } in moved
+    {
+        // Each row shows a rename at its next update, so the answer to it must last.
+        let answers = Guard::answers(table, clear);
+        let used_answers = answers - u32::from(known.is_newly_allowed(clear, answers));
+        let by_hidden = stored
+            .answers_before_move
+            .entry(clear.to_owned())
+            .or_default();
+        if answers > *by_hidden.entry(hidden.to_owned()).or_insert(used_answers) {
+            continue;
+        }
+        let sign = format!("values have moved between {clear} and the hidden column {hidden}");
+        if evidence == Evidence::Conclusive || Guard::is_strict(table) {
+            return Err(table.uncertain_column(clear, &sign));
+        }
+        warnings.push(possible_leak(table, clear, &sign));
     }
     Ok(warnings)
 }
@@ -227,10 +276,7 @@ fn vanished(
     stored: &StoredMasks,
 ) -> Vec<String> {
     let resolved = &spec.resolved;
-    let table = &resolved.spec;
-    let has_whole_rows = table.absent_fields == AbsentFields::Null
-        && table.ignore_null_updates.is_off()
-        && table.columns_to_update.is_none();
+    let has_whole_rows = Guard::has_whole_rows(&resolved.spec);
     let was_sent = |name: &&String| {
         let presence = stored.presence.get(&name.to_lowercase());
         let is_known = spec

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidegate_decode::{FieldSample, ValueForm};
+use tidegate_decode::{FieldSample, MIGRATION_ROWS_MIN, ValueForm};
 
 type Forms = BTreeSet<ValueForm>;
 
@@ -55,6 +55,10 @@ fn resembles(values: &[(ValueForm, u32)], other: &Forms, usual: &Forms) -> bool 
     foreign * 2 > all
 }
 
+fn are_few(values: &[(ValueForm, u32)]) -> bool {
+    values.iter().map(|(_, count)| count).sum::<u32>() < MIGRATION_ROWS_MIN
+}
+
 impl KnownForms {
     fn hidden_positions(&self, sample: &FieldSample) -> Vec<Option<usize>> {
         let position = |name: &String| sample.columns.iter().position(|column| column == name);
@@ -92,6 +96,38 @@ impl KnownForms {
             }
         }
         suspects
+    }
+
+    /// Whether a suspicion rests only on a few records whose fields are in their usual order.
+    pub(crate) fn may_be_misfiled(&self, sample: &FieldSample, clear: &str, hidden: &str) -> bool {
+        let position = |name: &str| sample.columns.iter().position(|column| column == name);
+        let index = self.hidden.iter().position(|(name, _)| name == hidden);
+        let seen = index.and_then(|index| self.clear.get(clear)?.placements.get(index));
+        let (Some(seen), Some(clear_at), Some(hidden_at)) =
+            (seen, position(clear), position(hidden))
+        else {
+            return false;
+        };
+        seen & placement(Some(hidden_at), clear_at) != 0
+            && sample
+                .forms
+                .get(clear_at)
+                .is_some_and(|values| are_few(values))
+    }
+
+    /// The samples of a batch. A table's first records may be misfiled too, so they yield to more that contradict them.
+    pub(crate) fn checking_order<'a>(&self, samples: &'a [FieldSample]) -> Vec<&'a FieldSample> {
+        let is_small = |sample: &FieldSample| sample.forms.iter().all(|values| are_few(values));
+        let mut ordered = Vec::from_iter(samples);
+        if let [first, second, ..] = samples
+            && self.hidden.is_empty()
+            && first.columns == second.columns
+            && is_small(first)
+            && !is_small(second)
+        {
+            ordered.swap(0, 1);
+        }
+        ordered
     }
 
     /// Whether a clear column has had values.

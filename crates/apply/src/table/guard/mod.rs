@@ -1,23 +1,30 @@
 //! Keeps hidden values out of what a batch stores. Every source passes through it.
 //!
 //! `repeats` finds hidden texts in new columns, and `records` reduces a quarantined record to its safe fields.
-//! `forms` finds a hidden column under the name of a stored one.
+//! `forms` finds a hidden column under the name of a stored one by how its values look. `moves` finds it by the
+//! values themselves, in the rows that `versions` samples.
 
 mod forms;
+mod moves;
 mod records;
 mod repeats;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use tidegate_change::source::RawRecords;
-use tidegate_change::spec::{HiddenColumns, ResolvedSpec, SourceFormat};
+use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Result, SourceBatch, TableSpec};
 use tidegate_decode::HAS_UNAVAILABLE;
 
 pub(crate) use self::forms::KnownForms;
+pub(crate) use self::moves::Evidence;
 pub use self::records::WITHHELD;
+pub(crate) use self::versions::{
+    MovedColumn, SampledKey, ValidChanges, VersionSample, VersionSampler,
+};
 use super::masks::Masks;
 
 /// The guard of a table with hidden columns.
@@ -45,6 +52,13 @@ impl Guard {
         spec.properties
             .get("hiddenColumns.strict")
             .is_some_and(|value| value == "true")
+    }
+
+    /// Whether an event that lacks a value sets its column to NULL.
+    pub(crate) fn has_whole_rows(spec: &TableSpec) -> bool {
+        spec.absent_fields == AbsentFields::Null
+            && spec.ignore_null_updates.is_off()
+            && spec.columns_to_update.is_none()
     }
 
     /// None if neither the table nor its stream has hidden columns.
