@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use tidegate_apply::{BatchPhase, BatchProgress, BatchRole, Manifest, Work};
 use tidegate_change::mutants::{Mutant, is_on};
-use tidegate_change::{BatchResult, Error, ExpectationCounts, Result};
+use tidegate_change::{BatchResult, Code, Error, ExpectationCounts, Result};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::Coordinator;
@@ -85,16 +85,26 @@ impl Coordinator {
             table = self.follow_log(id).await?;
         }
         // `Prepare` expects the head of this lookup, so no commit can come between the two.
-        if (batch.tries_count == 0 || !is_on(Mutant::NoDedup))
-            && let Some(result) = self.replayed(id, &table, key).await?
-        {
-            return Ok(Executed::Ended(Try::Answered(Box::new(result))));
+        if batch.tries_count == 0 || !is_on(Mutant::NoDedup) {
+            match self.replayed(id, &table, key).await {
+                Ok(Some(result)) => return Ok(Executed::Ended(Try::Answered(Box::new(result)))),
+                Ok(None) => {}
+                // The stored digest may have been keyed while this retry waited.
+                Err(error) if error.code() == Code::BatchContentMismatch => {
+                    let keyed = Box::pin(self.key_request(batch, &table)).await?;
+                    return keyed.map(Executed::Ended).ok_or(error);
+                }
+                Err(error) => return Err(error),
+            }
         }
         table
             .require_active()
             .map_err(|refusal| refusal.into_error(&table.name))?;
         if let Clearance::Blocked(place) = self.clearance(batch, &table).await? {
             return Ok(Executed::Ended(Try::Blocked(Box::new(place))));
+        }
+        if let Some(keyed) = Box::pin(self.key_request(batch, &table)).await? {
+            return Ok(Executed::Ended(keyed));
         }
         let log = self.log(&table)?;
         let entry = self

@@ -5,16 +5,39 @@ use tidegate_apply::{HidePlan, HideStep, NameKey};
 use tidegate_change::spec::HideRequest;
 use tidegate_change::{Result, TableVersion};
 
-use super::submit::resolved_spec;
+use super::submit::{Submitted, Try, resolved_spec};
 use super::{Coordinator, JobRun, marks};
 use crate::format::{self, Feature};
-use crate::metadata::{BatchMark, Entry, Job, JobChange, LogProgress};
+use crate::metadata::{BatchMark, Entry, Job, JobChange, LogProgress, TableState};
 use crate::workers::with_pool;
 
 /// That of an erasure, so that a flow which accepts only inserts passes the version.
 const OPERATION: &str = "ERASE";
 
 impl Coordinator {
+    /// Ends a try that would commit plain digests on top of a version with hidden columns.
+    pub(super) async fn key_request(
+        &self,
+        batch: &Submitted<'_>,
+        table: &TableState,
+    ) -> Result<Option<Try>> {
+        let is_supported =
+            Feature::KEYED_DIGESTS.is_in(self.parts.consensus.known_state().protocol);
+        let Some(keying) = batch.request.keying.filter(|_| is_supported) else {
+            return Ok(None);
+        };
+        let snapshot = self.head_snapshot(&batch.id, table).await?;
+        let spec = resolved_spec(&table.name, &snapshot)?.spec;
+        if !spec.guards_rejects() {
+            return Ok(None);
+        }
+        let secret = self.secret().await?;
+        let mut request = Box::new(batch.request.clone());
+        request.keying = None;
+        keying(&mut request, &spec, secret);
+        Ok(Some(Try::Keyed(request)))
+    }
+
     /// Commits a change to the marks of the latest batches, which outlive their versions.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use tidegate_apply::job::Activity;
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, is_index_damage};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchResult, Code, Error, Kind, Result, Warning};
+use tidegate_change::{BatchResult, Code, Digest, Error, Kind, Result, TableSpec, Warning};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
 
@@ -25,6 +25,9 @@ use crate::metadata::{Arrival, BatchKey, OffsetRange, Refusal, Standing, TableId
 /// The most input of a batch that starts without a turn.
 const SHORT_BATCH_BYTES: u64 = 1 << 20;
 
+/// Keys the digests in a request, given its table's spec and the secret of the metadata.
+type Keying = fn(&mut BatchRequest, &TableSpec, Digest);
+
 /// A batch as it is submitted.
 #[derive(Clone, Debug)]
 pub struct BatchRequest {
@@ -36,6 +39,8 @@ pub struct BatchRequest {
     pub arrival: Option<u64>,
     /// Id and content of the batch.
     pub key: BatchKey,
+    /// Set while the request has plain digests of its input. It runs if the table hides a column before the batch commits.
+    pub keying: Option<Keying>,
     /// The sources.
     pub sources: Vec<SourceFile>,
     /// Set if the sources are a complete snapshot.
@@ -66,6 +71,8 @@ pub(super) enum Try {
     Blocked(Box<WriterPlace>),
     /// It can neither pass a job nor be passed.
     NeedsTable,
+    /// The table now hides a column, so the batch continues as this request.
+    Keyed(Box<BatchRequest>),
 }
 
 /// One batch over all its tries.
@@ -132,6 +139,7 @@ impl Coordinator {
         memory: &'a dyn MemoryShare,
     ) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
+            let keyed_request = OnceLock::new();
             let mut batch = self.accept(request, self.arrival(request.arrival)).await?;
             let tables = BTreeSet::from([batch.id.clone()]);
             let mut writer = Writer::new(self, memory);
@@ -154,6 +162,9 @@ impl Coordinator {
                     }
                     Err(error) => Err(error),
                 };
+                if let Ok(Try::Keyed(keyed)) = &tried {
+                    batch.request = &**keyed_request.get_or_init(|| keyed.clone());
+                }
                 if let Some(result) = self.conclude(&mut batch, tried).await {
                     break result;
                 }
@@ -209,7 +220,7 @@ impl Coordinator {
         let started_ns = batch.started_ns.take().unwrap_or(now_ns);
         let elapsed_ms = now_ns.saturating_sub(started_ns) / 1_000_000;
         match &tried {
-            Ok(Try::Answered(_) | Try::Blocked(_) | Try::NeedsTable) => {}
+            Ok(Try::Answered(_) | Try::Blocked(_) | Try::NeedsTable | Try::Keyed(_)) => {}
             Ok(Try::Lost) => tracing::debug!(table, "retrying a batch on a later version"),
             Err(error) => tracing::debug!(table, %error, "a try of a batch failed"),
         }
@@ -220,6 +231,7 @@ impl Coordinator {
                 return None;
             }
             Ok(Try::NeedsTable) => batch.cannot_pass = true,
+            Ok(Try::Keyed(_)) => {}
             Ok(Try::Lost) => {
                 let message = "another commit changed the table first";
                 Activity::note_retry(None, &Error::new(Code::CommitConflict, message));

@@ -176,8 +176,15 @@ impl Embedded {
                 )
                 .await?;
             let input_digest = self.digest_of(&submission, &id, &keys).await?;
-            submission.sources.key_upload_names(&keys);
+            let keying = if submission.sources.is_upload() {
+                keys.rename_upload(&mut submission.sources.files);
+                DigestKeys::key_upload
+            } else {
+                DigestKeys::key_request
+            };
+            let is_plain = keys.is_empty() && !submission.sources.files.is_empty();
             let request = BatchRequest {
+                keying: is_plain.then_some(keying),
                 key: BatchKey {
                     id,
                     input_digest,
@@ -248,10 +255,25 @@ impl Embedded {
         let former_digest = sources.with_local_partitions(content);
         Box::pin(async move {
             let plain_id = self.batch_id(table_id, digest, options)?;
-            if options.named_id().is_some() {
-                return Ok(plain_id);
-            }
             let mut candidates = keys.batch_forms(&plain_id, content);
+            if options.named_id().is_some() {
+                if keys.keyed_id(&plain_id).is_none() {
+                    return Ok(plain_id);
+                }
+                // Jobs and retries name the id that was derived for them, perhaps before a column was hidden.
+                for (id, _) in &candidates {
+                    if self.coordinator.result_of(table, id).await?.is_some() {
+                        return Ok(id.clone());
+                    }
+                }
+                let is_derived =
+                    plain_id == self.batch_id(table_id, digest, &ApplyOptions::default())?;
+                return Ok(if is_derived {
+                    candidates.remove(0).0
+                } else {
+                    plain_id
+                });
+            }
             let (current, _) = candidates.remove(0);
             if options.force {
                 return Ok(current);

@@ -7,6 +7,7 @@ use tidegate_apply::Masks;
 use tidegate_change::spec::{Mask, ResolvedSpec};
 use tidegate_change::{Code, Result, TableSpec};
 use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::Job;
 
 use super::Embedded;
 use crate::input::DigestKeys;
@@ -30,18 +31,23 @@ impl Embedded {
     /// # Errors
     /// Those of the metadata log.
     pub async fn table_keys(&self, spec: &TableSpec) -> Result<DigestKeys> {
-        let keys = self.metadata_keys().await?;
-        // Work that needs the secret reports its absence itself.
-        Ok(
-            match spec
-                .mask_secret
-                .as_ref()
-                .and_then(|place| place.read().ok())
-            {
-                Some(secret) if !keys.is_empty() => keys.with_secret(secret.as_bytes()),
-                _ => keys,
-            },
-        )
+        Ok(self.metadata_keys().await?.with_table_secret(spec))
+    }
+
+    /// Keys the digests in the records of finished jobs. Returns whether any record changed.
+    ///
+    /// # Errors
+    /// Those of the metadata log.
+    pub async fn key_jobs(&self, jobs: &[Arc<Job>], keys: &DigestKeys) -> Result<bool> {
+        let mut keyed = Vec::new();
+        for job in jobs {
+            keyed.extend(keys.keyed_job(job)?);
+        }
+        if keyed.is_empty() {
+            return Ok(false);
+        }
+        self.coordinator.redact_jobs(keyed).await?;
+        Ok(true)
     }
 
     /// The keys of the digests of a table's input; none unless that input has hidden values.

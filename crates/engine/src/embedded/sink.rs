@@ -311,6 +311,7 @@ impl Sink {
                 table: batch.table,
                 table_id: Some(batch.table_id),
                 key: batch.key,
+                keying: None,
                 sources: batch.sources,
                 offsets: batch.offsets,
                 snapshot: batch.snapshot,

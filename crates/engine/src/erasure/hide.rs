@@ -1,7 +1,6 @@
 //! Hides columns of an existing table: one commit rewrites its files, and the later steps are those of an erasure.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
@@ -231,56 +230,19 @@ impl Embedded {
         Ok(cost)
     }
 
-    /// Keys the digests in a table's batch marks and finished jobs. Returns whether a batch after the rewrite had a plain one.
-    async fn key_batches(
-        &self,
-        table: &str,
-        keys: &DigestKeys,
-        rewrite: TableVersion,
-    ) -> Result<bool> {
-        let has_waited = AtomicBool::new(false);
-        let key_mark = |mark: &mut BatchMark| {
-            if keys.key_mark(mark) && mark.version > rewrite {
-                has_waited.store(true, Ordering::Relaxed);
-            }
-        };
+    /// Keys the digests in a table's batch marks and finished jobs. Returns whether those were all its jobs. The others
+    /// are keyed when they finish.
+    async fn key_batches(&self, table: &str, keys: &DigestKeys) -> Result<bool> {
+        let key_mark = |mark: &mut BatchMark| keys.key_mark(mark);
         self.coordinator.edit_marks(table, &key_mark).await?;
-        let state = self.member().state();
-        let mut keyed = Vec::new();
-        for job in state.jobs.all() {
-            if job.request.kind == JobType::Batch
-                && job.request.table_name == table
-                && job.end.is_some()
-            {
-                keyed.extend(keys.keyed_job(job)?);
-            }
-        }
-        if !keyed.is_empty() {
-            self.coordinator.redact_jobs(keyed).await?;
-        }
-        Ok(has_waited.into_inner())
-    }
-
-    /// Whether a batch that got its id before the rewrite has been committed since, or is still a job.
-    async fn has_plain_batches(
-        &self,
-        table: &str,
-        keys: &DigestKeys,
-        rewrite: TableVersion,
-    ) -> Result<bool> {
-        let is_queued = self.member().with_state(|state| {
-            state.jobs.unfinished().any(|job| {
-                job.request.kind == JobType::Batch
-                    && job.request.table_name == table
-                    && job.version_before < Some(rewrite)
-            })
+        let (finished, queued): (Vec<_>, Vec<_>) = self.member().with_state(|state| {
+            let jobs = state.jobs.all().filter(|job| {
+                job.request.kind == JobType::Batch && job.request.table_name == table
+            });
+            jobs.cloned().partition(|job| job.end.is_some())
         });
-        let (_, state) = self.coordinator.table_named(table).await?;
-        let is_committed = state
-            .marks
-            .iter()
-            .any(|mark| keys.key_mark(&mut mark.clone()));
-        Ok(is_committed || (is_queued && !keys.is_empty()))
+        self.key_jobs(&finished, keys).await?;
+        Ok(queued.is_empty())
     }
 
     /// Runs or continues the job, and returns its receipt.
@@ -316,26 +278,14 @@ impl Embedded {
         } else {
             DigestKeys::default()
         };
-        let version = self
-            .coordinator
+        self.coordinator
             .hide_columns(table, remaining, keys.name_key())
             .await?;
-        let has_waited = Box::pin(self.key_batches(table, &keys, version)).await?;
+        let has_keyed_all = Box::pin(self.key_batches(table, &keys)).await?;
         self.after_commit(table).await;
         let start = Box::pin(self.purge_history(table, order, &mut receipt)).await?;
         let snapshot = self.coordinator.snapshot(table).await?;
-        let has_waited =
-            has_waited || Box::pin(self.has_plain_batches(table, &keys, version)).await?;
-        if has_waited {
-            let message = format!(
-                "batches that waited for this command keep plain digests of their input; when they have finished, run \
-                 `tidegate table hide {table}` without options"
-            );
-            receipt
-                .warnings
-                .push(Warning::new(WarningCode::HiddenValuesStored, message));
-        }
-        let are_keyed = spec.hides_columns() && !keys.is_empty() && !has_waited;
+        let are_keyed = spec.hides_columns() && !keys.is_empty() && has_keyed_all;
         let has_erased_keys = receipt.search.keys + receipt.search.returned_count > 0;
         receipt.remains.note_hiding(are_keyed, has_erased_keys);
         let outdated = HidePlan::outdated_files(&work.root, &snapshot).await?;

@@ -4,8 +4,9 @@
 
 use std::fmt;
 
-use tidegate_apply::NameKey;
-use tidegate_change::{BatchId, Digest, Result};
+use tidegate_apply::{NameKey, SourceFile};
+use tidegate_change::{BatchId, Digest, Result, TableSpec};
+use tidegate_cluster::BatchRequest;
 use tidegate_cluster::metadata::{BatchMark, Job, PIPELINE_PREFIX};
 
 const MAGIC: &[u8] = b"keyed1";
@@ -60,6 +61,57 @@ impl DigestKeys {
         self.keys
             .insert(0, blake3::derive_key("tidegate stored digests 1", secret));
         self
+    }
+
+    /// Prefers a table's `mask_secret`. Work that needs the secret reports its absence itself.
+    pub(crate) fn with_table_secret(self, spec: &TableSpec) -> Self {
+        match spec
+            .mask_secret
+            .as_ref()
+            .and_then(|place| place.read().ok())
+        {
+            Some(secret) if !self.is_empty() => self.with_secret(secret.as_bytes()),
+            _ => self,
+        }
+    }
+
+    /// Gives a request with plain digests the id and the digest that it would get now.
+    pub(crate) fn key_request(request: &mut BatchRequest, spec: &TableSpec, secret: Digest) {
+        let keys = Self::default()
+            .with_secret(&secret.0)
+            .with_table_secret(spec);
+        let batch = &mut request.key;
+        (batch.id, batch.input_digest) = keys.batch_forms(&batch.id, batch.input_digest).remove(0);
+    }
+
+    /// Like [`Self::key_request`], and also keys the name of the uploaded file.
+    pub(crate) fn key_upload(request: &mut BatchRequest, spec: &TableSpec, secret: Digest) {
+        Self::key_request(request, spec, secret);
+        let keys = Self::default()
+            .with_secret(&secret.0)
+            .with_table_secret(spec);
+        keys.rename_upload(&mut request.sources);
+    }
+
+    /// Renames an upload whose name is a plain digest of its content.
+    pub(crate) fn rename_upload(&self, files: &mut [SourceFile]) {
+        if let [file] = files
+            && let Some(name) = self.upload_name(&file.name)
+        {
+            file.name = name;
+        }
+    }
+
+    /// Whether a digest has no key.
+    #[must_use]
+    pub fn is_plain(digest: Digest) -> bool {
+        !digest.0.starts_with(MAGIC)
+    }
+
+    /// The id under which a job is found after its record was keyed; None if that leaves the id as it is.
+    #[must_use]
+    pub fn keyed_id(&self, id: &BatchId) -> Option<BatchId> {
+        self.name_key()?.key_name(&id.0).map(BatchId)
     }
 
     /// Whether digests stay plain.
@@ -127,9 +179,7 @@ impl DigestKeys {
     }
 
     /// Keys the mark of an earlier batch. Those of pipelines and statements are not derived from input files.
-    /// Returns whether it changed.
-    pub(crate) fn key_mark(&self, mark: &mut BatchMark) -> bool {
-        let before = mark.clone();
+    pub(crate) fn key_mark(&self, mark: &mut BatchMark) {
         let is_pipeline = mark
             .sequence
             .as_ref()
@@ -137,13 +187,11 @@ impl DigestKeys {
         let is_of_files = !is_pipeline && !mark.id.0.starts_with("sql-");
         if let Some(key) = self.keys.first().filter(|_| is_of_files) {
             let (id, digest) = keyed_batch(key, &mark.id, mark.input_digest);
-            // A job that waited while a column was hidden has a plain id with a keyed digest.
             mark.id = id;
             if !mark.input_digest.0.starts_with(MAGIC) {
                 mark.input_digest = digest;
             }
         }
-        *mark != before
     }
 }
 

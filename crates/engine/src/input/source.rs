@@ -12,7 +12,7 @@ use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_decode::FileFormat;
 use tokio::sync::oneshot;
 
-use crate::input::{DigestKeys, glob};
+use crate::input::glob;
 use crate::spool::upload::Upload;
 use crate::spool::{Spool, SpoolDirectory};
 use crate::stores::{self, Address, RemoteStores};
@@ -286,13 +286,8 @@ impl SourceSet {
         Ok(self.files.clone())
     }
 
-    /// Renames an upload whose name is a plain digest of its content.
-    pub(crate) fn key_upload_names(&mut self, keys: &DigestKeys) {
-        if let (Some(_), [file]) = (&self.upload, self.files.as_mut_slice())
-            && let Some(name) = keys.upload_name(&file.name)
-        {
-            file.name = name;
-        }
+    pub(crate) fn is_upload(&self) -> bool {
+        self.upload.is_some()
     }
 
     /// The digest that derives a batch id. Equal files in different partition directories are different batches.

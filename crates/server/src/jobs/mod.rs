@@ -10,6 +10,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod batch;
+pub(crate) mod digests;
 pub(crate) mod maintenance;
 pub(crate) mod messages;
 pub(crate) mod outage;
@@ -116,7 +117,7 @@ fn start(serving: &Serving, job: Arc<Job>, claim: JobRun) {
     drop(serving.threads.spawn(async move {
         Box::pin(run::drive(&node, &run, listed)).await;
         node.records().end_run(&run);
-        Ok(())
+        Box::pin(digests::key_after_run(&node, &run.job)).await
     }));
 }
 
@@ -136,6 +137,11 @@ fn leaves_jobs_to_others(state: &State, node: NodeId) -> bool {
 
 /// Starts this node's jobs and claims orphans, until the node stops.
 pub(crate) async fn supervise(serving: Serving) -> Result<()> {
+    drop(
+        serving
+            .threads
+            .spawn(digests::key_leftovers(serving.clone())),
+    );
     let member = serving.embedded.member();
     let records = serving.records();
     let next = |state: &State| {

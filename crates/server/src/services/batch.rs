@@ -24,6 +24,7 @@ use super::batch_list::list_batches;
 use super::{Answers, batch_watch};
 use crate::batches::{cancel_on_peers, status_on_peers};
 use crate::group::{Elsewhere, is_forwarded};
+use crate::jobs::digests::job_with_former_id;
 use crate::jobs::submitted::Submitted;
 use crate::jobs::{self, status};
 use crate::services::batch_watch::interrupted;
@@ -120,10 +121,12 @@ impl BatchApi {
         {
             return Ok(Found::Here(Submitted::Job(job)));
         }
-        if let Some(record) =
-            record.filter(|record| !matches!(record.status(), BatchStatus::Succeeded(_)))
-        {
+        // A batch that waited while a column was hidden has succeeded under a keyed id.
+        if let Some(record) = record.filter(|record| !matches!(record.status(), BatchStatus::Succeeded(result) if result.batch_id == batch)) {
             return Ok(Found::Here(Submitted::Local(record)));
+        }
+        if let Some(job) = Box::pin(job_with_former_id(&self.serving, &id, &batch)).await? {
+            return Ok(Found::Here(Submitted::Job(job)));
         }
         self.find_on_peers(table, batch_id, metadata).await
     }

@@ -78,6 +78,7 @@ impl Raise {
             view_counts: Default::default(),
             table: TABLE.into(),
             table_id: None,
+            keying: None,
             key: BatchKey {
                 id: BatchId(self.id.clone()),
                 input_digest: Digest::of(&bytes),

@@ -40,7 +40,7 @@ impl RowIds {
         let stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
         let is_append = after.spec.mode == TableMode::Append;
         let rows = snapshot.files.iter().map(|file| file.num_records());
-        // An upload that waited for an earlier rewrite still has its plain name.
+        // An upload from before a column was hidden may still have its plain name.
         let may_depend = after.spec.hides_columns()
             && (is_append
                 || before != after

@@ -102,6 +102,7 @@ pub(super) fn request(id: &str, content: &str) -> BatchRequest {
         view_counts: Default::default(),
         table: TABLE.into(),
         table_id: None,
+        keying: None,
         key: BatchKey {
             id: BatchId(id.into()),
             input_digest: Digest::of(content.as_bytes()),
