@@ -24,7 +24,7 @@ pub use catalog::references::{Watch, add_watches};
 pub use catalog::renaming::{ColumnClause, Renaming};
 pub use catalog::shape::Shape;
 pub use catalog::statement::Effect;
-pub use catalog::storage::add_storage_ids;
+pub use catalog::storage::{StorageIds, add_storage_ids};
 pub use catalog::{Name, Table, describe, is_awaited, list};
 pub use rows::changes::{Reading, Route, translate};
 pub use rows::charset::Charsets;

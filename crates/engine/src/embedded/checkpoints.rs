@@ -7,6 +7,8 @@ use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_cluster::metadata::{PipelineRecord, State, TableId};
 
+use super::origin::SourceAnchor;
+
 /// Returns what a pipeline's saved checkpoint records about a table, or none if the pipeline does not write that table.
 pub type CheckpointReader = fn(record: &PipelineRecord, table: &str) -> Result<Option<TableInputs>>;
 
@@ -52,4 +54,6 @@ pub struct MirrorState {
     pub lacks_rows: bool,
     /// The values of rows at which its reads resume, as text.
     pub cursors: BTreeSet<String>,
+    /// Its source tables, if they have no lasting id.
+    pub anchors: Vec<SourceAnchor>,
 }

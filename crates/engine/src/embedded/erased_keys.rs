@@ -14,7 +14,7 @@ use tidegate_cluster::coordinator::changes_key;
 use tidegate_cluster::format::Feature;
 
 use super::Embedded;
-use super::origin::{Relation, SourcedTable};
+use super::origin::{Relation, SourceAnchor, SourcedTable};
 use crate::lineage::Lineage;
 use crate::reader::resolved_spec;
 
@@ -23,18 +23,22 @@ const SOURCES_DIRECTORY: &str = ".erased/.sources";
 
 /// An erased table whose source a new target may read under another name.
 #[derive(Debug)]
-pub struct SimilarTable {
-    pub sourced: SourcedTable,
+pub struct AnchoredTable {
+    pub table: String,
+    /// Its sources on the target's server, or on a replica or a clone of it.
+    pub anchors: Vec<SourceAnchor>,
     /// Its erased keys, if they fit the target.
     pub keys: Option<InheritedKeys>,
-    /// Whether most column names are the same. Otherwise only the types are.
-    pub shares_names: bool,
+    /// Whether the target has most of its column names.
+    pub shares_columns: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 struct SourceRecord {
     table_id: String,
     sources: Vec<SourcedTable>,
+    #[serde(default)]
+    anchors: Vec<SourceAnchor>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,16 +65,6 @@ impl FormerTable {
             0 => self.spec.spec.keys == new.spec.keys,
             fewest => 2 * before.intersection(&after).count() > fewest,
         }
-    }
-
-    /// Whether a table starts with columns of its types, as after renaming and adding columns.
-    fn has_types_of(&self, new: &ResolvedSpec) -> bool {
-        let [before, after] = [&self.spec, new].map(|resolved| {
-            let columns = resolved.columns.iter().map(|known| &known.column);
-            let source_columns = columns.filter(|column| !column.name.starts_with('_'));
-            Vec::from_iter(source_columns.map(|column| column.data_type().ok()))
-        });
-        after.starts_with(&before)
     }
 
     /// Whether its hashes and sequences identify the same rows in another target of its source.
@@ -216,12 +210,26 @@ impl Embedded {
     }
 
     /// Records where an erased table gets its rows, for the targets that are added later.
-    pub(crate) async fn save_sources(&self, table: &str, sources: &[SourcedTable]) -> Result<()> {
+    pub(crate) async fn save_sources(
+        &self,
+        table: &str,
+        sources: &[SourcedTable],
+        new_anchors: Vec<SourceAnchor>,
+    ) -> Result<()> {
         let path = format!("{SOURCES_DIRECTORY}/{table}.json");
         let (id, _) = self.coordinator.table_named(table).await?;
+        let earlier = self.read_saved::<SourceRecord>(&path).await?;
+        let mut anchors = earlier
+            .filter(|record| record.table_id == id.0)
+            .map(|record| record.anchors)
+            .unwrap_or_default();
+        for anchor in new_anchors {
+            anchor.add_to(&mut anchors);
+        }
         let record = SourceRecord {
             table_id: id.0,
             sources: sources.to_vec(),
+            anchors,
         };
         let bytes = json!(record).to_string().into_bytes();
         self.lake().top().write(&path, bytes).await
@@ -259,51 +267,87 @@ impl Embedded {
         }
     }
 
-    /// The erased tables that resemble an empty target and come from other tables of its database, unless it has their keys.
+    /// The erased tables with anchors on a target's server, unless the target has their keys.
     ///
     /// # Errors
     /// Storage failures.
-    pub fn similar_erased_tables<'a>(
+    pub fn anchored_tables<'a>(
         &'a self,
         target: &'a SourcedTable,
-        is_followed: &'a (dyn Fn(&SourcedTable) -> bool + Sync),
-    ) -> BoxFuture<'a, Result<Vec<SimilarTable>>> {
+        is_transformed: bool,
+    ) -> BoxFuture<'a, Result<Vec<AnchoredTable>>> {
         Box::pin(async move {
-            let snapshot = self.coordinator.snapshot(&target.table).await?;
-            let mut similar = Vec::new();
-            if !snapshot.files.is_empty() {
-                return Ok(similar);
+            let mut records = self.source_records().await?;
+            for record in &mut records {
+                record
+                    .anchors
+                    .retain(|anchor| target.origin.relation(&anchor.origin).is_some());
             }
+            records.retain(|record| !record.anchors.is_empty());
+            let mut found = Vec::new();
+            if records.is_empty() {
+                return Ok(found);
+            }
+            let snapshot = self.coordinator.snapshot(&target.table).await?;
             let resolved = resolved_spec(&target.table, &snapshot)?;
-            let erasures = Erasures::of(&snapshot)?;
-            for record in self.source_records().await? {
-                for other in record.sources {
-                    if other.table == target.table
-                        || is_followed(&other)
-                        || target.is_related(&other)
-                        || target.origin.relation(&other.origin).is_none()
-                    {
-                        continue;
-                    }
-                    let former = self
-                        .erased_table(&other.table, Some(&record.table_id), false)
-                        .await?;
-                    let Some(former) = former.filter(|former| !former.keys.are_in(&erasures))
-                    else {
-                        continue;
-                    };
-                    let shares_names = former.resembles(&resolved);
-                    if shares_names || former.has_types_of(&resolved) {
-                        let keys = former.fits(&resolved, false)?.then_some(former.keys);
-                        similar.push(SimilarTable {
-                            sourced: other,
-                            keys,
-                            shares_names,
-                        });
-                    }
+            let root = self.current_reader().await?.root(&target.table)?;
+            let own_keys = InheritedKeys::read(&root, &snapshot).await?;
+            for record in records {
+                let Some(other) = record
+                    .sources
+                    .first()
+                    .filter(|other| other.table != target.table)
+                else {
+                    continue;
+                };
+                let Some(former) = self
+                    .erased_table(&other.table, Some(&record.table_id), false)
+                    .await?
+                else {
+                    continue;
+                };
+                if own_keys
+                    .as_ref()
+                    .is_none_or(|own| !former.keys.is_subset(own))
+                {
+                    found.push(AnchoredTable {
+                        table: other.table.clone(),
+                        anchors: record.anchors,
+                        shares_columns: former.resembles(&resolved),
+                        keys: former
+                            .fits(&resolved, is_transformed)?
+                            .then_some(former.keys),
+                    });
                 }
             }
-            Ok(similar)
+            Ok(found)
+        })
+    }
+
+    /// Whether a table can still take over erased keys, because it has no data files.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, and storage failures.
+    pub fn can_inherit<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { Ok(self.coordinator.snapshot(table).await?.files.is_empty()) })
+    }
+
+    /// Makes an empty table drop the rows of these keys. Returns false if that is impossible.
+    ///
+    /// # Errors
+    /// Those of a commit.
+    pub fn inherit_keys<'a>(
+        &'a self,
+        table: &'a str,
+        keys: &'a InheritedKeys,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let is_inherited = Feature::TARGETED_ERASURES.is_in(self.member().protocol())
+                && self.coordinator.inherit_keys(table, keys).await?;
+            if is_inherited {
+                self.after_commit(table).await;
+            }
+            Ok(is_inherited)
         })
     }
 
@@ -333,6 +377,17 @@ impl Embedded {
             let current_targets = Vec::from_iter(known.iter().map(|other| other.table.clone()));
             let mut recorded_ids = BTreeMap::new();
             for record in self.source_records().await? {
+                let has_anchor = record.anchors.iter().any(|anchor| {
+                    anchor.is_on(&target.origin) && target.sources.contains(&anchor.name)
+                });
+                // The name may have passed to another source table, so the mirror decides before its copy.
+                if has_anchor
+                    && let Some(erased) = record.sources.first()
+                    && self.can_inherit(&target.table).await?
+                {
+                    known.retain(|other| other.table != erased.table);
+                    continue;
+                }
                 recorded_ids.extend(
                     record
                         .sources
@@ -358,12 +413,8 @@ impl Embedded {
                     continue;
                 };
                 let resolved = resolved_spec(table, &*self.coordinator.snapshot(table).await?)?;
-                let is_possible = is_same
-                    && Feature::TARGETED_ERASURES.is_in(self.member().protocol())
-                    && former.fits(&resolved, is_transformed)?;
-                if is_possible && self.coordinator.inherit_keys(table, &former.keys).await? {
-                    self.after_commit(table).await;
-                } else {
+                let is_possible = is_same && former.fits(&resolved, is_transformed)?;
+                if !is_possible || !self.inherit_keys(table, &former.keys).await? {
                     missed.push(other);
                 }
             }

@@ -54,7 +54,7 @@ use crate::stores::RemoteStores;
 
 pub use apply::{IdentifiedBatch, Submission, check_options};
 pub use entrance::Entrance;
-pub use erased_keys::SimilarTable;
+pub use erased_keys::AnchoredTable;
 pub use scrub::{WorkerCache, follow};
 pub use upkeep::optimize::BackgroundUpkeep;
 

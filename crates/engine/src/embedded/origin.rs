@@ -101,6 +101,43 @@ impl SourceOrigin {
     }
 }
 
+/// What an erasure records to find a source table again that has no lasting id, as in MySQL.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceAnchor {
+    pub origin: SourceOrigin,
+    pub name: String,
+    /// Its creation time in seconds, which changes with a rebuild.
+    pub created: Option<i64>,
+    /// Whether the database still had a table of that name and creation time.
+    pub is_confirmed: bool,
+    /// InnoDB's id, which also changes with a rebuild.
+    pub storage_id: Option<u64>,
+    /// A position in the log at which it had that name, in the pipeline's format.
+    pub log_start: Option<String>,
+}
+
+impl SourceAnchor {
+    /// Adds it to those of earlier erasures, whose tables may still exist under other names.
+    pub(crate) fn add_to(self, anchors: &mut Vec<Self>) {
+        let earlier = anchors.iter_mut().find(|known| {
+            known.name == self.name
+                && (known.created == self.created || self.created.is_none())
+                && self.is_on(&known.origin)
+        });
+        match earlier {
+            Some(known) if self.is_confirmed => *known = self,
+            Some(_) => {}
+            None => anchors.push(self),
+        }
+    }
+
+    /// Whether it is on this very server, as opposed to a replica or a clone.
+    #[must_use]
+    pub fn is_on(&self, origin: &SourceOrigin) -> bool {
+        self.origin.relation(origin) == Some(Relation::Same)
+    }
+}
+
 /// A table, and what one pipeline fills it from.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SourcedTable {

@@ -7,10 +7,11 @@ use tidegate_change::{Result, TableSpec, Warning, WarningCode};
 use super::report::Receipt;
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::MirrorState;
+use crate::embedded::origin::SourceAnchor;
 
 impl Embedded {
     /// Dates the erasure of a mirrored table, so that the changes that the mirror has yet to read count as older.
-    /// Warns if the mirror's checkpoint has one of the keys.
+    /// Warns if the mirror's checkpoint has one of the keys. Returns the anchors of its sources.
     pub(super) async fn consult_mirror(
         &self,
         table: &str,
@@ -18,9 +19,9 @@ impl Embedded {
         names_keys: bool,
         selection: &mut Selection,
         receipt: &mut Receipt,
-    ) -> Result<()> {
+    ) -> Result<Vec<SourceAnchor>> {
         if spec.source.format != SourceFormat::Postgres {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let mirror = match self.options.mirror_probe {
             Some(probe) => probe(&self.member().state(), self.directory(), table).await?,
@@ -34,7 +35,7 @@ impl Embedded {
                 .push(Warning::new(WarningCode::ErasureIncomplete, message));
         }
         if selection.has_no_hashes() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         if mirror.reads_log && mirror.position.is_none() && !selection.blocks {
             let message = "failed to read the position of the database, so only this node's clock identifies the changes \
@@ -70,6 +71,6 @@ impl Embedded {
                 .warnings
                 .push(Warning::new(WarningCode::ErasureIncomplete, message));
         }
-        Ok(())
+        Ok(mirror.anchors)
     }
 }

@@ -351,20 +351,21 @@ impl Embedded {
             let work = self.in_order(table, Passage::None, latest).await?;
             let mut receipt = Receipt::new(table, order);
             receipt.started_ms = Some(self.options.clock.now_ms());
-            self.consult_mirror(
-                table,
-                &work.resolved.spec,
-                order.names_keys,
-                &mut selection,
-                &mut receipt,
-            )
-            .await?;
+            let anchors = self
+                .consult_mirror(
+                    table,
+                    &work.resolved.spec,
+                    order.names_keys,
+                    &mut selection,
+                    &mut receipt,
+                )
+                .await?;
             let mut estimate = self.estimate(table, &work, &selection).await?;
             order.check_match(table, &estimate)?;
 
             let sources = self.pipelines()?.sources_of(table)?;
             if !sources.is_empty() && !selection.has_no_hashes() {
-                self.save_sources(table, &sources).await?;
+                self.save_sources(table, &sources, anchors).await?;
             }
             receipt
                 .remains

@@ -10,6 +10,7 @@ use tidegate_capture::mirror::split_member;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineRecord, State};
 use tidegate_engine::embedded::checkpoints::MirrorState;
+use tidegate_engine::embedded::origin::SourceAnchor;
 use tidegate_engine::runtime::within;
 use tidegate_source_database::DatabaseSpec;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
@@ -48,6 +49,7 @@ pub fn probe_mirror<'a>(
                         StateKind::Copying | StateKind::NotFollowed | StateKind::Failed
                     )
             });
+            let mut anchors = DatabaseSpec::anchors(&checkpoint, table);
             match within(
                 DATABASE_TIMEOUT,
                 Box::pin(ask_database(data, name, record, &checkpoint)),
@@ -57,15 +59,33 @@ pub fn probe_mirror<'a>(
                 Some(Ok((time, position))) => {
                     mirror.time_micros = mirror.time_micros.max(Some(time));
                     mirror.position = mirror.position.max(position);
+                    let confirmation = Box::pin(confirm_anchors(data, name, record, &mut anchors));
+                    match within(DATABASE_TIMEOUT, confirmation).await {
+                        Some(Ok(())) => {}
+                        Some(Err(error)) => {
+                            tracing::info!(table, %error, "failed to identify the source tables")
+                        }
+                        None => tracing::info!(table, "timed out identifying the source tables"),
+                    }
                 }
                 Some(Err(error)) => {
                     tracing::info!(table, %error, "failed to read the database's clock");
                 }
                 None => tracing::info!(table, "timed out reading the database's clock"),
             }
+            mirror.anchors.extend(anchors);
         }
         Ok(mirror)
     })
+}
+
+fn database_of(data: &Path, name: &str, record: &PipelineRecord) -> Result<DatabaseSpec> {
+    let spec = match &record.definition {
+        Some(text) => spec::parse(text)?,
+        None => spec::parse(&local_definition(data, name)?.to_string())?,
+    };
+    let source = spec.section::<DatabaseSpec>().cloned();
+    source.ok_or_else(|| Error::new(Code::Unsupported, "the source is not a database"))
 }
 
 async fn ask_database(
@@ -74,14 +94,19 @@ async fn ask_database(
     record: &PipelineRecord,
     checkpoint: &Checkpoint,
 ) -> Result<(i64, Option<i64>)> {
-    let spec = match &record.definition {
-        Some(text) => spec::parse(text)?,
-        None => spec::parse(&local_definition(data, name)?.to_string())?,
-    };
-    let source = spec.section::<DatabaseSpec>();
-    source
-        .ok_or_else(|| Error::new(Code::Unsupported, "the source is not a database"))?
+    database_of(data, name, record)?
         .time_and_position(checkpoint)
+        .await
+}
+
+async fn confirm_anchors(
+    data: &Path,
+    name: &str,
+    record: &PipelineRecord,
+    anchors: &mut [SourceAnchor],
+) -> Result<()> {
+    database_of(data, name, record)?
+        .confirm_anchors(anchors)
         .await
 }
 

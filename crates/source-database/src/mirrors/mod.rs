@@ -57,6 +57,7 @@ pub(crate) struct MirrorSession {
     prepared: BTreeMap<String, Followed>,
     /// Identifies a PostgreSQL database, once it was asked.
     database_id: Option<u32>,
+    rename_history: renamed_erasures::RenameHistory,
 }
 
 impl Deref for MirrorSession {
@@ -86,6 +87,7 @@ impl MirrorSession {
             findings: Default::default(),
             prepared: BTreeMap::new(),
             database_id: None,
+            rename_history: renamed_erasures::RenameHistory::default(),
         }
     }
 }

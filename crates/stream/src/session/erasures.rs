@@ -49,7 +49,7 @@ impl Session {
     }
 
     /// Gives an empty target the keys that were erased in the other targets of these sources.
-    pub async fn inherit_erasures_as(&mut self, target: &SourcedTable) -> Result<()> {
+    async fn inherit_erasures_as(&mut self, target: &SourcedTable) -> Result<()> {
         let table = target.table.as_str();
         let tables = self.host.sink.shared_tables();
         if self.related_targets.is_none() {

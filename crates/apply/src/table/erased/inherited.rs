@@ -69,6 +69,17 @@ impl InheritedKeys {
         Ok(false)
     }
 
+    /// Whether another ledger has every one of these keys.
+    #[must_use]
+    pub fn is_subset(&self, other: &Self) -> bool {
+        self.entries.iter().all(|(hash, entry)| {
+            other.entries.get(hash).is_some_and(|known| {
+                (known.is_blocked || !entry.is_blocked)
+                    && (entry.has_returned || !known.has_returned)
+            })
+        })
+    }
+
     /// Whether a table has taken these over.
     #[must_use]
     pub fn are_in(&self, erasures: &Erasures) -> bool {

@@ -1,0 +1,198 @@
+//! Keeps erased rows out of a new copy of a MySQL table, whatever its name is by then.
+//!
+//! MySQL has no table id that every account can read and that survives a rebuild. An erasure therefore records an anchor
+//! for each source table, from which a copy traces that table.
+
+mod anchors;
+mod search;
+mod trail;
+
+use std::collections::BTreeSet;
+
+use tidegate_apply::Guard;
+use tidegate_capture::Dialect;
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_engine::embedded::AnchoredTable;
+use tidegate_mysql::Connection;
+
+use self::anchors::Catalog;
+pub(super) use self::search::RenameHistory;
+use self::search::may_have_keys;
+use self::trail::Verdict;
+use super::MirrorSession;
+use crate::spec::DatabaseSpec;
+
+/// The table property that settles a doubt: the names of the erased tables, separated by commas, or `none`.
+const SAME_SOURCE: &str = "erasure.sameSourceAs";
+
+/// A target whose copy is about to start.
+struct PendingCopy<'a> {
+    table: &'a str,
+    source: &'a str,
+    resolved: &'a ResolvedSpec,
+    is_empty: bool,
+}
+
+impl PendingCopy<'_> {
+    /// Whether the user says that the source is that of an erased table; none without the property.
+    fn decision(&self, erased: &str) -> Option<bool> {
+        let names = self.resolved.spec.properties.get(SAME_SOURCE)?;
+        Some(names.split(',').any(|name| name.trim() == erased))
+    }
+
+    /// The warning about erased rows that the source may have. A strict table fails instead, until the user decides.
+    fn report(&self, erased: &str, verdict: Verdict, is_inherited: bool) -> Result<Warning> {
+        let Self { table, source, .. } = self;
+        let relation = match verdict {
+            Verdict::Same | Verdict::Renamed => "is",
+            Verdict::Successor => "has replaced",
+            Verdict::Possible | Verdict::Unrelated => "may have rows from",
+        };
+        let problem =
+            format!("{source} {relation} the source of table {erased}, where rows were erased");
+        if is_inherited {
+            let message = format!(
+                "{problem}, so their keys are omitted; if it is unrelated, copy it into a new table with the property \
+                 {SAME_SOURCE} = none"
+            );
+            return Ok(Warning::new(WarningCode::ErasedKeyInSource, message));
+        }
+        if Guard::is_strict(&self.resolved.spec) && self.decision(erased).is_none() {
+            return Err(Error::new(Code::InvalidSpec, format!("table {table}: {problem}")).with_hint(format!(
+                "to take over the erased keys, run `tidegate sql \"ALTER TABLE {table} SET TBLPROPERTIES ('{SAME_SOURCE}' = \
+                 '{erased}')\"`, or use the value 'none' for an unrelated table; if this table has rows or another key, first \
+                 run `tidegate erase {table} --key KEY`"
+            )));
+        }
+        let message = format!(
+            "{problem}; they cannot be recognized in this table, so if it has the same people, run \
+             `tidegate erase {table} --key KEY`"
+        );
+        Ok(Warning::new(WarningCode::ErasureIncomplete, message))
+    }
+}
+
+impl MirrorSession {
+    /// Runs before each copy, once the target exists.
+    pub(super) async fn check_renamed_erasures(&mut self, table: &str, source: &str) -> Result<()> {
+        let database = self.spec.section::<DatabaseSpec>();
+        if database.is_none_or(|database| database.dialect != Dialect::Mysql) {
+            return Ok(());
+        }
+        let sink = self.host.sink.clone();
+        let target = self.sourced_table(table);
+        let is_transformed = self.transform_of(table).is_some();
+        let erased = sink
+            .shared_tables()
+            .anchored_tables(&target, is_transformed)
+            .await?;
+        if erased.is_empty() {
+            return Ok(());
+        }
+        let resolved = sink.resolved(table).await?;
+        let is_empty = sink.shared_tables().can_inherit(table).await?;
+        let copy = PendingCopy {
+            table,
+            source,
+            resolved: &resolved,
+            is_empty,
+        };
+        let address = crate::spec::address(&self.spec)?;
+        let mut connection = Box::pin(Connection::open(&address)).await?;
+        let result =
+            Box::pin(self.follow_erasures(&mut connection, &copy, &target.sources, &erased)).await;
+        connection.close().await;
+        result
+    }
+
+    async fn follow_erasures(
+        &mut self,
+        connection: &mut Connection,
+        copy: &PendingCopy<'_>,
+        sources: &BTreeSet<String>,
+        erased_tables: &[AnchoredTable],
+    ) -> Result<()> {
+        let catalog = Catalog::read(connection).await?;
+        self.rename_history.expire(&catalog);
+        let started = self.host.elapsed();
+        let source = catalog.spell(copy.source);
+        let is_merged = self.is_merged(copy.table);
+        let is_new_source = copy.is_empty
+            || (is_merged
+                && !self
+                    .stored_sources(copy.table)
+                    .any(|stored| stored == copy.source));
+        let mut verdicts = Vec::new();
+        for erased in erased_tables {
+            let mut strongest = Verdict::Unrelated;
+            for anchor in &erased.anchors {
+                // The erasure's receipt has named this table, or it was checked while it was empty.
+                if !copy.is_empty && anchor.name == copy.source {
+                    continue;
+                }
+                // A merged table must get the keys of all its sources before its first rows.
+                let mut verdict = if is_merged && copy.is_empty && sources.contains(&anchor.name) {
+                    Verdict::Same
+                } else {
+                    let trail = Box::pin(self.trace(anchor, &catalog, started)).await?;
+                    trail.verdict(&source, erased.shares_columns)
+                };
+                // In a clone, the keys may belong to other people.
+                if !anchor.is_on(&self.checkpoint.origin) {
+                    verdict = verdict.min(Verdict::Possible);
+                }
+                strongest = strongest.max(verdict);
+            }
+            verdicts.push(match copy.decision(&erased.table) {
+                Some(true) => strongest.max(Verdict::Renamed),
+                Some(false) if strongest < Verdict::Renamed => Verdict::Unrelated,
+                None if strongest == Verdict::Possible && !is_new_source => Verdict::Unrelated,
+                _ => strongest,
+            });
+        }
+        let relation = catalog
+            .tables
+            .get(&source)
+            .map(|table| table.relation.as_str());
+        for (erased, verdict) in erased_tables.iter().zip(verdicts) {
+            if verdict != Verdict::Unrelated {
+                Box::pin(self.apply_verdict(connection, copy, relation, erased, verdict)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply_verdict(
+        &mut self,
+        connection: &mut Connection,
+        copy: &PendingCopy<'_>,
+        relation: Option<&str>,
+        erased: &AnchoredTable,
+        verdict: Verdict,
+    ) -> Result<()> {
+        // The key of a merged table includes the source's name.
+        let has_same_keys = verdict == Verdict::Same || !self.is_merged(copy.table);
+        let keys = erased.keys.as_ref().filter(|_| has_same_keys);
+        let mut is_inherited = false;
+        if let Some(keys) = keys.filter(|_| copy.is_empty && verdict >= Verdict::Successor) {
+            is_inherited = self
+                .host
+                .sink
+                .shared_tables()
+                .inherit_keys(copy.table, keys)
+                .await?;
+            self.reread(copy.table).await?;
+        }
+        if is_inherited && verdict >= Verdict::Renamed {
+            return Ok(());
+        }
+        if let Some((relation, keys)) = relation.zip(keys)
+            && !may_have_keys(connection, relation, copy.resolved, keys).await?
+        {
+            return Ok(());
+        }
+        let warning = copy.report(&erased.table, verdict, is_inherited)?;
+        self.session.warn(Some(copy.table), warning).await
+    }
+}

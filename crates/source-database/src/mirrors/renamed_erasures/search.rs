@@ -1,0 +1,195 @@
+//! Asks a MySQL server what became of an erased source, and whether a table has an erased key.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{ArrayRef, Int64Array};
+use tidegate_apply::InheritedKeys;
+use tidegate_capture::{Dialect, Lsn};
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Code, Error, Result};
+use tidegate_engine::embedded::origin::SourceAnchor;
+use tidegate_mysql::{Bookmark, Connection, History, Renaming, Stream, identifier};
+
+use super::anchors::{Catalog, LogStart};
+use super::trail::{Location, Trail};
+use crate::mirrors::MirrorSession;
+
+const KEYS_PER_QUERY: usize = 50_000;
+const EVENTS_PER_SPOOL: usize = 10_000;
+/// How long one check may read the binlog, during which the pipeline waits.
+const SCAN_TIME: Duration = Duration::from_secs(30);
+/// The same for sources that look unchanged. Only a table that was created in the same second can have replaced one.
+const UNCHANGED_SCAN_TIME: Duration = Duration::from_secs(2);
+
+type Renamings = Vec<(Lsn, Renaming)>;
+
+/// What was read from the binlog since the catalog last changed, so that many new tables share one scan.
+#[derive(Default)]
+pub(crate) struct RenameHistory {
+    catalog: Catalog,
+    /// By bookmark and time limit. None if the binlog could not be read to its end.
+    scans: BTreeMap<(String, Duration), Option<Renamings>>,
+}
+
+impl RenameHistory {
+    pub(super) fn expire(&mut self, catalog: &Catalog) {
+        if self.catalog != *catalog {
+            self.catalog = catalog.clone();
+            self.scans.clear();
+        }
+    }
+}
+
+impl MirrorSession {
+    async fn read_renamings(&self, start: Bookmark) -> Result<Renamings> {
+        let address = crate::spec::address(&self.spec)?;
+        let mut connection = Box::pin(Connection::open(&address)).await?;
+        let history = History::read(&mut connection, Some(start.position())).await;
+        connection.close().await;
+        let history = history?;
+        history.check_contains(&start)?;
+        history.check_retains(&start)?;
+        let mut renamings = Vec::new();
+        if start.position() >= history.end() {
+            return Ok(renamings);
+        }
+        let scratch = self.host.scratch()?;
+        // Replicas usually have small ids.
+        let server_id = self.host.sink.options().random.next_u64() as u32 | 1 << 31;
+        let directory = scratch.path().to_owned();
+        let mut stream = Stream::start(
+            &address,
+            server_id,
+            (&history, start),
+            directory,
+            EVENTS_PER_SPOOL,
+        )
+        .await?;
+        while stream.position < history.end() {
+            stream.ready(Some(history.end())).await;
+            renamings.append(&mut stream.cut().await?.renamings);
+        }
+        Ok(renamings)
+    }
+
+    /// The statements since a bookmark, if they can be read within `limit` of the check's start.
+    async fn renamings_since(
+        &mut self,
+        bookmark: Bookmark,
+        started: Duration,
+        limit: Duration,
+    ) -> Result<Option<&Renamings>> {
+        let key = (bookmark.text(), limit);
+        if !self.rename_history.scans.contains_key(&key) {
+            let remaining = (started + limit).saturating_sub(self.host.elapsed());
+            let scan = Dialect::Mysql.within(remaining, Box::pin(self.read_renamings(bookmark)));
+            let renamings = match self.options.stop.guard(scan).await {
+                Ok(renamings) => Some(renamings),
+                Err(error) if error.code() == Code::Cancelled => return Err(error),
+                Err(error) => {
+                    tracing::info!(%error, "failed to read the binlog since an erasure");
+                    None
+                }
+            };
+            self.rename_history.scans.insert(key.clone(), renamings);
+        }
+        Ok(self.rename_history.scans.get(&key).and_then(Option::as_ref))
+    }
+
+    /// Finds an erased source by InnoDB's id, by the binlog, or else by its name and creation time.
+    pub(super) async fn trace(
+        &mut self,
+        anchor: &SourceAnchor,
+        catalog: &Catalog,
+        started: Duration,
+    ) -> Result<Trail> {
+        let name = catalog.spell(&anchor.name);
+        let mut trail = Trail::new(name.clone());
+        let identified = catalog
+            .name_by_id(anchor)
+            .filter(|_| anchor.is_on(&self.checkpoint.origin));
+        if identified == Some(&name) {
+            return Ok(trail);
+        }
+        let is_unchanged = catalog.unchanged(anchor).is_some();
+        let mut is_known = is_unchanged;
+        if let Some(text) = &anchor.log_start {
+            let start: LogStart = serde_json::from_str(text).map_err(|e| {
+                Error::corrupt("invalid binlog position in the record of an erasure").with_source(e)
+            })?;
+            let limit = if is_unchanged {
+                UNCHANGED_SCAN_TIME
+            } else {
+                SCAN_TIME
+            };
+            if let Some(renamings) = self.renamings_since(start.bookmark, started, limit).await? {
+                for (position, renaming) in renamings {
+                    if *position >= start.position {
+                        trail.follow(renaming, |name| catalog.spell(name));
+                    }
+                }
+                // A session can keep its statements out of the binlog.
+                is_known =
+                    !matches!(&trail.location, Location::Named(current) if catalog.lacks(current));
+            }
+        }
+        if let Some(current) = identified {
+            trail.location = Location::Named(current.clone());
+        } else if !is_known {
+            trail.location = Location::Unknown;
+        }
+        Ok(trail)
+    }
+}
+
+/// Whether a source may have an erased key. Only a key of one integer column is searched.
+pub(super) async fn may_have_keys(
+    connection: &mut Connection,
+    relation: &str,
+    resolved: &ResolvedSpec,
+    erased: &InheritedKeys,
+) -> Result<bool> {
+    let [key] = resolved.spec.keys.as_slice() else {
+        return Ok(true);
+    };
+    let is_integer = resolved.column(key).is_some_and(|known| {
+        known
+            .column
+            .data_type()
+            .is_ok_and(|key_type| key_type.is_integer())
+    });
+    if !is_integer
+        || resolved
+            .spec
+            .source
+            .columns
+            .values()
+            .any(|name| name == key)
+    {
+        return Ok(true);
+    }
+    let key = identifier(key);
+    let mut range = "IS NOT NULL".to_owned();
+    loop {
+        let sql = format!(
+            "SELECT {key} FROM {relation} WHERE {key} {range} ORDER BY 1 LIMIT {KEYS_PER_QUERY}"
+        );
+        let cells = connection.query(&sql).await?.into_iter().flatten();
+        let Some(values) = cells
+            .map(|text| text?.parse().ok())
+            .collect::<Option<Vec<i64>>>()
+        else {
+            return Ok(true);
+        };
+        let Some(last) = values.last() else {
+            return Ok(false);
+        };
+        range = format!("> {last}");
+        let values: ArrayRef = Arc::new(Int64Array::from(values));
+        if erased.contains_any(&[values])? {
+            return Ok(true);
+        }
+    }
+}
