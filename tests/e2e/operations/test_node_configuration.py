@@ -1,6 +1,7 @@
-"""Renamed settings, and warnings about unsafe ones."""
+"""Renamed settings, warnings about unsafe ones, and when a node listens."""
 
 import json
+import socket
 
 import pytest
 
@@ -58,3 +59,23 @@ def test_sizes_may_be_fractional(cli):
 def test_validate_reports_unsafe_settings(cli, settings, code, text):
     printed = cli.run("--quiet", "config", "validate", *config(cli, settings), code=code).stderr
     assert text in printed if text else printed == ""
+
+
+@pytest.mark.parametrize("is_clustered", [True, False])
+def test_only_a_single_node_lets_clients_wait_for_its_start(serve, free_port, is_clustered):
+    port = free_port()
+    peers = ["--peers", f"http://127.0.0.1:{port}"] if is_clustered else []
+    with socket.create_server(("127.0.0.1", 0)) as silent_store:
+        variables = {
+            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{silent_store.getsockname()[1]}",
+            "AWS_ALLOW_HTTP": "true",
+            "AWS_REGION": "us-east-1",
+            "AWS_ACCESS_KEY_ID": "test",
+            "AWS_SECRET_ACCESS_KEY": "test",
+        }
+        serve("--lake", "s3://lake/tables", *peers, port=port, env=variables, wait=False)
+        silent_store.settimeout(90)
+        probe, _ = silent_store.accept()
+        with probe, socket.socket() as client:
+            is_refused = client.connect_ex(("127.0.0.1", port)) != 0
+    assert is_refused == is_clustered

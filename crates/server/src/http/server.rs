@@ -26,7 +26,7 @@ use crate::access::Gate;
 use crate::config::Config;
 use crate::http::guard::guard_http;
 use crate::transport::Tasks;
-use crate::transport::listener::{Connection, ConnectionLimits, bind, connections};
+use crate::transport::listener::{Connection, ConnectionLimits, Port, connections};
 use crate::transport::tls::{NodeTls, Protocol};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ const HEADERS: [(&str, &str); 4] = [
 ];
 
 /// Listens on `http.listen`, if it is set, and returns the URL.
-pub(crate) async fn start(
+pub(crate) fn start(
     config: &Config,
     site: Site,
     gate: Arc<Gate>,
@@ -53,7 +53,9 @@ pub(crate) async fn start(
     let Some(listen) = config.http.listen else {
         return Ok(None);
     };
-    let (listener, address) = bind("http.listen", listen).await?;
+    let port = Port::bind("http.listen", listen)?;
+    let address = port.address;
+    let listener = port.listen()?;
     let limits = ConnectionLimits {
         idle: Some(IDLE_TIMEOUT),
         ..ConnectionLimits::of(config)

@@ -88,7 +88,7 @@ impl HostedNode {
             Ok(incoming) => (incoming, None),
             Err(error) => (futures::stream::pending().boxed(), Some(error)),
         };
-        let node = Box::pin(Node::launch(startup, parts, gate, &tls, tasks, incoming)).await?;
+        let node = Node::launch(startup, parts, gate, &tls, tasks, incoming)?;
         let console = node
             .http_url()
             .zip(token)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use futures::stream::BoxStream;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
@@ -29,7 +29,7 @@ use crate::health::Health;
 use crate::http::{self, Site};
 use crate::serving::Serving;
 use crate::transport::Tasks;
-use crate::transport::listener::{ConnectionLimits, bind, connections};
+use crate::transport::listener::{ConnectionLimits, Port, connections};
 use crate::transport::tls::{NodeTls, Protocol};
 
 /// What batches that were asked to stop may still take, and calls to be answered.
@@ -166,7 +166,14 @@ impl Node {
             let mut tasks = Tasks::default();
             let tls = NodeTls::start(&config.tls, &options.clock, &mut tasks)?;
             let gate = Gate::start(&config, &options, &tls, &mut tasks)?;
-            let (listener, address) = bind("listen", config.listen).await?;
+            let port = Port::bind("listen", config.listen)?;
+            let address = port.address;
+            // Opening the directory and probing the lake can take long. Meanwhile, a cluster's node refuses
+            // connections, so that clients and peers try another. The clients of a single node can only wait.
+            let socket = match config.is_clustered() {
+                true => Either::Left(port),
+                false => Either::Right(port.listen()?),
+            };
             let endpoint = config
                 .advertise
                 .clone()
@@ -182,16 +189,20 @@ impl Node {
                 }
                 false => startup.worker(&mut tasks)?,
             };
+            let listener = match socket {
+                Either::Left(port) => port.listen()?,
+                Either::Right(listener) => listener,
+            };
             let limits = ConnectionLimits::of(&startup.config);
             let incoming = connections(listener, limits, tls.clone(), Protocol::Grpc);
-            let mut node = Self::launch(startup, parts, gate, &tls, tasks, incoming).await?;
+            let mut node = Self::launch(startup, parts, gate, &tls, tasks, incoming)?;
             node.address = address;
             Ok(node)
         })
     }
 
     /// Serves the assembled parts on a listener's connections.
-    pub(super) async fn launch(
+    pub(super) fn launch(
         startup: Startup,
         parts: Assembly,
         gate: Arc<Gate>,
@@ -209,7 +220,7 @@ impl Node {
             parts.serving.clone(),
             &parts.extensions,
         );
-        let http_url = http::start(&config, site, gate, tls, &mut tasks).await?;
+        let http_url = http::start(&config, site, gate, tls, &mut tasks)?;
         let (stop_listening, server) = serve(router, incoming);
         let mut extension_tasks = Tasks::default();
         for task in parts.extensions.tasks {

@@ -13,7 +13,7 @@ use tidegate_change::{Error, Result};
 use tidegate_engine::runtime::within;
 use tidegate_rpc::peers::Origin;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tokio_rustls::TlsAcceptor;
@@ -26,6 +26,8 @@ use crate::transport::tls::{NodeTls, Protocol};
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 /// How long a client gets to read the alert of a failed handshake.
 const LINGER: Duration = Duration::from_secs(1);
+/// Connections that the kernel queues until they are accepted.
+const BACKLOG: u32 = 1_024;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionLimits {
@@ -47,15 +49,42 @@ impl ConnectionLimits {
     }
 }
 
-/// Returns the listener and its actual address.
-pub(crate) async fn bind(setting: &str, address: SocketAddr) -> Result<(TcpListener, SocketAddr)> {
-    let failed = |e: io::Error| {
-        let code = Error::io(setting, e.kind().into()).code();
-        Error::new(code, format!("{setting} {address}: failed to bind")).with_source(e)
-    };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    Ok((listener, address))
+/// A bound port, which refuses connections until it listens.
+#[derive(Debug)]
+pub(crate) struct Port {
+    setting: &'static str,
+    socket: TcpSocket,
+    /// The actual address, if the configured one has port 0.
+    pub(crate) address: SocketAddr,
+}
+
+impl Port {
+    pub(crate) fn bind(setting: &'static str, address: SocketAddr) -> Result<Self> {
+        let bind = || -> io::Result<Self> {
+            let socket = match address {
+                SocketAddr::V4(_) => TcpSocket::new_v4()?,
+                SocketAddr::V6(_) => TcpSocket::new_v6()?,
+            };
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            Ok(Self {
+                setting,
+                address: socket.local_addr()?,
+                socket,
+            })
+        };
+        bind().map_err(|e| bind_error(setting, address, e))
+    }
+
+    pub(crate) fn listen(self) -> Result<TcpListener> {
+        let listener = self.socket.listen(BACKLOG);
+        listener.map_err(|e| bind_error(self.setting, self.address, e))
+    }
+}
+
+fn bind_error(setting: &str, address: SocketAddr, error: io::Error) -> Error {
+    let code = Error::io(setting, error.kind().into()).code();
+    Error::new(code, format!("{setting} {address}: failed to bind")).with_source(error)
 }
 
 /// The connections of a listener. While too many are open no other is accepted.
