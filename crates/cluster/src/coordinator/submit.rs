@@ -261,6 +261,17 @@ impl Coordinator {
                 if batch.losses_count > LOSSES_MAX || !self.may_go_on(&batch.id, &error).await {
                     return Some(Err(error));
                 }
+                // A new epoch helps a fenced coordinator, but not a fenced pipeline.
+                if error.code() == Code::Fenced
+                    && let Some(sequence) = &batch.request.key.sequence
+                    && self
+                        .parts
+                        .consensus
+                        .known_state()
+                        .has_fenced_pipeline(sequence)
+                {
+                    return Some(Err(error));
+                }
                 Activity::note_retry(None, &error);
             }
         }

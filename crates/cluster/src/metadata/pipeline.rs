@@ -7,7 +7,7 @@ use tidegate_change::{Digest, SharedMap};
 
 use super::pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
 use super::pipeline_parts::{PartChanges, PipelineParts};
-use super::{Attempt, Epoch, NodeId, Outcome, PreparePart, Refusal, Role, State};
+use super::{Attempt, Epoch, NodeId, Outcome, PreparePart, ProducerSequence, Refusal, Role, State};
 
 /// Prefix of the producer names and offset names that pipelines use.
 pub const PIPELINE_PREFIX: &str = "tidegate.pipeline.";
@@ -379,6 +379,16 @@ impl ChangePipeline {
     }
 }
 
+impl State {
+    /// Whether a batch comes from a run of a pipeline that has lost its epoch. Such a batch can never commit.
+    pub(crate) fn has_fenced_pipeline(&self, sequence: &ProducerSequence) -> bool {
+        let name = sequence.source.strip_prefix(PIPELINE_PREFIX);
+        name.is_some_and(|name| {
+            self.pipelines.get(name).map(|record| record.epoch) != Some(sequence.producer_epoch)
+        })
+    }
+}
+
 /// Rejects a pipeline's batch if its owner was fenced, or if the table lost the position that it builds on.
 pub(super) fn check_batch(
     state: &State,
@@ -390,10 +400,10 @@ pub(super) fn check_batch(
         .iter()
         .filter_map(|batch| batch.sequence.as_ref())
     {
-        let Some(name) = sequence.source.strip_prefix(PIPELINE_PREFIX) else {
+        if !sequence.source.starts_with(PIPELINE_PREFIX) {
             continue;
-        };
-        if state.pipelines.get(name).map(|record| record.epoch) != Some(sequence.producer_epoch) {
+        }
+        if state.has_fenced_pipeline(sequence) {
             return Err(Refusal::ProducerDead);
         }
         let stored = &state.table(&part.table)?.offsets;

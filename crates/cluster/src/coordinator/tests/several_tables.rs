@@ -1,5 +1,6 @@
 //! One decision for the batches of several tables.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -8,14 +9,15 @@ use tidegate_change::{Code, Error, Result, TableVersion, WriterId};
 use super::races::lake;
 use super::support::{Lake, TABLE, parts, request, spec};
 use crate::metadata::replicated::Member;
-use crate::metadata::{Entry, OffsetRange, Outcome, State};
+use crate::metadata::{Entry, OffsetRange, Outcome, PIPELINE_PREFIX, ProducerSequence, State};
 use crate::{Applied, BatchRequest, Consensus, Coordinator, CoordinatorOptions};
 
-/// Records how many tables each accepted `Prepare` had.
+/// Records how many tables each accepted `Prepare` had, and counts the attempts.
 #[derive(Debug)]
 struct Recording {
     member: Arc<Member>,
     decided: Mutex<Vec<usize>>,
+    attempts: AtomicUsize,
     dies_after_prepare: bool,
 }
 
@@ -31,6 +33,9 @@ impl Consensus for Recording {
 
     async fn propose(&self, entry: Entry) -> Result<Applied> {
         let applied = self.member.propose(entry).await?;
+        if matches!(applied.outcome, Outcome::AttemptOpened(_)) {
+            self.attempts.fetch_add(1, Ordering::Relaxed);
+        }
         if let Outcome::Prepared(versions) = &applied.outcome {
             self.decided.lock().unwrap().push(versions.len());
             if self.dies_after_prepare {
@@ -55,6 +60,7 @@ async fn three_tables(dies_after_prepare: bool) -> (Lake, Arc<Recording>, Coordi
     let log = Arc::new(Recording {
         member: Arc::clone(&lake.member),
         decided: Mutex::default(),
+        attempts: AtomicUsize::new(0),
         dies_after_prepare,
     });
     let mut parts = parts(&lake.member, &lake.store, &lake.workers, 1);
@@ -129,4 +135,19 @@ async fn another_node_publishes_all_tables_of_a_decision() {
             .values()
             .all(|table| table.head == Some(TableVersion(1)))
     );
+}
+
+#[tokio::test]
+async fn the_batches_of_a_fenced_pipeline_are_not_executed_again() {
+    let (_lake, log, node) = three_tables(false).await;
+    let mut requests = ["b", TABLE, "c"].map(batch);
+    for request in &mut requests {
+        request.key.sequence = Some(ProducerSequence {
+            source: format!("{PIPELINE_PREFIX}dropped"),
+            producer_epoch: 1,
+            number: 1,
+        });
+    }
+    assert_eq!(versions(&node, &requests).await, [Err(Code::Fenced); 3]);
+    assert_eq!(log.attempts.load(Ordering::Relaxed), 3);
 }
