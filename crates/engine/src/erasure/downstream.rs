@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use futures::{FutureExt, StreamExt, stream};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Result};
 
@@ -14,6 +15,8 @@ use crate::reader::{Reader, resolved_spec};
 pub(super) const VIEW_DEFINITION: &str = "view.definition";
 /// Starts the name of the empty table that stores a permanent view.
 const VIEW_PREFIX: &str = "_views.";
+/// Tables whose logs are read concurrently. Each holds its list of files meanwhile.
+const CONCURRENT_READS: usize = 4;
 
 /// How a table depends on another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,8 +117,13 @@ impl Downstream {
         let mut unreadable = Vec::new();
         let mut names = Vec::from_iter(reader.names_after(None).map(str::to_owned));
         names.retain(|name| name != root);
-        for name in names {
-            match Table::read(reader, &name).await {
+        let reads = Vec::from_iter(names.iter().map(|name| Table::read(reader, name).boxed()));
+        let results: Vec<_> = stream::iter(reads)
+            .buffered(CONCURRENT_READS)
+            .collect()
+            .await;
+        for (name, result) in names.into_iter().zip(results) {
+            match result {
                 Ok(table) => drop(tables.insert(name, table)),
                 Err(error) if error.code() == Code::TableNotFound => {}
                 Err(error) => {
