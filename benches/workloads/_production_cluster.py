@@ -5,6 +5,7 @@ import os
 import random
 import resource
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -77,6 +78,10 @@ class Cluster:
         for name, process in self.processes.items():
             if process.poll() is not None:
                 sys.exit(f"{name} exited with status {process.returncode}; see {self.directory / name}.log")
+            # A start can take half a minute, and this is far cheaper than a command.
+            with socket.socket() as probe:
+                if probe.connect_ex(("127.0.0.1", self.ports[name])):
+                    return False
         try:
             nodes = self.call("cluster", "status")["nodes"]
         except CommandFailed:

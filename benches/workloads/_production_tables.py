@@ -3,6 +3,7 @@
 import itertools
 import json
 import random
+import subprocess
 import threading
 from collections.abc import Iterable
 from pathlib import Path
@@ -79,6 +80,28 @@ class EventTable:
         return count_differences(reader, oracle.format(snapshot=self.snapshot_position), found)
 
 
+class Session:
+    """One psql process for all clients, because a process and a connection per statement take too much CPU time."""
+
+    END = "end-of-output"
+
+    def __init__(self, server: Any, database: str) -> None:
+        command = server.command("psql", "-XAtq", "-v", "ON_ERROR_STOP=1", server.url(database))
+        self.psql = subprocess.Popen(command, env=server.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.lock = threading.Lock()
+
+    def sql(self, text: str) -> str:
+        assert self.psql.stdin and self.psql.stdout
+        lines: list[str] = []
+        with self.lock:
+            print(f"{text}; SELECT '{self.END}';", file=self.psql.stdin, flush=True)
+            for line in self.psql.stdout:
+                if line.strip() == self.END:
+                    return "".join(lines).strip()
+                lines.append(line)
+        raise RuntimeError(f"psql failed to run: {text}")
+
+
 class MirroredTable:
     """A PostgreSQL table under writes and migrations. `clock` has one row, whose age in the mirror is the lag."""
 
@@ -95,6 +118,7 @@ class MirroredTable:
         self.log_retention_days = 30
         self.excludes_notes = False
         server.sql("CREATE DATABASE shop")
+        self.sql = Session(server, "shop").sql
         self.sql(f"""
             CREATE TABLE people (id bigint PRIMARY KEY, v text);
             INSERT INTO people SELECT n, md5(n::text) FROM generate_series(0, {keys - 1}) n;
@@ -102,9 +126,6 @@ class MirroredTable:
             CREATE TABLE clock (id int PRIMARY KEY, seconds float8);
             INSERT INTO clock VALUES (1, extract(epoch FROM now()));
         """)
-
-    def sql(self, text: str) -> str:
-        return str(self.server.sql(text, "shop"))
 
     def pipeline(self) -> dict[str, object]:
         return {

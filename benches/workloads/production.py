@@ -5,6 +5,7 @@ every table is exact, and the lake has no masked value and no customer whom a ca
 import argparse
 import itertools
 import json
+import os
 import random
 import shutil
 import sys
@@ -14,7 +15,8 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
+from datetime import UTC, datetime
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -37,15 +39,18 @@ TEMPORARY_CODES = ["UNAVAILABLE", "NOT_LEADER", "OUTCOME_UNKNOWN", "TIMED_OUT", 
 
 
 class Timeline:
-    """Measurements and events, by the interval in which they ended."""
+    """Measurements and events, by the interval in which they ended. `log` has each with its time, as it happens."""
 
-    def __init__(self, interval: float) -> None:
+    def __init__(self, interval: float, log: Path) -> None:
+        self.log = log
         self.interval = interval
         self.start = time.monotonic()
         self.values: defaultdict[tuple[int, str], list[Any]] = defaultdict(list)
 
     def add(self, series: str, value: object) -> None:
         self.values[int((time.monotonic() - self.start) / self.interval), series].append(value)
+        with self.log.open("a") as log:
+            print(datetime.now(UTC).isoformat(), series, value, file=log)
 
     def render(self) -> str:
         header = ["Second", "Small batches", "Slowest (s)", "Resubmitted", "Mirror lag (s)", "Jobs", "Events"]
@@ -80,8 +85,9 @@ class Load:
         self.views = AccountViews(self.people.sql, cluster.call)
         self.customers = Customers(self.people.sql, cluster.call)
         self.exports = store.create("exports")
-        self.timeline = Timeline(max(10, arguments.seconds / TIMELINE_ROWS))
+        self.timeline = Timeline(max(10, arguments.seconds / TIMELINE_ROWS), cluster.directory / "clients.log")
         self.is_over = threading.Event()
+        self.version_locks = {target.name: threading.Lock() for target in (self.latest, self.history, self.people)}
         self.job_numbers = itertools.count()
         self.job_kinds = itertools.count(arguments.seed)
         self.succeeded = Counter[str]()
@@ -209,8 +215,13 @@ class Load:
         return kind, target.name, ["optimize", target.name, "--full", "--job-id", job_id]
 
     def run_job(self, dice: random.Random) -> None:
-        """Submits a job once, and follows it to its end."""
         kind, name, command = self.next_job(dice)
+        # An export reads the version of its submission, and must fail if an erasure deletes that version.
+        with self.version_locks[name] if kind in ("erase", "export") else nullcontext():
+            self.follow_job(dice, kind, name, command)
+
+    def follow_job(self, dice: random.Random, kind: str, name: str, command: list[object]) -> None:
+        """Submits a job once, and follows it to its end."""
         start = time.monotonic()
         job_id = self.insist(dice, *command, "--no-wait").get("job_id")
         if job_id is None:
@@ -294,6 +305,9 @@ def main() -> None:
             print(f"\n{load.timeline.render()}", flush=True)
         jobs = ", ".join(f"{count} {kind}" for kind, count in sorted(load.succeeded.items()))
         text = f"{load.compare()}\n\nJobs that succeeded: {jobs}."
+    times = os.times()
+    text += f" CPU time: {times.user + times.system:.0f} s in this program,"
+    text += f" {times.children_user + times.children_system:.0f} s in servers and commands."
     publish("production", text, arguments.bin, record=False)
     if load.problems:
         sys.exit("\n".join(load.problems))
