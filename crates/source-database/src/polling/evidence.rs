@@ -92,12 +92,10 @@ struct HiddenField<'a> {
 
 /// The most frequent value, if it is repeated.
 fn placeholder<'a>(values: impl Iterator<Item = &'a Option<String>>) -> Option<String> {
-    let mut counts = BTreeMap::<&String, usize>::new();
-    for value in values.flatten() {
-        *counts.entry(value).or_default() += 1;
-    }
-    let (value, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-    (count > 1).then(|| value.clone())
+    let mut sorted = Vec::from_iter(values.flatten());
+    sorted.sort();
+    let longest = sorted.chunk_by(PartialEq::eq).max_by_key(|run| run.len())?;
+    longest.get(1).copied().cloned()
 }
 
 impl HiddenField<'_> {

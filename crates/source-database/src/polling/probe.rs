@@ -1,11 +1,11 @@
 //! Compares rows of a polled source with a table, column by column. It stores nothing about them.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::DataType;
-use arrow::util::display::array_value_to_string;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, ValueRange};
 use tidegate_change::spec::{Hiding, Mask};
 use tidegate_change::{Error, Result};
@@ -53,12 +53,14 @@ pub(super) fn texts(values: &ArrayRef) -> Result<Texts> {
         DataType::Timestamp(..) => &cast(values, &DataType::Int64).map_err(failed)?,
         _ => values,
     };
+    let options = FormatOptions::default();
+    let formatter = ArrayFormatter::try_new(values.as_ref(), &options).map_err(failed)?;
     let text = |row| {
         values
             .is_valid(row)
-            .then(|| array_value_to_string(values, row).map_err(failed))
+            .then(|| formatter.value(row).to_string())
     };
-    (0..values.len()).map(|row| text(row).transpose()).collect()
+    Ok((0..values.len()).map(text).collect())
 }
 
 fn key_at(keys: &[Texts], row: usize) -> Texts {
@@ -259,37 +261,36 @@ impl Matcher {
     }
 
     fn add(&mut self, stored: &[Texts]) {
-        let mut groups = HashMap::<_, Vec<_>>::new();
+        // By the first source row of each key: its rows in the source and in the table.
+        let mut groups = BTreeMap::new();
         for row in 0..stored.first().map_or(0, Vec::len) {
-            if let Some((key, _)) = self
+            if let Some(rows) = self
                 .rows_by_key
-                .get_key_value(&key_at(&stored[..self.key_count], row))
+                .get(&key_at(&stored[..self.key_count], row))
             {
-                groups.entry(key).or_default().push(row);
+                let (_, stored_rows) = groups.entry(rows[0]).or_insert_with(|| (rows, Vec::new()));
+                stored_rows.push(row);
             }
         }
-        for (key, stored_rows) in groups {
-            for row in self
-                .rows_by_key
-                .get(key)
-                .filter(|_| !key.is_empty())
-                .into_iter()
-                .flatten()
-            {
+        let mut known = Vec::new();
+        for (rows, stored_rows) in groups.into_values() {
+            for row in rows.iter().filter(|_| self.key_count > 0) {
                 for (aligned, values) in self.stored.iter_mut().zip(stored) {
                     aligned[*row].clone_from(&values[stored_rows[0]]);
                 }
             }
             for ((values, stored), best) in self.columns.iter().zip(stored).zip(&mut self.best) {
-                let known: HashSet<_> = stored_rows
-                    .iter()
-                    .filter_map(|row| stored[*row].as_ref())
-                    .collect();
-                for row in self.rows_by_key.get(key).into_iter().flatten() {
+                // Most keys have one row, for which hashing would cost more than the comparison.
+                known.clear();
+                known.extend(stored_rows.iter().filter_map(|row| stored[*row].as_ref()));
+                known.sort_unstable();
+                for row in rows {
                     let counterpart = match &values[*row] {
                         _ if best[*row] == Counterpart::Equal => continue,
                         Some(_) if known.is_empty() => Counterpart::Null,
-                        Some(value) if !known.contains(value) => Counterpart::Different,
+                        Some(value) if known.binary_search(&value).is_err() => {
+                            Counterpart::Different
+                        }
                         _ => Counterpart::Equal,
                     };
                     best[*row] = best[*row].max(counterpart);
