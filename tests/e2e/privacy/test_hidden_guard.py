@@ -225,7 +225,9 @@ def test_a_rename_onto_a_stored_name_stops_the_table_and_a_drop_does_not(cli, ki
     cli.create((DEBEZIUM | {"source": {"format": kind}} if kind in FORMATS else FLAT) | {"on_invalid": "quarantine"})
     cli.run("apply", "t", cli.write("first", as_input(kind, person(1))))
     without_n = {name: value for name, value in person(2).items() if name != "n"}
-    stops(cli, as_input(kind, renamed(person(2), email="note", note="email")), "note")
+    swapped = as_input(kind, renamed(person(2), email="note", note="email"))
+    # If the fields keep their order, a single record may be misfiled.
+    stops(cli, swapped * 3 if kind == "sorted" else swapped, "note")
     stops(cli, as_input(kind, renamed(without_n, ssn="n")), "n")
     fields = person(2, note="call 7").items()
     harmless = {name: value for name, value in (fields if kind in FORMATS else reversed(fields)) if name != "ssn"}
@@ -310,10 +312,10 @@ def test_an_ambiguous_change_warns_and_stops_only_a_strict_table(cli, change: st
 def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before: int) -> None:
     cli.create(FLAT)
     rows = [person(key) for key in range(rows_before)]
-    rows.append(renamed(person(rows_before), email="note", note="email"))
+    rows += [renamed(person(rows_before + key), email="note", note="email") for key in range(3)]
     stops(cli, [dict(sorted(row.items())) for row in rows], "note")
     # One record with confused fields is not a migration.
-    rows[-1] = person(rows_before, email="none", note="help@example.com")
+    rows[-3:] = [person(rows_before, email="none", note="help@example.com")]
     cli.apply("t", rows + [person(-key) for key in (1, 2)])
 
 
