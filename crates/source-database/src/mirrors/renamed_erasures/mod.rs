@@ -128,7 +128,7 @@ impl MirrorSession {
             let mut strongest = Verdict::Unrelated;
             for anchor in &erased.anchors {
                 // The erasure's receipt has named this table, or it was checked while it was empty.
-                if !copy.is_empty && anchor.name == copy.source {
+                if !is_new_source && anchor.name == copy.source {
                     continue;
                 }
                 // A merged table must get the keys of all its sources before its first rows.
