@@ -32,6 +32,8 @@ struct PendingCopy<'a> {
     source: &'a str,
     resolved: &'a ResolvedSpec,
     is_empty: bool,
+    /// Whether the table has no rows of this source yet.
+    is_new_source: bool,
 }
 
 impl PendingCopy<'_> {
@@ -81,6 +83,18 @@ impl MirrorSession {
             return Ok(());
         }
         let sink = self.host.sink.clone();
+        let is_empty = sink.shared_tables().can_inherit(table).await?;
+        let is_new_source = is_empty
+            || (self.is_merged(table)
+                && !self.stored_sources(table).any(|stored| stored == source));
+        // Every comparison of a polled table is a copy.
+        if !is_new_source
+            && self
+                .target(table)
+                .is_some_and(|target| target.poll.is_some())
+        {
+            return Ok(());
+        }
         let target = self.sourced_table(table);
         let is_transformed = self.transform_of(table).is_some();
         let erased = sink
@@ -91,12 +105,12 @@ impl MirrorSession {
             return Ok(());
         }
         let resolved = sink.resolved(table).await?;
-        let is_empty = sink.shared_tables().can_inherit(table).await?;
         let copy = PendingCopy {
             table,
             source,
             resolved: &resolved,
             is_empty,
+            is_new_source,
         };
         let address = crate::spec::address(&self.spec)?;
         let mut connection = Box::pin(Connection::open(&address)).await?;
@@ -118,17 +132,12 @@ impl MirrorSession {
         let started = self.host.elapsed();
         let source = catalog.spell(copy.source);
         let is_merged = self.is_merged(copy.table);
-        let is_new_source = copy.is_empty
-            || (is_merged
-                && !self
-                    .stored_sources(copy.table)
-                    .any(|stored| stored == copy.source));
         let mut verdicts = Vec::new();
         for erased in erased_tables {
             let mut strongest = Verdict::Unrelated;
             for anchor in &erased.anchors {
                 // The erasure's receipt has named this table, or it was checked while it was empty.
-                if !is_new_source && anchor.name == copy.source {
+                if !copy.is_new_source && anchor.name == copy.source {
                     continue;
                 }
                 // A merged table must get the keys of all its sources before its first rows.
@@ -147,7 +156,7 @@ impl MirrorSession {
             verdicts.push(match copy.decision(&erased.table) {
                 Some(true) => strongest.max(Verdict::Renamed),
                 Some(false) if strongest < Verdict::Renamed => Verdict::Unrelated,
-                None if strongest == Verdict::Possible && !is_new_source => Verdict::Unrelated,
+                None if strongest == Verdict::Possible && !copy.is_new_source => Verdict::Unrelated,
                 _ => strongest,
             });
         }
