@@ -6,7 +6,9 @@ import re
 import mirror_erasures
 import pytest
 
-SLOW_CASES = [pytest.param(case, marks=pytest.mark.slow) for case in ["polled", "rotated"]]
+COLUMNS = "(id int PRIMARY KEY, email text)"
+STRICT = {"properties": {"hiddenColumns.strict": "true"}}
+RESHAPE = "ALTER TABLE people CHANGE email address blob, RENAME TO persons, ALGORITHM = COPY"
 
 
 def test_changes_from_before_the_erasure_are_dropped(db):
@@ -32,59 +34,88 @@ def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
     mirror_erasures.assert_backlog_ends_at_a_position(db, lambda sql: db.server.sql(f"USE {db.name}; {future}; {sql}"))
 
 
-@pytest.mark.parametrize("case", ["renamed", *SLOW_CASES])
-def test_a_new_pipeline_stops_at_a_table_that_may_be_an_erased_one(db, case: str) -> None:
-    def run(*names: str) -> list:
-        settings = {"poll": {"column": "id"}} if case == "polled" else {}
-        tables = json.dumps([mirror_erasures.target(db, name, name, **settings) for name in names])
-        file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
-        return ["pipeline", "run", "-f", file, "--once"]
-
-    columns = "(id int PRIMARY KEY, email text)"
-    db.sql(f"CREATE TABLE people {columns}; INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+def erase_first_person(db, **settings: object) -> None:
+    db.sql(f"CREATE TABLE people {COLUMNS}; INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+    db.pipeline(json.dumps([mirror_erasures.target(db, "people", "erased", **settings)]))
     db.sync()
-    db.cli.run("erase", "shop.people", "--key", 1)
-    db.sql(f"CREATE TABLE staff {columns}; INSERT INTO staff VALUES (1, 'eve')")
-    assert "ERASURE_INCOMPLETE" not in db.cli.run(*run("staff")).stderr
-    db.sql("RENAME TABLE people TO persons; CREATE TABLE items (id int PRIMARY KEY, price int)")
-    if case == "rotated":
-        db.sql(f"DO sleep(1); CREATE TABLE people {columns}")
-    db.cli.run(*run("staff", "items"))
-    for _ in range(2):
-        error = db.cli.fails(*run("staff", "items", "persons"), code=None)
-        assert mirror_erasures.emails(db, "persons") == []
-    db.cli.run("sql", re.findall(r'tidegate sql "(.*?)"', error)[0])
-    db.cli.run(*run("staff", "items", "persons"))
-    assert [mirror_erasures.emails(db, name) for name in ["staff", "persons"]] == [["eve"], ["bob"]]
-    if case == "renamed":
-        db.sql(f"CREATE TABLE guests {columns}; INSERT INTO guests VALUES (1, 'joe')")
-        db.cli.fails(*run("guests"), code=None)
-        db.cli.run("sql", "ALTER TABLE shop.guests SET TBLPROPERTIES ('erasure.sameSourceAs' = 'none')")
-        db.cli.run(*run("guests"))
-        assert mirror_erasures.emails(db, "guests") == ["joe"]
+    db.cli.run("erase", "shop.erased", "--key", 1)
+
+
+def copy_command(db, *names: str, **settings: object) -> list:
+    tables = json.dumps([mirror_erasures.target(db, name, name, **settings) for name in names])
+    file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
+    return ["pipeline", "run", "-f", file, "--once"]
+
+
+def copy_tables(db, *names: str, **settings: object) -> list[tuple[list[int], bool]]:
+    """Runs a second pipeline. Returns the keys of each table, and whether a warning says to erase it."""
+    log = db.cli.run(*copy_command(db, *names, **settings)).stderr
+    return [(sorted(row["id"] for row in db.cli.json("read", f"shop.{name}")), f"tidegate erase shop.{name} " in log) for name in names]
+
+
+def create_unrelated(db, name: str, key: int = 1, columns: str = COLUMNS) -> None:
+    db.sql(f"CREATE TABLE {name} {columns}; INSERT INTO {name} (id) VALUES ({key})")
+
+
+@pytest.mark.parametrize("settings", [{}, pytest.param({"poll": {}}, marks=pytest.mark.slow)], ids=["logged", "polled"])
+def test_erased_keys_follow_a_source_that_is_renamed_rebuilt_and_replaced(db, settings: dict) -> None:
+    erase_first_person(db, **settings)
+    # Creation times have whole seconds.
+    db.sql(f"{RESHAPE}; DO sleep(1)")
+    for name in ["people", "staff"]:
+        create_unrelated(db, name)
+    assert copy_tables(db, "persons", "people", "staff", **settings) == [([2], False), ([1], True), ([1], False)]
+
+
+def test_a_dropped_source_stops_no_table(db) -> None:
+    erase_first_person(db)
+    db.sql("DROP TABLE people")
+    create_unrelated(db, "staff")
+    create_unrelated(db, "items", columns="(id int PRIMARY KEY, price int)")
+    assert copy_tables(db, "staff", "items") == [([1], True), ([1], False)]
+
+
+def test_any_table_with_an_erased_key_warns_while_the_source_is_lost(db) -> None:
+    erase_first_person(db)
+    db.sql(f"SET sql_log_bin = 0; {RESHAPE}")
+    create_unrelated(db, "staff", key=3)
+    assert copy_tables(db, "persons", "staff") == [([1, 2], True), ([3], False)]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_deleted", [True, False], ids=["deleted in the source", "rebuilt and replaced"])
-def test_a_renamed_table_is_copied_without_a_sign_of_erased_rows(db, is_deleted: bool) -> None:
-    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text); INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
-    db.sync()
-    db.cli.run("erase", "shop.people", "--key", 1)
-    db.sql("RENAME TABLE people TO persons")
-    rebuild = "DO sleep(1); CREATE TABLE people LIKE persons; ALTER TABLE persons FORCE, ALGORITHM = COPY"
-    db.sql("DELETE FROM persons WHERE id = 1" if is_deleted else rebuild)
-    tables = json.dumps([mirror_erasures.target(db, "persons", "persons")])
-    file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
-    assert ("ERASURE_INCOMPLETE" in db.cli.run("pipeline", "run", "-f", file, "--once").stderr) != is_deleted
-    assert "bob" in mirror_erasures.emails(db, "persons")
+def test_a_strict_table_waits_for_a_decision(db) -> None:
+    erase_first_person(db)
+    db.sql(f"SET sql_log_bin = 0; {RESHAPE}")
+    create_unrelated(db, "staff")
+    error = db.cli.fails(*copy_command(db, "persons", "staff", **STRICT), code=None)
+    assert db.cli.json("read", "shop.persons") == []
+    db.cli.run("sql", re.findall(r'tidegate sql "(ALTER TABLE shop.persons .*?)"', error)[0])
+    db.cli.run("sql", "ALTER TABLE shop.staff SET TBLPROPERTIES ('erasure.sameSourceAs' = 'none')")
+    assert copy_tables(db, "persons", "staff", **STRICT) == [([2], False), ([1], False)]
 
 
 @pytest.mark.slow
-def test_a_table_that_was_renamed_with_its_columns_warns(db) -> None:
-    db.sql("CREATE TABLE people (id int PRIMARY KEY, email text); INSERT INTO people VALUES (1, 'ann'), (2, 'bob')")
+def test_the_storage_id_shows_a_rename_that_the_binlog_lacks(db) -> None:
+    db.sql(f"GRANT PROCESS ON *.* TO {db.name}")
+    erase_first_person(db)
+    db.sql("SET sql_log_bin = 0; RENAME TABLE people TO persons")
+    create_unrelated(db, "people")
+    assert copy_tables(db, "persons", "people") == [([2], False), ([1], True)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("definition", "removal"), [("LIKE people", "RENAME TABLE people TO former"), (COLUMNS, "DROP TABLE people")], ids=["online change", "restore"])
+def test_a_copy_that_replaces_the_source_keeps_its_erased_keys(db, definition: str, removal: str) -> None:
+    erase_first_person(db)
+    db.sql(f"DO sleep(1); CREATE TABLE shadow {definition}; INSERT INTO shadow SELECT * FROM people")
+    db.sql(f"{removal}; RENAME TABLE shadow TO people")
+    assert copy_tables(db, "people") == [([2], False)]
+
+
+@pytest.mark.slow
+def test_a_later_erasure_keeps_the_trace_of_a_rotated_source(db) -> None:
+    erase_first_person(db)
+    db.sql("DO sleep(1); RENAME TABLE people TO persons; CREATE TABLE people LIKE persons")
     db.sync()
-    db.cli.run("erase", "shop.people", "--key", 1)
-    db.sql("ALTER TABLE people RENAME COLUMN email TO address, RENAME TO persons")
-    tables = json.dumps([mirror_erasures.target(db, "persons", "persons")])
-    file = db.cli.write("other.yaml", f"name: other\nsource: {db.source}\ntables: {tables}\n")
-    assert "ERASURE_INCOMPLETE" in db.cli.run("pipeline", "run", "-f", file, "--once").stderr
+    db.cli.run("erase", "shop.erased", "--key", 9)
+    assert copy_tables(db, "persons") == [([2], False)]

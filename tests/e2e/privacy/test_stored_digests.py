@@ -4,11 +4,12 @@ import hashlib
 import json
 import re
 import shutil
+import threading
 
 import pyarrow as pa
 import pytest
 import tidegate
-from erasure_rig import codes, files_below, holders
+from erasure_rig import codes, files_below, holders, objects_of
 from hidden_rig import HIDDEN, SECRET, person
 from pyarrow import parquet
 
@@ -109,6 +110,41 @@ def test_hiding_a_column_keys_upload_names_and_finished_jobs(cli, serve) -> None
     assert sorted(row["id"] for row in node.json("read", "t")) == [1, 1, 3, 4]
     assert len(node.json("rejects", "t")) == 1
     node.run("verify", "t")
+
+
+def test_batches_that_wait_while_a_column_is_hidden_store_no_plain_digest(cli, aws, serve, eventually) -> None:
+    is_held = threading.Event()
+    is_released = threading.Event()
+
+    def hold_data_files(request, forward):
+        if request.method == "PUT" and request.path.endswith(".parquet"):
+            is_held.set()
+            is_released.wait(120)
+        return forward()
+
+    url = cli.write("in/1.jsonl", [person(2)]).as_uri()
+    name = hashlib.sha256(b"upload").hexdigest()[:32]
+    upload = cli.cwd / f"rows-{name}.parquet"
+    parquet.write_table(pa.Table.from_pylist([person(3)]), upload)
+    config = cli.write("node.yaml", "sources: {directories: [in]}")
+    node = serve("--config", config, "--lake", "s3://lake/tables")
+    node.create({"name": "t", "mode": "append"})
+    node.apply("t", [person(1)])
+    aws.intercept = hold_data_files
+    hiding = node.json("table", "hide", "t", "--mask", "email=null", "--no-wait")["job_id"]
+    assert is_held.wait(120)
+    plain_ids = {source: node.apply("t", source, "--no-wait")["batch_id"] for source in [url, upload]}
+    is_released.set()
+    assert "HIDDEN_VALUES_STORED" not in node.run("job", "wait", hiding, "-o", "json").stdout
+    versions = [node.json("batch", "wait", "t", batch_id)["version"] for batch_id in plain_ids.values()]
+    plain = [name, *plain_ids.values()]
+    eventually(lambda: not holders(plain, files_below(cli.cwd / "node")))
+    for (source, batch_id), version in zip(plain_ids.items(), versions, strict=True):
+        assert node.json("batch", "wait", "t", batch_id)["version"] == version
+        assert [node.apply("t", source, *flags)["version"] for flags in [[], ["--batch-id", batch_id]]] == [version] * 2
+    assert sorted(row["id"] for row in node.json("read", "t")) == [1, 2, 3]
+    keyed_prefix = b"keyed1".hex()
+    assert holders([*plain, f'"digest":"(?!{keyed_prefix})'], objects_of(aws.bucket)) == []
 
 
 def test_the_receipt_names_a_sequence_of_file_names(cli) -> None:
