@@ -13,14 +13,13 @@ import time
 from pathlib import Path
 
 import pytest
+from ports import reserve_port
 from sample_seed import SEED
 
 ROOT = Path(__file__).resolve().parents[2]
 # The slowest tests start first, so that no core is idle at the end. The report of a run lists them.
 SLOWEST = ["test_a_cluster_erases", "test_a_cluster_completes_an_erasure"]
 SLOWEST += ["test_a_real_capture", "test_packages.py", "test_format_1.py", "test_six_pipelines", "test_manual_examples"]
-# Below the ports of the Rust tests, and those that the system gives to outgoing connections.
-PORTS = range(10_000, 20_000)
 
 
 def pytest_configure(config):
@@ -150,28 +149,7 @@ def binary():
 
 @pytest.fixture(scope="session")
 def free_port():
-    """Picks ports. A socket in the abstract namespace reserves each one against the other test processes."""
-    reservations = collections.deque()
-
-    def pick():
-        if len(reservations) > 100:
-            reservations.popleft().close()
-        for port in random.SystemRandom().sample(PORTS, 100):
-            reservation = socket.socket(socket.AF_UNIX)
-            try:
-                reservation.bind(f"\0tidegate-test-port-{port}")
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-            except OSError:
-                reservation.close()
-            else:
-                reservations.append(reservation)
-                return port
-        pytest.fail(f"no free port in {PORTS}")
-
-    yield pick
-    for reservation in reservations:
-        reservation.close()
+    return reserve_port
 
 
 @pytest.fixture(scope="session")

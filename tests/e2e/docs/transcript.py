@@ -61,11 +61,12 @@ class Terminal(contextlib.ExitStack):
 
 def follow(text, directory, binary):
     """Returns the number of commands and Python blocks that ran."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        text = text.replace("127.0.0.1:7420", f"127.0.0.1:{probe.getsockname()[1]}")
     steps = 0
-    with Terminal(directory, binary) as terminal:
+    with socket.socket() as reservation, Terminal(directory, binary) as terminal:
+        # While this socket is bound, the system assigns its port to nobody else, but a node can listen on it.
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        text = text.replace("127.0.0.1:7420", f"127.0.0.1:{reservation.getsockname()[1]}")
         for language, name, body in BLOCK.findall(text):
             if name:
                 (directory / name).write_text(body)

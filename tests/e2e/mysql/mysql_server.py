@@ -7,12 +7,12 @@ import decimal
 import fcntl
 import os
 import shutil
-import socket
 import subprocess
 import time
 from pathlib import Path
 
 from mirror import Mirror
+from ports import reserve_port
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "open sesame"
@@ -52,9 +52,7 @@ class Server:
     def __init__(self, directory, template=None, **settings):
         self.data, self.process, self.client = directory / "mysqldata", None, program("mysql")
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("MYSQL")}
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port = probe.getsockname()[1]
+        self.port = reserve_port()
         self.is_mariadb = program("mariadb-install-db").exists() if "TIDEGATE_TEST_MYSQL" in os.environ else False
         self.settings = SETTINGS | (DEFAULTS if "TIDEGATE_TEST_MYSQL_DEFAULTS" in os.environ else {}) | settings
         if self.is_mariadb:

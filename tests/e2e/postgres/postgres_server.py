@@ -4,12 +4,12 @@ import contextlib
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from pathlib import Path
 
 from mirror import Mirror
+from ports import reserve_port
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "open sesame"
@@ -42,9 +42,7 @@ class Server:
     def __init__(self, directory, primary=None, bin=None, **settings):
         self.bin, self.data, self.process = bin or programs(), directory / "pgdata", None
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port = probe.getsockname()[1]
+        self.port = reserve_port()
         if primary:
             self.run("pg_basebackup", "-D", self.data, "-d", primary.url("postgres"), "-R", "-N", "-c", "fast")
         else:
