@@ -26,11 +26,15 @@ def test_an_unlogged_change_is_found_repaired_and_reported(db, eventually):
 
 def test_no_repair_follows_a_source_that_was_emptied(db, cli, eventually):
     db.sql(TABLE)
-    settings = "verify: {interval: 1s, repair: true, max_delete_fraction: 0.5}"
-    configure(db, settings, trigger="{interval: 100ms, max_events: 2}")
+    settings = "verify: {{interval: {}, repair: true, max_delete_fraction: 0.5}}"
+    trigger = "{interval: 100ms, max_events: 2}"
+    # A second pass could compare its first range before the delete, and find only one row missing.
+    configure(db, settings.format("1h"), trigger=trigger)
     with db.running():
         eventually(lambda: statuses(db) == {"t": "equal"})
-        db.sql("SET sql_log_bin = 0; DELETE FROM t")
+    db.sql("SET sql_log_bin = 0; DELETE FROM t")
+    configure(db, settings.format("1s"), trigger=trigger)
+    with db.running():
         eventually(lambda: verified(db)["t"]["differences"] == 3)
     assert "not repaired: the source lacks 3 of its 3 rows" in verify_events(db)[-1]
     assert last_equal(db)[0]

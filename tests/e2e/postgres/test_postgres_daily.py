@@ -62,15 +62,18 @@ def test_clean_drops_only_tables_whose_sources_are_all_retired(db, cli):
 def test_clean_works_while_a_mirror_runs(db, cli, eventually):
     create(db, "orders", "scratch")
     db.pipeline()
+    status = ["pipeline", "status", "shop"]
     with db.running() as diagnostics:
         eventually(lambda: "the first copy is complete" in diagnostics())
         location = Path(cli.location("shop.scratch"))
         db.sql("DROP TABLE scratch")
         eventually(lambda: "public.scratch is retired" in diagnostics())
+        # The mirror logs a state before it stores it.
+        eventually(lambda: "retired" in [row["state"] for row in cli.json(*status)["source_tables"]])
         assert actions(cli.json("pipeline", "clean", "shop", "--keep-files")) == {("shop.scratch", "drop")}
         db.sql("UPDATE orders SET v = 'b'")
         eventually(lambda: diagnostics() and db.differences("orders") == [])
-        eventually(lambda: "scratch" not in cli.run("pipeline", "status", "shop", "-o", "json").stdout)
+        eventually(lambda: "scratch" not in cli.run(*status, "-o", "json").stdout)
     assert lake_tables(cli) == {"shop.orders"}
     assert (location / "_delta_log").is_dir()
 

@@ -75,7 +75,8 @@ def test_a_missing_table_catches_up_when_it_returns(mirrored, cli, eventually):
     mirrored.sql("UPDATE a SET v = 5; UPDATE b SET v = 5")
     with mirrored.running() as diagnostics:
         eventually(lambda: not mirrored.differences("b"))
-        assert "its Delta log is missing" in cli.run("pipeline", "status", "shop", code=None).stdout
+        # A batch stores its errors after its commits.
+        eventually(lambda: "its Delta log is missing" in cli.run("pipeline", "status", "shop", code=None).stdout)
         (cli.cwd / "away").rename(location)
         eventually(lambda: not mirrored.differences("a"))
         assert "copying" not in diagnostics()

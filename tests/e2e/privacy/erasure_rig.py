@@ -56,7 +56,10 @@ def files_below(*directories):
 
 
 def objects_of(bucket):
-    return [(item.key, item.get()["Body"].read()) for item in bucket.objects.all()]
+    for item in bucket.objects.all():
+        # A node that has just started deletes its probe file.
+        with contextlib.suppress(bucket.meta.client.exceptions.NoSuchKey):
+            yield item.key, item.get()["Body"].read()
 
 
 def holders(markers, files):
