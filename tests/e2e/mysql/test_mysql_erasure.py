@@ -50,7 +50,10 @@ def copy_command(db, *names: str, **settings: object) -> list:
 def copy_tables(db, *names: str, **settings: object) -> list[tuple[list[int], bool]]:
     """Runs a second pipeline. Returns the keys of each table, and whether a warning says to erase it."""
     log = db.cli.run(*copy_command(db, *names, **settings)).stderr
-    return [(sorted(row["id"] for row in db.cli.json("read", f"shop.{name}")), f"tidegate erase shop.{name} " in log) for name in names]
+    return [
+        (sorted(row["id"] for row in db.cli.json("read", f"shop.{name}")), f"tidegate erase shop.{name} " in log)
+        for name in names
+    ]
 
 
 def create_unrelated(db, name: str, key: int = 1, columns: str = COLUMNS) -> None:
@@ -104,7 +107,11 @@ def test_the_storage_id_shows_a_rename_that_the_binlog_lacks(db) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("definition", "removal"), [("LIKE people", "RENAME TABLE people TO former"), (COLUMNS, "DROP TABLE people")], ids=["online change", "restore"])
+@pytest.mark.parametrize(
+    ("definition", "removal"),
+    [("LIKE people", "RENAME TABLE people TO former"), (COLUMNS, "DROP TABLE people")],
+    ids=["online change", "restore"],
+)
 def test_a_copy_that_replaces_the_source_keeps_its_erased_keys(db, definition: str, removal: str) -> None:
     erase_first_person(db)
     db.sql(f"DO sleep(1); CREATE TABLE shadow {definition}; INSERT INTO shadow SELECT * FROM people")
