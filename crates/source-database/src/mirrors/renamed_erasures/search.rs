@@ -105,14 +105,10 @@ impl MirrorSession {
         catalog: &Catalog,
         started: Duration,
     ) -> Result<Trail> {
-        let name = catalog.spell(&anchor.name);
-        let mut trail = Trail::new(name.clone());
+        let mut trail = Trail::new(catalog.spell(&anchor.name));
         let identified = catalog
             .name_by_id(anchor)
             .filter(|_| anchor.is_on(&self.checkpoint.origin));
-        if identified == Some(&name) {
-            return Ok(trail);
-        }
         let is_unchanged = catalog.unchanged(anchor).is_some();
         let mut is_known = is_unchanged;
         if let Some(text) = &anchor.log_start {

@@ -1,6 +1,6 @@
 //! Follows an erased source table through statements, and decides how another source is related to it. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_mysql::Renaming;
 
@@ -29,9 +29,11 @@ pub(super) struct Trail {
     /// Its name at the erasure.
     name: String,
     pub(super) location: Location,
-    /// The tables that were created `LIKE` it while it had that name.
-    copies: BTreeSet<String>,
-    /// The tables that had that name after it, or got one of its partitions.
+    /// All names that it has had since.
+    names: BTreeSet<String>,
+    /// The tables that were created `LIKE` one of those names, each with that name.
+    copies: BTreeMap<String, String>,
+    /// The tables that had one of its names after it, or got one of its partitions.
     suspects: BTreeSet<String>,
 }
 
@@ -39,8 +41,9 @@ impl Trail {
     pub(super) fn new(name: String) -> Self {
         Self {
             location: Location::Named(name.clone()),
+            names: BTreeSet::from([name.clone()]),
             name,
-            copies: BTreeSet::new(),
+            copies: BTreeMap::new(),
             suspects: BTreeSet::new(),
         }
     }
@@ -53,19 +56,20 @@ impl Trail {
         match renaming {
             Renaming::Table(from, to) => {
                 let from = spell(from);
-                if self.copies.remove(&from) {
-                    self.copies.insert(spell(to));
+                if let Some(template) = self.copies.remove(&from) {
+                    self.copies.insert(spell(to), template);
                 }
                 if self.is_at(&from) {
+                    self.names.insert(spell(to));
                     self.location = Location::Named(spell(to));
-                } else if self.suspects.remove(&from) || from == self.name {
+                } else if self.suspects.remove(&from) || self.names.contains(&from) {
                     self.suspects.insert(spell(to));
                 }
             }
             Renaming::Like {
                 table, template, ..
-            } if spell(template) == self.name => {
-                self.copies.insert(spell(table));
+            } if self.names.contains(&spell(template)) => {
+                self.copies.insert(spell(table), spell(template));
             }
             Renaming::Partition(parent, table)
                 if self.is_at(&spell(parent)) || self.is_at(&spell(table)) =>
@@ -77,7 +81,7 @@ impl Trail {
                 let remains = |name: &String| {
                     *name != dropped && !(dropped.ends_with('.') && name.starts_with(&dropped))
                 };
-                self.copies.retain(remains);
+                self.copies.retain(|name, _| remains(name));
                 self.suspects.retain(remains);
                 if matches!(&self.location, Location::Named(current) if !remains(current)) {
                     self.location = Location::Dropped;
@@ -88,9 +92,9 @@ impl Trail {
     }
 
     pub(super) fn verdict(&self, source: &str, shares_columns: bool) -> Verdict {
-        let has_name = source == self.name;
+        let has_name = self.names.contains(source);
         if self.is_at(source) {
-            return if has_name {
+            return if source == self.name {
                 Verdict::Same
             } else {
                 Verdict::Renamed
@@ -98,11 +102,13 @@ impl Trail {
         }
         // The rows of a dropped table may have been copied first, which the binlog does not show.
         let is_gone = !matches!(self.location, Location::Named(_));
-        let may_be_copy = self.copies.contains(source) || (is_gone && shares_columns);
-        if has_name && may_be_copy {
+        let may_be_copy = is_gone && shares_columns;
+        let template = self.copies.get(source);
+        if (has_name && may_be_copy) || template.is_some_and(|name| name == source) {
             Verdict::Successor
         } else if has_name
             || may_be_copy
+            || template.is_some()
             || self.suspects.contains(source)
             || self.location == Location::Unknown
         {
@@ -144,6 +150,26 @@ mod tests {
         assert_eq!(
             verdicts(&statements[1..], true),
             [Verdict::Possible, Verdict::Renamed, Verdict::Unrelated]
+        );
+    }
+
+    #[test]
+    fn a_copy_succeeds_a_table_under_a_later_name() {
+        let like = |table: &str| Renaming::Like {
+            table: table.into(),
+            template: "d.b".into(),
+            if_absent: false,
+        };
+        let statements = [
+            rename("d.a", "d.b"),
+            like("d.a"),
+            like("d.new"),
+            rename("d.b", "d.c"),
+            rename("d.new", "d.b"),
+        ];
+        assert_eq!(
+            verdicts(&statements, true),
+            [Verdict::Possible, Verdict::Successor, Verdict::Renamed]
         );
     }
 
