@@ -151,7 +151,7 @@ def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
     db.sql("CREATE TABLE later SELECT * FROM people WHERE id > 0")
     if first_rows == "only_stored":
         db.sql("UPDATE people SET city = id; DELETE FROM people WHERE id > 0")
-    properties = {"hiddenColumns.strict": "true"} if first_rows == "only_stored" else {}
+    properties = {"hiddenColumns.strict": "true"} if first_rows != "equal" else {}
     write_file(db, entry(db, "people", poll={}, properties=properties, **HIDING))
     sync(db)
     db.sql("REPLACE INTO people SELECT * FROM later")

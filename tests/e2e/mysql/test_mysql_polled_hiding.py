@@ -23,6 +23,7 @@ def test_ordinary_work_does_not_stop_a_table(db: Mirror) -> None:
         "sparse": Case("warns", f"{REWRITE}; {REBUILD}", f"{CLEAR} WHERE id > 3"),
         "keyless": Case("warns", f"{REWRITE}; {REBUILD}", NO_KEY),
         "renumbered": Case("warns", f"{RENUMBER}; {REBUILD}"),
+        "tidied": Case("warns", f"UPDATE $T SET ssn = note, note = 'moved' WHERE id < 3; {REBUILD}"),
         "added": Case("continues", "ALTER TABLE $T ADD extra int AFTER id"),
     }
     assert_outcomes(db, cases)

@@ -13,10 +13,12 @@ def test_rows_decide_after_a_change_of_functions(db: Mirror) -> None:
     namesake = "CREATE SCHEMA other; CREATE FUNCTION other.$T_inner(ssn int) RETURNS int LANGUAGE sql AS 'SELECT ssn'"
     parsed = "CREATE OR REPLACE FUNCTION $T_inner(r $T) RETURNS text RETURN reverse(r.ssn)"
     take_name = "ALTER TABLE $T DROP note; ALTER TABLE $T RENAME ssn TO note; ALTER TABLE $T ADD ssn varchar(40)"
+    conditional = INNER.format("r.note WHERE r.ssn IS NOT NULL")
     cases = {
         "unrelated": Case("warns", namesake, SETUP),
         "added": Case("warns", "ALTER TABLE $T ADD extra int", SETUP),
         "edited": Case("warns", INNER.format("upper(r.note)"), SETUP),
+        "mentioned": Case("warns", conditional.replace("r.note", "upper(r.note)"), f"{SETUP}; {conditional}"),
         "unproven": Case("stops", INNER.format("upper(r.note)"), SETUP, STRICT),
         "one_row": Case("stops", INNER.format("CASE r.id WHEN 7 THEN r.ssn ELSE r.note END"), SETUP),
         "encoded": Case("stops", INNER.format("reverse(r.ssn)"), SETUP),

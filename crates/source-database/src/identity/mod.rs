@@ -24,5 +24,5 @@ pub(crate) use tables::{
     Description, Sighting, describe, follow_catalog, forget_gone, postgres_database,
     relate_to_namesakes,
 };
-pub(crate) use views::{CatalogEntry, Entries, Recomputed, dependencies};
+pub(crate) use views::{CatalogEntry, Entries, Recomputed, dependencies, mentions};
 pub(crate) use withheld::{has_stored_target, withhold};

@@ -6,7 +6,9 @@ use tidegate_capture::Dialect;
 
 use super::columns::{position, possible_places};
 use super::view_sql::{self, Columns, Named};
-use crate::progress::identities::{BaseColumn, BaseTable, Derivation, SourceIdentity, ViewLineage};
+use crate::progress::identities::{
+    BaseColumn, BaseTable, Derivation, Revision, SourceIdentity, ViewLineage,
+};
 
 /// A view, or a table that a view reads.
 #[derive(Clone, Debug, Default, serde::Serialize)]
@@ -114,15 +116,34 @@ impl Derivation {
     }
 }
 
-/// Whether a text has a name that is not part of a longer one. Both are in lowercase.
-fn has_name(text: &str, name: &str) -> bool {
+/// How often the functions that some entries call mention each name, if at all.
+pub(crate) fn mentions<'a>(
+    entries: &Entries,
+    names: impl Iterator<Item = &'a String>,
+) -> BTreeMap<String, usize> {
+    let code = String::from_iter(
+        entries
+            .values()
+            .map(|entry| entry.called_code.to_lowercase()),
+    );
     let is_in_name = |character: char| character.is_alphanumeric() || character == '_';
-    text.match_indices(name).any(|(at, _)| {
-        !text[..at].ends_with(is_in_name) && !text[at + name.len()..].starts_with(is_in_name)
-    })
+    let is_whole = |(at, name): &(usize, &str)| {
+        !code[..*at].ends_with(is_in_name) && !code[at + name.len()..].starts_with(is_in_name)
+    };
+    names
+        .map(|name| {
+            (
+                name.clone(),
+                code.match_indices(&name.to_lowercase())
+                    .filter(is_whole)
+                    .count(),
+            )
+        })
+        .filter(|(_, count)| *count > 0)
+        .collect()
 }
 
-/// By untraced column whose computation may have changed: whether the catalog links it to a hidden column.
+/// By untraced column whose computation may have changed: whether the catalog newly links it to a hidden column.
 pub(crate) type Recomputed = BTreeMap<String, bool>;
 
 impl ViewLineage {
@@ -180,37 +201,34 @@ impl ViewLineage {
         digests
     }
 
-    /// The clear columns that only their values can confirm, given earlier [`Self::digests`] and the view's [`dependencies`].
+    /// The clear columns that only their values can confirm, given an earlier revision and the view's [`dependencies`].
     pub(crate) fn recomputed(
         &self,
-        before: &BTreeMap<String, u32>,
+        before: &Revision,
         entries: &Entries,
         hidden: &BTreeSet<String>,
     ) -> Recomputed {
         let now = self.digests();
-        if hidden.is_empty() || now == *before {
+        if hidden.is_empty() || now == before.digests {
             return Recomputed::new();
         }
-        let has_changed = |name: &String| before.get(name) != now.get(name);
-        let code = String::from_iter(
-            entries
-                .values()
-                .map(|entry| entry.called_code.to_lowercase()),
-        );
+        let has_changed = |name: &String| before.digests.get(name) != now.get(name);
         let inputs = hidden
             .iter()
             .filter_map(|name| self.columns.get(name))
             .flat_map(|derivation| &derivation.inputs);
-        let mut names = inputs
+        let names = inputs
             .filter(|input| !input.0.is_empty())
             .map(|input| &input.1)
             .chain(hidden);
         let is_linked = hidden.iter().any(has_changed)
-            || names.any(|name| has_name(&code, &name.to_lowercase()));
+            || mentions(entries, names)
+                .iter()
+                .any(|(name, count)| Some(count) > before.mentions.get(name));
         let mut recomputed = Recomputed::new();
         for (name, derivation) in &self.columns {
             if derivation.is_untraced()
-                && before.contains_key(name)
+                && before.digests.contains_key(name)
                 && has_changed(name)
                 && !hidden.contains(name)
             {

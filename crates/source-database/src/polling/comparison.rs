@@ -58,6 +58,9 @@ impl Verdicts {
             {
                 return;
             }
+            None if is_revised && evidence.has_moved_values() => {
+                Some("was altered, and a hidden column now has some values of this column")
+            }
             None => (evidence.is_mostly_replaced()
                 || (evidence.has_only_new_rows() && !spec.allows(column)))
             .then_some("may have been altered, and too few unchanged values confirm this column"),

@@ -28,6 +28,8 @@ pub(super) struct Evidence {
     pub(super) suspicious: usize,
     /// Those that came from a hidden column of their row, or whose predecessor is now in one.
     pub(super) moved: usize,
+    /// The moved ones that differ from each other, and whose hashes the table has in their rows.
+    pub(super) unmasked: usize,
     /// Those in rows that the table lacks, except for the column's placeholder.
     pub(super) unmatched: usize,
     /// The replaced ones that differ from each other, in rows where a hidden column has just lost its value.
@@ -45,6 +47,10 @@ impl Evidence {
         self.replaced > self.confirming
     }
 
+    pub(super) fn has_moved_values(&self) -> bool {
+        self.moved > self.confirming.min(1)
+    }
+
     pub(super) fn has_only_new_rows(&self) -> bool {
         self.confirming == 0 && self.unmatched > 0
     }
@@ -53,7 +59,8 @@ impl Evidence {
     pub(super) fn shows_leak(&self, is_revised: bool, emptied: &DistinctCounts) -> bool {
         let is_repeating =
             self.suspicious > 1 && self.suspicious * 2 > self.replaced + self.confirming;
-        let has_moved = is_revised && self.moved > self.confirming.min(1);
+        let has_moved = is_revised
+            && (self.unmasked > 1 || (self.has_moved_values() && self.is_mostly_replaced()));
         let has_taken_over = self.beside_emptied > (self.confirming * ROWS_PER_COINCIDENCE).max(1)
             && emptied
                 .values()
@@ -222,11 +229,9 @@ impl ClearField<'_> {
             ..
         } = *self;
         let is_text = *column.data_type() == DataType::Utf8;
-        let alike = Vec::from_iter(
-            hidden
-                .iter()
-                .filter(|other| other.is_emptied || other.data_type == column.data_type()),
-        );
+        let alike = Vec::from_iter(hidden.iter().filter(|other| {
+            (other.is_emptied && is_text) || other.data_type == column.data_type()
+        }));
         let values = texts(column)?;
         let unchanged = counterparts
             .iter()
@@ -255,12 +260,17 @@ impl ClearField<'_> {
             let may_be_reset = alike.iter().any(|other| other.may_be_reset(row));
             let is_placeholder = values[row] == common && may_be_reset;
             if is_text && matches!(counterpart, Counterpart::Null | Counterpart::Different) {
-                let mut has_moved = alike
-                    .iter()
-                    .any(|other| other.has_received(row, value, before));
+                let mut is_unmasked = false;
                 for other in hidden {
-                    has_moved |= value.len() >= MOVED_BYTES_MIN && other.had(column, row, masks)?;
+                    is_unmasked |= value.len() >= MOVED_BYTES_MIN
+                        && values[row] != assigned
+                        && other.had(column, row, masks)?;
                 }
+                total.unmasked += usize::from(is_unmasked);
+                let has_moved = is_unmasked
+                    || alike
+                        .iter()
+                        .any(|other| other.has_received(row, value, before));
                 if has_moved || hidden.iter().any(|other| other.shares(row, value, before)) {
                     total.moved += usize::from(has_moved);
                     total.suspicious += 1;
@@ -286,7 +296,7 @@ impl ClearField<'_> {
                 Counterpart::Null | Counterpart::Different => {
                     let is_exchanged = before.is_some() && is_in_hidden(before);
                     let mut may_be_renamed = false;
-                    for other in hidden {
+                    for other in &alike {
                         may_be_renamed |= other.may_have_lost(column, row, masks)?;
                     }
                     // A bulk update usually assigns one value.

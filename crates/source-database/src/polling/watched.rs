@@ -9,7 +9,7 @@ use tidegate_stream::spec::Target;
 use super::definitions::creation_times;
 use super::views::{Relations, hidden_fields};
 use super::{Polling, Source};
-use crate::identity::{Entries, Recomputed, dependencies};
+use crate::identity::{Entries, Recomputed, dependencies, mentions};
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
 use crate::progress::identities::{DistinctCounts, Identities, Revision, ViewLineage};
@@ -127,9 +127,9 @@ impl Polling {
             let revision = earlier
                 .or(identity)
                 .and_then(|known| known.revision.as_ref());
-            let recomputed = lineage.zip(revision).map(|(lineage, revision)| {
-                lineage.recomputed(&revision.digests, &below, &hidden_names)
-            });
+            let recomputed = lineage
+                .zip(revision)
+                .map(|(lineage, revision)| lineage.recomputed(revision, &below, &hidden_names));
             let is_mysql_view = table.is_some_and(|table| table.is_view);
             tables.extend(table.cloned());
             all.push(Watched {
@@ -141,6 +141,7 @@ impl Polling {
                 before: earlier.and_then(|known| known.revision.clone()),
                 now: Revision {
                     created,
+                    mentions: mentions(&below, digests.keys()),
                     digests,
                     ..Revision::default()
                 },

@@ -67,6 +67,9 @@ pub(crate) struct Revision {
     /// For a view with untraced columns: a digest of what each name refers to.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) digests: BTreeMap<String, u32>,
+    /// How often the functions below the view mention each of those names, if at all.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) mentions: BTreeMap<String, usize>,
 }
 
 /// By column: the number of distinct values in a sample of rows.
