@@ -67,12 +67,25 @@ def test_workers_sample_the_events_for_the_coordinator(start_cluster) -> None:
     assert not warns(cli, people(range(400), 2))
 
 
-def test_an_optional_field_cannot_take_a_stored_name(cli) -> None:
+def test_an_optional_field_that_takes_a_stored_name_is_reported(cli) -> None:
     cli.create(FLAT)
     cli.apply("t", [*people(range(3), 2), {"id": 3, "seq": 1, "fax": "office-3"}])
     moved = [{"id": key, "seq": 3, "fax": f"{MARKER}-{key}"} for key in range(3)]
-    stops(cli, moved)
     assert not warns(cli, [row | {"seq": 1} for row in moved])
+    assert warns(cli, moved)
+
+
+def test_late_events_are_checked_if_the_history_stores_them(cli) -> None:
+    cli.create(FLAT | {"stored_as_scd_type": 2})
+    cli.apply("t", people(range(3), 3))
+    stops(cli, swapped(range(3)))
+
+
+@pytest.mark.parametrize("is_optional", [False, True])
+def test_a_required_field_that_empties_as_another_changes_is_reported(cli, is_optional: bool) -> None:
+    cli.create(FLAT | {"mask": {"phone": "null"}})
+    cli.apply("t", [*people(range(3)), people([3])[0] | ({"phone": None} if is_optional else {})])
+    assert warns(cli, [row | {"phone": None} for row in swapped(range(3))]) != is_optional
 
 
 def test_without_a_stored_hash_only_the_batch_itself_proves_a_swap(cli) -> None:

@@ -199,6 +199,15 @@ pub(crate) fn check_moves(
         evidence,
     } in moved
     {
+        let sign = match evidence {
+            Evidence::Emptied if !known.was_always_filled(hidden) => continue,
+            Evidence::Emptied => format!(
+                "{clear} has changed in rows that lost their value of the hidden column {hidden}"
+            ),
+            Evidence::Ambiguous | Evidence::Conclusive => {
+                format!("values have moved between {clear} and the hidden column {hidden}")
+            }
+        };
         // Each row shows a rename at its next update, so the answer to it must last.
         let answers = Guard::answers(table, clear);
         let used_answers = answers - u32::from(known.is_newly_allowed(clear, answers));
@@ -209,7 +218,6 @@ pub(crate) fn check_moves(
         if answers > *by_hidden.entry(hidden.to_owned()).or_insert(used_answers) {
             continue;
         }
-        let sign = format!("values have moved between {clear} and the hidden column {hidden}");
         if evidence == Evidence::Conclusive || Guard::is_strict(table) {
             return Err(table.uncertain_column(clear, &sign));
         }

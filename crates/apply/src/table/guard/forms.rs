@@ -20,6 +20,8 @@ pub(crate) struct KnownForms {
     clear: BTreeMap<String, ClearColumn>,
     /// The columns of the latest sample that placed a hidden field in a new way.
     order: Vec<String>,
+    /// The hidden columns that have lacked a value in a sampled event.
+    optional: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -51,12 +53,16 @@ fn resembles(values: &[(ValueForm, u32)], other: &Forms, usual: &Forms) -> bool 
         .filter(|(form, _)| is_foreign(*form))
         .map(|(_, count)| count)
         .sum();
-    let all: u32 = values.iter().map(|(_, count)| count).sum();
+    let all = count_values(values);
     foreign * 2 > all
 }
 
+fn count_values(values: &[(ValueForm, u32)]) -> u32 {
+    values.iter().map(|(_, count)| count).sum()
+}
+
 fn are_few(values: &[(ValueForm, u32)]) -> bool {
-    values.iter().map(|(_, count)| count).sum::<u32>() < MIGRATION_ROWS_MIN
+    count_values(values) < MIGRATION_ROWS_MIN
 }
 
 impl KnownForms {
@@ -128,6 +134,11 @@ impl KnownForms {
             ordered.swap(0, 1);
         }
         ordered
+    }
+
+    /// Whether all sampled events have had a value for a hidden column.
+    pub(crate) fn was_always_filled(&self, hidden: &str) -> bool {
+        !self.optional.contains(hidden) && self.hidden.iter().any(|(name, _)| name == hidden)
     }
 
     /// Whether a clear column has had values.
@@ -209,6 +220,12 @@ impl KnownForms {
             }
         }
         let positions = self.hidden_positions(sample);
+        let counts = Vec::from_iter(sample.forms.iter().map(|values| count_values(values)));
+        for ((name, _), position) in self.hidden.iter().zip(&positions) {
+            if position.and_then(|position| counts.get(position)) < counts.iter().max() {
+                self.optional.insert(name.clone());
+            }
+        }
         for (at, (name, values)) in columns()
             .enumerate()
             .filter(|(_, (name, _))| !is_hidden(name))
@@ -219,7 +236,7 @@ impl KnownForms {
                 continue;
             }
             // An occasional address in a comment does not make addresses usual there.
-            let all: u32 = values.iter().map(|(_, count)| count).sum();
+            let all = count_values(values);
             let is_usual = |(form, count): &&(ValueForm, u32)| {
                 count * 2 > all
                     || form.is_common()

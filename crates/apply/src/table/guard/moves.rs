@@ -41,9 +41,11 @@ pub(super) struct RowVersion {
 /// How strongly a batch indicates that a hidden column has taken the name of a clear one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
+    /// Most rows have a new clear value and no hidden one. The table does not store whether they had one.
+    Emptied,
     /// An application may have written the same.
     Ambiguous,
-    /// Row after row has lost its hidden value to the clear column.
+    /// Row after row has exchanged the two values.
     Conclusive,
 }
 
@@ -52,7 +54,7 @@ pub(crate) enum Evidence {
 struct Move {
     value: ValueDigest,
     is_distinctive: bool,
-    /// Whether it is known to be the hidden value, and the hidden column has not received a new one.
+    /// Whether both values are known to have changed places. Moving only one is routine, as when a user publishes it.
     is_complete: bool,
 }
 
@@ -83,7 +85,7 @@ impl ColumnPair {
         (was_hidden || (is_exchanged && old_hidden == Cell::Unknown)).then(|| Move {
             value,
             is_distinctive: new.is_distinctive.get(self.clear) == Some(&true),
-            is_complete: was_hidden && (is_exchanged || new_hidden == Cell::Empty),
+            is_complete: was_hidden && is_exchanged,
         })
     }
 
@@ -117,7 +119,26 @@ impl ColumnPair {
         }
         let is_notable =
             all().any(|found| found.is_distinctive) || (is_majority && are_several(all()));
-        is_notable.then_some(Evidence::Ambiguous)
+        if is_notable {
+            return Some(Evidence::Ambiguous);
+        }
+        let emptied = rows
+            .iter()
+            .filter(|versions| self.is_emptied(versions))
+            .count();
+        (emptied >= MIGRATION_ROWS_MIN as usize && emptied * 2 > moves.len())
+            .then_some(Evidence::Emptied)
+    }
+
+    fn is_emptied(self, versions: &[&RowVersion]) -> bool {
+        let [old, .., new] = versions else {
+            return false;
+        };
+        let (old_hidden, old_clear) = self.cells(old);
+        let (new_hidden, new_clear) = self.cells(new);
+        (old_hidden, new_hidden) == (Cell::Unknown, Cell::Empty)
+            && matches!(new_clear, Cell::Value(_))
+            && new_clear != old_clear
     }
 }
 
@@ -147,7 +168,7 @@ mod tests {
     fn only_several_complete_moves_are_conclusive() {
         for (batch, expected) in [
             ("ab>ba cd>dc ef>fe", Some(Evidence::Conclusive)),
-            ("ab>-a cd>-c e->-e", Some(Evidence::Conclusive)),
+            ("ab>-a cd>-c e->-e", Some(Evidence::Ambiguous)),
             (
                 "xy>xy xy>xy xy>xy ab>ba cd>dc ef>fe",
                 Some(Evidence::Conclusive),
@@ -161,6 +182,7 @@ mod tests {
             ("ab>xa cd>yc ef>ze", Some(Evidence::Ambiguous)),
             ("?b>ba ?d>dc ?f>fe", Some(Evidence::Ambiguous)),
             ("12>21 34>43 56>65", Some(Evidence::Ambiguous)),
+            ("?b>-a ?d>-c ?->-e", Some(Evidence::Emptied)),
             ("12>21", None),
             ("ab>aa ab>b- ab>xy aa>ba ?->-a ab", None),
         ] {

@@ -62,11 +62,13 @@ impl SampledKey {
         }
     }
 
-    /// Oldest first. A late event is left out, because it would show the changes of its row in reverse.
-    fn versions(&self) -> Vec<&RowVersion> {
+    /// The stored row, and then the events. A late event shows the changes of its row in reverse.
+    fn versions(&self, includes_late: bool) -> Vec<&RowVersion> {
         let stored = self.stored.as_ref();
         let events = self.events.iter().map(|(_, event)| event);
-        let later = events.filter(|event| stored.is_none_or(|row| row.sequence <= event.sequence));
+        let later = events.filter(|event| {
+            includes_late || stored.is_none_or(|row| row.sequence <= event.sequence)
+        });
         stored.into_iter().chain(later).collect()
     }
 }
@@ -179,6 +181,7 @@ pub(crate) struct VersionSampler {
     encoder: SequenceEncoder,
     /// The cell of an event without a value, which in a partial update may mean that the value stays.
     absent: Cell,
+    stores_late_events: bool,
     index_seed: u64,
 }
 
@@ -190,11 +193,18 @@ impl VersionSampler {
     ) -> Result<Self> {
         let spec = &resolved.spec;
         let hidden = resolved.hidden();
+        let source = || layout.source.iter().zip(&layout.source_types);
+        let hidden_columns = source().filter(|(known, _)| hidden.get(&known.column.name).is_some());
+        let hidden_types = Vec::from_iter(hidden_columns.map(|(_, data_type)| data_type));
         let mut columns = Vec::new();
-        for (known, data_type) in layout.source.iter().zip(&layout.source_types) {
+        for (known, data_type) in source() {
             let name = &known.column.name;
+            let fits_hidden_values = *data_type == DataType::Utf8
+                || data_type.is_integer()
+                || hidden_types.contains(&data_type);
             // Unrelated columns often hold the same flag, or the time of the same transaction.
-            if !spec.is_control(name)
+            if fits_hidden_values
+                && !spec.is_control(name)
                 && !matches!(data_type, DataType::Boolean | DataType::Timestamp(..))
             {
                 columns.push((name.clone(), hidden.get(name)));
@@ -211,6 +221,7 @@ impl VersionSampler {
             } else {
                 Cell::Unknown
             },
+            stores_late_events: spec.keeps_history(),
             index_seed,
         })
     }
@@ -300,7 +311,10 @@ impl VersionSampler {
     }
 
     pub(crate) fn moved_columns(&self, sample: &VersionSample) -> Vec<MovedColumn<'_>> {
-        let rows = sample.keys.iter().map(SampledKey::versions);
+        let rows = sample
+            .keys
+            .iter()
+            .map(|key| key.versions(self.stores_late_events));
         let rows = Vec::from_iter(rows.filter(|versions| versions.len() > 1));
         let (hidden_columns, clear_columns): (Vec<usize>, Vec<usize>) =
             (0..self.columns.len()).partition(|column| self.columns[*column].1.is_some());
