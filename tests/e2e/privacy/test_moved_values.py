@@ -78,7 +78,7 @@ def test_an_optional_field_that_takes_a_stored_name_is_reported(cli) -> None:
 def test_late_events_are_checked_if_the_history_stores_them(cli) -> None:
     cli.create(FLAT | {"stored_as_scd_type": 2})
     cli.apply("t", people(range(3), 3))
-    stops(cli, swapped(range(3)))
+    assert warns(cli, swapped(range(3)))
 
 
 @pytest.mark.parametrize("is_optional", [False, True])

@@ -85,7 +85,8 @@ impl ColumnPair {
         (was_hidden || (is_exchanged && old_hidden == Cell::Unknown)).then(|| Move {
             value,
             is_distinctive: new.is_distinctive.get(self.clear) == Some(&true),
-            is_complete: was_hidden && is_exchanged,
+            // A late event may be a replay from before an exchange.
+            is_complete: was_hidden && is_exchanged && old.sequence <= new.sequence,
         })
     }
 
