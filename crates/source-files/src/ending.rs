@@ -5,6 +5,7 @@ use std::ops::Range;
 use futures::{StreamExt, stream};
 use serde::de::IgnoredAny;
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_engine::input::ledgers::OPEN_LINE;
 use tidegate_stream::host::Host;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,8 +18,6 @@ use crate::versions;
 const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 10);
 /// Bytes by which a later version of a file is recognized as a continuation.
 const SEAM_BYTES: u64 = 64;
-/// Precedes a file's name in the ledger entries about its ending.
-pub(crate) const OPEN_LINE: &str = "\topen\t";
 const CONCURRENT_READS: usize = 16;
 /// Formats in which a partial record fails to decode.
 const SELF_DELIMITING: [&str; 7] = [

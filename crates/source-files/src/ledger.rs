@@ -15,8 +15,8 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
 use tidegate_delta::error::storage;
 use tidegate_engine::input::DigestKeys;
+use tidegate_engine::input::ledgers::{OPEN_LINE, key_segment, keyed_later};
 
-use crate::ending::OPEN_LINE;
 use crate::listing::Landed;
 use crate::versions;
 
@@ -200,7 +200,7 @@ impl Ledger {
 
     /// Keys the entries from before the table had hidden columns, in every segment. Their meaning stays the same.
     pub(crate) async fn key_plain_entries(&mut self) -> Result<()> {
-        let is_plain = |entry: &Arc<str>| versions::keyed_later(entry, 0, &self.keys).is_some();
+        let is_plain = |entry: &Arc<str>| keyed_later(entry, 0, &self.keys).is_some();
         if self.keys.is_empty() || !self.entries.iter().any(is_plain) {
             return Ok(());
         }
@@ -216,14 +216,7 @@ impl Ledger {
         segments
             .sort_by_key(|(number, _)| self.chain.iter().any(|segment| segment.number == *number));
         for (number, written_secs) in segments {
-            let mut segment = self.read(number).await?;
-            for entry in &mut segment.entries {
-                if let Some(keyed) = versions::keyed_later(entry, written_secs, &self.keys) {
-                    *entry = keyed.into();
-                }
-            }
-            let bytes = serde_json::json!(segment).to_string().into_bytes();
-            self.root.write(&self.path(number), bytes).await?;
+            key_segment(&self.root, &self.path(number), written_secs, &self.keys).await?;
         }
         let loaded = Self::load(self.root.clone(), self.directory.clone(), self.head()).await?;
         *self = Self {

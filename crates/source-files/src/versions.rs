@@ -6,7 +6,6 @@
 use tidegate_change::Digest;
 use tidegate_engine::input::DigestKeys;
 
-use crate::ending::OPEN_LINE;
 use crate::listing::Landed;
 
 /// No path or entity tag contains it.
@@ -41,30 +40,6 @@ pub(crate) fn stored(entry: &str, keys: &DigestKeys) -> String {
         ),
         _ => entry.to_owned(),
     }
-}
-
-/// The keyed form of an entry that was stored plain at some time; none if it has no plain field from a file's content.
-pub(crate) fn keyed_later(entry: &str, written_secs: i64, keys: &DigestKeys) -> Option<String> {
-    let own = entry.strip_prefix(OPEN_LINE).unwrap_or(entry);
-    let (start, field, end) = match Vec::from_iter(own.split('\t'))[..] {
-        ["", ..] | [_, "emptied", _] => return None,
-        [_, _, field] => (entry.strip_suffix(field)?, field, ""),
-        [_, _, field, "reported"] => (
-            entry.strip_suffix("\treported")?.strip_suffix(field)?,
-            field,
-            "\treported",
-        ),
-        _ => return None,
-    };
-    let is_number = |text: &str| text.parse::<u128>().is_ok();
-    let is_local_stamp = matches!(Vec::from_iter(field.split('-'))[..], [bytes, time, _] if is_number(bytes) && is_number(time));
-    let is_plain = !is_local_stamp && !field.starts_with(DigestKeys::HEX_PREFIX);
-    is_plain.then(|| {
-        format!(
-            "{start}{} <{written_secs}{end}",
-            keys.stored(Digest::of(field.as_bytes()))
-        )
-    })
 }
 
 fn is_described_by(object: &Landed, fallback: &str) -> bool {

@@ -175,6 +175,7 @@ def test_a_pipeline_keys_its_list_of_applied_files(cli) -> None:
     run_pipeline(cli, "in", {}, settle="1ms")
     plain = digests(cli, "t/_tidegate/pipelines")
     cli.run("table", "hide", "t", "--mask", "email=null")
+    assert holders(plain, files_below(cli.cwd / "data")) == []
     cli.write("in/2.csv", text)
     version = run_pipeline(cli, "in", WITHOUT_SECRET, settle="1ms")
     assert len(plain) == 2 and holders(plain, files_below(cli.cwd / "data")) == []

@@ -18,6 +18,7 @@ use super::remains::sequence_warning;
 use super::report::{Cost, Receipt};
 use crate::embedded::Embedded;
 use crate::input::DigestKeys;
+use crate::input::ledgers::key_ledgers;
 use crate::lineage::Lineage;
 
 const CONCURRENT_READS: usize = 32;
@@ -284,6 +285,7 @@ impl Embedded {
         let has_keyed_all = Box::pin(self.key_batches(table, &keys)).await?;
         self.after_commit(table).await;
         let start = Box::pin(self.purge_history(table, order, &mut receipt)).await?;
+        Box::pin(key_ledgers(&work.root, &keys)).await?;
         let snapshot = self.coordinator.snapshot(table).await?;
         let are_keyed = spec.hides_columns() && !keys.is_empty() && has_keyed_all;
         let has_erased_keys = receipt.search.keys + receipt.search.returned_count > 0;

@@ -23,10 +23,10 @@ const UNKNOWN_COPIES: [(&str, &str); 3] = [
     ),
 ];
 const INPUT_DIGESTS: &str = "input_digests";
-const PLAIN_DIGESTS: &str = "plain digests of whole inputs, in batch ids, finished jobs, a pipeline's list of files, and the \
+const PLAIN_DIGESTS: &str = "plain digests of whole inputs, in batch ids, job records, a pipeline's list of files, and the \
     upload names in row ids, rejects and warnings; they can confirm a guess of a whole input";
-const KEYED_DIGESTS: &str = "keyed digests of whole inputs, which confirm no guess without the secret; a file pipeline keys \
-    its own list at its next batch";
+const KEYED_DIGESTS: &str = "keyed digests of whole inputs, which confirm no guess without the secret; a batch that was \
+    submitted during this command keeps plain ones in its job record until it finishes";
 const KEY_HASHES: &str =
     "a hash of each key or row, to drop its late events; a reader of the lake can test a guess";
 

@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 mod digest_keys;
 mod glob;
+pub mod ledgers;
 mod manifest;
 pub(crate) mod source;
 
