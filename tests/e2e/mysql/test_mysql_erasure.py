@@ -126,3 +126,35 @@ def test_a_later_erasure_keeps_the_trace_of_a_rotated_source(db) -> None:
     db.sync()
     db.cli.run("erase", "shop.erased", "--key", 9)
     assert copy_tables(db, "persons") == [([2], False)]
+
+
+@pytest.mark.parametrize("seconds_apart", [0, pytest.param(1, marks=pytest.mark.slow)])
+def test_a_polled_table_warns_once_if_an_erased_source_replaces_its_own(db, seconds_apart: int) -> None:
+    create_unrelated(db, "staff", key=3)
+    db.sql(f"DO sleep({seconds_apart})")
+    erase_first_person(db)
+    assert copy_tables(db, "staff", poll={}) == [([3], False)]
+    db.sql("RENAME TABLE staff TO former, people TO staff")
+    assert [copy_tables(db, "staff", poll={})[0][1] for _ in range(2)] == [True, False]
+
+
+@pytest.mark.slow
+def test_a_strict_polled_table_stops_if_an_erased_source_replaces_its_own(db) -> None:
+    create_unrelated(db, "staff", key=3)
+    erase_first_person(db)
+    command = copy_command(db, "staff", poll={}, **STRICT)
+    db.cli.run(*command)
+    db.sql("RENAME TABLE staff TO former, people TO staff")
+    for _ in range(2):
+        assert "erasure.sameSourceAs" in db.cli.fails(*command, code=None)
+    assert [row["id"] for row in db.cli.json("read", "shop.staff")] == [3]
+
+
+def test_the_receipt_names_a_target_of_the_source_under_another_name(db) -> None:
+    erase_first_person(db)
+    db.sql("RENAME TABLE people TO persons")
+    create_unrelated(db, "items", columns="(id int PRIMARY KEY, price int)")
+    db.cli.run(*copy_command(db, "persons", "items"))
+    for table, other in [("erased", "persons"), ("persons", "erased")]:
+        receipt = db.cli.json("erase", f"shop.{table}", "--key", 2, "--cascade")
+        assert f"under another name: shop.{other};" in json.dumps(receipt["warnings"])

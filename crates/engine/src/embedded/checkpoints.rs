@@ -56,4 +56,6 @@ pub struct MirrorState {
     pub cursors: BTreeSet<String>,
     /// Its source tables, if they have no lasting id.
     pub anchors: Vec<SourceAnchor>,
+    /// The tables whose source may be one of those under an earlier or a later name.
+    pub rename_candidates: BTreeSet<String>,
 }

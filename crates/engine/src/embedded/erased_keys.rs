@@ -14,7 +14,7 @@ use tidegate_cluster::coordinator::changes_key;
 use tidegate_cluster::format::Feature;
 
 use super::Embedded;
-use super::origin::{Relation, SourceAnchor, SourcedTable};
+use super::origin::{Relation, SourceAnchor, SourceOrigin, SourcedTable};
 use crate::lineage::Lineage;
 use crate::reader::resolved_spec;
 
@@ -52,21 +52,21 @@ struct FormerTable {
     fingerprint: Option<String>,
 }
 
-impl FormerTable {
-    /// Whether a table shares most value columns with it. Either may omit columns of the source.
-    fn resembles(&self, new: &ResolvedSpec) -> bool {
-        let [before, after] = [&self.spec, new].map(|resolved| {
-            let names = resolved.columns.iter().map(|known| &known.column.name);
-            let values =
-                names.filter(|name| !name.starts_with('_') && !resolved.spec.keys.contains(name));
-            BTreeSet::from_iter(values.map(|name| name.to_lowercase()))
-        });
-        match before.len().min(after.len()) {
-            0 => self.spec.spec.keys == new.spec.keys,
-            fewest => 2 * before.intersection(&after).count() > fewest,
-        }
+/// Whether two tables share most value columns. Either may omit columns of the source.
+pub(crate) fn share_columns(old: &ResolvedSpec, new: &ResolvedSpec) -> bool {
+    let [before, after] = [old, new].map(|resolved| {
+        let names = resolved.columns.iter().map(|known| &known.column.name);
+        let values =
+            names.filter(|name| !name.starts_with('_') && !resolved.spec.keys.contains(name));
+        BTreeSet::from_iter(values.map(|name| name.to_lowercase()))
+    });
+    match before.len().min(after.len()) {
+        0 => old.spec.keys == new.spec.keys,
+        fewest => 2 * before.intersection(&after).count() > fewest,
     }
+}
 
+impl FormerTable {
     /// Whether its hashes and sequences identify the same rows in another target of its source.
     fn fits(&self, new: &ResolvedSpec, is_transformed: bool) -> Result<bool> {
         let before = &self.spec.spec;
@@ -267,6 +267,21 @@ impl Embedded {
         }
     }
 
+    /// The sources of erased tables on a server.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub fn anchors_on<'a>(
+        &'a self,
+        origin: &'a SourceOrigin,
+    ) -> BoxFuture<'a, Result<Vec<SourceAnchor>>> {
+        Box::pin(async move {
+            let records = self.source_records().await?;
+            let anchors = records.into_iter().flat_map(|record| record.anchors);
+            Ok(anchors.filter(|anchor| anchor.is_on(origin)).collect())
+        })
+    }
+
     /// The erased tables with anchors on a target's server, unless the target has their keys.
     ///
     /// # Errors
@@ -313,7 +328,7 @@ impl Embedded {
                     found.push(AnchoredTable {
                         table: other.table.clone(),
                         anchors: record.anchors,
-                        shares_columns: former.resembles(&resolved),
+                        shares_columns: share_columns(&former.spec, &resolved),
                         keys: former
                             .fits(&resolved, is_transformed)?
                             .then_some(former.keys),

@@ -1,15 +1,58 @@
 //! What an erasure needs from the mirror that fills its table.
 
+use std::collections::BTreeSet;
+
 use tidegate_apply::erasure::Selection;
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Result, TableSpec, Warning, WarningCode};
+use tidegate_change::{Code, Result, TableSpec, Warning, WarningCode};
 
 use super::report::Receipt;
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::MirrorState;
+use crate::embedded::erased_keys::share_columns;
 use crate::embedded::origin::SourceAnchor;
 
+/// The most tables that one warning names.
+const NAMES_MAX: usize = 20;
+
 impl Embedded {
+    /// Names the candidates that have a table's columns, unless the receipt lists them as targets of its source.
+    async fn rename_warning(
+        &self,
+        table: &str,
+        mut candidates: BTreeSet<String>,
+    ) -> Result<Option<Warning>> {
+        if candidates.is_empty() {
+            return Ok(None);
+        }
+        for listed in self.pipelines()?.of_same_source(table)? {
+            candidates.remove(&listed.table);
+        }
+        let own = Box::pin(self.latest(table)).await?.resolved;
+        let mut names = Vec::new();
+        for name in candidates {
+            let may_match = match Box::pin(self.latest(&name)).await {
+                Ok(other) => share_columns(&own, &other.resolved),
+                // An unreadable table cannot be ruled out.
+                Err(error) => error.code() != Code::TableNotFound,
+            };
+            names.extend(may_match.then_some(name));
+        }
+        if names.is_empty() {
+            return Ok(None);
+        }
+        if names.len() > NAMES_MAX {
+            let omitted = names.split_off(NAMES_MAX).len();
+            names.push(format!("and {omitted} more with these columns"));
+        }
+        let message = format!(
+            "a source table was renamed, rebuilt or dropped, so these tables may have the rows of {table} under another \
+             name: {}; run this command for each one that has the same people",
+            names.join(", ")
+        );
+        Ok(Some(Warning::new(WarningCode::ErasureIncomplete, message)))
+    }
+
     /// Dates the erasure of a mirrored table, so that the changes that the mirror has yet to read count as older.
     /// Warns if the mirror's checkpoint has one of the keys. Returns the anchors of its sources.
     pub(super) async fn consult_mirror(
@@ -27,6 +70,8 @@ impl Embedded {
             Some(probe) => probe(&self.member().state(), self.directory(), table).await?,
             None => MirrorState::default(),
         };
+        let renamed = Box::pin(self.rename_warning(table, mirror.rename_candidates)).await?;
+        receipt.warnings.extend(renamed);
         if mirror.lacks_rows && !names_keys {
             let message = "the mirror is copying this table or has stopped, so more rows that match may still arrive; \
                 repeat the erasure when it has caught up";

@@ -16,7 +16,7 @@ use tidegate_source_database::DatabaseSpec;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 
 use super::local::local_definition;
-use super::table_inputs;
+use super::{parse_head, table_inputs};
 use crate::spec;
 
 /// An erasure must not depend on the database, so it waits only briefly.
@@ -59,11 +59,13 @@ pub fn probe_mirror<'a>(
                 Some(Ok((time, position))) => {
                     mirror.time_micros = mirror.time_micros.max(Some(time));
                     mirror.position = mirror.position.max(position);
-                    let confirmation = Box::pin(confirm_anchors(data, name, record, &mut anchors));
+                    let others = other_targets(state, table, &anchors)?;
+                    let confirmation =
+                        Box::pin(confirm_anchors(data, name, record, &mut anchors, &others));
                     match within(DATABASE_TIMEOUT, confirmation).await {
-                        Some(Ok(())) => {}
+                        Some(Ok(candidates)) => mirror.rename_candidates.extend(candidates),
                         Some(Err(error)) => {
-                            tracing::info!(table, %error, "failed to identify the source tables")
+                            tracing::info!(table, %error, "failed to identify the source tables");
                         }
                         None => tracing::info!(table, "timed out identifying the source tables"),
                     }
@@ -77,6 +79,31 @@ pub fn probe_mirror<'a>(
         }
         Ok(mirror)
     })
+}
+
+/// The other tables that are filled from the server of a table's anchors, with each of their sources.
+fn other_targets(
+    state: &State,
+    table: &str,
+    anchors: &[SourceAnchor],
+) -> Result<Vec<(String, SourceAnchor)>> {
+    let mut found = Vec::new();
+    let Some(own) = anchors.first() else {
+        return Ok(found);
+    };
+    for record in state.pipelines.values() {
+        if record.checkpoint.is_empty() || !own.is_on(&parse_head(&record.checkpoint)?.origin) {
+            continue;
+        }
+        let checkpoint = spec::empty_checkpoint().with_record(record)?;
+        for (other, _) in checkpoint.created_tables() {
+            if other != table {
+                let sources = DatabaseSpec::anchors(&checkpoint, &other);
+                found.extend(sources.into_iter().map(|anchor| (other.clone(), anchor)));
+            }
+        }
+    }
+    Ok(found)
 }
 
 fn database_of(data: &Path, name: &str, record: &PipelineRecord) -> Result<DatabaseSpec> {
@@ -104,9 +131,10 @@ async fn confirm_anchors(
     name: &str,
     record: &PipelineRecord,
     anchors: &mut [SourceAnchor],
-) -> Result<()> {
+    others: &[(String, SourceAnchor)],
+) -> Result<BTreeSet<String>> {
     database_of(data, name, record)?
-        .confirm_anchors(anchors)
+        .confirm_anchors(anchors, others)
         .await
 }
 

@@ -147,7 +147,7 @@ impl Tables for MirrorSession {
                 self.session.warn(Some(table), warning).await?;
             }
             Box::pin(self.admit_copy(table, &layout.source)).await?;
-            Box::pin(self.check_renamed_erasures(table, &layout.source)).await?;
+            Box::pin(self.check_renamed_erasures(table, &layout.source, false)).await?;
             Box::pin(self.warn_of_exposure(table, &layout.source)).await?;
             let chosen = self
                 .target(table)

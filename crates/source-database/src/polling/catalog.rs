@@ -240,6 +240,7 @@ impl Catalog for Polling {
                 catalog.relations.remove(&target.name);
             }
             session.route_polled(&(&listing.names - &withheld));
+            let names = listing.names.clone();
             session.note_polled_tables(listing);
             session.needs_log |= catalog.needs_log;
             if !session.needs_log && session.polled_tables().is_empty() {
@@ -249,6 +250,7 @@ impl Catalog for Polling {
                 session.note_if_new(table);
             }
             let tables = self.admit(session, catalog.relations).await;
+            let tables = Box::pin(self.retrace_erasures(session, tables, names)).await?;
             warn_of_replica(session, &tables).await?;
             let generated = Vec::from_iter(
                 tables

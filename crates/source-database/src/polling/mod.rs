@@ -4,6 +4,7 @@
 //! - `poll` reads the changed rows and counts all, and `watermark` decides where that starts.
 //! - `tracked` is the progress of a table, and `pool` has the connections of all reads.
 //! - `views` and `revisions` find hidden columns under other names, from the catalog's `definitions` of `watched` sources.
+//! - `erasures` notices when the source of an erased table takes the name of a polled one.
 //! - `comparison` asks the rows where the catalog cannot tell, with `probe`, `evidence`, `crossed` and `distinct`.
 
 mod catalog;
@@ -13,6 +14,7 @@ mod copy;
 mod crossed;
 mod definitions;
 mod distinct;
+mod erasures;
 mod evidence;
 mod poll;
 mod pool;
@@ -63,6 +65,8 @@ pub(crate) struct Polling {
     reported_views: BTreeSet<String>,
     /// When the distinct values of hidden columns are counted again.
     distinct_count_due: Duration,
+    /// The names of all tables when the erased sources were last looked up.
+    traced_names: BTreeSet<String>,
     /// For temporary files.
     directory: PathBuf,
 }
@@ -112,6 +116,7 @@ impl Connector for Polling {
                 always_checked: BTreeSet::new(),
                 reported_views: BTreeSet::new(),
                 distinct_count_due: Duration::ZERO,
+                traced_names: BTreeSet::new(),
                 directory: directory.to_owned(),
             })
         })

@@ -57,6 +57,8 @@ pub(crate) struct DatabaseTableProgress {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) poll: Option<Polled>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) traced: Option<polled::TracedSource>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) verification: Option<Verification>,
     #[serde(skip_serializing_if = "verification::VerifyState::is_empty")]
     pub(crate) verify: verification::VerifyState,

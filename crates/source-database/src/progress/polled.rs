@@ -66,6 +66,15 @@ impl Polled {
     }
 }
 
+/// A polled MySQL source, as it was when it was last compared with the sources of erased tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TracedSource {
+    /// Of its name, columns, creation time and InnoDB id.
+    pub(crate) digest: u32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_warning: bool,
+}
+
 /// What a recovery from the lake must know about the settings of a polled table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PollSettings {

@@ -1,6 +1,6 @@
 //! Records at an erasure what identifies its MySQL source tables, and compares that with the catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -82,6 +82,14 @@ impl Catalog {
         Some(name)
     }
 
+    /// Whether a source has left its name, and is old enough to have become another one.
+    fn may_have_become(&self, earlier: &SourceAnchor, later: &SourceAnchor) -> bool {
+        let times = earlier.created.zip(later.created);
+        earlier.name != later.name
+            && times.is_none_or(|(before, after)| before <= after)
+            && self.unchanged(earlier).is_none()
+    }
+
     /// Whether a table is missing from a database that the account can see.
     pub(super) fn lacks(&self, name: &str) -> bool {
         let database = name.split_inclusive('.').next().unwrap_or_default();
@@ -145,13 +153,18 @@ impl DatabaseSpec {
             .collect()
     }
 
-    /// Adds what only the server knows to the anchors whose tables it still has.
+    /// Adds what only the server knows to the anchors whose tables it still has. Returns the `other_targets` whose
+    /// source may be one of these under another name.
     ///
     /// # Errors
     /// Those of the connection.
-    pub async fn confirm_anchors(&self, anchors: &mut [SourceAnchor]) -> Result<()> {
+    pub async fn confirm_anchors(
+        &self,
+        anchors: &mut [SourceAnchor],
+        other_targets: &[(String, SourceAnchor)],
+    ) -> Result<BTreeSet<String>> {
         if anchors.is_empty() {
-            return Ok(());
+            return Ok(BTreeSet::new());
         }
         let mut connection = Box::pin(Connection::open(&self.address()?)).await?;
         // Polling needs neither a binlog nor the right to read it.
@@ -163,6 +176,20 @@ impl DatabaseSpec {
             bookmark: history.bookmark(),
             position: history.end(),
         });
+        let mut candidates = BTreeSet::new();
+        for (table, other) in other_targets {
+            let name = catalog.spell(&other.name);
+            // Another pipeline's account may see other databases.
+            let is_visible = catalog.tables.contains_key(&name) || catalog.lacks(&name);
+            if !candidates.contains(table)
+                && anchors.iter().any(|own| {
+                    catalog.may_have_become(own, other)
+                        || (is_visible && catalog.may_have_become(other, own))
+                })
+            {
+                candidates.insert(table.clone());
+            }
+        }
         for anchor in anchors {
             if let Some(table) = catalog
                 .unchanged(anchor)
@@ -175,6 +202,6 @@ impl DatabaseSpec {
                 }
             }
         }
-        Ok(())
+        Ok(candidates)
     }
 }

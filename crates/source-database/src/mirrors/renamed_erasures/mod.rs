@@ -34,6 +34,8 @@ struct PendingCopy<'a> {
     is_empty: bool,
     /// Whether the table has no rows of this source yet.
     is_new_source: bool,
+    /// Whether its rows may come from another table of the source's name.
+    may_be_replaced: bool,
 }
 
 impl PendingCopy<'_> {
@@ -76,11 +78,16 @@ impl PendingCopy<'_> {
 }
 
 impl MirrorSession {
-    /// Runs before each copy, once the target exists.
-    pub(super) async fn check_renamed_erasures(&mut self, table: &str, source: &str) -> Result<()> {
+    /// Runs before each copy, once the target exists, and when a polled source `may_be_replaced`. Returns whether it warned.
+    pub(crate) async fn check_renamed_erasures(
+        &mut self,
+        table: &str,
+        source: &str,
+        may_be_replaced: bool,
+    ) -> Result<bool> {
         let database = self.spec.section::<DatabaseSpec>();
         if database.is_none_or(|database| database.dialect != Dialect::Mysql) {
-            return Ok(());
+            return Ok(false);
         }
         let sink = self.host.sink.clone();
         let is_empty = sink.shared_tables().can_inherit(table).await?;
@@ -89,11 +96,12 @@ impl MirrorSession {
                 && !self.stored_sources(table).any(|stored| stored == source));
         // Every comparison of a polled table is a copy.
         if !is_new_source
+            && !may_be_replaced
             && self
                 .target(table)
                 .is_some_and(|target| target.poll.is_some())
         {
-            return Ok(());
+            return Ok(false);
         }
         let target = self.sourced_table(table);
         let is_transformed = self.transform_of(table).is_some();
@@ -102,7 +110,7 @@ impl MirrorSession {
             .anchored_tables(&target, is_transformed)
             .await?;
         if erased.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let resolved = sink.resolved(table).await?;
         let copy = PendingCopy {
@@ -111,6 +119,7 @@ impl MirrorSession {
             resolved: &resolved,
             is_empty,
             is_new_source,
+            may_be_replaced,
         };
         let address = crate::spec::address(&self.spec)?;
         let mut connection = Box::pin(Connection::open(&address)).await?;
@@ -126,7 +135,7 @@ impl MirrorSession {
         copy: &PendingCopy<'_>,
         sources: &BTreeSet<String>,
         erased_tables: &[AnchoredTable],
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let catalog = Catalog::read(connection).await?;
         self.rename_history.expire(&catalog);
         let started = self.host.elapsed();
@@ -156,7 +165,12 @@ impl MirrorSession {
             verdicts.push(match copy.decision(&erased.table) {
                 Some(true) => strongest.max(Verdict::Renamed),
                 Some(false) if strongest < Verdict::Renamed => Verdict::Unrelated,
-                None if strongest == Verdict::Possible && !copy.is_new_source => Verdict::Unrelated,
+                None if strongest == Verdict::Possible
+                    && !copy.is_new_source
+                    && !copy.may_be_replaced =>
+                {
+                    Verdict::Unrelated
+                }
                 _ => strongest,
             });
         }
@@ -164,12 +178,15 @@ impl MirrorSession {
             .tables
             .get(&source)
             .map(|table| table.relation.as_str());
+        let mut has_warned = false;
         for (erased, verdict) in erased_tables.iter().zip(verdicts) {
             if verdict != Verdict::Unrelated {
-                Box::pin(self.apply_verdict(connection, copy, relation, erased, verdict)).await?;
+                has_warned |=
+                    Box::pin(self.apply_verdict(connection, copy, relation, erased, verdict))
+                        .await?;
             }
         }
-        Ok(())
+        Ok(has_warned)
     }
 
     async fn apply_verdict(
@@ -179,7 +196,7 @@ impl MirrorSession {
         relation: Option<&str>,
         erased: &AnchoredTable,
         verdict: Verdict,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         // The key of a merged table includes the source's name.
         let has_same_keys = verdict == Verdict::Same || !self.is_merged(copy.table);
         let keys = erased.keys.as_ref().filter(|_| has_same_keys);
@@ -194,14 +211,15 @@ impl MirrorSession {
             self.reread(copy.table).await?;
         }
         if is_inherited && verdict >= Verdict::Renamed {
-            return Ok(());
+            return Ok(false);
         }
         if let Some((relation, keys)) = relation.zip(keys)
             && !may_have_keys(connection, relation, copy.resolved, keys).await?
         {
-            return Ok(());
+            return Ok(false);
         }
         let warning = copy.report(&erased.table, verdict, is_inherited)?;
-        self.session.warn(Some(copy.table), warning).await
+        self.session.warn(Some(copy.table), warning).await?;
+        Ok(true)
     }
 }
