@@ -33,6 +33,7 @@ def assert_outcomes(db: Mirror, cases: dict[str, Case], suffix: str = "", **sett
     for name, case in cases.items():
         db.sql(f"{case.change}; INSERT INTO $T (id) VALUES (99)".replace("$T", name))
     output = sync(db, code=None)
+    assert "its hidden columns or its secret changed" not in output
     outcomes = {}
     for name in cases:
         if re.search(rf"table shop\.{name}: .*may hold hidden values", output):

@@ -134,7 +134,7 @@ impl<D: Database> Driver<'_, D> {
 
     async fn follow(&mut self, table: &str, source: &D::Table) -> Result<()> {
         let hiding_change = self.target.hiding_change(table, &source.name())?;
-        Box::pin(self.adopt_row_ids(table)).await?;
+        Box::pin(self.adopt_row_ids(table, source)).await?;
         let Some(mut mirror) = self.mirrors().get(table).cloned() else {
             return Ok(());
         };

@@ -4,9 +4,9 @@ use tidegate_change::{Code, Result, Warning, WarningCode};
 
 use super::driver::Driver;
 use super::members::split_member;
-use super::source::{Database, Tracking};
+use super::source::{Database, SourceTable, Tracking};
 use super::target::{Status, Tables};
-use crate::RowIds;
+use crate::{Layout, RowIds};
 
 /// The warning for a table whose row ids an earlier release computed from hidden values.
 #[must_use]
@@ -20,7 +20,7 @@ pub fn revealing_row_ids(table: &str) -> Warning {
 
 impl<D: Database> Driver<'_, D> {
     /// Decides the row ids of a mirror whose checkpoint has none.
-    pub(super) async fn adopt_row_ids(&mut self, table: &str) -> Result<()> {
+    pub(super) async fn adopt_row_ids(&mut self, table: &str, source: &D::Table) -> Result<()> {
         if self
             .mirrors()
             .get(table)
@@ -28,7 +28,9 @@ impl<D: Database> Driver<'_, D> {
         {
             return Ok(());
         }
-        match self.check_row_ids(table).await {
+        // The checkpoint of a polled table has no columns.
+        let layout = (!D::HAS_LOG).then(|| source.layout());
+        match self.fit_row_ids(table, layout).await {
             // The table keeps its position, and its next batch repeats the check.
             Err(error) if D::HAS_LOG => self.fail(table, error).await,
             checked => checked.map(drop),
@@ -37,10 +39,15 @@ impl<D: Database> Driver<'_, D> {
 
     /// Returns false if a table's row ids no longer fit its hidden columns, so that it now waits for a copy.
     pub(super) async fn check_row_ids(&mut self, table: &str) -> Result<bool> {
+        self.fit_row_ids(table, None).await
+    }
+
+    /// Checks the row ids against a layout, or else against the mirror's own.
+    async fn fit_row_ids(&mut self, table: &str, layout: Option<Layout>) -> Result<bool> {
         let Some(mirror) = self.mirrors().get(table) else {
             return Ok(true);
         };
-        let layout = mirror.source.layout();
+        let layout = layout.unwrap_or_else(|| mirror.source.layout());
         let known = mirror.row_ids.clone();
         // While it is altered, the table and its source have different names for a column.
         if layout.has_key
