@@ -158,3 +158,13 @@ def test_the_receipt_names_a_target_of_the_source_under_another_name(db) -> None
     for table, other in [("erased", "persons"), ("persons", "erased")]:
         receipt = db.cli.json("erase", f"shop.{table}", "--key", 2, "--cascade")
         assert f"under another name: shop.{other};" in json.dumps(receipt["warnings"])
+
+
+@pytest.mark.slow
+def test_a_table_that_takes_the_name_in_the_same_statement_keeps_the_erased_keys(db) -> None:
+    erase_first_person(db)
+    db.sql(f"DO sleep(1); CREATE TABLE shadow {COLUMNS}; INSERT INTO shadow SELECT * FROM people")
+    db.sql("RENAME TABLE people TO former, shadow TO people")
+    db.sync()
+    assert mirror_erasures.emails(db, "erased") == ["bob"]
+    assert copy_tables(db, "people") == [([2], False)]

@@ -76,6 +76,7 @@ impl MirrorSession {
         is_polled: bool,
         listing: &mut Listing,
     ) -> Result<BTreeSet<String>> {
+        self.rename_history.expire_catalog();
         let session = &mut self.session;
         let mut findings = Findings::default();
         Box::pin(identity::review(session, is_polled, None, &mut findings)).await?;

@@ -16,11 +16,11 @@ use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_engine::embedded::AnchoredTable;
 use tidegate_mysql::Connection;
 
-use self::anchors::Catalog;
 pub(super) use self::search::RenameHistory;
 use self::search::may_have_keys;
 use self::trail::Verdict;
 use super::MirrorSession;
+use crate::progress::HasDatabaseTable;
 use crate::spec::DatabaseSpec;
 
 /// The table property that settles a doubt: the names of the erased tables, separated by commas, or `none`.
@@ -94,8 +94,12 @@ impl MirrorSession {
         let is_new_source = is_empty
             || (self.is_merged(table)
                 && !self.stored_sources(table).any(|stored| stored == source));
+        let progress = self.checkpoint.tables.get(table);
+        let was_polled = progress
+            .and_then(|progress| progress.database().poll.as_ref())
+            .is_some_and(|polled| polled.position.is_some());
         // Every comparison of a polled table is a copy.
-        if !is_new_source
+        if (was_polled || !is_new_source)
             && !may_be_replaced
             && self
                 .target(table)
@@ -136,8 +140,7 @@ impl MirrorSession {
         sources: &BTreeSet<String>,
         erased_tables: &[AnchoredTable],
     ) -> Result<bool> {
-        let catalog = Catalog::read(connection).await?;
-        self.rename_history.expire(&catalog);
+        let catalog = self.recent_catalog(connection).await?;
         let started = self.host.elapsed();
         let source = catalog.spell(copy.source);
         let is_merged = self.is_merged(copy.table);

@@ -22,27 +22,49 @@ const EVENTS_PER_SPOOL: usize = 10_000;
 const SCAN_TIME: Duration = Duration::from_secs(30);
 /// The same for sources that look unchanged. Only a table that was created in the same second can have replaced one.
 const UNCHANGED_SCAN_TIME: Duration = Duration::from_secs(2);
+/// A reading of the catalog is reused for so many times as long as it took.
+const REUSE_FACTOR: u32 = 10;
+const REUSE_TIME_MAX: Duration = Duration::from_secs(5);
 
 type Renamings = Vec<(Lsn, Renaming)>;
 
 /// What was read from the binlog since the catalog last changed, so that many new tables share one scan.
 #[derive(Default)]
 pub(crate) struct RenameHistory {
-    catalog: Catalog,
+    catalog: Arc<Catalog>,
+    /// Until then, copies share that reading of the catalog.
+    catalog_expiry: Duration,
     /// By bookmark and time limit. None if the binlog could not be read to its end.
     scans: BTreeMap<(String, Duration), Option<Renamings>>,
 }
 
 impl RenameHistory {
-    pub(super) fn expire(&mut self, catalog: &Catalog) {
-        if self.catalog != *catalog {
-            self.catalog = catalog.clone();
-            self.scans.clear();
-        }
+    /// Runs whenever the pipeline has read the catalog, so that no check uses an older one.
+    pub(crate) fn expire_catalog(&mut self) {
+        self.catalog_expiry = Duration::ZERO;
     }
 }
 
 impl MirrorSession {
+    pub(super) async fn recent_catalog(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<Arc<Catalog>> {
+        let started = self.host.elapsed();
+        if started >= self.rename_history.catalog_expiry {
+            let catalog = Catalog::read(connection).await?;
+            let now = self.host.elapsed();
+            let history = &mut self.rename_history;
+            history.catalog_expiry =
+                now + REUSE_TIME_MAX.min(now.saturating_sub(started) * REUSE_FACTOR);
+            if *history.catalog != catalog {
+                history.catalog = Arc::new(catalog);
+                history.scans.clear();
+            }
+        }
+        Ok(Arc::clone(&self.rename_history.catalog))
+    }
+
     async fn read_renamings(&self, start: Bookmark) -> Result<Renamings> {
         let address = crate::spec::address(&self.spec)?;
         let mut connection = Box::pin(Connection::open(&address)).await?;
@@ -123,7 +145,7 @@ impl MirrorSession {
             if let Some(renamings) = self.renamings_since(start.bookmark, started, limit).await? {
                 for (position, renaming) in renamings {
                     if *position >= start.position {
-                        trail.follow(renaming, |name| catalog.spell(name));
+                        trail.follow(*position, renaming, |name| catalog.spell(name));
                     }
                 }
                 // A session can keep its statements out of the binlog.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidegate_capture::Lsn;
 use tidegate_mysql::Renaming;
 
 /// How a source is related to an erased one, from the weakest to the strongest evidence.
@@ -35,6 +36,10 @@ pub(super) struct Trail {
     copies: BTreeMap<String, String>,
     /// The tables that had one of its names after it, or got one of its partitions.
     suspects: BTreeSet<String>,
+    /// The name that it or a replacement gave up last, with the position of that statement.
+    vacated: Option<(Lsn, String)>,
+    /// The tables that took such a name in the same statement, as in an online schema change.
+    replacements: BTreeSet<String>,
 }
 
 impl Trail {
@@ -45,6 +50,8 @@ impl Trail {
             name,
             copies: BTreeMap::new(),
             suspects: BTreeSet::new(),
+            vacated: None,
+            replacements: BTreeSet::new(),
         }
     }
 
@@ -52,10 +59,21 @@ impl Trail {
         matches!(&self.location, Location::Named(current) if current == name)
     }
 
-    pub(super) fn follow(&mut self, renaming: &Renaming, spell: impl Fn(&str) -> String) {
+    pub(super) fn follow(
+        &mut self,
+        position: Lsn,
+        renaming: &Renaming,
+        spell: impl Fn(&str) -> String,
+    ) {
         match renaming {
             Renaming::Table(from, to) => {
                 let from = spell(from);
+                if self.vacated == Some((position, spell(to))) {
+                    self.replacements.insert(spell(to));
+                }
+                if self.replacements.remove(&from) || self.is_at(&from) {
+                    self.vacated = Some((position, from.clone()));
+                }
                 if let Some(template) = self.copies.remove(&from) {
                     self.copies.insert(spell(to), template);
                 }
@@ -83,6 +101,7 @@ impl Trail {
                 };
                 self.copies.retain(|name, _| remains(name));
                 self.suspects.retain(remains);
+                self.replacements.retain(remains);
                 if matches!(&self.location, Location::Named(current) if !remains(current)) {
                     self.location = Location::Dropped;
                 }
@@ -104,7 +123,10 @@ impl Trail {
         let is_gone = !matches!(self.location, Location::Named(_));
         let may_be_copy = is_gone && shares_columns;
         let template = self.copies.get(source);
-        if (has_name && may_be_copy) || template.is_some_and(|name| name == source) {
+        if (has_name && may_be_copy)
+            || (shares_columns && self.replacements.contains(source))
+            || template.is_some_and(|name| name == source)
+        {
             Verdict::Successor
         } else if has_name
             || may_be_copy
@@ -129,8 +151,8 @@ mod tests {
 
     fn verdicts(statements: &[Renaming], shares_columns: bool) -> [Verdict; 3] {
         let mut trail = Trail::new("d.a".into());
-        for statement in statements {
-            trail.follow(statement, str::to_owned);
+        for (position, statement) in (1..).zip(statements) {
+            trail.follow(Lsn(position), statement, str::to_owned);
         }
         ["d.a", "d.b", "d.c"].map(|source| trail.verdict(source, shares_columns))
     }
