@@ -374,7 +374,9 @@ def test_an_admin_operates_a_mirror_after_a_migration(request, db, page, eventua
 def test_an_admin_sets_up_a_mirror_and_watches_its_copy(request, db, page):
     # Progress is reported after each chunk of about 100 MiB.
     db.sql("CREATE TABLE orders AS SELECT id, repeat(md5(id::text), 6) AS note FROM generate_series(1, 1500000) id")
-    db.sql("ALTER TABLE orders ADD PRIMARY KEY (id); CREATE TABLE customers (id int PRIMARY KEY); ANALYZE orders")
+    db.sql("ALTER TABLE orders ADD PRIMARY KEY (id); CREATE TABLE customers (id int PRIMARY KEY)")
+    # With this target, ANALYZE reads every page, so the estimate is exact.
+    db.sql("ALTER TABLE orders ALTER id SET STATISTICS 200; ANALYZE orders")
     db.admin('CREATE TABLE "<b>audit</b>" (id int PRIMARY KEY); ALTER ROLE store NOREPLICATION')
     rig = Rig(request)
     page.goto(rig.node(auth=rig.auth).http)
