@@ -101,7 +101,7 @@ def test_a_strict_table_waits_for_a_decision(db) -> None:
 def test_the_storage_id_shows_a_rename_that_the_binlog_lacks(db) -> None:
     db.sql(f"GRANT PROCESS ON *.* TO {db.name}")
     erase_first_person(db)
-    db.sql("SET sql_log_bin = 0; RENAME TABLE people TO persons")
+    db.sql("DO sleep(1); SET sql_log_bin = 0; RENAME TABLE people TO persons")
     create_unrelated(db, "people")
     assert copy_tables(db, "persons", "people") == [([2], False), ([1], True)]
 

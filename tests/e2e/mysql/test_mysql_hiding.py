@@ -24,7 +24,9 @@ def test_a_copied_column_stops_the_table(db):
 
 
 def test_errors_quote_no_value(db):
-    hiding.assert_errors_quote_no_value(db, "UUID_TO_BIN(ssn)")
+    # MariaDB has no UUID_TO_BIN. An overflow takes the same path.
+    failing = "~0 + length(ssn)" if db.server.is_mariadb else "UUID_TO_BIN(ssn)"
+    hiding.assert_errors_quote_no_value(db, failing)
 
 
 def test_hiding_follows_an_online_schema_change(db):

@@ -3,7 +3,8 @@
 /// A server of MySQL or MariaDB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Server {
-    pub(crate) is_mariadb: bool,
+    /// Whether it is MariaDB instead of MySQL.
+    pub is_mariadb: bool,
     /// The major and the minor version.
     pub(crate) version: [u32; 2],
 }

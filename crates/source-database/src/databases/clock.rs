@@ -1,11 +1,16 @@
 //! The time and the position by which a database orders its commits.
 
+use std::time::Duration;
+
 use tidegate_change::Result;
+use tidegate_engine::runtime::pause;
 use tidegate_stream::checkpoint::Checkpoint;
 
 use crate::progress::{HasDatabase, HasDatabaseTable};
 use crate::rows::Reader;
 use crate::spec::DatabaseSpec;
+
+const MICROS_PER_SECOND: u64 = 1_000_000;
 
 impl DatabaseSpec {
     /// Whether a pipeline has started to read a database's log.
@@ -31,6 +36,7 @@ impl DatabaseSpec {
     }
 
     /// The database's time in microseconds since the Unix epoch, and the end of its log if the pipeline reads that.
+    /// A transaction that commits after this returns has a later time in the log.
     ///
     /// # Errors
     /// Those of the connection.
@@ -47,7 +53,16 @@ impl DatabaseSpec {
         } else {
             None
         };
+        let is_mariadb =
+            matches!(&reader, Reader::Mysql(connection) if connection.server.is_mariadb);
         reader.close().await;
-        Ok((clock?.now, position.transpose()?))
+        let now = clock?.now;
+        let position = position.transpose()?;
+        // MariaDB logs whole seconds, so a commit in the rest of this second would seem to be earlier.
+        if is_mariadb && position.is_some() {
+            let rest = MICROS_PER_SECOND - now.unsigned_abs() % MICROS_PER_SECOND;
+            pause(Duration::from_micros(rest)).await;
+        }
+        Ok((now, position))
     }
 }

@@ -21,7 +21,7 @@ async fn identify(reader: &mut Reader, address: &Address) -> Result<SourceOrigin
     let id = match reader {
         Reader::Postgres(connection) => Some(postgres_database(connection).await?.to_string()),
         Reader::Mysql(connection) => {
-            // A replica has the transactions of its primary. MariaDB has neither variable.
+            // A replica has the transactions of its primary. MariaDB has no UUIDs.
             let sql = "SHOW GLOBAL VARIABLES WHERE variable_name = 'gtid_executed'";
             let executed = connection
                 .query(sql)
@@ -32,6 +32,11 @@ async fn identify(reader: &mut Reader, address: &Address) -> Result<SourceOrigin
                 .unwrap_or_default();
             for (uuid, _) in executed.split(',').filter_map(|set| set.split_once(':')) {
                 origin.add_shared(uuid.trim());
+            }
+            // Recent versions of MariaDB derive an id from the machine and the port.
+            let sql = "SHOW GLOBAL VARIABLES WHERE variable_name = 'server_uid'";
+            if let Some(uid) = connection.query(sql).await?.concat().pop().flatten() {
+                origin.add_unique(&format!("{uid} {server}"));
             }
             let sql = "SHOW GLOBAL VARIABLES WHERE variable_name = 'server_uuid'";
             connection.query(sql).await?.concat().pop().flatten()

@@ -35,6 +35,7 @@ pub(super) struct VisibleTable {
 pub(super) struct Catalog {
     pub(super) tables: BTreeMap<String, VisibleTable>,
     folds_names: bool,
+    is_mariadb: bool,
 }
 
 impl Catalog {
@@ -42,7 +43,10 @@ impl Catalog {
         let ids = StorageIds::read(connection).await?;
         let sql = "SELECT table_schema, table_name, floor(unix_timestamp(create_time)), @@lower_case_table_names \
                    FROM information_schema.tables";
-        let mut catalog = Self::default();
+        let mut catalog = Self {
+            is_mariadb: connection.server.is_mariadb,
+            ..Self::default()
+        };
         for row in connection.query(sql).await? {
             if let [Some(schema), Some(name), created, Some(folding)] = row.as_slice() {
                 let table = VisibleTable {
@@ -74,11 +78,14 @@ impl Catalog {
     }
 
     /// The name of the table with an anchor's InnoDB id. The creation time rules out a reinstalled server.
-    pub(super) fn name_by_id(&self, anchor: &SourceAnchor) -> Option<&String> {
+    /// MariaDB resets that time at a rename, so there an unbroken binlog since the anchor does.
+    pub(super) fn name_by_id(&self, anchor: &SourceAnchor, has_whole_log: bool) -> Option<&String> {
         let id = anchor.storage_id?;
+        let ignores_time = self.is_mariadb && has_whole_log;
         let mut tables = self.tables.iter();
-        let (name, _) = tables
-            .find(|(_, table)| table.storage_id == Some(id) && table.created == anchor.created)?;
+        let (name, _) = tables.find(|(_, table)| {
+            table.storage_id == Some(id) && (ignores_time || table.created == anchor.created)
+        })?;
         Some(name)
     }
 

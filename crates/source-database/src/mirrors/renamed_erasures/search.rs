@@ -128,9 +128,7 @@ impl MirrorSession {
         started: Duration,
     ) -> Result<Trail> {
         let mut trail = Trail::new(catalog.spell(&anchor.name));
-        let identified = catalog
-            .name_by_id(anchor)
-            .filter(|_| anchor.is_on(&self.checkpoint.origin));
+        let mut has_whole_log = false;
         let is_unchanged = catalog.unchanged(anchor).is_some();
         let mut is_known = is_unchanged;
         if let Some(text) = &anchor.log_start {
@@ -148,11 +146,15 @@ impl MirrorSession {
                         trail.follow(*position, renaming, |name| catalog.spell(name));
                     }
                 }
+                has_whole_log = true;
                 // A session can keep its statements out of the binlog.
                 is_known =
                     !matches!(&trail.location, Location::Named(current) if catalog.lacks(current));
             }
         }
+        let identified = catalog
+            .name_by_id(anchor, has_whole_log)
+            .filter(|_| anchor.is_on(&self.checkpoint.origin));
         if let Some(current) = identified {
             trail.location = Location::Named(current.clone());
         } else if !is_known {
