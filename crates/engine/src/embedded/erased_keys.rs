@@ -323,7 +323,7 @@ impl Embedded {
                 };
                 if own_keys
                     .as_ref()
-                    .is_none_or(|own| !former.keys.is_subset(own))
+                    .is_none_or(|inherited| !former.keys.is_subset(inherited))
                 {
                     found.push(AnchoredTable {
                         table: other.table.clone(),

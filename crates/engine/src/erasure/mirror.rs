@@ -28,11 +28,11 @@ impl Embedded {
         for listed in self.pipelines()?.of_same_source(table)? {
             candidates.remove(&listed.table);
         }
-        let own = Box::pin(self.latest(table)).await?.resolved;
+        let erased_spec = Box::pin(self.latest(table)).await?.resolved;
         let mut names = Vec::new();
         for name in candidates {
             let may_match = match Box::pin(self.latest(&name)).await {
-                Ok(other) => share_columns(&own, &other.resolved),
+                Ok(other) => share_columns(&erased_spec, &other.resolved),
                 // An unreadable table cannot be ruled out.
                 Err(error) => error.code() != Code::TableNotFound,
             };

@@ -15,8 +15,8 @@ pub const OPEN_LINE: &str = "\topen\t";
 /// The keyed form of an entry that was stored plain at some time; none if it has no plain field from a file's content.
 #[must_use]
 pub fn keyed_later(entry: &str, written_secs: i64, keys: &DigestKeys) -> Option<String> {
-    let own = entry.strip_prefix(OPEN_LINE).unwrap_or(entry);
-    let (start, field, end) = match Vec::from_iter(own.split('\t'))[..] {
+    let unprefixed = entry.strip_prefix(OPEN_LINE).unwrap_or(entry);
+    let (start, field, end) = match Vec::from_iter(unprefixed.split('\t'))[..] {
         ["", ..] | [_, "emptied", _] => return None,
         [_, _, field] => (entry.strip_suffix(field)?, field, ""),
         [_, _, field, "reported"] => (

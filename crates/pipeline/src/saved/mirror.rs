@@ -88,11 +88,13 @@ fn other_targets(
     anchors: &[SourceAnchor],
 ) -> Result<Vec<(String, SourceAnchor)>> {
     let mut found = Vec::new();
-    let Some(own) = anchors.first() else {
+    let Some(first_anchor) = anchors.first() else {
         return Ok(found);
     };
     for record in state.pipelines.values() {
-        if record.checkpoint.is_empty() || !own.is_on(&parse_head(&record.checkpoint)?.origin) {
+        if record.checkpoint.is_empty()
+            || !first_anchor.is_on(&parse_head(&record.checkpoint)?.origin)
+        {
             continue;
         }
         let checkpoint = spec::empty_checkpoint().with_record(record)?;

@@ -170,9 +170,10 @@ impl Node {
             let address = port.address;
             // Opening the directory and probing the lake can take long. Meanwhile, a cluster's node refuses
             // connections, so that clients and peers try another. The clients of a single node can only wait.
-            let socket = match config.is_clustered() {
-                true => Either::Left(port),
-                false => Either::Right(port.listen()?),
+            let socket = if config.is_clustered() {
+                Either::Left(port)
+            } else {
+                Either::Right(port.listen()?)
             };
             let endpoint = config
                 .advertise

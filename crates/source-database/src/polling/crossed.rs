@@ -71,9 +71,10 @@ pub(super) async fn is_crossed(
         let hidden_values = distinctive(other)?;
         let mut has_moved = has_most(stored, field, &hidden_values - &values).await?;
         if let Some(masks) = masks.filter(|_| !has_moved && compared.stored.contains_key(name)) {
-            let own: ArrayRef =
+            let text_column: ArrayRef =
                 Arc::new(StringArray::from(Vec::from_iter(&values - &hidden_values)));
-            let rows = RecordBatch::try_from_iter([(name.as_str(), own)]).map_err(failed)?;
+            let rows =
+                RecordBatch::try_from_iter([(name.as_str(), text_column)]).map_err(failed)?;
             let hashes = distinctive(masks.apply(&rows)?.column(0))?;
             has_moved = has_most(stored, name, hashes).await?;
         }

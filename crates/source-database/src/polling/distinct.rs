@@ -40,9 +40,10 @@ pub(super) async fn count_distinct(
             order.join(", ")
         )
     };
-    let sample = match relation.has_ranges {
-        true => format!("{} UNION ALL {}", end("ASC"), end("DESC")),
-        false => format!("{select} LIMIT {SAMPLE_ROWS}"),
+    let sample = if relation.has_ranges {
+        format!("{} UNION ALL {}", end("ASC"), end("DESC"))
+    } else {
+        format!("{select} LIMIT {SAMPLE_ROWS}")
     };
     let sql = format!("SELECT {} FROM ({sample}) s", counts.join(", "));
     let cells = reader.last_row(&sql).await?;

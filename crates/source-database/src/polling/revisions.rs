@@ -180,9 +180,10 @@ impl Polling {
         let mut counts = Vec::new();
         for watched in all {
             counts.push(
-                match is_due || watched.is_revised() || watched.before.is_none() {
-                    true => self.recount(watched).await,
-                    false => Ok(watched.earlier_counts()),
+                if is_due || watched.is_revised() || watched.before.is_none() {
+                    self.recount(watched).await
+                } else {
+                    Ok(watched.earlier_counts())
                 },
             );
         }

@@ -48,8 +48,8 @@ async fn hidden_names(
             .ok()
             .filter(|relation| relation.layout.source == view)
         {
-            let (_, own) = hidden_fields(session, target, relation).await?;
-            names.extend(own);
+            let (_, hidden_names) = hidden_fields(session, target, relation).await?;
+            names.extend(hidden_names);
         }
     }
     Ok(names)

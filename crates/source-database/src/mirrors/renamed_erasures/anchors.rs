@@ -189,9 +189,9 @@ impl DatabaseSpec {
             // Another pipeline's account may see other databases.
             let is_visible = catalog.tables.contains_key(&name) || catalog.lacks(&name);
             if !candidates.contains(table)
-                && anchors.iter().any(|own| {
-                    catalog.may_have_become(own, other)
-                        || (is_visible && catalog.may_have_become(other, own))
+                && anchors.iter().any(|erased| {
+                    catalog.may_have_become(erased, other)
+                        || (is_visible && catalog.may_have_become(other, erased))
                 })
             {
                 candidates.insert(table.clone());
