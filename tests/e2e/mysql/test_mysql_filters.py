@@ -81,11 +81,13 @@ def test_derived_text_has_the_collation_that_the_database_gives_it(db):
         "substr({c}, 1, 2) = 'pa'",
         "CAST(substr({c}, 1, 2) AS char) = 'pa'",
         "CAST({c} AS char(2)) = 'pa'",
-        "md5({c}) LIKE '%A%'",
         "concat('A', char_length({c})) = 'a4'",
         "concat('A', char_length({c}) + 7) = {c}",
         "lower(CASE WHEN {c} IS NULL THEN 'a' ELSE 'b' END) = 'B'",
     ]
+    # MySQL 9.6 moved MD5 into an optional component.
+    if db.server.is_mariadb or db.server.version < (9, 6):
+        derived.append("md5({c}) LIKE '%A%'")
     assert_text_conditions_match(db, {"varchar(9) COLLATE latin1_bin": casts + derived, "varbinary(9)": casts})
 
 

@@ -65,18 +65,24 @@ COLUMNS = [
 ]
 
 
+@pytest.fixture
+def icu(db):
+    if db.server.version < 15:
+        pytest.skip("conda-forge builds PostgreSQL 14 without ICU")
+
+
 def filtered(db, settings=None, **filters):
     entries = [{"match": "public.t", "name": f"shop.{name}", "filter": text} for name, text in filters.items()]
     db.pipeline(json.dumps([entry | (settings or {}) for entry in entries]))
 
 
 @pytest.mark.parametrize("round_number", ROUNDS)
-def test_seeded_filters_select_the_rows_of_the_database(db, round_number):
+def test_seeded_filters_select_the_rows_of_the_database(db, icu, round_number):
     db.admin(TYPES)
     assert_filters_match(db, COLUMNS, round_number, "SET TimeZone = 'UTC';")
 
 
-def test_derived_text_has_the_collation_that_the_database_gives_it(db):
+def test_derived_text_has_the_collation_that_the_database_gives_it(db, icu):
     db.admin(TYPES)
     derived = [
         "CAST({c} AS text) = 'paid'",
@@ -117,7 +123,7 @@ def test_a_row_enters_with_a_large_value_that_the_filter_reads(db):
     db.assert_mirrored("t")
 
 
-def test_another_collation_or_dialect_corrects_the_rows(db):
+def test_another_collation_or_dialect_corrects_the_rows(db, icu):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, name text); INSERT INTO t VALUES (1, 'a'), (2, 'Z'), (3, 'b')")
     filtered(db, t="name < 'c' AND \"id\" / 2 > 0")
     db.sync()

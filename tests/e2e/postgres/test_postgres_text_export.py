@@ -6,6 +6,8 @@ from text_exports import BYTES, TEXTS, hex_rows, rows_by_init
 
 @pytest.fixture
 def export(db):
+    if db.server.version < 15:
+        pytest.skip("the text format has headers from PostgreSQL 15")
     rows = [
         f"({key}, '\\x{BYTES[key % len(BYTES)].hex()}', convert_from('\\x{text.encode().hex()}', 'UTF8'))"
         for key, text in enumerate(TEXTS)
