@@ -161,7 +161,8 @@ crate::codes::documented_codes! {
     /// Compare the table with its source.
     Reordered = "REORDERED";
     /// Spark repeated a committed write with another number of rows, and the replay was skipped. Rows may be missing.
-    /// Write them again under a new checkpoint or `batch_id`.
+    /// Write them again under a new checkpoint or `batch_id`. Any client also gets this warning if the secret of a table's
+    /// input digests was lost, because Tidegate then cannot compare a repeated batch with the first one.
     ReplayMismatch = "REPLAY_MISMATCH";
     /// The connector may have taken a second snapshot or full load, so rows deleted in between may remain.
     Resnapshot = "RESNAPSHOT";

@@ -36,7 +36,7 @@ impl DatabaseSpec {
     }
 
     /// The database's time in microseconds since the Unix epoch, and the end of its log if the pipeline reads that.
-    /// A transaction that commits after this returns has a later time in the log.
+    /// A transaction that starts after this returns has a later time in the log.
     ///
     /// # Errors
     /// Those of the connection.
