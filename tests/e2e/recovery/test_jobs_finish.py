@@ -116,8 +116,8 @@ def test_a_job_continues_when_all_its_workers_return(start_cluster, cli, eventua
     assert values(node) == loaded("rows")
 
 
-def test_a_worker_that_cannot_write_is_left_out_and_shown(start_cluster, cli, eventually):
-    cluster = start_cluster(voters=1, roles={0: METADATA}, env=settings(cli))
+def start_workers_with_one_full_disk(cluster, cli):
+    """Returns the worker that cannot write."""
     # The signal would end the process. Ignored, it leaves a write that fails, as on a full disk.
     ignoring = cli.write("ignoring", f'#!/bin/sh\ntrap "" XFSZ\nexec "{cli.binary}" "$@" 2> /dev/null\n')
     ignoring.chmod(0o755)
@@ -127,6 +127,24 @@ def test_a_worker_that_cannot_write_is_left_out_and_shown(start_cluster, cli, ev
     cli.binary = binary
     cluster.wait(workers=2)
     resource.prlimit(broken.process.pid, resource.RLIMIT_FSIZE, (0, resource.RLIM_INFINITY))
+    return broken
+
+
+def test_a_worker_that_cannot_write_survives_an_erasure(start_cluster, cli):
+    cluster = start_cluster(voters=1, roles={0: METADATA}, env=settings(cli))
+    broken = start_workers_with_one_full_disk(cluster, cli)
+    node = cluster.nodes[0]
+    node.create(spec())
+    node.apply("t", [up(1, 1, "erased"), up(2, 1, "kept")])
+
+    assert node.json("erase", "t", "--key", 1)["nodes_pending"] == []
+    assert broken.process.poll() is None
+    assert values(node) == {2: "kept"}
+
+
+def test_a_worker_that_cannot_write_is_left_out_and_shown(start_cluster, cli, eventually):
+    cluster = start_cluster(voters=1, roles={0: METADATA}, env=settings(cli))
+    broken = start_workers_with_one_full_disk(cluster, cli)
     node = cluster.nodes[0]
     node.create(spec())
 

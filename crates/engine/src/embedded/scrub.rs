@@ -77,7 +77,7 @@ impl WorkerCache {
     /// Empties the cache, unless that was done for the request with this index.
     ///
     /// # Errors
-    /// An I/O error.
+    /// An I/O error, if the cache may still have erased data.
     pub fn scrub(&self, index: u64) -> Result<()> {
         let failed = |e| Error::io(self.mark.display(), e);
         match fs::read_to_string(&self.mark) {
@@ -85,6 +85,10 @@ impl WorkerCache {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => self.lake.clear_cache()?,
         }
-        fs::write(&self.mark, index.to_string()).map_err(failed)
+        // The mark only saves emptying the cache again after a restart, so a full disk must not stop the worker.
+        if let Err(error) = fs::write(&self.mark, index.to_string()) {
+            tracing::warn!(%error, path = %self.mark.display(), "failed to record that the cache was emptied");
+        }
+        Ok(())
     }
 }
