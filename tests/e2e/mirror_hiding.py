@@ -189,3 +189,24 @@ def assert_defaults_are_hidden(db: Mirror) -> None:
     sync(db)
     rows = db.cli.json("sql", "SELECT a, b, d FROM shop.people")
     assert rows == [{"a": hashed(MARKER), "b": None, "d": hashed(MARKER)}] * 3
+
+
+def assert_a_merged_table_stops_at_a_copy_under_a_stored_name(db: Mirror, name: str) -> None:
+    """Both tenants have the column `note`, and only the other tenant has `code`."""
+    create_people(db, "people_1")
+    create_people(db, "people_2")
+    write_file(db, entry(db, "people_*", name="people", **HIDING))
+    sync(db)
+    alter(db, "ADD COLUMN code varchar(40)", table="people_1")
+    sync(db)
+    db.cli.run("table", "alter", "people", "--allow-column", "note")
+
+    alter(db, "ADD COLUMN tmp varchar(40)", table="people_2")
+    db.sql("UPDATE people_2 SET tmp = ssn")
+    alter(db, "DROP COLUMN ssn", "DROP COLUMN note", f"RENAME COLUMN tmp TO {name}", table="people_2")
+    assert f"--allow-column {name}" in sync(db, code=None)
+
+    db.cli.run("table", "hide", "people", "--exclude", name)
+    db.sql("UPDATE people_2 SET city = 'Rome'")
+    sync(db)
+    assert sorted(values(db, "people", "city")) == ["Oslo", "Oslo", "Rome", "Rome"]

@@ -224,3 +224,8 @@ def test_columns_that_are_generated_from_hidden_ones_are_excluded(db, cli, defau
     cli.run("table", "hide", "shop.people", "--exclude", "city")
     assert "generates this column from the hidden column city" in sync(db)
     assert "NEW_CLEAR_COLUMN" not in sync(db)
+
+
+@pytest.mark.parametrize("name", ["note", "code"])
+def test_a_merged_table_stops_at_a_copy_under_a_stored_name(db, name):
+    hiding.assert_a_merged_table_stops_at_a_copy_under_a_stored_name(db, name)

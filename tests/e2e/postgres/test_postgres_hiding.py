@@ -212,3 +212,33 @@ def test_a_rename_stops_a_view_that_reads_a_whole_row(db):
     sync(db)
     hiding.alter(db, *hiding.SWAP)
     assert "column note may hold hidden values" in sync(db, code=2)
+
+
+@pytest.mark.parametrize("name", ["note", "code"])
+def test_a_merged_table_stops_at_a_copy_under_a_stored_name(db, name):
+    hiding.assert_a_merged_table_stops_at_a_copy_under_a_stored_name(db, name)
+
+
+def test_the_values_of_one_tenant_do_not_clear_the_column_of_another(db):
+    tenants = ["people_1", "people_2"]
+    for tenant in tenants:
+        create_people(db, tenant)
+    write_file(db, entry(db, "people_*", name="people", **HIDING))
+    sync(db)
+    for tenant in tenants:
+        alter(db, "ADD COLUMN code text", table=tenant)
+    db.sql("UPDATE people_1 SET code = 'code' || id")
+    sync(db)
+    alter(db, "ALTER code TYPE text USING ssn", "DROP COLUMN ssn", table="people_2")
+    assert "--allow-column code" in sync(db, code=2)
+
+
+def test_hiding_one_copy_does_not_clear_another_under_a_stored_name(db):
+    create_people(db)
+    write_file(db, entry(db, "people", **HIDING))
+    sync(db)
+    db.sql("ALTER TABLE people ADD tmp text, ADD code text; UPDATE people SET tmp = ssn, code = md5(ssn)")
+    alter(db, "DROP ssn", "DROP note", "RENAME tmp TO note")
+    sync(db, code=2)
+    db.cli.run("table", "hide", "shop.people", "--exclude", "code")
+    assert "--allow-column note" in sync(db, code=2)

@@ -66,6 +66,15 @@ impl SourceIdentity {
                 histories.insert(name.clone(), history);
             }
         }
+        let unchanged = successors
+            .iter()
+            .filter_map(|(column, before)| before.as_ref().filter(|before| **before == column.0));
+        let unchanged = BTreeSet::from_iter(unchanged);
+        for SourceColumn(name, _) in &self.columns {
+            if !unchanged.contains(name) {
+                self.vacated_names.insert(name.to_lowercase());
+            }
+        }
         self.histories = histories;
         self.columns = successors.into_iter().map(|(column, _)| column).collect();
     }

@@ -6,6 +6,7 @@
 //! - `suspicions` decides which columns stop a table, and `withheld` which tables are not followed.
 
 mod columns;
+mod members;
 mod review;
 mod rules;
 mod statements;

@@ -7,8 +7,10 @@ use tidegate_capture::mirror::{member_name, split_member};
 use tidegate_change::spec::{Hiding, Mask};
 use tidegate_change::{Code, Error, Result};
 use tidegate_stream::session::Session;
-use tidegate_stream::spec::Target;
+use tidegate_stream::spec::{Target, is_merged};
 
+use super::columns::position;
+use super::members::MemberColumns;
 use super::rules::{Followed, Lineage, Rules, strictness};
 use super::suspicions::{compare_with_table, guard_reused_names, open_suspicions, stop};
 use super::withheld::{check_replacement, has_stored_target, restriction};
@@ -47,6 +49,8 @@ struct Review<'a> {
     findings: &'a mut Findings,
     /// By table.
     rules: BTreeMap<String, Arc<Rules>>,
+    /// By table; empty unless it is merged.
+    members: BTreeMap<String, MemberColumns>,
     /// By source: the tables that it was written to, which the file may no longer say. Built on demand.
     written: Option<BTreeMap<String, Vec<String>>>,
 }
@@ -69,6 +73,8 @@ impl SourceIdentity {
         self.is_replacement = false;
         self.ancestors
             .retain(|name, _| needed.ancestors.contains(name));
+        self.vacated_names
+            .retain(|name| needed.hides_columns && position(&self.columns, name).is_none());
         self.histories.retain(|name, history| {
             history
                 .former_names
@@ -108,6 +114,7 @@ pub(crate) async fn review(
         session,
         findings,
         rules: BTreeMap::new(),
+        members: BTreeMap::new(),
         written: None,
     };
     for (source, known) in sources {
@@ -279,7 +286,32 @@ impl Review<'_> {
             self.findings.displacing.insert(table.clone());
         }
         let reused = guard_reused_names(self.session, identity, &lineage).await?;
-        let open = open_suspicions(self.session, identity, &lineage, followed, &reused).await?;
+        if identity
+            .histories
+            .values()
+            .all(|history| history.suspected.is_empty())
+        {
+            return Ok(());
+        }
+        let members = self.members.entry(table.clone()).or_insert_with(|| {
+            let merged = rules
+                .stored
+                .as_ref()
+                .filter(|stored| is_merged(&stored.spec));
+            merged
+                .map(|_| MemberColumns::of(self.session, target))
+                .unwrap_or_default()
+        });
+        let open = open_suspicions(
+            self.session,
+            source,
+            identity,
+            members,
+            &lineage,
+            followed,
+            &reused,
+        )
+        .await?;
         if let Some(error) = stop(source, identity, &rules, &open) {
             self.findings.stops.insert(member, error);
         }

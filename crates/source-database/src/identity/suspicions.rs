@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::AsArray;
-use tidegate_change::spec::{RETIRED, ResolvedSpec};
+use tidegate_change::spec::{RETIRED, ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Error, Result};
 use tidegate_query::ReadOptions;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::is_merged;
 
 use super::columns::{is_same_name, position};
+use super::members::MemberColumns;
 use super::rules::{Followed, Lineage, Rules, strictness};
 use crate::progress::identities::{Age, SourceIdentity};
 
@@ -56,14 +57,18 @@ pub(super) async fn guard_reused_names(
             .iter()
             .any(|other| lineage.hiding(other).is_some());
         let is_reused = rules.stored.as_ref().is_some_and(|stored| {
-            // The members of a merged table add the same column one after another.
-            let is_own = !is_merged(&stored.spec) || (is_suspect && history.age == Age::Original);
+            // The members of a merged table add the same column one after another, so a stored name may be new to this one.
+            let is_own = !is_merged(&stored.spec)
+                || identity.vacated_names.contains(&field.to_lowercase())
+                || (is_suspect && history.age == Age::Original);
             let is_renamed =
                 is_suspect || history.age == Age::Fresh || !history.former_names.is_empty();
             history.is_unreviewed && is_own && is_renamed && stored.find_column(name).is_some()
         });
         if is_reused && lineage.hiding(field).is_none() {
             reused.insert(name.to_owned());
+            // An added column may be a second copy, so finding the hidden column's successor does not clear it.
+            history.is_redefined |= is_suspect && history.age != Age::Original;
         }
         if is_suspect && (is_reused || rules.stored.is_none()) {
             history.age = Age::Original;
@@ -87,8 +92,13 @@ pub(super) async fn guard_reused_names(
 }
 
 /// Whether a stored column has values, which the guard compared with the hidden ones when they arrived. A single text
-/// may be the default of a column that waits to be filled.
-async fn has_guarded_values(session: &Session, stored: &ResolvedSpec, name: &str) -> Result<bool> {
+/// may be the default of a column that waits to be filled. With `member`, only the rows of that source count.
+async fn has_guarded_values(
+    session: &Session,
+    stored: &ResolvedSpec,
+    name: &str,
+    member: Option<&str>,
+) -> Result<bool> {
     let table = &stored.spec.name;
     // A failing table may have been stopped by the guard.
     let Some(known) = stored
@@ -102,9 +112,15 @@ async fn has_guarded_values(session: &Session, stored: &ResolvedSpec, name: &str
     } else {
         "IS NOT NULL"
     };
+    let scope = member
+        .map(|source| format!(" AND {SOURCE_TABLE} = '{}'", source.replace('\'', "''")))
+        .unwrap_or_default();
     let options = ReadOptions {
         columns: Some(vec![name.to_owned()]),
-        filter: Some(format!("\"{}\" {condition}", name.replace('"', "\"\""))),
+        filter: Some(format!(
+            "\"{}\" {condition}{scope}",
+            name.replace('"', "\"\"")
+        )),
         ..ReadOptions::default()
     };
     let sink = &session.host.sink;
@@ -130,7 +146,9 @@ async fn has_guarded_values(session: &Session, stored: &ResolvedSpec, name: &str
 /// The columns that stop a table, each with a hidden column whose values it may hold.
 pub(super) async fn open_suspicions(
     session: &Session,
+    source: &str,
     identity: &SourceIdentity,
+    members: &MemberColumns,
     lineage: &Lineage<'_>,
     followed: &Followed,
     reused: &BTreeSet<String>,
@@ -163,6 +181,10 @@ pub(super) async fn open_suspicions(
             found += usize::from(is_chosen && !is_unlisted && history.age != Age::Added);
             continue;
         }
+        // A member that still has the hidden column stored this name without a question, which clears no other member.
+        let is_shared = history.suspected.iter().any(|suspected| {
+            lineage.hiding(suspected).is_some() && members.another_has(identity, [field, suspected])
+        });
         let is_cleared = match (&rules.stored, history.age) {
             (None, _) => false,
             (Some(stored), _)
@@ -171,8 +193,10 @@ pub(super) async fn open_suspicions(
                 true
             }
             (Some(stored), _) if stored.spec.allows(name) && !reused.contains(name) => true,
-            (Some(stored), Age::Fresh) => stored.find_column(name).is_some(),
-            (Some(stored), Age::Added) => has_guarded_values(session, stored, name).await?,
+            (Some(stored), Age::Fresh) => !is_shared && stored.find_column(name).is_some(),
+            (Some(stored), Age::Added) => {
+                has_guarded_values(session, stored, name, is_shared.then_some(source)).await?
+            }
             (Some(_), Age::Original) => false,
         };
         if !is_cleared {

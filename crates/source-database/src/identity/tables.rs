@@ -176,6 +176,7 @@ impl SourceIdentity {
         } else {
             replaced.observe_by_name(&self.columns);
         }
+        self.vacated_names.extend(replaced.vacated_names);
         for (column, mut history) in replaced.histories {
             if let Some(known) = self.histories.remove(&column) {
                 history.former_names.extend(known.former_names);

@@ -33,6 +33,9 @@ pub(crate) struct SourceIdentity {
     /// By current name: the columns whose past may matter.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) histories: BTreeMap<String, ColumnHistory>,
+    /// In lower case: the names that its columns lost by a rename or a drop, until another column of that name is reviewed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) vacated_names: BTreeSet<String>,
     /// By name: the tables whose hidden columns it may have.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) ancestors: BTreeMap<String, Descent>,
