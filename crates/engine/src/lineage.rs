@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec};
 use tidegate_change::{Result, TableSpec, TableVersion};
+pub use tidegate_cluster::coordinator::STATE_PREFIX;
 use tidegate_cluster::coordinator::ViewCounts;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata, SPEC_DOMAIN};
@@ -14,8 +15,6 @@ use tidegate_delta::actions::{Action, DomainMetadata, SPEC_DOMAIN};
 pub const DOMAIN: &str = "tidegate.lineage";
 /// The property of a view with `TRIGGER ON UPDATE`: the least number of seconds between two refreshes.
 pub const TRIGGER: &str = "view.trigger";
-/// Starts the name of every private table in which a view keeps its state.
-pub const STATE_PREFIX: &str = "_view_state.";
 
 /// For each column of an input, the derived table's columns that copy it.
 pub type Copies = BTreeMap<String, BTreeSet<String>>;

@@ -291,7 +291,7 @@ impl Coordinator {
         };
         self.propose(Entry::Abort(entry)).await?;
         // Files that stay are found again at the next opening.
-        if let Err(error) = self.clean_up(open.id).await {
+        if let Err(error) = Box::pin(self.clean_up_after(open)).await {
             tracing::warn!(table = open.table.name, %error, "failed to delete the files of an aborted attempt");
         }
         Ok(())

@@ -11,7 +11,9 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::{DeltaLog, names};
 
 use super::Coordinator;
-use crate::metadata::{Collected, Entry, TableId, TableState};
+use super::attempt::OpenTry;
+use super::catch_up::is_replaced;
+use crate::metadata::{Collected, Entry, TableId, TableState, TableStatus};
 
 /// Retained versions up to which the files of an aborted attempt are deleted at once.
 const LISTED_VERSIONS_MAX: u64 = 10_000;
@@ -31,11 +33,47 @@ impl Coordinator {
     pub fn clean_up<'a>(&'a self, id: &'a TableId) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
             let table = self.table(id).await?;
-            match is_left_to_vacuum(&table) {
-                true => Ok(0),
-                false => self.collect_aborted(id, &table).await,
-            }
+            self.clean_up_table(id, &table).await
         })
+    }
+
+    async fn clean_up_table(&self, id: &TableId, table: &TableState) -> Result<u64> {
+        if is_left_to_vacuum(table) {
+            return Ok(0);
+        }
+        self.collect_aborted(id, table).await
+    }
+
+    /// Like [`Self::clean_up`], for an attempt whose table another node may have dropped. A drop forgets the open
+    /// attempts, and misses the files that they write after its listing.
+    pub(super) async fn clean_up_after(&self, open: &OpenTry<'_>) -> Result<u64> {
+        let is_deleted = match self.parts.consensus.table(open.id).await? {
+            Some(table) if matches!(table.status, TableStatus::Dropping { keep_files: false }) => {
+                true
+            }
+            Some(table) => return self.clean_up_table(open.id, &table).await,
+            // The log of a table whose files were kept may have this attempt's commit.
+            None => {
+                open.log.latest_version().await?.is_none() || is_replaced(open.id, open.log).await?
+            }
+        };
+        if !is_deleted {
+            return Ok(0);
+        }
+        self.delete_files(open.log, &BTreeSet::from([open.attempt]))
+            .await
+    }
+
+    /// Deletes what this cluster wrote to a location after its table was dropped, unless a table is at or below it.
+    pub(super) async fn delete_late_files(&self, location: &str, log: &DeltaLog) -> Result<()> {
+        let keys = self.files_of(log, |_| true).await?;
+        // ORDER: a table is registered before it has files, so none of the listed ones belongs to a later table.
+        let state = self.state().await?;
+        let nearest = state.locations.iter_from(location).next();
+        if !nearest.is_some_and(|(taken, _)| taken.starts_with(location)) {
+            delete_objects(log, &keys).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the files of attempts that the log has closed without a version; returns how many.
@@ -73,36 +111,27 @@ impl Coordinator {
         log: &DeltaLog,
         attempts: &BTreeSet<u64>,
     ) -> Result<u64> {
-        let root = log.root();
         let keys = self
-            .files_of(root.store().as_ref(), root.path(), attempts)
+            .files_of(log, |attempt| attempts.contains(&attempt))
             .await?;
-        for key in &keys {
-            match root.store().delete(key).await {
-                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(e) => {
-                    return Err(
-                        Error::new(Code::Io, format!("failed to delete {key}")).with_source(e)
-                    );
-                }
-            }
-        }
+        delete_objects(log, &keys).await?;
         Ok(keys.len() as u64)
     }
 
-    /// The explicit list of what carries the name of one of the attempts.
+    /// Lists the files whose names show one of this cluster's selected attempts.
     async fn files_of(
         &self,
-        store: &dyn ObjectStore,
-        root: &Path,
-        attempts: &BTreeSet<u64>,
+        log: &DeltaLog,
+        is_selected: impl Fn(u64) -> bool + Send + Sync,
     ) -> Result<Vec<Path>> {
+        let store = log.root().store();
+        let root = log.root().path();
         let writer = self.parts.consensus.writer();
         let closed = |key: &Path| {
             let below = key.as_ref().strip_prefix(root.as_ref()).unwrap_or_default();
             names::attempt_of(below.trim_start_matches('/')).is_some_and(|attempt| {
                 let is_own = attempt.writer == writer || is_on(Mutant::CleansByNumber);
-                is_own && attempts.contains(&attempt.index)
+                is_own && is_selected(attempt.index)
             })
         };
         let listed: Vec<_> = store
@@ -115,4 +144,16 @@ impl Coordinator {
             .map_err(|e| Error::new(Code::Io, format!("failed to list {root}")).with_source(e))?;
         Ok(listed)
     }
+}
+
+async fn delete_objects(log: &DeltaLog, keys: &[Path]) -> Result<()> {
+    for key in keys {
+        match log.root().store().delete(key).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(e) => {
+                return Err(Error::new(Code::Io, format!("failed to delete {key}")).with_source(e));
+            }
+        }
+    }
+    Ok(())
 }

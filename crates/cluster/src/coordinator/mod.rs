@@ -95,7 +95,7 @@ pub use passing::PASSING_BYTES_MAX;
 pub use replacement::{Replacement, changes_key};
 pub use replay::CommittedBatch;
 pub use restore::{Restored, is_undone, restore_versions};
-pub use schema::DeriveSpec;
+pub use schema::{DeriveSpec, STATE_PREFIX};
 pub(crate) use snapshots::SnapshotCache;
 pub use sources::sources_of;
 pub use submit::BatchRequest;

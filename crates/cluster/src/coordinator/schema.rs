@@ -23,6 +23,9 @@ use crate::metadata::{
     TableStatus,
 };
 
+/// Starts the name of every private table in which a view keeps its state.
+pub const STATE_PREFIX: &str = "_view_state.";
+
 /// Computes a table's next spec from its current one. After a lost response, the current one may be its own result.
 pub type DeriveSpec<'a> = dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync + 'a;
 
@@ -116,7 +119,16 @@ impl Coordinator {
                 .with_hint("if the data directory is new or restored, run `tidegate recover`; otherwise register it with \
                  `tidegate table adopt`, or choose another location"));
         }
-        require_empty(name, location, &log).await
+        // Any other table's files may be all that is left of it after its log was lost.
+        if name.starts_with(STATE_PREFIX) && name == location {
+            Box::pin(self.delete_late_files(location, &log)).await?;
+        }
+        let emptiness = require_empty(name, location, &log).await;
+        // The files may be those of a concurrent creation.
+        if emptiness.is_err() && self.state().await?.names.contains_key(name) {
+            return Err(Refusal::TableExists.into_error(name));
+        }
+        emptiness
     }
 
     /// Adds a table without a version to the metadata, and returns the actions that define it.

@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use object_store::ObjectStore;
 use object_store::memory::InMemory;
-use tidegate_change::{Code, Error, Result, WriterId};
-use tidegate_delta::TableRoot;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use tidegate_change::{Code, Error, Result, TableSpec, WriterId};
+use tidegate_delta::{TableRoot, names};
 
 use super::races::lake;
-use super::support::{FakeWorkers, OneStore, TABLE, check, member, parts, request, spec};
+use super::support::{FakeWorkers, OneStore, TABLE, check, member, objects, parts, request, spec};
 use crate::consensus::{Applied, Consensus};
 use crate::coordinator::hold::Hold;
-use crate::coordinator::{BatchRequest, Coordinator, CoordinatorOptions, Watch, removal};
+use crate::coordinator::{
+    BatchRequest, Coordinator, CoordinatorOptions, STATE_PREFIX, Watch, removal,
+};
 use crate::metadata::replicated::Member;
 use crate::metadata::{Entry, NodeId, State};
 use crate::workers::Stores;
@@ -129,4 +132,55 @@ async fn a_batch_for_a_dropped_table_is_none_for_the_next_of_its_name() {
     assert_eq!(error.code(), Code::TableNotFound, "{error:?}");
     assert!(error.hint().is_some());
     assert!(check(&lake.store).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_batch_deletes_the_file_that_it_wrote_after_another_node_dropped_its_table() {
+    for stage in ["begun", "finished", "recreated"] {
+        let lake = lake().await;
+        let other = lake.another(1).await;
+        let store = Arc::clone(&lake.store);
+        let drop_and_write = async move {
+            let written = objects(&store).await;
+            assert_eq!(written.len(), 1, "{written:?}");
+            if stage == "begun" {
+                let (id, _) = other.table_named(TABLE).await.unwrap();
+                other.begin_drop(&id, TABLE, false).await.unwrap();
+            } else {
+                other.drop_table(TABLE, false).await.unwrap();
+            }
+            if stage == "recreated" {
+                other.create(spec(), TABLE).await.unwrap();
+            }
+            let late_file = Path::from(written[0].as_str());
+            store.put(&late_file, "rows".into()).await.unwrap();
+        };
+        *lake.workers.during.lock().unwrap() = Some(Box::new(|| Box::pin(drop_and_write)));
+        let error = lake.submit("b1", "x").await.unwrap_err();
+        assert_eq!(error.code(), Code::TableNotFound, "{stage}: {error:?}");
+        assert_eq!(objects(&lake.store).await, Vec::<String>::new(), "{stage}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_state_table_replaces_the_late_files_of_a_dropped_table() {
+    let lake = lake().await;
+    let state_table = format!("{STATE_PREFIX}view.groups");
+    let file_name = names::data_file(names::FileLevel::Fresh, lake.coordinator.attempt_id(7), 0);
+    for (name, location, expected_error) in [
+        ("orders", "orders", Some(Code::InvalidLocation)),
+        (state_table.as_str(), "orders", Some(Code::InvalidLocation)),
+        (state_table.as_str(), state_table.as_str(), None),
+    ] {
+        let late_file = Path::from(format!("{location}/{file_name}"));
+        lake.store.put(&late_file, "rows".into()).await.unwrap();
+        let table = TableSpec {
+            name: name.to_owned(),
+            ..spec()
+        };
+        let created = lake.coordinator.create(table, location).await;
+        assert_eq!(created.err().map(|error| error.code()), expected_error);
+        let is_kept = lake.store.head(&late_file).await.is_ok();
+        assert_eq!(is_kept, expected_error.is_some(), "{name} at {location}");
+    }
 }
