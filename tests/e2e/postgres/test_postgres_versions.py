@@ -114,6 +114,8 @@ def test_a_mirror_that_does_not_fit_creates_nothing(db, cli):
 @pytest.mark.slow
 def test_state_beyond_one_raft_entry_is_saved_and_a_batch_writes_only_its_own(db, cli):
     db.sql(TABLES + "".join(f"CREATE TABLE wide{n} (id int PRIMARY KEY, {WIDE});" for n in range(14)))
+    # Verification saves the state of each table that it has checked.
+    cli.write("shop.yaml", db.pipeline().read_text() + "verify: {enabled: false}\n")
     db.sync()
     status = cli.cwd / "data/pipelines/shop.json"
     assert status.stat().st_size > 2 << 20
