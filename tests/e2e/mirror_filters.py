@@ -108,10 +108,10 @@ def assert_filters_match(db: Mirror, columns: list[Column], round_number: int, s
     db.cli.run("pipeline", "verify", "shop")
 
 
-def assert_text_conditions_match(db: Mirror, conditions: dict[str, list[str]]) -> None:
+def assert_text_conditions_match(db: Mirror, conditions: dict[str, list[str]], session: str = "") -> None:
     """Tests every condition, on a column of the type that is its key."""
     columns = [Column(name, ASCII_WORDS, [], [text]) for name, texts in conditions.items() for text in texts]
-    assert_filters_match(db, columns, 0)
+    assert_filters_match(db, columns, 0, session)
 
 
 def ids(db: Mirror, table: str) -> list[int]:

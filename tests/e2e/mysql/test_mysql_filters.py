@@ -88,7 +88,9 @@ def test_derived_text_has_the_collation_that_the_database_gives_it(db):
     # MySQL 9.6 moved MD5 into an optional component.
     if db.server.is_mariadb or db.server.version < (9, 6):
         derived.append("md5({c}) LIKE '%A%'")
-    assert_text_conditions_match(db, {"varchar(9) COLLATE latin1_bin": casts + derived, "varbinary(9)": casts})
+    conditions = {"varchar(9) COLLATE latin1_bin": casts + derived, "varbinary(9)": casts}
+    # A cast has the connection's collation, whose default depends on how the client was built.
+    assert_text_conditions_match(db, conditions, "SET NAMES utf8mb4;")
 
 
 def test_derived_text_that_only_the_dialect_can_compare_warns(db):
