@@ -120,6 +120,8 @@ def test_state_beyond_one_raft_entry_is_saved_and_a_batch_writes_only_its_own(db
     status = cli.cwd / "data/pipelines/shop.json"
     assert status.stat().st_size > 2 << 20
     with db.running():
+        # A new process rewrites the file at its first save. Without a change, the wait could end before that save.
+        db.sql("UPDATE a SET balance = 99")
         before = cli.json("pipeline", "versions", "shop", "--wait")
         size = status.stat().st_size
         db.sql("UPDATE a SET balance = 101")
