@@ -105,6 +105,9 @@ class Scenario:
     def invalid_event(self):
         self.write(self.row(self.random.choice([1, 2]), n=-1))
 
+    def is_hidden(self, column):
+        return self.columns.get(column, column not in ("name", "n"))
+
     def sync(self):
         """Runs the pipeline, and answers its questions about columns truthfully, until it has caught up."""
         for _ in range(2 * len(self.columns)):
@@ -115,7 +118,7 @@ class Scenario:
             questions = set(re.findall(r"table alter (\S+) --allow-column (\w+)", done.stdout + done.stderr))
             assert questions, done.stderr
             for table, column in sorted(questions):
-                if self.columns.get(column, column not in ("name", "n")):
+                if self.is_hidden(column):
                     self.command("table", "hide", table, "--exclude", column, code=0)
                 else:
                     self.command("table", "alter", table, "--allow-column", column, code=0)
@@ -286,6 +289,7 @@ class DebeziumScenario(Scenario):
 
     def __init__(self, cli, number):
         super().__init__(cli, f"debezium {number}")
+        self.pending_rows = []
         entry = SETTINGS | {"match": "*.people", "keys": ["id"], "on_invalid": "quarantine"}
         tables = [entry | {"name": name} | settings for name, settings in TARGETS.items()]
         source = {"path": "landing", "format": "debezium"}
@@ -295,7 +299,16 @@ class DebeziumScenario(Scenario):
         """The next event is the only sign of a change."""
         self.write(self.row(4))
 
+    def is_hidden(self, column):
+        """An answer applies to every pending event, including those from before a rename."""
+        return super().is_hidden(column) or any(HIDDEN in str(row.get(column)) for row in self.pending_rows)
+
+    def sync(self):
+        super().sync()
+        self.pending_rows.clear()
+
     def write(self, row, length=0):
+        self.pending_rows.append(row)
         position = next(self.numbers)
         source = {"connector": "mysql", "db": "d", "table": "people", "file": "b.000001", "pos": position, "row": 0}
         source |= {"ts_ms": position, "query": f"REPLACE INTO people VALUES {tuple(row.values())}"}
