@@ -4,11 +4,12 @@ import json
 import os
 import shlex
 import subprocess
+import threading
 import time
 
 import pytest
 import tidegate
-from erasure_rig import files_below, holders
+from erasure_rig import files_below, holders, objects_of
 
 ANN = "zq-ann-4711"
 ORDERS = "CREATE TABLE orders (id INT PRIMARY KEY, buyer BIGINT); INSERT INTO orders VALUES (1, 2), (2, 1), (3, 1);"
@@ -178,6 +179,67 @@ def test_a_killed_cascade_is_completed_by_the_same_command(cli, table):
     cli.run(*erase)
     assert traces(cli) == []
     cli.run("sql", FLOWS + VIEWS)
+
+
+def has_object(aws, prefix):
+    return any(True for _ in aws.bucket.objects.filter(Prefix=f"root/{prefix}"))
+
+
+@pytest.mark.parametrize(
+    "step", ["/copy/_delta_log/", "/erasures/cascade-", ".erased/people/requests/"], ids=["table", "receipt", "cleanup"]
+)
+def test_the_job_of_a_cascade_succeeds_if_its_node_is_killed_after_the_first_table(aws, serve, eventually, step):
+    lake = ["--lake", "s3://lake/root"]
+    victim = serve(*lake)
+    load(victim, "CREATE TABLE copy AS SELECT * FROM people")
+    is_submitted = threading.Event()
+
+    def kill_after_step(request, forward):
+        response = forward()
+        if step.startswith(".erased"):
+            # The response to a bulk delete lists the keys.
+            is_step = "delete" in request.args and step in response.get_data(as_text=True)
+        else:
+            is_step = request.method == "PUT" and step in request.path
+        if is_step:
+            is_submitted.wait(60)
+            victim.process.kill()
+        return response
+
+    aws.intercept = kill_after_step
+    erase = ["erase", "people", "--key", 1, "--cascade", "--require-match"]
+    job = victim.json(*erase, "--no-wait")["job_id"]
+    is_submitted.set()
+    victim.process.wait(60)
+    node = serve(*lake)
+    with tidegate.connect(node.endpoint) as client:
+        receipt = client.job(job).wait()
+    assert (receipt["matched"], receipt["rows_deleted"]) == (True, 1)
+    assert names(node, "people") == names(node, "copy") == ["bob", "cy"]
+    # Another job does not take that receipt for its own.
+    assert "nothing was erased" in node.run(*erase, code=None).stderr
+    eventually(lambda: not has_object(aws, ".erased/.jobs/") and not has_object(aws, ".erased/people/requests/"))
+    assert holders([ANN], objects_of(aws.bucket)) == []
+
+
+def test_a_queued_job_without_a_match_keeps_the_request_of_a_failed_cascade(aws, serve):
+    node = serve("--lake", "s3://lake/root")
+    load(node, "CREATE TABLE bare AS SELECT name FROM people")
+    are_submitted = threading.Event()
+
+    def hold_first_job(request, forward):
+        if request.method == "GET" and "/.jobs/" in request.path:
+            are_submitted.wait(60)
+        return forward()
+
+    aws.intercept = hold_first_job
+    erase = ["erase", "people", "--key", 1, "--cascade", "--require-match"]
+    first = node.json(*erase, "--no-wait")["job_id"]
+    second = node.json(*erase, "--force", "--no-wait")["job_id"]
+    are_submitted.set()
+    assert "ERASURE_INCOMPLETE" in node.fails("job", "wait", first)
+    assert "nothing was erased" in node.run("job", "wait", second, code=None).stderr
+    assert "tidegate erase bare" in node.run(*erase, code=1).stderr
 
 
 def land(cli, name, age, *rows):

@@ -2,8 +2,8 @@
 //!
 //! This selects the keys and drives the coordinator's steps, of which `history` has the later ones. `consumers` finds who
 //! reads the table, `mirror` and `staged` deal with its writers, and `report` has the results, with what `remains`.
-//! `hide` removes columns
-//! instead of keys. `cascade` continues in the tables that are `downstream`.
+//! `hide` removes columns instead of keys. `cascade` continues in the tables that are `downstream`, and `resume` lets a
+//! job run again.
 
 mod cascade;
 mod consumers;
@@ -13,6 +13,7 @@ mod history;
 mod mirror;
 mod remains;
 mod report;
+mod resume;
 mod staged;
 
 use std::sync::{Arc, PoisonError};
@@ -47,6 +48,9 @@ const WAITING_SELECTIONS_MAX: usize = 32;
 /// An erasure as its job stores it, without any key.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Order {
+    /// Set if it belongs to a job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
     selection: Selection,
     force: bool,
     requested_by: String,
@@ -349,6 +353,9 @@ impl Embedded {
             // An earlier job may still bring the keys, even if they were erased before.
             let latest = Box::pin(self.latest(table));
             let work = self.in_order(table, Passage::None, latest).await?;
+            if let Some(receipt) = resume::earlier_receipt(&work, order).await? {
+                return Ok(receipt);
+            }
             let mut receipt = Receipt::new(table, order);
             receipt.started_ms = Some(self.options.clock.now_ms());
             let anchors = self

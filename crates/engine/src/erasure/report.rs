@@ -106,6 +106,9 @@ fn warnings(selection: &Selection, estimate: &Estimate) -> Vec<Warning> {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Receipt {
     table: String,
+    /// The id of the order, if a job has run it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erasure_id: Option<String>,
     requested_by: String,
     finished_at: String,
     keys: usize,
@@ -147,6 +150,7 @@ impl Receipt {
     pub(super) fn new(table: &str, order: &Order) -> Self {
         Self {
             table: table.to_owned(),
+            erasure_id: order.id.clone(),
             requested_by: order.requested_by.clone(),
             blocked: order.selection.blocks,
             matched: true,
@@ -211,7 +215,7 @@ impl Receipt {
         location: &str,
         version: u64,
     ) -> Result<()> {
-        let path = format!("{}/erasures/{version}.json", names::PRIVATE_DIRECTORY,);
+        let path = receipt_path(version);
         self.receipt = Some(format!("{location}/{path}"));
         root.write(&path, json(self)?.to_string().into_bytes())
             .await
@@ -221,4 +225,28 @@ impl Receipt {
         self.hashes.truncate(HASHES_LISTED);
         json(&self)
     }
+}
+
+fn receipt_path(version: u64) -> String {
+    format!("{}/erasures/{version}.json", names::PRIVATE_DIRECTORY)
+}
+
+/// The [summary](Receipt::summary) of the receipt that is stored for a version. A damaged receipt counts as missing,
+/// because it must not prevent later erasures.
+pub(super) async fn stored_summary(root: &TableRoot, version: u64) -> Result<Option<Value>> {
+    let path = receipt_path(version);
+    let Some(bytes) = root.read_if_there(&path).await? else {
+        return Ok(None);
+    };
+    let mut receipt: Value = match serde_json::from_slice(&bytes) {
+        Ok(receipt) => receipt,
+        Err(error) => {
+            tracing::warn!(path, %error, "failed to parse the receipt of an earlier erasure");
+            return Ok(None);
+        }
+    };
+    if let Some(Value::Array(hashes)) = receipt.get_mut("hashes") {
+        hashes.truncate(HASHES_LISTED);
+    }
+    Ok(Some(receipt))
 }

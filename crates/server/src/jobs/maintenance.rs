@@ -12,7 +12,7 @@ use tidegate_cluster::metadata::{
     Job, JobFailure, JobOutcome, JobRequest, JobType, Passage, WORK_BYTES_MAX,
 };
 use tidegate_engine::VerifyOptions;
-use tidegate_engine::erasure::require_reached;
+use tidegate_engine::erasure::{Order, require_reached};
 use tidegate_engine::export::{Export, ExportPieces};
 use tidegate_engine::input::DigestKeys;
 use tidegate_engine::memory::Demand;
@@ -149,9 +149,9 @@ async fn erasure_order(
     if has_condition && !is_known {
         order = embedded.in_order(table, Passage::None, order);
     }
-    let order = order.await?;
+    let mut order = order.await?;
     if !is_known {
-        embedded.store_request(&order).await?;
+        embedded.store_request(&mut order).await?;
         embedded.prepare_erasure(table, &order).await;
     }
     Ok(serde_json::json!(order).to_string())
@@ -202,21 +202,44 @@ async fn spec_digest(serving: &Serving, table: &str) -> Result<String> {
     Ok(Digest::of(spec.to_json()?.as_bytes()).to_hex())
 }
 
+fn request_and_basis(job: &Job) -> (&str, &str) {
+    let work = &job.request.work;
+    work.split_once(BASIS_SEPARATOR).unwrap_or_default()
+}
+
+fn stored_order(job: &Job) -> Result<Order> {
+    let (_, basis) = request_and_basis(job);
+    serde_json::from_str(basis)
+        .map_err(|e| Error::corrupt("failed to decode a stored job").with_source(e))
+}
+
+/// Runs after this node has worked on a job, and deletes what a finished erasure kept for another run.
+pub(super) async fn release_after_run(serving: &Serving, submitted: &Job) {
+    if submitted.request.kind != JobType::Erase {
+        return;
+    }
+    let release = async {
+        let order = stored_order(submitted)?;
+        serving.embedded.release_requests(&order).await
+    };
+    let released = tokio::select! {
+        released = release => released,
+        () = serving.stopped() => return,
+    };
+    if let Err(error) = released {
+        tracing::warn!(job = submitted.request.id, %error, "failed to delete the request of an erasure; a later erasure retries");
+    }
+}
+
 pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
-    let (request, basis) = run
-        .job
-        .request
-        .work
-        .split_once(BASIS_SEPARATOR)
-        .unwrap_or_default();
+    let (request, basis) = request_and_basis(&run.job);
     let v1::SubmitJobRequest { table, work, .. } = stored::decode(request)?;
     let work = work.ok_or_else(|| Error::corrupt("a stored job has no work"))?;
     // A job can outlive its node by days, and must not undo what was changed since.
     let is_resumed = run.job.owner != Some(run.claim.owner);
     let mut failure = None;
     let result = if run.job.request.kind == JobType::Erase {
-        let order = serde_json::from_str(basis)
-            .map_err(|e| Error::corrupt("failed to decode a stored job").with_source(e))?;
+        let order = stored_order(&run.job)?;
         let receipt = serving.embedded.run_erasure(&table, &order).await?;
         failure = require_reached(&receipt).err();
         erased(&receipt)

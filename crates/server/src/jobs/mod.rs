@@ -117,6 +117,7 @@ fn start(serving: &Serving, job: Arc<Job>, claim: JobRun) {
     drop(serving.threads.spawn(async move {
         Box::pin(run::drive(&node, &run, listed)).await;
         node.records().end_run(&run);
+        Box::pin(maintenance::release_after_run(&node, &run.job)).await;
         Box::pin(digests::key_after_run(&node, &run.job)).await
     }));
 }

@@ -45,7 +45,7 @@ struct Cascade<'a> {
 }
 
 impl Embedded {
-    /// Runs an erasure whose request is stored at `path`, with its cascade if it has one.
+    /// Runs an erasure, with its cascade if it has one. A repeated request or a full refresh finds it at `path`.
     pub(super) async fn run_request(
         &self,
         table: &str,
@@ -53,18 +53,13 @@ impl Embedded {
         path: &str,
     ) -> Result<Value> {
         let lake = self.lake().top();
-        let stored = match &order.request {
-            Some(request) => Some(request.clone()),
-            None => Request::read(&lake, path).await?,
-        };
-        let mut request = stored.ok_or_else(|| {
-            Error::new(
-                Code::NotFound,
-                format!("{path}: the stored request is missing"),
-            )
-            .with_hint("repeat the erasure")
-        })?;
+        let mut request = self.request_of(order).await?;
         let is_repeated = request.started_ms.is_some();
+        // A job with the same request may have failed while this one was queued.
+        let unfinished = Request::read(&lake, path)
+            .await?
+            .filter(|stored| !stored.is_complete && stored.order_id != order.id);
+        request.order_id.clone_from(&order.id);
         request.started_ms = Some(self.options.clock.now_ms());
         request.write(&lake, path).await?;
         if !order.cascades {
@@ -72,22 +67,17 @@ impl Embedded {
         }
         let receipt = Box::pin(self.cascade(table, order, &request, false)).await;
         let lacks_match = order.requires_match
+            && !order.selection.has_match
             && receipt
                 .as_ref()
                 .is_err_and(|error| error.code() == Code::NotFound);
         request.is_complete = receipt
             .as_ref()
             .is_ok_and(|receipt| require_reached(receipt).is_ok());
-        let has_waiting_job = self.member().with_state(|state| {
-            state
-                .jobs
-                .unfinished()
-                .filter(|job| job.request.work.contains(path))
-                .count()
-                > 1
-        });
-        let is_obsolete = request.is_complete && !request.outlives_table && !has_waiting_job;
-        if is_obsolete || (lacks_match && !is_repeated) {
+        let is_obsolete = request.is_complete && !request.outlives_table;
+        if let Some(unfinished) = unfinished.filter(|_| lacks_match) {
+            unfinished.write(&lake, path).await?;
+        } else if is_obsolete || (lacks_match && !is_repeated) {
             lake.delete(path).await?;
         } else if request.is_complete || lacks_match {
             request.is_complete = true;

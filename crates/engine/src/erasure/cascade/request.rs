@@ -32,6 +32,8 @@ pub(in crate::erasure) struct Request {
     pub(super) selections: BTreeMap<String, Selection>,
     /// When the erasure last started.
     pub(super) started_ms: Option<i64>,
+    /// The order that last started it, if that belongs to a job.
+    pub(super) order_id: Option<String>,
     /// Whether a full refresh needs it, because a flow or pipeline appends to the table.
     pub(super) outlives_table: bool,
     /// Whether a cascade has completed it.
@@ -39,7 +41,7 @@ pub(in crate::erasure) struct Request {
 }
 
 impl Request {
-    pub(super) async fn read(lake: &TableRoot, path: &str) -> Result<Option<Self>> {
+    pub(in crate::erasure) async fn read(lake: &TableRoot, path: &str) -> Result<Option<Self>> {
         let bytes = lake.read_if_there(path).await?;
         let parsed = bytes
             .map(|bytes| serde_json::from_slice(&bytes))
@@ -48,7 +50,7 @@ impl Request {
             .map_err(|e| Error::corrupt(format!("{path}: invalid erasure request")).with_source(e))
     }
 
-    pub(super) async fn write(&self, lake: &TableRoot, path: &str) -> Result<()> {
+    pub(in crate::erasure) async fn write(&self, lake: &TableRoot, path: &str) -> Result<()> {
         lake.write(path, json!(self).to_string().into_bytes()).await
     }
 }
@@ -200,17 +202,6 @@ impl Embedded {
             return Ok(None);
         }
         erasure::select(&work, &renamed, None).await.map(Some)
-    }
-
-    /// Stores the request of an order that is about to become a job, so that any node can run it.
-    ///
-    /// # Errors
-    /// Storage failures.
-    pub async fn store_request(&self, order: &Order) -> Result<()> {
-        match order.request.as_ref().zip(order.request_path.as_ref()) {
-            Some((request, path)) => request.write(&self.lake().top(), path).await,
-            None => Ok(()),
-        }
     }
 }
 

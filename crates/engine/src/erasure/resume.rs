@@ -1,0 +1,82 @@
+//! What lets the job of an erasure run again, which it may do until its outcome is recorded.
+//!
+//! The job's order has an id. The id names a copy of the request that no run changes, and marks the table's receipt.
+
+use serde_json::Value;
+use tidegate_apply::VerifyWork;
+use tidegate_apply::erasure::Erasures;
+use tidegate_change::{Code, Error, Result};
+
+use super::{Order, Request, report};
+use crate::embedded::Embedded;
+
+const JOBS_DIRECTORY: &str = ".erased/.jobs";
+/// A request is stored before its job is recorded, so only an older file without a job is abandoned.
+const ABANDONED_AFTER_MS: i64 = 60 * 60 * 1_000;
+
+fn request_path(id: &str) -> String {
+    format!("{JOBS_DIRECTORY}/{id}")
+}
+
+impl Embedded {
+    /// Gives an id to an order that is about to become a job, and stores its request so that any node can run it.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub async fn store_request(&self, order: &mut Order) -> Result<()> {
+        let id = format!("erasure-{:016x}", self.options.random.next_u64());
+        if let Some(request) = &order.request {
+            request
+                .write(&self.lake().top(), &request_path(&id))
+                .await?;
+        }
+        order.id = Some(id);
+        Ok(())
+    }
+
+    /// The request as it was when the order was made.
+    pub(super) async fn request_of(&self, order: &Order) -> Result<Request> {
+        let request = match (&order.request, &order.id) {
+            (None, Some(id)) => Request::read(&self.lake().top(), &request_path(id)).await?,
+            (request, _) => request.clone(),
+        };
+        request.ok_or_else(|| {
+            let message = format!("{JOBS_DIRECTORY}: the stored request is missing");
+            Error::new(Code::NotFound, message).with_hint("repeat the erasure")
+        })
+    }
+
+    /// Deletes the request of an order if its job has finished, and the requests that stopped nodes have left.
+    ///
+    /// # Errors
+    /// A failure of the store or the log.
+    pub async fn release_requests(&self, order: &Order) -> Result<()> {
+        let lake = self.lake().top();
+        let abandoned_before_ms = self.options.clock.now_ms() - ABANDONED_AFTER_MS;
+        let files = lake.list(JOBS_DIRECTORY).await?;
+        let state = self.coordinator.state().await?;
+        for file in files {
+            let id = file.location.filename().unwrap_or_default();
+            let is_old = file.last_modified.timestamp_millis() < abandoned_before_ms;
+            let has_job = state
+                .jobs
+                .unfinished()
+                .any(|job| job.request.work.contains(id));
+            if !has_job && (is_old || order.id.as_deref() == Some(id)) {
+                lake.delete(&request_path(id)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The table's receipt, if an earlier run of the order's job has completed the erasure there.
+pub(super) async fn earlier_receipt(work: &VerifyWork, order: &Order) -> Result<Option<Value>> {
+    let erasures = Erasures::of(&work.snapshot)?;
+    let (Some(id), Some(start), None) = (&order.id, erasures.last_start(), &erasures.unfinished)
+    else {
+        return Ok(None);
+    };
+    let receipt = report::stored_summary(&work.root, start.version).await?;
+    Ok(receipt.filter(|receipt| receipt["erasure_id"] == *id))
+}
