@@ -242,6 +242,27 @@ def test_a_queued_job_without_a_match_keeps_the_request_of_a_failed_cascade(aws,
     assert "tidegate erase bare" in node.run(*erase, code=1).stderr
 
 
+@pytest.mark.parametrize("table", ["people", "copy"])
+def test_a_cascade_succeeds_if_a_former_owner_has_deleted_some_earlier_commits(aws, serve, table):
+    node = serve("--lake", "s3://lake/root")
+    load(node, "CREATE TABLE copy AS SELECT * FROM people")
+    log = f"root/{table}/_delta_log/"
+    is_deleted = threading.Event()
+
+    def delete_after_checkpoint(request, forward):
+        response = forward()
+        if request.method == "PUT" and request.path.endswith(f"{log}_last_checkpoint"):
+            aws.bucket.Object(f"{log}{1:020}.json").delete()
+            is_deleted.set()
+        return response
+
+    aws.intercept = delete_after_checkpoint
+    node.run("erase", "people", "--key", 1, "--cascade")
+    assert is_deleted.is_set()
+    assert names(node, "people") == names(node, "copy") == ["bob", "cy"]
+    assert holders([ANN], objects_of(aws.bucket)) == []
+
+
 def land(cli, name, age, *rows):
     path = cli.write(f"landing/{name}.json", [dict(zip(["id", "seq", "name"], row, strict=True)) for row in rows])
     os.utime(path, (time.time() - age,) * 2)

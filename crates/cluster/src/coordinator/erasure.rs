@@ -123,7 +123,12 @@ impl Coordinator {
                 .await?
                 .is_some_and(|(oldest, _)| oldest < first)
             {
-                Box::pin(self.checkpoint_at(name, Some(first))).await?;
+                let checkpoint = || Box::pin(self.checkpoint_at(name, Some(first)));
+                match checkpoint().await {
+                    // A former owner of the job has written this checkpoint meanwhile, and deletes the commits before it.
+                    Err(error) if error.code() == Code::Expired => checkpoint().await?,
+                    written => written?,
+                };
             }
             Box::pin(self.vacuum_before(name, false, Some(first))).await
         })

@@ -288,10 +288,16 @@ impl Coordinator {
         let (files_ms, _) = retentions_ms(&table.name, &newest)?;
         let files_ms = retention_ms.or(files_ms);
         let (log, now_ms) = (self.log(&table)?, self.parts.clock.now_ms());
-        let mut base = version_kept(&log, files_ms, now_ms)
-            .await?
-            .min(newest.version);
-        base = base.max(first.unwrap_or_default());
+        let mut base = match first {
+            // An erasure must not read earlier commits: a former owner of its job may be deleting them, in any order.
+            Some(first) => {
+                let existing = log.oldest_version().await?.unwrap_or_default();
+                first.max(existing).max(table.oldest_kept)
+            }
+            None => version_kept(&log, files_ms, now_ms)
+                .await?
+                .min(newest.version),
+        };
         let (spec, mut iceberg) = (resolved_spec(&table.name, &newest)?.spec, None);
         if spec.iceberg {
             let since_ms = files_ms.map_or(i64::MIN, |ms| now_ms.saturating_sub(ms));
