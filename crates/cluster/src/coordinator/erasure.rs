@@ -126,7 +126,9 @@ impl Coordinator {
                 let checkpoint = || Box::pin(self.checkpoint_at(name, Some(first)));
                 match checkpoint().await {
                     // A former owner of the job has written this checkpoint meanwhile, and deletes the commits before it.
-                    Err(error) if error.code() == Code::Expired => checkpoint().await?,
+                    Err(error) if matches!(error.code(), Code::Expired | Code::NotFound) => {
+                        checkpoint().await?
+                    }
                     written => written?,
                 };
             }

@@ -32,7 +32,8 @@ use crate::metadata::{
 const PUT_TRIES: u32 = 4;
 /// How old the knowledge may be that a commit is prepared, nanoseconds, when its slot is written: a publisher
 /// that was away for longer looks again, since log clean-up may have emptied the slot meanwhile (K22).
-const SIGHT_NS_MAX: u64 = 10_000_000_000;
+/// It is short because an erasure deletes commits without a retention period.
+const SIGHT_NS_MAX: u64 = 500_000_000;
 /// Files of a prepared commit that are looked up at one time.
 const LOOKS_AT_ONCE: usize = 16;
 /// Steps of one resolution: each ends a prepared commit or moves it by a version.

@@ -20,6 +20,15 @@ const BYTES_PER_COMMIT: u64 = 6 << 10;
 /// How long a checkpoint stays after its successor, for readers that have already chosen it.
 const GRACE_MS: i64 = 3_600_000;
 
+/// The commits and checkpoints that together hold every action in a log, oldest first.
+#[derive(Debug)]
+pub struct LogContents {
+    /// The first checkpoint after each run of deleted commits.
+    pub checkpoints_after_gaps: Vec<TableVersion>,
+    /// The remaining commits.
+    pub commits: Vec<TableVersion>,
+}
+
 /// Files of the log that no retained version needs.
 #[derive(Debug, Default)]
 pub struct LogCleanup {
@@ -42,7 +51,7 @@ impl LogCleanup {
         self.len() == 0
     }
 
-    /// The paths below the table's root, oldest first, so that an interrupted deletion leaves no gap.
+    /// The paths below the table's root, oldest first, so that an interrupted deletion leaves gaps only at the old end.
     pub fn into_paths(self) -> impl Iterator<Item = String> + Send {
         let mut commits = self.commits.into_iter().peekable();
         let mut others = self.others.into_iter().peekable();
@@ -109,6 +118,18 @@ impl DeltaLog {
         Ok(listing.checkpoints.first().map(|first| first.version))
     }
 
+    /// Lists the whole log, so it also finds what an interrupted cleanup has left.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn contents(&self) -> Result<LogContents> {
+        let listing = segment::list(&self.root, None).await?;
+        Ok(LogContents {
+            checkpoints_after_gaps: after_gaps(&listing),
+            commits: listing.commits,
+        })
+    }
+
     /// The files that no version from `kept` on needs: everything before a checkpoint at or below it, and large
     /// checkpoints that closely follow another.
     ///
@@ -129,7 +150,7 @@ impl DeltaLog {
             .any(|own| own.bytes >= THINNED_BYTES_MIN)
         {
             true => {
-                self.last_version_until(now_ms.saturating_sub(GRACE_MS))
+                self.last_version_until_if_known(now_ms.saturating_sub(GRACE_MS))
                     .await?
             }
             false => None,
@@ -159,6 +180,24 @@ impl DeltaLog {
             others,
         })
     }
+}
+
+fn after_gaps(listing: &Listing) -> Vec<TableVersion> {
+    let is_missing = |version| {
+        listing
+            .commits
+            .binary_search(&TableVersion(version))
+            .is_err()
+    };
+    let mut found = Vec::new();
+    let mut first_uncovered = 0;
+    for checkpoint in &listing.checkpoints {
+        if (first_uncovered..=checkpoint.version.0).any(is_missing) {
+            found.push(checkpoint.version);
+        }
+        first_uncovered = checkpoint.version.0 + 1;
+    }
+    found
 }
 
 /// Whether a checkpoint is not the first in its span of versions, which is longer for a larger checkpoint.
@@ -256,6 +295,15 @@ mod tests {
         ];
         assert_eq!(cleanup.into_paths().collect::<Vec<_>>(), expected);
         assert!(plan(listing(0..9, &[6], 100), TableVersion(5), TableVersion(8)).is_empty());
+    }
+
+    #[test]
+    fn each_gap_has_one_checkpoint() {
+        let found =
+            |commits: &[u64]| after_gaps(&listing(commits.iter().copied(), &[2, 4, 5], 100));
+        assert!(found(&[0, 1, 2, 3, 4, 5]).is_empty());
+        assert_eq!(found(&[2, 3, 4, 5]), [TableVersion(2)]);
+        assert_eq!(found(&[0, 2, 4, 5]), [TableVersion(2), TableVersion(4)]);
     }
 
     #[test]

@@ -392,6 +392,28 @@ async fn features_that_readers_need_are_refused_when_unknown() {
 }
 
 #[tokio::test]
+async fn a_search_by_time_is_exact_after_gaps_and_never_wrong_within_them() {
+    // Each bit deletes one of the commits 1 to 5.
+    for deleted in 0..32 {
+        let fixture = Fixture::new(8).await;
+        for version in (1..6).filter(|version| deleted & (1 << (version - 1)) != 0) {
+            fixture.remove(&format!("{version:020}.json"));
+        }
+        for version in 0..8 {
+            let time = i64::try_from(version).unwrap() * 1000 + 1500;
+            let known = fixture.log.last_version_until_if_known(time).await.unwrap();
+            match fixture.log.version_at(time).await {
+                Ok(found) => assert_eq!((found.0, known), (version, Some(found))),
+                Err(error) => {
+                    assert_eq!((error.code(), known), (Code::Expired, None));
+                    assert!(version < 6, "version {version}, deleted {deleted:05b}");
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn times_find_versions() {
     let fixture = Fixture::new(4).await;
     let log = &fixture.log;

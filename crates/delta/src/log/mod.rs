@@ -25,7 +25,7 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 
 pub use checkpoint::StagedCheckpoint;
 pub use commit::TableCommit;
-pub use expiry::LogCleanup;
+pub use expiry::{LogCleanup, LogContents};
 pub use file_map::FileMap;
 pub use origin::{CommitOrigin, classify};
 pub use size::LastCheckpoint;
@@ -136,8 +136,10 @@ impl DeltaLog {
     /// `UNSUPPORTED` for reader features that Tidegate does not have.
     pub async fn snapshot(&self, version: Option<TableVersion>) -> Result<TableSnapshot> {
         match Box::pin(self.replay(version)).await {
-            // A vacuum deleted the chosen checkpoint; an earlier one remains if the version is retained.
-            Err(error) if error.code() == Code::NotFound => Box::pin(self.replay(version)).await,
+            // A cleanup deleted the chosen checkpoint or commits. Another checkpoint covers a retained version.
+            Err(error) if matches!(error.code(), Code::NotFound | Code::Expired) => {
+                Box::pin(self.replay(version)).await
+            }
             replayed => replayed,
         }
     }

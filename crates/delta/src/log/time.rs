@@ -44,7 +44,7 @@ impl DeltaLog {
     /// The newest version whose commit is not later than a time; None when all are later.
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND` without log, else what the store says.
+    /// `TABLE_NOT_FOUND` without a log, `EXPIRED` at or before a gap in it, or a storage error.
     pub async fn last_version_until(&self, timestamp_ms: i64) -> Result<Option<TableVersion>> {
         let (oldest, newest) = self.range().await?;
         let first_later = self.first_after(oldest, newest, timestamp_ms).await?;
@@ -54,10 +54,24 @@ impl DeltaLog {
             .filter(|version| *version >= oldest))
     }
 
+    /// Like [`Self::last_version_until`], but None if a cleanup has already deleted the commits around the time.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND` without a log, or a storage error.
+    pub async fn last_version_until_if_known(
+        &self,
+        timestamp_ms: i64,
+    ) -> Result<Option<TableVersion>> {
+        match self.last_version_until(timestamp_ms).await {
+            Err(error) if error.code() == Code::Expired => Ok(None),
+            found => found,
+        }
+    }
+
     /// The oldest version whose commit is not earlier than a time; None when all are earlier.
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND` without log, else what the store says.
+    /// Those of [`Self::last_version_until`].
     pub async fn first_version_from(&self, timestamp_ms: i64) -> Result<Option<TableVersion>> {
         let (oldest, newest) = self.range().await?;
         let first = self
@@ -116,6 +130,9 @@ impl DeltaLog {
     }
 
     /// The first version later than a time, or the one behind the newest: times rise with versions.
+    ///
+    /// A running or interrupted cleanup leaves gaps at the log's old end, so the search continues after a missing
+    /// commit. It fails with `EXPIRED` if the commit just before the result is missing.
     async fn first_after(
         &self,
         oldest: TableVersion,
@@ -123,15 +140,19 @@ impl DeltaLog {
         timestamp_ms: i64,
     ) -> Result<u64> {
         let (mut low, mut high) = (oldest.0, newest.0 + 1);
+        let mut missing_commit = None;
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.timestamp_of(TableVersion(middle)).await? <= timestamp_ms {
-                low = middle + 1;
-            } else {
-                high = middle;
+            match self.timestamp_of(TableVersion(middle)).await {
+                Ok(commit_ms) if commit_ms > timestamp_ms => high = middle,
+                Err(error) if error.code() != Code::Expired => return Err(error),
+                earlier_or_missing => {
+                    missing_commit = earlier_or_missing.err();
+                    low = middle + 1;
+                }
             }
         }
-        Ok(low)
+        missing_commit.map_or(Ok(low), Err)
     }
 }
 

@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use tidegate_change::spec::layout::SequenceSource;
-use tidegate_change::{CanonicalKeys, Result, TableVersion, hidden, json};
+use tidegate_change::{CanonicalKeys, Result, hidden, json};
 use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::{Action, AddFile};
 use tidegate_delta::data::{ReadOptions, RowSelection, read_file, read_rows};
@@ -81,23 +81,21 @@ async fn any_vacuumed(
     test: &(dyn Fn(&AddFile) -> bool + Sync),
 ) -> Result<bool> {
     let log = DeltaLog::new(table.root.clone());
-    let Some((first, last)) = log.commit_range().await? else {
-        return Ok(false);
-    };
+    let contents = log.contents().await?;
     let holds = |file: &AddFile| {
         file.relative_path()
             .is_ok_and(|path| !listing.0.contains_key(&*path))
             && test(file)
     };
     // A checkpoint has the files whose commits have expired.
-    if let Some(oldest) = log.oldest_version().await?.filter(|oldest| oldest.0 > 0) {
-        let snapshot = log.snapshot(Some(oldest)).await?;
+    for version in contents.checkpoints_after_gaps {
+        let snapshot = log.snapshot(Some(version)).await?;
         if snapshot.files.iter().any(|file| holds(file)) {
             return Ok(true);
         }
     }
-    let reads = stream::iter(first.0..=last.0)
-        .map(|version| log.read_commit_if_there(TableVersion(version)).boxed());
+    let reads =
+        stream::iter(contents.commits).map(|version| log.read_commit_if_there(version).boxed());
     let mut commits = reads.buffered(CONCURRENT_READS).boxed();
     while let Some(commit) = commits.try_next().await? {
         for action in commit.iter().flat_map(|commit| &commit.actions) {

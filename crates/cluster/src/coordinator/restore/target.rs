@@ -168,7 +168,9 @@ async fn last_equal(
     last: TableVersion,
     wanted: &TableSnapshot,
 ) -> Result<Option<TableVersion>> {
-    let mut snapshot = log.snapshot(log.oldest_version().await?).await?;
+    let mut checkpoints = log.contents().await?.checkpoints_after_gaps;
+    let first = checkpoints.pop().unwrap_or_default();
+    let mut snapshot = log.snapshot(Some(first)).await?;
     let mut found = None;
     while snapshot.version <= last {
         if is_equal(&snapshot, wanted) {

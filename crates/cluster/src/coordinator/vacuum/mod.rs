@@ -294,8 +294,10 @@ impl Coordinator {
                 let existing = log.oldest_version().await?.unwrap_or_default();
                 first.max(existing).max(table.oldest_kept)
             }
+            // An interrupted cleanup may have left some commits of versions that have already expired.
             None => version_kept(&log, files_ms, now_ms)
                 .await?
+                .max(table.oldest_kept)
                 .min(newest.version),
         };
         let (spec, mut iceberg) = (resolved_spec(&table.name, &newest)?.spec, None);
@@ -454,6 +456,6 @@ async fn version_kept(
         return Ok(oldest);
     };
     let begin_ms = now_ms.saturating_sub(retention_ms);
-    let version = log.last_version_until(begin_ms).await?;
+    let version = log.last_version_until_if_known(begin_ms).await?;
     Ok(version.map_or(oldest, |version| version.max(oldest)))
 }
