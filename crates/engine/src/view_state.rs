@@ -69,7 +69,14 @@ impl Embedded {
         names.retain(|name| reader.identify(name).is_ok());
         let mut prefixes = vec![prefix_of(table)];
         for name in &names {
-            let lineage = Lineage::of(&reader.snapshot(name, None).await?)?;
+            let snapshot = reader.snapshot(name, None).await;
+            // A refresh or another erasure may have dropped the table meanwhile.
+            if snapshot.is_err()
+                && self.current_reader().await?.identify(name).ok() != reader.identify(name).ok()
+            {
+                continue;
+            }
+            let lineage = Lineage::of(&snapshot?)?;
             // The name also finds values of an earlier table that this one has replaced.
             if lineage.is_some_and(|lineage| lineage.inputs.iter().any(|input| input.name == table))
             {

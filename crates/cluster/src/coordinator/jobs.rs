@@ -11,6 +11,7 @@ use crate::Cancellation;
 use crate::format::Feature;
 use crate::metadata::{
     Entry, Epoch, Job, JobChange, JobNumber, JobOutage, JobOutcome, JobRequest, Outcome, Refusal,
+    State,
 };
 
 tokio::task_local! {
@@ -52,6 +53,20 @@ impl JobRun {
     #[must_use]
     pub fn current() -> Option<Self> {
         RUN.try_with(Clone::clone).ok()
+    }
+
+    /// Whether the job has another owner, or has ended without a commit.
+    #[must_use]
+    pub fn is_lost(&self, state: &State) -> bool {
+        match state.jobs.get(self.job) {
+            Some(job) if job.end.is_none() => {
+                job.owner != Some(self.owner) || !state.is_current(&self.owner)
+            }
+            job => !matches!(
+                job.and_then(|job| job.outcome()),
+                Some(JobOutcome::Committed { .. })
+            ),
+        }
     }
 
     /// Runs work that may be dropped, until the calling task's run is stopped.

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tidegate_apply::erasure::{Erasures, Estimate};
 use tidegate_apply::{HidePlan, HideStep, VerifyWork};
 use tidegate_change::spec::{HideRequest, Hiding, Mask, ResolvedSpec};
-use tidegate_change::{Code, Error, Result, SecretPlace, TableVersion, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result, SecretPlace, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{BatchMark, JobType, PIPELINE_PREFIX, Passage};
 use tidegate_delta::actions::{Action, Metadata};
@@ -73,7 +73,7 @@ impl Embedded {
         absent.retain(|name| work.resolved.column_of_field(name).is_none());
         let is_in_history = plan.step == HideStep::Alter
             && !absent.is_empty()
-            && Box::pin(self.history_has(table, work, &absent)).await?;
+            && Box::pin(self.history_has(table, &absent)).await?;
         if is_in_history {
             plan = HidePlan::new(&work.snapshot, &work.resolved, &HideRequest::default())?;
         }
@@ -126,14 +126,18 @@ impl Embedded {
     }
 
     /// Whether a version in the table's log has one of the columns.
-    async fn history_has(&self, table: &str, work: &VerifyWork, names: &[String]) -> Result<bool> {
+    async fn history_has(&self, table: &str, names: &[String]) -> Result<bool> {
         let log = &self.reader().log(table)?;
-        let oldest = log.oldest_version().await?.unwrap_or_default();
-        if has_any(&log.snapshot(Some(oldest)).await?.metadata, names)? {
-            return Ok(true);
+        let contents = log.contents().await?;
+        for version in contents.checkpoints_after_gaps {
+            if has_any(&log.snapshot(Some(version)).await?.metadata, names)? {
+                return Ok(true);
+            }
         }
-        let reads = (oldest.0..work.snapshot.version.0)
-            .map(|version| log.read_commit_if_there(TableVersion(version)));
+        let reads = contents
+            .commits
+            .into_iter()
+            .map(|version| log.read_commit_if_there(version));
         let mut commits = stream::iter(reads).buffered(CONCURRENT_READS);
         while let Some(commit) = commits.try_next().await? {
             for action in commit.iter().flat_map(|commit| &commit.actions) {
@@ -256,6 +260,9 @@ impl Embedded {
         // An earlier job may still bring the columns.
         let latest = Box::pin(self.latest(table));
         let work = self.in_order(table, Passage::None, latest).await?;
+        if let Some(receipt) = super::resume::earlier_receipt(&work, order).await? {
+            return Ok(receipt);
+        }
         let (HidePlan { step, warnings, .. }, is_in_history) =
             Box::pin(self.plan_hiding(table, &work, request)).await?;
         let mut receipt = Receipt::new(table, order);

@@ -80,6 +80,7 @@ impl Embedded {
         version: u64,
         receipt: &mut Receipt,
     ) -> Result<()> {
+        self.require_job_ownership().await?;
         let reader = self.current_reader().await?;
         let location = self.lake().shown(&reader.location(table)?);
         receipt.conclude(self.options.clock.now_ms());

@@ -44,6 +44,7 @@ use crate::runtime::within;
 const EARLY_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The selections that a node keeps in memory for jobs that have not started.
 const WAITING_SELECTIONS_MAX: usize = 32;
+const NO_MATCH_HINT: &str = "check the keys or the condition; they may have been erased before";
 
 /// An erasure as its job stores it, without any key.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -93,9 +94,13 @@ impl Order {
             return Ok(());
         }
         let message = format!("table {table}: no version has a match, so nothing was erased");
-        Err(Error::new(Code::NotFound, message)
-            .with_hint("check the keys or the condition; they may have been erased before"))
+        Err(Error::new(Code::NotFound, message).with_hint(NO_MATCH_HINT))
     }
+}
+
+/// Whether an error comes from [`Order::check_match`]. A missing file has the same code.
+fn is_missing_match(error: &Error) -> bool {
+    error.code() == Code::NotFound && error.hint() == Some(NO_MATCH_HINT)
 }
 
 impl Reader {
@@ -290,7 +295,11 @@ impl Embedded {
     }
 
     /// Searches the files for an order that is about to become a job, and keeps its keys in memory for that job.
-    pub fn prepare_erasure<'a>(&'a self, table: &'a str, order: &'a Order) -> BoxFuture<'a, ()> {
+    pub fn prepare_erasure<'a>(
+        &'a self,
+        table: &'a str,
+        order: &'a mut Order,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             if order.selection.has_no_hashes() {
                 return;
@@ -299,8 +308,13 @@ impl Embedded {
                 self.estimate(table, &self.latest(table).await?, &order.selection)
                     .await
             };
-            if let Some(Err(error)) = within(EARLY_SEARCH_TIMEOUT, Box::pin(search)).await {
-                tracing::info!(table, %error, "failed to search for keys; the erasure's job retries");
+            match within(EARLY_SEARCH_TIMEOUT, Box::pin(search)).await {
+                // A node that takes the job over has only hashes, with which it cannot search the index or the log.
+                Some(Ok(estimate)) => order.selection.has_match |= estimate.has_only_traces,
+                Some(Err(error)) => {
+                    tracing::info!(table, %error, "failed to search for keys; the erasure's job retries");
+                }
+                None => {}
             }
             let mut waiting = self
                 .selections

@@ -231,6 +231,16 @@ fn receipt_path(version: u64) -> String {
     format!("{}/erasures/{version}.json", names::PRIVATE_DIRECTORY)
 }
 
+/// The versions that have a stored receipt.
+pub(super) async fn stored_versions(root: &TableRoot) -> Result<BTreeSet<u64>> {
+    let directory = format!("{}/erasures", names::PRIVATE_DIRECTORY);
+    let files = root.list(&directory).await?;
+    let stems = files
+        .iter()
+        .filter_map(|file| file.location.filename()?.strip_suffix(".json"));
+    Ok(stems.filter_map(|stem| stem.parse().ok()).collect())
+}
+
 /// The [summary](Receipt::summary) of the receipt that is stored for a version. A damaged receipt counts as missing,
 /// because it must not prevent later erasures.
 pub(super) async fn stored_summary(root: &TableRoot, version: u64) -> Result<Option<Value>> {

@@ -6,6 +6,7 @@ use serde_json::Value;
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::JobRun;
 
 use super::{Order, Request, report};
 use crate::embedded::Embedded;
@@ -13,6 +14,8 @@ use crate::embedded::Embedded;
 const JOBS_DIRECTORY: &str = ".erased/.jobs";
 /// A request is stored before its job is recorded, so only an older file without a job is abandoned.
 const ABANDONED_AFTER_MS: i64 = 60 * 60 * 1_000;
+/// How many receipts a job searches for its own. Between two of its runs, the cascades of other tables can add some.
+const RECENT_RECEIPTS: usize = 16;
 
 fn request_path(id: &str) -> String {
     format!("{JOBS_DIRECTORY}/{id}")
@@ -46,6 +49,21 @@ impl Embedded {
         })
     }
 
+    /// Fails if the calling task has lost its job. Unlike a commit, the write of a request or receipt is not fenced.
+    pub(super) async fn require_job_ownership(&self) -> Result<()> {
+        let Some(run) = JobRun::current() else {
+            return Ok(());
+        };
+        let state = self.coordinator.state().await?;
+        if run.is_lost(&state) {
+            return Err(Error::new(
+                Code::Fenced,
+                "the erasure's job has ended, or another node has taken it over",
+            ));
+        }
+        Ok(())
+    }
+
     /// Deletes the request of an order if its job has finished, and the requests that stopped nodes have left.
     ///
     /// # Errors
@@ -72,11 +90,23 @@ impl Embedded {
 
 /// The table's receipt, if an earlier run of the order's job has completed the erasure there.
 pub(super) async fn earlier_receipt(work: &VerifyWork, order: &Order) -> Result<Option<Value>> {
-    let erasures = Erasures::of(&work.snapshot)?;
-    let (Some(id), Some(start), None) = (&order.id, erasures.last_start(), &erasures.unfinished)
-    else {
+    let Some(id) = &order.id else {
         return Ok(None);
     };
-    let receipt = report::stored_summary(&work.root, start.version).await?;
-    Ok(receipt.filter(|receipt| receipt["erasure_id"] == *id))
+    let erasures = Erasures::of(&work.snapshot)?;
+    let mut versions = report::stored_versions(&work.root).await?;
+    // A receipt is stored before the commit that ends its erasure.
+    if let Some(start) = erasures.start.filter(|_| erasures.unfinished.is_some()) {
+        versions.remove(&start.version);
+    }
+    for version in versions.into_iter().rev().take(RECENT_RECEIPTS) {
+        let receipt = report::stored_summary(&work.root, version).await?;
+        if receipt
+            .as_ref()
+            .is_some_and(|receipt| receipt["erasure_id"] == *id)
+        {
+            return Ok(receipt);
+        }
+    }
+    Ok(None)
 }

@@ -28,20 +28,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Works on a job until it has finished, has another owner, or the node stops.
 pub(super) async fn drive(serving: &Serving, run: &Run, listed: Option<Listed>) {
-    let is_lost = |state: &State| match state.jobs.get(run.job.number) {
-        Some(job) if job.end.is_none() => {
-            job.owner != Some(run.claim.owner) || !state.is_current(&run.claim.owner)
-        }
-        job => !matches!(
-            job.and_then(|job| job.outcome()),
-            Some(JobOutcome::Committed { .. })
-        ),
-    };
     let stop_when_lost = async {
         serving
             .embedded
             .member()
-            .when(|state| is_lost(state).then_some(()))
+            .when(|state| run.claim.is_lost(state).then_some(()))
             .await;
         run.claim.cancellation.cancel();
         pending::<()>().await;

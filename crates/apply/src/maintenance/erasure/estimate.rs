@@ -26,6 +26,8 @@ pub struct Estimate {
     pub rewritten: Rewritten,
     /// Whether earlier versions must be deleted: some version has a match, or an erasure is unfinished.
     pub has_match: bool,
+    /// Whether the only match is in the index or in the statistics of vacuumed files.
+    pub has_only_traces: bool,
     /// Whether its keys are new and have no match, so that it would only continue another erasure.
     pub only_continues: bool,
     /// Whether the ledger has the whole selection already.
@@ -193,6 +195,7 @@ pub(crate) async fn estimate(
             estimate.has_match,
         ))
         .await?;
+        estimate.has_only_traces = is_traced && !estimate.has_match;
         estimate.has_match |= is_traced;
     }
     estimate.unmatched = selection.hashes.clone();
@@ -201,7 +204,9 @@ pub(crate) async fn estimate(
             .get(Some(*hash))
             .is_none_or(|entry| entry.is_unmatched)
     });
-    estimate.has_match |= remove_found(&mut estimate.unmatched, selection);
+    let is_in_files = remove_found(&mut estimate.unmatched, selection);
+    estimate.has_match |= is_in_files;
+    estimate.has_only_traces &= !is_in_files;
     if Erasures::of(&table.snapshot)?.unfinished.is_some() {
         estimate.only_continues = !estimate.has_match && !estimate.is_recorded;
         estimate.has_match = true;

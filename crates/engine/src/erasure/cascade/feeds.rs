@@ -79,16 +79,34 @@ async fn is_needless(
     if !is_erasure(&commit.actions) {
         return Ok(false);
     }
+    match Box::pin(changes_only_erased_rows(log, latest, version, erased)).await {
+        // A former owner of the job may delete the version's files while they are read.
+        Err(error)
+            if matches!(
+                error.code(),
+                Code::Expired | Code::NotFound | Code::NotRecorded
+            ) =>
+        {
+            Ok(false)
+        }
+        answer => answer,
+    }
+}
+
+async fn changes_only_erased_rows(
+    log: &DeltaLog,
+    latest: &TableSnapshot,
+    version: TableVersion,
+    erased: &Carried<'_>,
+) -> Result<bool> {
     let range = VersionRange {
         first: version,
         last: version,
     };
-    let mut changes = match Box::pin(feed::changes(log, latest, range)).await {
-        Err(error) if matches!(error.code(), Code::Expired | Code::NotRecorded) => {
-            return Ok(false);
-        }
-        changes => changes?.into_stream().boxed(),
-    };
+    let mut changes = Box::pin(feed::changes(log, latest, range))
+        .await?
+        .into_stream()
+        .boxed();
     // Without a key, the feed also deletes and inserts the other rows of each rewritten file. Their digests cancel.
     let mut balance = 0_i128;
     while let Some(rows) = changes.try_next().await? {

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 
 use serde_json::Value;
+use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{Erasures, HistoryStart, Selection};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::JobRun;
@@ -25,10 +26,13 @@ use self::outcome::{Action, NotReached, Outcome};
 use self::plan::Step;
 pub(super) use self::request::Request;
 pub use self::values::ErasedValues;
-use super::{Order, report};
+use super::{Order, is_missing_match, report};
 use crate::cascaded::{self, Cascaded};
 use crate::embedded::Embedded;
 use crate::monitoring::redacted_message;
+
+/// The tries of a step, or of a read of the lineage. Both can lose a race, for example to the drop of a view's state.
+const STEP_TRIES: u32 = 3;
 
 struct Cascade<'a> {
     tables: &'a Embedded,
@@ -55,22 +59,30 @@ impl Embedded {
         let lake = self.lake().top();
         let mut request = self.request_of(order).await?;
         let is_repeated = request.started_ms.is_some();
-        // A job with the same request may have failed while this one was queued.
-        let unfinished = Request::read(&lake, path)
+        let stored = Request::read(&lake, path)
             .await?
-            .filter(|stored| !stored.is_complete && stored.order_id != order.id);
-        request.order_id.clone_from(&order.id);
+            .filter(|stored| !stored.is_complete);
+        request.has_derived_match |= stored
+            .as_ref()
+            .is_some_and(|stored| stored.has_derived_match);
+        // A job with the same request may have failed while this one was queued. The file stays that job's.
+        let unfinished = stored.filter(|stored| stored.order_id != order.id);
+        let owner = unfinished
+            .as_ref()
+            .map_or(&order.id, |stored| &stored.order_id);
+        request.order_id.clone_from(owner);
         request.started_ms = Some(self.options.clock.now_ms());
+        self.require_job_ownership().await?;
         request.write(&lake, path).await?;
         if !order.cascades {
             return self.erase_table(table, order).await;
         }
         let receipt = Box::pin(self.cascade(table, order, &request, false)).await;
-        let lacks_match = order.requires_match
-            && !order.selection.has_match
-            && receipt
-                .as_ref()
-                .is_err_and(|error| error.code() == Code::NotFound);
+        let lacks_match = receipt.as_ref().is_err_and(is_missing_match);
+        if receipt.is_err() && !lacks_match {
+            return receipt;
+        }
+        self.require_job_ownership().await?;
         request.is_complete = receipt
             .as_ref()
             .is_ok_and(|receipt| require_reached(receipt).is_ok());
@@ -100,7 +112,7 @@ impl Embedded {
             order,
             request,
             is_dry_run,
-            has_match: false,
+            has_match: request.has_derived_match,
             changed: Vec::new(),
             steps: Vec::new(),
             outcome: Outcome::default(),
@@ -135,7 +147,13 @@ impl Embedded {
 impl Cascade<'_> {
     /// Reads the lineage. Returns the tables for which that failed, each with the error.
     async fn plan(&mut self) -> Result<Vec<(String, String)>> {
-        let downstream = self.tables.downstream(self.root).await?;
+        let mut downstream = self.tables.downstream(self.root).await?;
+        // A table that is dropped while it is read looks damaged.
+        for _ in 1..STEP_TRIES {
+            if !downstream.unreadable.is_empty() {
+                downstream = self.tables.downstream(self.root).await?;
+            }
+        }
         self.steps = plan::steps(self.root, &self.request.values.fields()?, &downstream);
         Ok(downstream.unreadable)
     }
@@ -157,7 +175,7 @@ impl Cascade<'_> {
                 return Ok(());
             }
             for step in steps {
-                let missed = match Box::pin(self.run_step(&step)).await {
+                let missed = match self.retry_step(&step).await {
                     Ok(()) => self.unreached_rows(&step),
                     Err(error) if ends_run(&error) => return Err(error),
                     Err(error) => Some(self.failure(&step, &error)),
@@ -215,6 +233,48 @@ impl Cascade<'_> {
         Some(NotReached::new(&step.table, reason))
     }
 
+    async fn retry_step(&mut self, step: &Step) -> Result<()> {
+        for _ in 1..STEP_TRIES {
+            match Box::pin(self.run_step(step)).await {
+                Err(error) if may_be_race(&error) => {
+                    tracing::info!(table = step.table, code = %error.code(), "failed to erase a derived table; retrying");
+                }
+                result => return result,
+            }
+        }
+        Box::pin(self.run_step(step)).await
+    }
+
+    async fn matches(&self, table: &str, work: &VerifyWork, selection: &Selection) -> Result<bool> {
+        if selection.has_match || selection.has_no_hashes() {
+            return Ok(selection.has_match);
+        }
+        Ok(self
+            .tables
+            .estimate(table, work, selection)
+            .await?
+            .has_match)
+    }
+
+    /// Stores that a derived table has the rows, before they are erased there.
+    async fn note_derived_match(&mut self) -> Result<()> {
+        if let Some(path) = self
+            .order
+            .request_path
+            .as_ref()
+            .filter(|_| !self.is_dry_run)
+        {
+            let request = Request {
+                has_derived_match: true,
+                ..self.request.clone()
+            };
+            self.tables.require_job_ownership().await?;
+            request.write(&self.tables.lake().top(), path).await?;
+        }
+        self.has_match = true;
+        Ok(())
+    }
+
     async fn run_step(&mut self, step: &Step) -> Result<()> {
         let table = step.table.as_str();
         let work = self.tables.latest(table).await?;
@@ -230,6 +290,9 @@ impl Cascade<'_> {
         }
         if let Some(keys) = keys {
             selection.merge(keys.clone());
+        }
+        if !self.has_match && self.matches(table, &work, &selection).await? {
+            self.note_derived_match().await?;
         }
         let mut action = match (step.is_refreshed, selection.has_match, is_outdated) {
             (_, false, false) => Action::None,
@@ -348,6 +411,18 @@ impl Cascade<'_> {
         self.tables.after_commit(table).await;
         Ok(())
     }
+}
+
+/// Whether a concurrent commit, cleanup or drop can cause an error.
+fn may_be_race(error: &Error) -> bool {
+    matches!(
+        error.code(),
+        Code::CommitConflict
+            | Code::Expired
+            | Code::NotFound
+            | Code::TableNotFound
+            | Code::LogBehindRaft
+    )
 }
 
 /// Whether an error concerns the whole job, which is then retried, taken over or cancelled.

@@ -32,10 +32,12 @@ pub(in crate::erasure) struct Request {
     pub(super) selections: BTreeMap<String, Selection>,
     /// When the erasure last started.
     pub(super) started_ms: Option<i64>,
-    /// The order that last started it, if that belongs to a job.
+    /// The order that first started it, if that belongs to a job.
     pub(super) order_id: Option<String>,
     /// Whether a full refresh needs it, because a flow or pipeline appends to the table.
     pub(super) outlives_table: bool,
+    /// Whether an unfinished cascade has found rows only in a derived table, where its next run may find none.
+    pub(super) has_derived_match: bool,
     /// Whether a cascade has completed it.
     pub(super) is_complete: bool,
 }
@@ -148,6 +150,7 @@ impl Embedded {
                     .merge(selection);
             }
             request.started_ms = earlier.started_ms;
+            request.has_derived_match |= earlier.has_derived_match && !earlier.is_complete;
             order.requires_match &= earlier.is_complete || !order.cascades;
         }
         if order.cascades && !is_keyless {
