@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use tidegate_apply::compaction::{
     CompactionBounds, CompactionCommit, CompactionCounts, CompactionScope, Rewritten,
 };
+use tidegate_apply::erasure::Erasures;
 use tidegate_apply::job::{self, CompactionWork};
 use tidegate_apply::{JobTable, is_index_damage};
 use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
@@ -47,6 +48,8 @@ pub struct CompactionJob {
     rewritten: Rewritten,
     /// The version that was read.
     base: TableVersion,
+    /// The attempt of the last erasure up to that version.
+    erasure_attempt: String,
     turn: Turn,
 }
 
@@ -133,6 +136,7 @@ impl Coordinator {
                 return Ok(None);
             };
             let (root, base) = (work.table.root.clone(), work.table.snapshot.version);
+            let erasure_attempt = Erasures::of(&work.table.snapshot)?.attempt;
             let size = JobSize {
                 table,
                 bytes: work.bytes(),
@@ -150,6 +154,7 @@ impl Coordinator {
                     attempt,
                     rewritten,
                     base,
+                    erasure_attempt,
                     turn,
                 })),
                 Err(error) => {
@@ -282,6 +287,10 @@ impl Coordinator {
         let head = table.head.unwrap_or_default();
         let snapshot = self.snapshots.at(id, &log, (head, table.head_digest));
         let snapshot = snapshot.await?;
+        // An erasure stops only its own node's compactions, and has not checked what the others wrote.
+        if Erasures::of(&snapshot)?.attempt != job.erasure_attempt {
+            return Ok(Committed::InVain);
+        }
         if Restores::of(&snapshot)?.after(job.base).next().is_some()
             || branches::base_around(&log, &snapshot, job.base)
                 .await?

@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use tidegate_apply::erasure::{self, Erasures, HistoryStart};
 use tidegate_apply::job::{self, Removal};
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
+use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, classify};
-use tidegate_delta::{DeltaLog, names};
 
 use super::{Coordinator, JobRun, VacuumReport, batch_ids};
 use crate::format::{self, Feature};
@@ -63,6 +63,8 @@ impl Coordinator {
             let (id, _) = self.table_named(name).await?;
             let one_try = || async {
                 let (table, snapshot) = self.writable_head(&id, name).await?;
+                // The erasure would wait for an attempt that a failed try has left open.
+                self.close_leftovers(&id, &table).await?;
                 let erasures = Erasures::of(&snapshot)?;
                 if erasures.start.is_some() {
                     return Ok(erasures.start);
@@ -85,23 +87,21 @@ impl Coordinator {
         })
     }
 
-    /// Whether all attempts have ended that began before the keys were removed, and may have written them.
+    /// The attempt that started the history, if it is this cluster's. Any earlier attempt may write the keys, because
+    /// another node can start a compaction while they are being removed.
     ///
     /// # Errors
-    /// Those of the log.
-    pub fn has_closed_attempts<'a>(
+    /// A failure of the store or the log.
+    pub fn first_clean_attempt<'a>(
         &'a self,
         name: &'a str,
-        erasures: &'a Erasures,
-    ) -> BoxFuture<'a, Result<bool>> {
+        start: HistoryStart,
+    ) -> BoxFuture<'a, Result<Option<u64>>> {
         Box::pin(async move {
             let (_, table) = self.table_named(name).await?;
-            let attempts = table
-                .oldest_alive()
-                .zip(names::parse_attempt(&erasures.attempt));
-            Ok(attempts.is_none_or(|(alive, own)| {
-                own.writer != self.parts.consensus.writer() || alive > own.index
-            }))
+            let version = TableVersion(start.version);
+            self.first_attempt(&self.log(&table)?, (version, version))
+                .await
         })
     }
 

@@ -127,11 +127,13 @@ impl Embedded {
         receipt: &mut Receipt,
     ) -> Result<Erasures> {
         let erasures = Erasures::of(&*self.coordinator.snapshot(table).await?)?;
-        if !wait_until(PATIENCE, || {
-            self.coordinator.has_closed_attempts(table, &erasures)
-        })
-        .await?
-        {
+        let first_clean = self.coordinator.first_clean_attempt(table, start).await?;
+        let have_ended = || async {
+            let (_, state) = self.coordinator.table_named(table).await?;
+            let attempts = state.oldest_alive().zip(first_clean);
+            Ok(attempts.is_none_or(|(oldest, first_clean)| oldest >= first_clean))
+        };
+        if !wait_until(PATIENCE, have_ended).await? {
             let message = format!(
                 "table {table}: a batch or compaction from before the erasure is still running"
             );

@@ -1,8 +1,10 @@
-//! Compactions that overlap each other or a restore, with real workers.
+//! Compactions that overlap each other, a restore or an erasure, with real workers.
 
 use std::sync::Arc;
 
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
+use tidegate_apply::erasure::{Estimate, Selection};
+use tidegate_apply::job::Removal;
 use tidegate_apply::progress::{STATE, StateManifest};
 use tidegate_apply::{Limits, VerifyWork, verify};
 use tidegate_change::TableVersion;
@@ -83,6 +85,30 @@ async fn a_compaction_does_not_commit_across_a_restore() {
     b.restore(TABLE, TableVersion(1)).await.unwrap();
     assert_eq!(a.finish_compaction(job).await.unwrap(), None);
     assert_eq!(counts(&lake).await, (1, 1, 0));
+}
+
+#[tokio::test]
+async fn an_erasure_awaits_and_discards_the_compaction_of_another_node() {
+    let (lake, [a, b]) = nodes().await;
+    let job = begin(&a, CompactionScope::Asked).await;
+    let removal = Removal {
+        selection: &Selection::default(),
+        estimate: &Estimate {
+            has_match: true,
+            ..Estimate::default()
+        },
+        rebuilds_index: false,
+    };
+    b.remove_keys(TABLE, removal).await.unwrap();
+    assert_eq!(a.finish_compaction(job).await.unwrap(), None);
+
+    // Its attempt is later than the removal's, as is that of a compaction that starts during the removal.
+    let later_job = begin(&a, CompactionScope::Asked).await;
+    let start = b.start_history(TABLE).await.unwrap();
+    let first_clean = b.first_clean_attempt(TABLE, start).await.unwrap().unwrap();
+    let compacted = a.finish_compaction(later_job).await.unwrap().unwrap();
+    assert!(compacted.attempt.index < first_clean);
+    assert_eq!(counts(&lake).await, (2, 2, 0));
 }
 
 #[tokio::test]

@@ -409,7 +409,7 @@ impl Coordinator {
 
     /// The attempt of the first own commit of a range: later versions are of later attempts, and so are their
     /// files. None where the range has no own commit.
-    async fn first_attempt(
+    pub(super) async fn first_attempt(
         &self,
         log: &DeltaLog,
         (base, head): (TableVersion, TableVersion),
