@@ -85,8 +85,9 @@ impl SourceTable for Table {
         self.rows.len() as u64
     }
 
+    /// As in PostgreSQL, only the catalog shows a dropped partition, so a waiting copy must start after the drop.
     fn has_shape_of(&self, other: &Self) -> bool {
-        self.shape == other.shape
+        self.shape == other.shape && self.dropped == other.dropped
     }
 
     fn problems(&self) -> Vec<Problem> {
