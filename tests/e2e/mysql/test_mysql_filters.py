@@ -23,6 +23,8 @@ from mysql_types import LENIENT
 
 FRACTIONS = ["-2.5", "0", "0.1", "9", "100", "100.50"]
 MOMENTS = quoted("2026-01-01", "2026-01-01 10:00:00", "2025-12-31 23:59:59", "0000-00-00")
+# A cast has the connection's collation, whose default depends on how the client was built.
+DEFAULT_COLLATION = "SET NAMES utf8mb4;"
 COLUMNS = [
     *(
         Column(name, ["0", "1", "9", "10"], ["9.5", "'9'", "true"], [*NUMBER, "{c} % 2 = 1"])
@@ -72,7 +74,7 @@ def collated_columns(db, round_number):
 @pytest.mark.parametrize("round_number", ROUNDS)
 def test_seeded_filters_select_the_rows_of_the_database(db, round_number):
     columns = COLUMNS + collated_columns(db, round_number) + (MARIADB_COLUMNS if db.server.is_mariadb else [])
-    assert_filters_match(db, columns, round_number, f"{LENIENT};")
+    assert_filters_match(db, columns, round_number, f"{DEFAULT_COLLATION} {LENIENT};")
 
 
 def test_derived_text_has_the_collation_that_the_database_gives_it(db):
@@ -89,8 +91,7 @@ def test_derived_text_has_the_collation_that_the_database_gives_it(db):
     if db.server.is_mariadb or db.server.version < (9, 6):
         derived.append("md5({c}) LIKE '%A%'")
     conditions = {"varchar(9) COLLATE latin1_bin": casts + derived, "varbinary(9)": casts}
-    # A cast has the connection's collation, whose default depends on how the client was built.
-    assert_text_conditions_match(db, conditions, "SET NAMES utf8mb4;")
+    assert_text_conditions_match(db, conditions, DEFAULT_COLLATION)
 
 
 def test_derived_text_that_only_the_dialect_can_compare_warns(db):
