@@ -87,3 +87,33 @@ def test_a_key_that_only_the_index_and_the_log_have_is_erased(aws, serve, resume
     receipt = resume(victim, ["erase", "t", "--key", ANN], lambda request: request.method == "PUT")
     assert receipt["matched"]
     assert holders([ANN], objects_of(aws.bucket)) == []
+
+
+@pytest.mark.parametrize(
+    ("definition", "rows", "key", "marker"),
+    [
+        ("(id STRING PRIMARY KEY)", f"('{ANN}'), ('bob')", ANN, ANN),
+        (
+            "(id BIGINT, day DATE, PRIMARY KEY (day, id)) PARTITIONED BY (day)",
+            "(471147114711, DATE '2020-02-03'), (2, DATE '2020-02-03')",
+            '{"id": 471147114711, "day": "2020-02-03"}',
+            "471147114711",
+        ),
+    ],
+    ids=["string", "composite"],
+)
+def test_a_cascade_erases_a_key_that_only_the_log_of_a_derived_table_has(aws, serve, definition, rows, key, marker):
+    node = serve(*LAKE)
+    script = f"""
+        CREATE TABLE t {definition};
+        CREATE TABLE copy {definition} TBLPROPERTIES (delta.deletedFileRetentionDuration = 'interval 0 hours');
+        INSERT INTO t VALUES {rows};
+        INSERT INTO copy SELECT * FROM t;
+        DELETE FROM copy WHERE id = (SELECT max(id) FROM copy)"""
+    node.run("sql", script)
+    node.run("optimize", "copy", "--full")
+    node.run("vacuum", "copy")
+    traces = str([name for name in holders([marker], objects_of(aws.bucket)) if "/copy/" in name])
+    assert "/_delta_log/" in traces and ".parquet" not in traces
+    node.run("erase", "t", "--key", key, "--cascade")
+    assert holders([marker], objects_of(aws.bucket)) == []
