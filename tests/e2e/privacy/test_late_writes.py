@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import tidegate
-from erasure_rig import holders, objects_of
+from erasure_rig import files_below, holders, objects_of
 
 ANN = "zq-ann-4711"
 LAKE = "s3://lake/root"
@@ -85,3 +85,19 @@ def test_a_former_owner_of_a_job_does_not_undo_a_later_request(aws, start_cluste
     other.run(*erase, "--cascade")
     assert other.json("read", "copy") == [{"id": 2, "name": "bob"}]
     assert holders([ANN], objects_of(aws.bucket)) == []
+
+
+def test_a_vacuum_deletes_the_late_log_files_of_a_node_that_has_crashed(cli):
+    cli.run("sql", f"CREATE TABLE t (id STRING PRIMARY KEY); INSERT INTO t VALUES ('{ANN}'), ('bob'), ('cy')")
+    # An erasure writes a checkpoint.
+    cli.run("erase", "t", "--key", "cy")
+    lake = cli.cwd / "data/lake"
+    late_files = {path: path.read_bytes() for path in lake.glob("t/_delta_log/*") if path.is_file()}
+    cli.run("erase", "t", "--key", ANN)
+    for path, content in late_files.items():
+        path.write_bytes(content)
+    assert "checkpoint" in str(holders([ANN], files_below(lake)))
+    cli.run("vacuum", "t")
+    assert holders([ANN], files_below(lake)) == []
+    cli.run("verify", "t", "--erased")
+    assert cli.rows("t") == [{"id": "bob"}]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_change::Result;
-use tidegate_delta::TableSnapshot;
+use tidegate_delta::{TableSnapshot, names};
 
 use super::Coordinator;
 use crate::metadata::{Abort, Collected, CommitKind, Entry};
@@ -58,6 +58,8 @@ impl Coordinator {
             evidence: None,
         }))
         .await?;
+        self.delete_if_erased(&id, snapshot.version, &names::checkpoint(snapshot.version))
+            .await;
         if written.is_err() {
             staged.discard().await?;
         }

@@ -10,13 +10,14 @@ use futures::future::BoxFuture;
 use tidegate_apply::erasure::{self, Erasures, HistoryStart};
 use tidegate_apply::job::{self, Removal};
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
-use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, classify};
+use tidegate_delta::{DeltaLog, TableSnapshot, names};
 
+use super::hold::Hold;
 use super::{Coordinator, JobRun, VacuumReport, batch_ids};
 use crate::format::{self, Feature};
-use crate::metadata::{Entry, Scrub};
+use crate::metadata::{Entry, Scrub, TableId};
 use crate::workers::with_pool;
 
 const OPERATION: &str = "ERASE";
@@ -136,6 +137,31 @@ impl Coordinator {
         })
     }
 
+    /// Deletes a file that this node has written to the log if an erasure has deleted its version meanwhile, as can
+    /// happen while a node is paused. A later vacuum deletes the file if this fails.
+    ///
+    /// The caller must have proposed an entry since the write. An erasure expires the versions before it lists the log,
+    /// so either it lists the file, or this node knows of the expiry.
+    pub(super) async fn delete_if_erased(&self, id: &TableId, version: TableVersion, path: &str) {
+        let deletion = async {
+            let table = self.parts.consensus.known_table(id).await?;
+            let Some(table) = table.filter(|table| version < table.oldest_kept) else {
+                return Ok(());
+            };
+            let newest = self.head_snapshot(id, &table).await?;
+            let log = self.log(&table)?;
+            let first = erased_before(&log, &newest, table.oldest_kept).await?;
+            if first.is_none_or(|first| version >= first) {
+                return Ok(());
+            }
+            Hold::new(self, id, None).check().await?;
+            log.root().delete(path).await
+        };
+        if let Err(error) = Box::pin(deletion).await {
+            tracing::warn!(table_id = %id, path, %error, "failed to delete the log file of an expired version");
+        }
+    }
+
     /// The random secret of the metadata, which is created at its first use.
     ///
     /// # Errors
@@ -199,6 +225,23 @@ impl Coordinator {
                 .ok_or_else(overtaken)
         })
     }
+}
+
+/// The latest version before which an erasure deletes the log. Nothing needs the earlier files once their versions have
+/// expired and that version has a checkpoint.
+pub(super) async fn erased_before(
+    log: &DeltaLog,
+    newest: &TableSnapshot,
+    oldest_kept: TableVersion,
+) -> Result<Option<TableVersion>> {
+    let erasures = Erasures::of(newest)?;
+    for start in erasures.start.into_iter().chain(erasures.earlier_start) {
+        let first = TableVersion(start.version);
+        if first <= oldest_kept && log.root().exists(&names::checkpoint(first)).await? {
+            return Ok(Some(first));
+        }
+    }
+    Ok(None)
 }
 
 /// The version after the last one up to `head` that may have changed rows or columns.

@@ -263,6 +263,8 @@ impl Coordinator {
         };
         // A refusal means that somebody else was first with the same decision.
         self.propose(Entry::Finalize(entry)).await?;
+        self.delete_if_erased(id, pending.version, &names::commit(pending.version))
+            .await;
         Ok(())
     }
 
@@ -309,6 +311,8 @@ impl Coordinator {
         if let Outcome::Aborted = self.propose(Entry::Abort(entry)).await?.outcome {
             Conflicts::count(&self.conflicts.recomputed);
         }
+        self.delete_if_erased(id, pending.version, &names::commit(pending.version))
+            .await;
         Ok(())
     }
 

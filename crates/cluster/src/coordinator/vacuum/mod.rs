@@ -30,6 +30,7 @@ use tidegate_delta::{DeltaLog, TableSnapshot, names, properties};
 use tidegate_iceberg::Expiry;
 
 use super::Coordinator;
+use super::erasure::erased_before;
 use super::foreign::{self, Tail};
 use super::hold::Hold;
 use super::passing::branches;
@@ -399,7 +400,16 @@ impl Coordinator {
         if let Tail::Foreign(own, _) = foreign::tail(log, newest.version).await? {
             kept = kept.min(own);
         }
-        let cleanup = log.plan_cleanup(kept, now_ms).await?;
+        let mut cleanup = log.plan_cleanup(kept, now_ms).await?;
+        // A paused node may have written a file of an erased version, which no retention protects.
+        if let Some(first) = erased_before(log, newest, base).await?
+            && cleanup.covered_by < Some(first)
+        {
+            let late_files = log.plan_cut(first).await?;
+            if !late_files.is_empty() {
+                cleanup = late_files;
+            }
+        }
         if let Some(covering) = cleanup.covered_by {
             // A checkpoint that cannot be read covers nothing.
             log.snapshot(Some(covering)).await?;
