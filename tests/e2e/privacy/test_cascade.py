@@ -263,6 +263,32 @@ def test_a_cascade_succeeds_if_a_former_owner_has_deleted_some_earlier_commits(a
     assert holders([ANN], objects_of(aws.bucket)) == []
 
 
+def test_a_cascade_warns_if_only_the_log_of_a_table_with_another_key_may_have_the_person(cli):
+    retention = "TBLPROPERTIES (delta.deletedFileRetentionDuration = 'interval 0 hours')"
+    load(cli, f"CREATE TABLE copy (id INT, name STRING PRIMARY KEY) {retention}; INSERT INTO copy SELECT * FROM people")
+    cli.run("sql", "DELETE FROM copy WHERE id = 1")
+    cli.run("optimize", "copy", "--full")
+    cli.run("vacuum", "copy")
+    receipt = cli.json("erase", "people", "--key", 1, "--cascade")
+    assert "tidegate table hide copy --derived" in str(receipt["warnings"])
+    cli.run("table", "hide", "copy", "--derived")
+    assert traces(cli) == []
+
+
+def test_a_cascade_warns_if_it_cannot_continue_an_erasure(cli):
+    load(cli, "CREATE TABLE copy AS SELECT * FROM people; CREATE MATERIALIZED VIEW v AS SELECT * FROM people")
+    condition = f"name = '{ANN}'"
+    cli.run("erase", "people", "--where", condition)
+    respelled = cli.json("erase", "people", "--where", f"({condition})", "--cascade")
+    assert "derived tables were not searched" in str(respelled["warnings"])
+    cli.run("sql", "INSERT INTO people VALUES (1, 'dee')")
+    continued = cli.json("erase", "people", "--where", condition, "--cascade")
+    assert "belong to new records" in str(continued["warnings"])
+    assert names(cli, "people") == names(cli, "v") == ["bob", "cy", "dee"]
+    cli.run("erase", "copy", "--where", condition)
+    assert traces(cli) == []
+
+
 def land(cli, name, age, *rows):
     path = cli.write(f"landing/{name}.json", [dict(zip(["id", "seq", "name"], row, strict=True)) for row in rows])
     os.utime(path, (time.time() - age,) * 2)

@@ -93,7 +93,10 @@ impl Order {
         if !self.requires_match || (estimate.has_match && !estimate.only_continues) {
             return Ok(());
         }
-        let message = format!("table {table}: no version has a match, so nothing was erased");
+        let mut message = format!("table {table}: no version has a match, so nothing was erased");
+        for warning in &estimate.warnings {
+            message.extend(["; ", &warning.message]);
+        }
         Err(Error::new(Code::NotFound, message).with_hint(NO_MATCH_HINT))
     }
 }
@@ -154,7 +157,7 @@ impl Embedded {
         Box::pin(async move {
             let order = self.order_erasure(table, job).await?;
             if let Some(request) = order.request.as_ref().filter(|_| dry_run && order.cascades) {
-                return Box::pin(self.cascade(table, &order, request, true)).await;
+                return Box::pin(self.cascade_cost(table, &order, request)).await;
             }
             if dry_run {
                 return report::json(&Box::pin(self.erasure_cost(table, &order)).await?);
@@ -295,11 +298,7 @@ impl Embedded {
     }
 
     /// Searches the files for an order that is about to become a job, and keeps its keys in memory for that job.
-    pub fn prepare_erasure<'a>(
-        &'a self,
-        table: &'a str,
-        order: &'a mut Order,
-    ) -> BoxFuture<'a, ()> {
+    pub fn prepare_erasure<'a>(&'a self, table: &'a str, order: &'a Order) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             if order.selection.has_no_hashes() {
                 return;
@@ -308,13 +307,8 @@ impl Embedded {
                 self.estimate(table, &self.latest(table).await?, &order.selection)
                     .await
             };
-            match within(EARLY_SEARCH_TIMEOUT, Box::pin(search)).await {
-                // A node that takes the job over has only hashes, with which it cannot search the index or the log.
-                Some(Ok(estimate)) => order.selection.has_match |= estimate.has_only_traces,
-                Some(Err(error)) => {
-                    tracing::info!(table, %error, "failed to search for keys; the erasure's job retries");
-                }
-                None => {}
+            if let Some(Err(error)) = within(EARLY_SEARCH_TIMEOUT, Box::pin(search)).await {
+                tracing::info!(table, %error, "failed to search for keys; the erasure's job retries");
             }
             let mut waiting = self
                 .selections

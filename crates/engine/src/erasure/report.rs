@@ -90,11 +90,11 @@ fn warnings(selection: &Selection, estimate: &Estimate) -> Vec<Warning> {
             "the keys were erased before, so all versions are kept"
         }
         (false, 0) => {
-            "no version has a match in columns of these names, so nothing is removed; check the condition, or \
-            erase by key if a new copy or a replacement of the table has renamed a column"
+            "no version has a match in columns of these names, so nothing is removed from this table; check the \
+            condition, or erase by key if a new copy or a replacement of the table has renamed a column"
         }
         (false, _) => {
-            "no version has a match, so nothing is removed; check the spelling and case of the keys"
+            "no version has a match, so nothing is removed from this table; check the spelling and case of the keys"
         }
     };
     let unmatched = Warning::new(WarningCode::ErasureUnmatched, message).times(count.max(1) as u64);

@@ -152,7 +152,7 @@ async fn erasure_order(
     let mut order = order.await?;
     if !is_known {
         embedded.store_request(&mut order).await?;
-        embedded.prepare_erasure(table, &mut order).await;
+        embedded.prepare_erasure(table, &order).await;
     }
     Ok(serde_json::json!(order).to_string())
 }

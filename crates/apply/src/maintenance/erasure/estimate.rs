@@ -26,8 +26,6 @@ pub struct Estimate {
     pub rewritten: Rewritten,
     /// Whether earlier versions must be deleted: some version has a match, or an erasure is unfinished.
     pub has_match: bool,
-    /// Whether the only match is in the index or in the statistics of vacuumed files.
-    pub has_only_traces: bool,
     /// Whether its keys are new and have no match, so that it would only continue another erasure.
     pub only_continues: bool,
     /// Whether the ledger has the whole selection already.
@@ -195,7 +193,6 @@ pub(crate) async fn estimate(
             estimate.has_match,
         ))
         .await?;
-        estimate.has_only_traces = is_traced && !estimate.has_match;
         estimate.has_match |= is_traced;
     }
     estimate.unmatched = selection.hashes.clone();
@@ -204,9 +201,7 @@ pub(crate) async fn estimate(
             .get(Some(*hash))
             .is_none_or(|entry| entry.is_unmatched)
     });
-    let is_in_files = remove_found(&mut estimate.unmatched, selection);
-    estimate.has_match |= is_in_files;
-    estimate.has_only_traces &= !is_in_files;
+    estimate.has_match |= remove_found(&mut estimate.unmatched, selection);
     if Erasures::of(&table.snapshot)?.unfinished.is_some() {
         estimate.only_continues = !estimate.has_match && !estimate.is_recorded;
         estimate.has_match = true;
@@ -265,9 +260,12 @@ async fn search_earlier(
         Err(error) if has_match && error.code() == Code::Corrupt => return Ok(true),
         result => result?,
     }
-    let Some(keys) = keys.filter(|_| !has_match) else {
+    if has_match {
         return Ok(false);
+    }
+    let is_in_index = match &keys {
+        Some(keys) => traces::in_index(table, keys).await?,
+        None => selection.was_in_index,
     };
-    Ok(traces::in_index(table, &keys).await?
-        || Box::pin(traces::in_log(table, &listing, &keys)).await?)
+    Ok(is_in_index || Box::pin(traces::in_log(table, &listing, &selection.hashes)).await?)
 }

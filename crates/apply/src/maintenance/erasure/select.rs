@@ -12,6 +12,7 @@ use super::files::{Listing, failed, key_rows, key_schema};
 use super::matches::{add_rows, too_many_keys};
 use super::rejects::add_rejects;
 use super::selection::{HASHES_MAX, Hints, Selection, add_warnings};
+use super::traces;
 use crate::maintenance::key_state::key_columns;
 use crate::maintenance::verify::{VerifyWork, view};
 use crate::table::erased::aliases;
@@ -101,6 +102,9 @@ async fn select_all(
             break;
         }
         selection.aliases.insert(alias);
+    }
+    if !requested.is_empty() {
+        selection.was_in_index = Box::pin(traces::in_index(&table, &keys)).await?;
     }
     selection.hints = Hints::of(keys);
     Ok(selection)

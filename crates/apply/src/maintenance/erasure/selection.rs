@@ -38,6 +38,8 @@ pub struct Selection {
     /// Whether some version is known to have a match. Earlier releases assumed that for every condition.
     #[serde(rename = "has_condition")]
     pub has_match: bool,
+    /// Whether the index had one of the keys when they were selected. It cannot be searched for their hashes.
+    pub was_in_index: bool,
     /// For a mirror: the database's time at the request, in microseconds.
     pub source_time: Option<i64>,
     /// And the end of its log.
@@ -92,6 +94,7 @@ impl Selection {
         self.purges_deleted_rows |= other.purges_deleted_rows;
         self.blocks |= other.blocks;
         self.has_match |= other.has_match;
+        self.was_in_index |= other.was_in_index;
         self.source_time = self.source_time.max(other.source_time);
         self.source_position = self.source_position.max(other.source_position);
         add_warnings(&mut self.warnings, other.warnings);

@@ -1,9 +1,9 @@
 //! The places outside its rows in which a table may have a key or a value: the index, the log and the watermark.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Schema};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_json::Value;
@@ -12,15 +12,19 @@ use tidegate_change::{CanonicalKeys, Result, hidden, json};
 use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::{Action, AddFile};
 use tidegate_delta::data::{ReadOptions, RowSelection, read_file, read_rows};
+use tidegate_delta::schema::parse_value;
 use tidegate_index::{FileRef, is_damage};
 
 use super::files::{File, Listing};
 use super::finder::Found;
 use crate::table::TableView;
+use crate::table::erased::hash::{ErasedHash, KeyHasher};
 
 const CONCURRENT_READS: usize = 16;
+/// The lengths of truncated text bounds: Spark keeps 32 characters and adds one to a maximum, and Tidegate keeps 64.
+const TRUNCATED_CHARS: [usize; 3] = [32, 33, 64];
 
-/// Whether a run still has an entry for a key whose rows and tombstones are gone.
+/// Whether a run has an entry for a key, which it can keep after the key's rows and tombstones are gone.
 pub(super) async fn in_index(table: &TableView, keys: &RecordBatch) -> Result<bool> {
     let hashes = CanonicalKeys::encode(keys.columns())?.index_hashes(table.index.seed());
     match table
@@ -38,40 +42,58 @@ pub(super) async fn in_index(table: &TableView, keys: &RecordBatch) -> Result<bo
 pub(super) async fn in_log(
     table: &TableView,
     listing: &Listing,
-    keys: &RecordBatch,
+    wanted: &BTreeSet<ErasedHash>,
 ) -> Result<bool> {
-    let mut wanted = HashSet::new();
-    for row in 0..keys.num_rows() {
-        let values = keys
-            .columns()
-            .iter()
-            .map(|column| json::value_at(column, row).map(|value| text_of(&value)));
-        wanted.insert(values.collect::<Result<Vec<String>>>()?);
-    }
+    let hasher = KeyHasher::of(&table.snapshot)?;
     let names_key = |file: &AddFile| {
-        bounds(table, file)
-            .iter()
-            .any(|bound| wanted.contains(bound))
+        let bounds = bounds(table, file).into_iter().flatten();
+        // A bound that has no hash is not a valid key.
+        let mut hashes = bounds.filter_map(|bound| hasher.hashes(&bound).ok()?.pop()?);
+        hashes.any(|hash| wanted.contains(&hash))
     };
     any_vacuumed(table, listing, &names_key).await
 }
 
-/// Whether the log has bounds of a vacuumed file that a request cannot be compared with. If it `has_keys`, those are the
-/// bounds of the other columns: nothing shows whose values they were.
+/// Whether the log has bounds or partition values of a vacuumed file that a request cannot be compared with. If it
+/// `has_keys`, only bounds that are whole keys show whose values they were.
 pub(super) async fn has_unattributed_bounds(table: &TableView, has_keys: bool) -> Result<bool> {
-    let is_compared = |name: &str| {
-        has_keys
-            && table
-                .layout
-                .key_columns()
-                .any(|key| table.schema.physical_name(&key.name) == name)
-    };
-    let has_bounds = |file: &AddFile| {
-        let statistics = statistics_of(file);
-        let least = statistics["minValues"].as_object();
-        least.is_some_and(|least| least.keys().any(|name| !is_compared(name)))
-    };
+    let key_columns = table.layout.key_columns().filter(|_| has_keys);
+    let key_types = BTreeMap::from_iter(
+        key_columns.map(|key| (table.schema.physical_name(&key.name), &key.data_type)),
+    );
+    let has_bounds = |file: &AddFile| !has_only_key_bounds(file, &key_types);
     any_vacuumed(table, &Listing::of(table).await?, &has_bounds).await
+}
+
+/// Whether a file has neither bounds nor partition values, or they are exactly the keys of its first and last rows.
+fn has_only_key_bounds(file: &AddFile, key_types: &BTreeMap<&str, &DataType>) -> bool {
+    let statistics = statistics_of(file);
+    let mut columns = BTreeSet::from_iter(file.partition_values.keys().map(String::as_str));
+    let mut varying_columns = 0;
+    for (name, least) in statistics["minValues"].as_object().into_iter().flatten() {
+        let greatest = &statistics["maxValues"][name];
+        let data_type = key_types.get(name.as_str());
+        if !data_type
+            .is_some_and(|data_type| is_exact(least, data_type) && is_exact(greatest, data_type))
+        {
+            return false;
+        }
+        columns.insert(name);
+        varying_columns += usize::from(least != greatest);
+    }
+    // The bounds of two columns that vary can come from different rows.
+    columns.is_empty() || (varying_columns <= 1 && columns.iter().eq(key_types.keys()))
+}
+
+/// Whether a bound cannot have been truncated or rounded.
+fn is_exact(bound: &Value, data_type: &DataType) -> bool {
+    match data_type {
+        DataType::Timestamp(..) => false,
+        DataType::Decimal128(precision, _) => u32::from(*precision) <= f64::DIGITS,
+        _ => bound
+            .as_str()
+            .is_none_or(|text| !TRUNCATED_CHARS.contains(&text.chars().count())),
+    }
 }
 
 /// Whether a test holds for a file that the log names and the directory no longer has.
@@ -116,25 +138,31 @@ fn statistics_of(file: &AddFile) -> Value {
         .unwrap_or_default()
 }
 
-fn text_of(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned)
+/// A bound or partition value as an array of one element; None if it is missing or has another type.
+fn typed(value: &Value, data_type: &DataType) -> Option<ArrayRef> {
+    match value {
+        Value::Null => None,
+        // `parse_value` would read the empty text as NULL.
+        Value::String(text) if *data_type == DataType::Utf8 => {
+            Some(Arc::new(StringArray::from(vec![text.as_str()])))
+        }
+        Value::String(text) => parse_value(data_type, Some(text)).ok(),
+        other => parse_value(data_type, Some(&other.to_string())).ok(),
+    }
 }
 
-/// The least and the greatest values of a file's key columns.
-fn bounds(table: &TableView, file: &AddFile) -> [Vec<String>; 2] {
+/// The least and the greatest values of a file's key columns, if it has them all.
+fn bounds(table: &TableView, file: &AddFile) -> [Option<Vec<ArrayRef>>; 2] {
     let statistics = statistics_of(file);
     ["minValues", "maxValues"].map(|side| {
-        let names = table
-            .layout
-            .key_columns()
-            .map(|key| table.schema.physical_name(&key.name));
-        let bound = |name: &str| match file.partition_values.get(name) {
-            Some(Some(value)) => value.clone(),
-            _ => text_of(&statistics[side][name]),
-        };
-        names.map(bound).collect()
+        let columns = table.layout.key_columns().map(|key| {
+            let name = table.schema.physical_name(&key.name);
+            match file.partition_values.get(name) {
+                Some(Some(text)) => typed(&Value::from(text.as_str()), &key.data_type),
+                _ => typed(&statistics[side][name], &key.data_type),
+            }
+        });
+        columns.collect()
     })
 }
 
@@ -198,4 +226,40 @@ pub(super) async fn erased_sequences(
         }
     }
     Ok(erased)
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::datatypes::TimeUnit;
+    use serde_json::json;
+
+    use super::*;
+
+    fn are_keys(key_types: &[(&str, &DataType)], least: &Value, greatest: &Value) -> bool {
+        let file = AddFile {
+            stats: Some(json!({"minValues": least, "maxValues": greatest}).to_string()),
+            ..AddFile::default()
+        };
+        has_only_key_bounds(&file, &key_types.iter().copied().collect())
+    }
+
+    #[test]
+    fn bounds_are_keys_only_if_they_are_whole_and_come_from_one_row() {
+        let key = [("a", &DataType::Utf8), ("b", &DataType::Int32)];
+        let least = json!({"a": "ann", "b": 1});
+        assert!(are_keys(&key, &least, &json!({"a": "ann", "b": 2})));
+        assert!(!are_keys(&key, &least, &json!({"a": "bob", "b": 2})));
+        assert!(!are_keys(&key[..1], &least, &least));
+        assert!(!are_keys(&key, &json!({"b": 1}), &json!({"b": 1})));
+        assert!(are_keys(&[], &json!({}), &json!({})));
+    }
+
+    #[test]
+    fn truncated_and_rounded_bounds_are_not_exact() {
+        assert!(is_exact(&json!("x".repeat(36)), &DataType::Utf8));
+        assert!(!is_exact(&json!("é".repeat(64)), &DataType::Utf8));
+        assert!(!is_exact(&json!(1e20), &DataType::Decimal128(30, 2)));
+        let timestamp = DataType::Timestamp(TimeUnit::Microsecond, None);
+        assert!(!is_exact(&json!("1981-02-03T04:05:06.123"), &timestamp));
+    }
 }

@@ -17,7 +17,7 @@ use super::values::Carried;
 use crate::cascaded::{Cascaded, is_erasure};
 use crate::lineage::changes_rows;
 
-impl Cascade<'_> {
+impl Cascade<'_, '_> {
     /// Records the versions before the start of a table's history that its readers do not need.
     pub(super) async fn skip_deletes(&self, table: &str) -> Result<()> {
         let snapshot = self.tables.coordinator.snapshot(table).await?;

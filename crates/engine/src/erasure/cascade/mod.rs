@@ -1,13 +1,14 @@
 //! Erases rows in a table and then in each table that is derived from it, inputs first.
 //!
-//! The stored `request` has the `values` that identify the rows. `plan` finds the columns that carry them, and `outcome`
-//! lists what was done. `feeds` keeps stopped flows working. Each step is an erasure of its own, so a
+//! The `request`, stored in `request_files`, has the `values` that identify the rows. `plan` finds the columns that carry
+//! them, and `outcome` lists what was done. `feeds` keeps stopped flows working. Each step is an erasure of its own, so a
 //! repeated cascade continues an interrupted one.
 
 mod feeds;
 mod outcome;
 mod plan;
 mod request;
+mod request_files;
 mod values;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ pub use self::outcome::require_reached;
 use self::outcome::{Action, NotReached, Outcome};
 use self::plan::Step;
 pub(super) use self::request::Request;
+use self::request_files::RequestFiles;
 pub use self::values::ErasedValues;
 use super::{Order, is_missing_match, report};
 use crate::cascaded::{self, Cascaded};
@@ -34,12 +36,13 @@ use crate::monitoring::redacted_message;
 /// The tries of a step, or of a read of the lineage. Both can lose a race, for example to the drop of a view's state.
 const STEP_TRIES: u32 = 3;
 
-struct Cascade<'a> {
+struct Cascade<'a, 'files> {
     tables: &'a Embedded,
     root: &'a str,
     order: &'a Order,
     request: &'a Request,
-    is_dry_run: bool,
+    /// None in a dry run.
+    files: Option<&'a mut RequestFiles<'files>>,
     /// Whether this run or an earlier one has found the rows in some table.
     has_match: bool,
     /// The tables that this run has changed, or would change.
@@ -56,63 +59,56 @@ impl Embedded {
         order: &Order,
         path: &str,
     ) -> Result<Value> {
-        let lake = self.lake().top();
         let mut request = self.request_of(order).await?;
-        let is_repeated = request.started_ms.is_some();
-        let stored = Request::read(&lake, path)
-            .await?
-            .filter(|stored| !stored.is_complete);
-        request.has_derived_match |= stored
-            .as_ref()
-            .is_some_and(|stored| stored.has_derived_match);
-        // A job with the same request may have failed while this one was queued. The file stays that job's.
-        let unfinished = stored.filter(|stored| stored.order_id != order.id);
-        let owner = unfinished
-            .as_ref()
-            .map_or(&order.id, |stored| &stored.order_id);
-        request.order_id.clone_from(owner);
-        request.started_ms = Some(self.options.clock.now_ms());
-        self.require_job_ownership().await?;
-        request.write(&lake, path).await?;
+        let mut files = RequestFiles::start(self, path, order, &mut request).await?;
+        // An order that fails for lack of a match must leave the earlier requests as they are.
+        if !order.requires_match || order.selection.has_match {
+            files.supersede_earlier_orders().await?;
+        }
         if !order.cascades {
             return self.erase_table(table, order).await;
         }
-        let receipt = Box::pin(self.cascade(table, order, &request, false)).await;
-        let lacks_match = receipt.as_ref().is_err_and(is_missing_match);
-        if receipt.is_err() && !lacks_match {
-            return receipt;
+        let receipt = Box::pin(self.cascade(table, order, &request, Some(&mut files))).await;
+        if receipt.as_ref().is_err_and(is_missing_match) {
+            files.withdraw().await?;
         }
-        self.require_job_ownership().await?;
-        request.is_complete = receipt
-            .as_ref()
-            .is_ok_and(|receipt| require_reached(receipt).is_ok());
-        let is_obsolete = request.is_complete && !request.outlives_table;
-        if let Some(unfinished) = unfinished.filter(|_| lacks_match) {
-            unfinished.write(&lake, path).await?;
-        } else if is_obsolete || (lacks_match && !is_repeated) {
-            lake.delete(path).await?;
-        } else if request.is_complete || lacks_match {
-            request.is_complete = true;
-            request.write(&lake, path).await?;
+        let receipt = receipt?;
+        files.supersede_earlier_orders().await?;
+        request.is_complete = require_reached(&receipt).is_ok();
+        if request.is_complete && request.outlives_table {
+            files.store(&request).await?;
+        } else if request.is_complete {
+            files.withdraw().await?;
         }
-        receipt
+        Ok(receipt)
     }
 
-    /// Returns the first table's receipt, or in a dry run its cost, with the outcome for the other tables.
-    pub(super) async fn cascade(
+    /// The cost of a cascade, which changes nothing.
+    pub(super) async fn cascade_cost(
         &self,
         table: &str,
         order: &Order,
         request: &Request,
-        is_dry_run: bool,
     ) -> Result<Value> {
+        self.cascade(table, order, request, None).await
+    }
+
+    /// Returns the first table's receipt, or without `files` its cost, with the outcome for the other tables.
+    async fn cascade(
+        &self,
+        table: &str,
+        order: &Order,
+        request: &Request,
+        files: Option<&mut RequestFiles<'_>>,
+    ) -> Result<Value> {
+        let is_dry_run = files.is_none();
         let mut cascade = Cascade {
             tables: self,
             root: table,
             order,
             request,
-            is_dry_run,
-            has_match: request.has_derived_match,
+            files,
+            has_match: request.has_derived_match || request.omits_returned_keys,
             changed: Vec::new(),
             steps: Vec::new(),
             outcome: Outcome::default(),
@@ -123,7 +119,10 @@ impl Embedded {
         cascade.has_match |=
             request.values.hashes.len() > unmatched as usize + order.selection.alternatives;
         Box::pin(cascade.run_steps()).await?;
-        let outcome = cascade.outcome;
+        let mut outcome = cascade.outcome;
+        if let Some(warning) = request.warning().filter(|_| !cascade.steps.is_empty()) {
+            outcome.warnings.push(report::json(&warning)?);
+        }
         let is_stored = !is_dry_run && (outcome.has_actions() || !outcome.not_reached.is_empty());
         outcome.add_to(&mut report);
         if is_stored {
@@ -144,7 +143,11 @@ impl Embedded {
     }
 }
 
-impl Cascade<'_> {
+impl Cascade<'_, '_> {
+    fn is_dry_run(&self) -> bool {
+        self.files.is_none()
+    }
+
     /// Reads the lineage. Returns the tables for which that failed, each with the error.
     async fn plan(&mut self) -> Result<Vec<(String, String)>> {
         let mut downstream = self.tables.downstream(self.root).await?;
@@ -258,18 +261,12 @@ impl Cascade<'_> {
 
     /// Stores that a derived table has the rows, before they are erased there.
     async fn note_derived_match(&mut self) -> Result<()> {
-        if let Some(path) = self
-            .order
-            .request_path
-            .as_ref()
-            .filter(|_| !self.is_dry_run)
-        {
+        if let Some(files) = &mut self.files {
             let request = Request {
                 has_derived_match: true,
                 ..self.request.clone()
             };
-            self.tables.require_job_ownership().await?;
-            request.write(&self.tables.lake().top(), path).await?;
+            files.store(&request).await?;
         }
         self.has_match = true;
         Ok(())
@@ -306,15 +303,19 @@ impl Cascade<'_> {
             selection.has_match |= is_outdated;
             selection.purges_deleted_rows = is_outdated;
             order.selection = selection;
-        } else if !self.is_dry_run {
+        } else if !self.is_dry_run() {
             self.refresh(table, &starts).await?;
         }
         let is_unfinished = Erasures::of(&work.snapshot)?.unfinished.is_some();
         let mut report = serde_json::json!({"warnings": order.selection.warnings});
         if action != Action::None || is_unfinished || !order.selection.has_no_hashes() {
             report = Box::pin(self.erase(table, &order)).await?;
+        } else if !step.carriers.is_empty() {
+            // No file has the values, but the statistics of a vacuumed file may.
+            let estimate = self.tables.estimate(table, &work, &order.selection).await?;
+            report["warnings"] = report::json(&estimate.warnings)?;
         }
-        if order.selection.purges_deleted_rows && !self.is_dry_run {
+        if order.selection.purges_deleted_rows && !self.is_dry_run() {
             let note = |record: &mut Cascaded| {
                 let versions = starts.iter().map(|(id, start)| (id.clone(), start.version));
                 record.followed.extend(versions);
@@ -370,7 +371,7 @@ impl Cascade<'_> {
 
     /// Erases one table, or returns the cost.
     async fn erase(&mut self, table: &str, order: &Order) -> Result<Value> {
-        let report = if self.is_dry_run {
+        let report = if self.is_dry_run() {
             report::json(&Box::pin(self.tables.erasure_cost(table, order)).await?)?
         } else {
             let unforced = Order {

@@ -47,7 +47,7 @@ impl NotReached {
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     steps: Vec<Value>,
-    warnings: Vec<Value>,
+    pub warnings: Vec<Value>,
     pub not_reached: Vec<NotReached>,
 }
 

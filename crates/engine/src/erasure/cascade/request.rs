@@ -1,7 +1,7 @@
 //! What a request has selected, stored in the lake. Its condition matches nothing once the rows are erased, but a
 //! repeated cascade and a full refresh must still recognize them.
 //!
-//! Its file is named after a keyed digest of the request, and is deleted once neither of the two needs it.
+//! Its name has the table's id and a keyed digest of the request. It is deleted once neither of the two needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{self, Erasures, Selection};
-use tidegate_change::{Digest, Error, Result};
+use tidegate_change::{Digest, Error, Result, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_delta::TableRoot;
 use tidegate_rpc::v1;
 
 use super::plan::{self, ROW_ID, Step};
+use super::request_files::{self, RequestFile};
 use super::values::ErasedValues;
 use crate::embedded::Embedded;
 use crate::embedded::erased_keys::requests_of;
@@ -32,17 +33,35 @@ pub(in crate::erasure) struct Request {
     pub(super) selections: BTreeMap<String, Selection>,
     /// When the erasure last started.
     pub(super) started_ms: Option<i64>,
-    /// The order that first started it, if that belongs to a job.
+    /// The order that stored it, if that belongs to a job.
     pub(super) order_id: Option<String>,
+    /// The files of earlier orders that were merged into it.
+    pub(super) merged_paths: BTreeSet<String>,
     /// Whether a full refresh needs it, because a flow or pipeline appends to the table.
     pub(super) outlives_table: bool,
     /// Whether an unfinished cascade has found rows only in a derived table, where its next run may find none.
     pub(super) has_derived_match: bool,
+    /// Whether it omits keys that became new records before a cascade had erased their former rows.
+    pub(super) omits_returned_keys: bool,
     /// Whether a cascade has completed it.
     pub(super) is_complete: bool,
 }
 
 impl Request {
+    /// Why a cascade cannot recognize some rows in the derived tables.
+    pub(super) fn warning(&self) -> Option<Warning> {
+        let message = if self.omits_returned_keys {
+            "some keys that this condition erased earlier belong to new records now, so derived tables other than views \
+             may still have their former rows; erase those with --where in each such table"
+        } else if self.values.hashes.is_empty() {
+            "the condition selects no row that a cascade can follow, so the derived tables were not searched; unless an \
+             earlier cascade has erased them, erase by key, or with --where in each derived table"
+        } else {
+            return None;
+        };
+        Some(Warning::new(WarningCode::ErasureIncomplete, message))
+    }
+
     pub(in crate::erasure) async fn read(lake: &TableRoot, path: &str) -> Result<Option<Self>> {
         let bytes = lake.read_if_there(path).await?;
         let parsed = bytes
@@ -70,20 +89,13 @@ impl Reader {
             let lake = self.lake().top();
             let directory = requests_of(table);
             let current = self.identify(table).ok().map(|(id, _)| id.0);
-            let mut found = Vec::new();
-            for file in lake.list(&directory).await? {
-                let name = file.location.filename().unwrap_or_default();
-                if current.as_ref().is_some_and(|id| name.starts_with(id)) {
-                    continue;
-                }
-                let request = Request::read(&lake, &format!("{directory}/{name}")).await?;
-                let request = request.filter(|request| request.outlives_table);
-                found.extend(
-                    request.and_then(|request| Some((request.started_ms?, request.values))),
-                );
-            }
-            found.sort_by_key(|(time_ms, _)| *time_ms);
-            Ok(found)
+            let is_dropped = |name: &str| current.as_ref().is_none_or(|id| !name.starts_with(id));
+            let files = request_files::read_all(&lake, &directory, &is_dropped).await?;
+            let requests = files.into_iter().rev().map(|file| file.request);
+            Ok(requests
+                .filter(|request| request.outlives_table)
+                .filter_map(|request| Some((request.started_ms?, request.values)))
+                .collect())
         })
     }
 }
@@ -121,23 +133,24 @@ impl Embedded {
         let digest = Digest::of(text.as_bytes());
         let digest_keys = self.table_keys(&work.resolved.spec).await?;
         let lake = self.lake().top();
-        let path_of = |digest: Digest| format!("{}/{id}-{digest}.json", requests_of(table));
+        let path_of = |digest: Digest| format!("{}/{id}-{digest}", requests_of(table));
         let mut path = path_of(digest_keys.stored(digest));
         let mut stored = Vec::new();
         for form in digest_keys.forms(digest) {
-            if let Some(earlier) = Request::read(&lake, &path_of(form)).await? {
+            stored = request_files::read(&lake, &path_of(form)).await?;
+            if !stored.is_empty() {
                 path = path_of(form);
-                stored.push(earlier);
                 break;
             }
         }
         if stored.is_empty() && has_condition && !order.selection.has_match {
             stored = unrecognizable_requests(&lake, table, &id.0, &digest_keys).await?;
         }
-        stored.retain(|earlier| earlier.started_ms.is_some());
-        for mut earlier in stored {
+        for file in stored {
+            request.merged_paths.insert(file.path);
+            let mut earlier = file.request;
             if has_condition && !is_keyless {
-                Box::pin(forget_returned_keys(work, &mut earlier)).await?;
+                Box::pin(forget_returned_keys(work, &request.values, &mut earlier)).await?;
             }
             if !request.values.merge(&earlier.values) && request.values.hashes.is_empty() {
                 request.values = earlier.values;
@@ -149,8 +162,8 @@ impl Embedded {
                     .or_default()
                     .merge(selection);
             }
-            request.started_ms = earlier.started_ms;
             request.has_derived_match |= earlier.has_derived_match && !earlier.is_complete;
+            request.omits_returned_keys |= earlier.omits_returned_keys && !earlier.is_complete;
             order.requires_match &= earlier.is_complete || !order.cascades;
         }
         if order.cascades && !is_keyless {
@@ -215,25 +228,23 @@ async fn unrecognizable_requests(
     table: &str,
     id: &str,
     keys: &DigestKeys,
-) -> Result<Vec<Request>> {
-    let directory = requests_of(table);
+) -> Result<Vec<RequestFile>> {
     let prefix = format!("{id}-");
-    let mut found = Vec::new();
-    for file in lake.list(&directory).await? {
-        let name = file.location.filename().unwrap_or_default();
-        let digest = name
-            .strip_prefix(&prefix)
-            .and_then(|rest| Digest::from_hex(rest.strip_suffix(".json")?));
-        if digest.is_some_and(|digest| keys.has_lost_key(digest)) {
-            let request = Request::read(lake, &format!("{directory}/{name}")).await?;
-            found.extend(request.filter(|request| !request.is_complete));
-        }
-    }
-    Ok(found)
+    let has_lost_key = |name: &str| {
+        let digest = name.strip_prefix(&prefix).and_then(Digest::from_hex);
+        digest.is_some_and(|digest| keys.has_lost_key(digest))
+    };
+    let mut files = request_files::read_all(lake, &requests_of(table), &has_lost_key).await?;
+    files.retain(|file| !file.request.is_complete);
+    Ok(files)
 }
 
 /// A key that the table has again belongs to a new record, unless the condition selects it again.
-async fn forget_returned_keys(work: &VerifyWork, earlier: &mut Request) -> Result<()> {
+async fn forget_returned_keys(
+    work: &VerifyWork,
+    selected: &ErasedValues,
+    earlier: &mut Request,
+) -> Result<()> {
     if Erasures::of(&work.snapshot)?.unfinished.is_some() {
         return Ok(());
     }
@@ -245,6 +256,7 @@ async fn forget_returned_keys(work: &VerifyWork, earlier: &mut Request) -> Resul
             .hashes
             .retain(|hash| !returned.hashes.contains(hash));
         earlier.selections.clear();
+        earlier.omits_returned_keys |= !returned.hashes.is_subset(&selected.hashes);
     }
     Ok(())
 }
