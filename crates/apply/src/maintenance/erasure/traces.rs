@@ -17,8 +17,8 @@ use tidegate_index::{FileRef, is_damage};
 
 use super::files::{File, Listing};
 use super::finder::Found;
-use crate::table::TableView;
 use crate::table::erased::hash::{ErasedHash, KeyHasher};
+use crate::table::{TableView, masks};
 
 const CONCURRENT_READS: usize = 16;
 /// The lengths of truncated text bounds: Spark keeps 32 characters and adds one to a maximum, and Tidegate keeps 64.
@@ -90,9 +90,9 @@ fn is_exact(bound: &Value, data_type: &DataType) -> bool {
     match data_type {
         DataType::Timestamp(..) => false,
         DataType::Decimal128(precision, _) => u32::from(*precision) <= f64::DIGITS,
-        _ => bound
-            .as_str()
-            .is_none_or(|text| !TRUNCATED_CHARS.contains(&text.chars().count())),
+        _ => bound.as_str().is_none_or(|text| {
+            masks::is_hash(text) || !TRUNCATED_CHARS.contains(&text.chars().count())
+        }),
     }
 }
 
@@ -109,6 +109,7 @@ async fn any_vacuumed(
             .is_ok_and(|path| !listing.0.contains_key(&*path))
             && test(file)
     };
+    let complete_after = contents.checkpoints_after_gaps.last().copied();
     // A checkpoint has the files whose commits have expired.
     for version in contents.checkpoints_after_gaps {
         let snapshot = log.snapshot(Some(version)).await?;
@@ -120,10 +121,14 @@ async fn any_vacuumed(
         stream::iter(contents.commits).map(|version| log.read_commit_if_there(version).boxed());
     let mut commits = reads.buffered(CONCURRENT_READS).boxed();
     while let Some(commit) = commits.try_next().await? {
+        // Where the log is complete, a removed file was tested with its statistics when it was added.
+        let tests_removals = commit
+            .as_ref()
+            .is_some_and(|commit| Some(commit.version) <= complete_after);
         for action in commit.iter().flat_map(|commit| &commit.actions) {
             match action {
                 Action::Add(file) if holds(file) => return Ok(true),
-                Action::Remove(file) if holds(&file.to_add()) => return Ok(true),
+                Action::Remove(file) if tests_removals && holds(&file.to_add()) => return Ok(true),
                 _ => {}
             }
         }
@@ -257,6 +262,7 @@ mod tests {
     #[test]
     fn truncated_and_rounded_bounds_are_not_exact() {
         assert!(is_exact(&json!("x".repeat(36)), &DataType::Utf8));
+        assert!(is_exact(&json!("ab".repeat(32)), &DataType::Utf8));
         assert!(!is_exact(&json!("é".repeat(64)), &DataType::Utf8));
         assert!(!is_exact(&json!(1e20), &DataType::Decimal128(30, 2)));
         let timestamp = DataType::Timestamp(TimeUnit::Microsecond, None);

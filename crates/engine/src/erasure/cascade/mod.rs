@@ -120,7 +120,12 @@ impl Embedded {
             request.values.hashes.len() > unmatched as usize + order.selection.alternatives;
         Box::pin(cascade.run_steps()).await?;
         let mut outcome = cascade.outcome;
-        if let Some(warning) = request.warning().filter(|_| !cascade.steps.is_empty()) {
+        // After a match, a view is refreshed without recognizing any row.
+        let needs_values = cascade
+            .steps
+            .iter()
+            .any(|step| !(step.is_refreshed && cascade.has_match));
+        if let Some(warning) = request.warning().filter(|_| needs_values) {
             outcome.warnings.push(report::json(&warning)?);
         }
         let is_stored = !is_dry_run && (outcome.has_actions() || !outcome.not_reached.is_empty());
@@ -310,7 +315,7 @@ impl Cascade<'_, '_> {
         let mut report = serde_json::json!({"warnings": order.selection.warnings});
         if action != Action::None || is_unfinished || !order.selection.has_no_hashes() {
             report = Box::pin(self.erase(table, &order)).await?;
-        } else if !step.carriers.is_empty() {
+        } else if !step.carriers.is_empty() && !self.request.values.hashes.is_empty() {
             // No file has the values, but the statistics of a vacuumed file may.
             let estimate = self.tables.estimate(table, &work, &order.selection).await?;
             report["warnings"] = report::json(&estimate.warnings)?;

@@ -51,7 +51,7 @@ impl Request {
     /// Why a cascade cannot recognize some rows in the derived tables.
     pub(super) fn warning(&self) -> Option<Warning> {
         let message = if self.omits_returned_keys {
-            "some keys that this condition erased earlier belong to new records now, so derived tables other than views \
+            "some keys that an earlier erasure removed belong to new records now, so derived tables other than views \
              may still have their former rows; erase those with --where in each such table"
         } else if self.values.hashes.is_empty() {
             "the condition selects no row that a cascade can follow, so the derived tables were not searched; unless an \
