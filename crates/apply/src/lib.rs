@@ -50,7 +50,7 @@ pub use resources::limits::Limits;
 pub use resources::observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use resources::{limits, observer};
 pub use table::context::JobTable;
-pub use table::erased::inherited::InheritedKeys;
+pub use table::erased::inherited::{InheritedKeys, KeyLookup};
 pub use table::guard::{Guard, WITHHELD};
 pub use table::input_names::NameKey;
 pub use table::masks::{DOMAIN as MASK_DOMAIN, Masks};

@@ -76,6 +76,9 @@ pub struct LineageInput {
     /// Whether it has only selected the rows to update or delete, and supplied no value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_filter: bool,
+    /// Whether an earlier table of the same name has supplied values too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_recreated: bool,
 }
 
 impl LineageInput {
@@ -136,6 +139,8 @@ impl LineageInput {
             });
             self.copies = Some(copies);
         }
+        self.was_recreated |=
+            earlier.was_recreated || (earlier.id != self.id && !earlier.is_filter);
         self.is_filter &= earlier.is_filter;
         self.upstream.extend(earlier.upstream);
         self.joined.extend(earlier.joined);

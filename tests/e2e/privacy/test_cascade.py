@@ -280,13 +280,74 @@ def test_a_cascade_warns_if_it_cannot_continue_an_erasure(cli):
     condition = f"name = '{ANN}'"
     cli.run("erase", "people", "--where", condition)
     respelled = cli.json("erase", "people", "--where", f"({condition})", "--cascade")
-    assert "derived tables were not searched" in str(respelled["warnings"])
+    assert "derived tables keep their rows" in str(respelled["warnings"])
     cli.run("sql", "INSERT INTO people VALUES (1, 'dee')")
     continued = cli.json("erase", "people", "--where", condition, "--cascade")
     assert "belong to new records" in str(continued["warnings"])
     assert names(cli, "people") == names(cli, "v") == ["bob", "cy", "dee"]
     cli.run("erase", "copy", "--where", condition)
     assert traces(cli) == []
+
+
+COPIES = "CREATE TABLE wide AS SELECT id, name AS who FROM people; CREATE TABLE narrow AS SELECT id FROM people"
+IS_ANN = f"name = '{ANN}'"
+RECREATE = "DROP TABLE people; CREATE TABLE people (id INT PRIMARY KEY, name STRING)"
+
+
+def warned_tables(receipt, text=""):
+    messages = [warning["message"] for warning in receipt["warnings"] if warning["code"] == "ERASURE_INCOMPLETE"]
+    return {message.split(":")[0].removeprefix("table ") for message in messages if text in message}
+
+
+@pytest.mark.parametrize("earlier", [["--where", f"({IS_ANN})"], ["--key", 1]], ids=["condition", "key"])
+def test_a_cascade_names_the_tables_that_an_earlier_erasure_left_out(any_cli, earlier):
+    cli = any_cli
+    load(cli, COPIES)
+    cli.run("erase", "people", *earlier)
+    cli.run("sql", f"INSERT INTO people VALUES (4, '{ANN}')")
+    for flags in [["--dry-run"], []]:
+        receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade", *flags)
+        assert warned_tables(receipt, "match the condition") == {"wide"}
+        assert warned_tables(receipt, "erased in people earlier") == {"wide", "narrow"}
+    cli.run("erase", "people", *earlier, "--cascade")
+    assert traces(cli) == []
+    assert warned_tables(cli.json("erase", "people", "--where", "name = 'bob'", "--cascade")) == set()
+
+
+@pytest.mark.parametrize("reload", ["", "INSERT INTO narrow SELECT id FROM people"], ids=["idle", "reloaded"])
+def test_a_cascade_names_the_tables_with_rows_of_a_dropped_table(cli, reload):
+    load(cli, f"{COPIES}; CREATE TABLE indirect AS SELECT id FROM wide")
+    cli.run("erase", "people", "--where", IS_ANN)
+    cli.run("sql", f"{RECREATE}; INSERT INTO people VALUES (4, '{ANN}'); {reload}")
+    cli.run("sql", "CREATE TABLE recent AS SELECT id FROM people")
+    receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade")
+    assert warned_tables(receipt, "match the condition") == {"wide"}
+    assert warned_tables(receipt, "dropped table") == {"wide", "narrow", "indirect"}
+
+
+@pytest.mark.parametrize("flags, expected", [([], {"wide", "narrow"}), (["--cascade"], set())])
+def test_a_returned_key_causes_a_warning_only_if_its_erasure_had_no_cascade(cli, flags, expected):
+    load(cli, COPIES)
+    cli.run("erase", "people", "--where", IS_ANN, *flags)
+    cli.run("sql", "INSERT INTO people VALUES (1, 'dee'); INSERT INTO narrow SELECT id FROM people WHERE id = 1")
+    assert warned_tables(cli.json("erase", "people", "--where", "name = 'bob'", "--cascade")) == expected
+
+
+def test_a_cascade_names_a_table_with_a_row_whose_original_has_left_no_trace(cli):
+    load(cli, COPIES)
+    cli.run("sql", "UPDATE people SET name = 'anonymous' WHERE id = 1")
+    # This deletes the version with the former name.
+    cli.run("erase", "people", "--key", 2, "--cascade")
+    cli.run("sql", f"INSERT INTO people VALUES (4, '{ANN}')")
+    receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade")
+    assert warned_tables(receipt) == {"wide"}
+    assert "former_keys" in receipt["not_searched"]
+
+
+def test_a_cascade_names_a_table_with_values_that_an_append_table_has_lost(cli):
+    load(cli, "CREATE TABLE visits AS SELECT * FROM people; CREATE TABLE copy AS SELECT * FROM visits")
+    cli.run("erase", "visits", "--where", "id = 1")
+    assert warned_tables(cli.json("erase", "visits", "--where", "id IN (1, 2)", "--cascade")) == {"copy"}
 
 
 def land(cli, name, age, *rows):
@@ -308,6 +369,17 @@ def test_an_erasure_in_a_bronze_table_outlives_a_full_refresh(cli, columns):
         cli.run("sql", f"DROP TABLE silver; DROP TABLE bronze; {script}")
         assert names(cli, "bronze") == names(cli, "silver") == ["bob", "cy", "new"]
         assert traces(cli) == []
+
+
+def test_a_repeated_erasure_that_selects_null_keeps_the_earlier_values_out_of_a_full_refresh(cli):
+    script = BRONZE.format("*, current_timestamp() AS loaded_at")
+    for file_name, rows in {"a": [(1, 1, ANN), (2, 1, "bob")], "b": [(3, 2, None)]}.items():
+        land(cli, file_name, 60, *rows)
+        cli.run("sql", script)
+        cli.run("erase", "bronze", "--where", f"{IS_ANN} OR name IS NULL", "--force")
+        cli.run("sql", "DROP TABLE silver")
+    cli.run("sql", f"DROP TABLE bronze; {script}")
+    assert {row["name"] for row in cli.json("read", "bronze")} - {None} == {"bob"}
 
 
 def test_erased_keys_outlive_a_full_refresh_from_an_input_that_has_them(cli):

@@ -19,7 +19,7 @@ const UNKNOWN_COPIES: [(&str, &str); 3] = [
     ),
     (
         "untracked_copies",
-        "exports, other lakes, and tables filled by a client, from a moved or renamed source, by a removed pipeline or without lineage",
+        "exports, other lakes, and tables filled by a client, from a moved, renamed or dropped source, by a removed pipeline or without lineage",
     ),
 ];
 const INPUT_DIGESTS: &str = "input_digests";
@@ -92,6 +92,12 @@ impl Remains {
             "other_keys",
             "the same person under another key, or mentioned in another row",
         );
+        if order.cascades {
+            self.not_searched.insert(
+                "former_keys",
+                "rows in derived tables whose keys no version of this table links to the person any more",
+            );
+        }
         if has_pipeline && !order.names_keys {
             self.not_searched.insert(
                 "unread_rows",

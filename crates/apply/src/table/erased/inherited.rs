@@ -1,6 +1,6 @@
 //! The erased keys of a table, as another table takes them over.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use arrow::array::ArrayRef;
 use serde::{Deserialize, Serialize};
@@ -47,26 +47,29 @@ impl InheritedKeys {
         }
     }
 
-    /// Whether a row of some key columns has one of these keys.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED` for a type that cannot be a key.
-    pub fn contains_any(&self, keys: &[ArrayRef]) -> Result<bool> {
-        let ids = self
-            .entries
-            .values()
-            .map(|entry| entry.hash_id.as_ref().unwrap_or(&self.hash_id));
-        for id in BTreeSet::from_iter(ids) {
-            let hashes = KeyHasher::new(id).hashes(keys)?;
-            if hashes
-                .iter()
-                .flatten()
-                .any(|hash| self.entries.contains_key(hash))
-            {
-                return Ok(true);
-            }
+    /// Recognizes all of these keys.
+    #[must_use]
+    pub fn lookup(&self) -> KeyLookup {
+        self.lookup_of(|_| true)
+    }
+
+    /// Recognizes the keys that have not become new records.
+    #[must_use]
+    pub fn lookup_without_returned(&self) -> KeyLookup {
+        self.lookup_of(|entry| !entry.has_returned)
+    }
+
+    fn lookup_of(&self, is_included: fn(&Entry) -> bool) -> KeyLookup {
+        let mut ids = BTreeSet::new();
+        let mut hashes = HashSet::new();
+        for (hash, entry) in self.entries.iter().filter(|(_, entry)| is_included(entry)) {
+            ids.insert(entry.hash_id.as_deref().unwrap_or(&self.hash_id));
+            hashes.insert(*hash);
         }
-        Ok(false)
+        KeyLookup {
+            hashers: ids.into_iter().map(KeyHasher::new).collect(),
+            hashes,
+        }
     }
 
     /// Whether another ledger has every one of these keys.
@@ -141,5 +144,28 @@ impl InheritedKeys {
         let mut actions = vec![erasures.action()?];
         actions.extend(snapshot.map(|_| Action::Domain(changes)));
         Ok(actions)
+    }
+}
+
+/// Recognizes erased keys in rows outside of their table.
+#[derive(Debug)]
+pub struct KeyLookup {
+    hashers: Vec<KeyHasher>,
+    hashes: HashSet<ErasedHash>,
+}
+
+impl KeyLookup {
+    /// Whether a row of some key columns has one of the keys.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` for a type that cannot be a key.
+    pub fn contains_any(&self, keys: &[ArrayRef]) -> Result<bool> {
+        for hasher in &self.hashers {
+            let mut row_hashes = hasher.hashes(keys)?.into_iter().flatten();
+            if row_hashes.any(|hash| self.hashes.contains(&hash)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

@@ -1,14 +1,15 @@
 //! Erases rows in a table and then in each table that is derived from it, inputs first.
 //!
 //! The `request`, stored in `request_files`, has the `values` that identify the rows. `plan` finds the columns that carry
-//! them, and `outcome` lists what was done. `feeds` keeps stopped flows working. Each step is an erasure of its own, so a
-//! repeated cascade continues an interrupted one.
+//! them, and `outcome` lists what was done. `unfollowed` finds what a condition misses, and `feeds` keeps stopped flows
+//! working. Each step is an erasure of its own, so a repeated cascade continues an interrupted one.
 
 mod feeds;
 mod outcome;
 mod plan;
 mod request;
 mod request_files;
+mod unfollowed;
 mod values;
 
 use std::collections::BTreeMap;
@@ -125,8 +126,9 @@ impl Embedded {
             .steps
             .iter()
             .any(|step| !(step.is_refreshed && cascade.has_match));
-        if let Some(warning) = request.warning().filter(|_| needs_values) {
-            outcome.warnings.push(report::json(&warning)?);
+        let missing_values = request.warning().filter(|_| needs_values);
+        for warning in missing_values.iter().chain(&request.unfollowed) {
+            outcome.warnings.push(report::json(warning)?);
         }
         let is_stored = !is_dry_run && (outcome.has_actions() || !outcome.not_reached.is_empty());
         outcome.add_to(&mut report);

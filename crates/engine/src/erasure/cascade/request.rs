@@ -17,6 +17,7 @@ use tidegate_rpc::v1;
 
 use super::plan::{self, ROW_ID, Step};
 use super::request_files::{self, RequestFile};
+use super::unfollowed::Unfollowed;
 use super::values::ErasedValues;
 use crate::embedded::Embedded;
 use crate::embedded::erased_keys::requests_of;
@@ -24,7 +25,7 @@ use crate::erasure::Order;
 use crate::input::DigestKeys;
 use crate::reader::Reader;
 
-/// It has only hashes.
+/// It identifies rows only by hashes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::erasure) struct Request {
@@ -43,6 +44,10 @@ pub(in crate::erasure) struct Request {
     pub(super) has_derived_match: bool,
     /// Whether it omits keys that became new records before a cascade had erased their former rows.
     pub(super) omits_returned_keys: bool,
+    /// Whether it omits an unfinished request whose values are of other columns.
+    pub(super) omits_earlier_request: bool,
+    /// The warnings about derived tables with rows that its cascade does not follow.
+    pub(super) unfollowed: Vec<Warning>,
     /// Whether a cascade has completed it.
     pub(super) is_complete: bool,
 }
@@ -53,8 +58,11 @@ impl Request {
         let message = if self.omits_returned_keys {
             "some keys that an earlier erasure removed belong to new records now, so derived tables other than views \
              may still have their former rows; erase those with --where in each such table"
+        } else if self.omits_earlier_request {
+            "an earlier erasure identified its rows by other columns, so derived tables other than views may still \
+             have them; erase those with --where in each such table"
         } else if self.values.hashes.is_empty() {
-            "the condition selects no row that a cascade can follow, so the derived tables were not searched; unless an \
+            "the condition selects no row that a cascade can follow, so derived tables keep their rows; unless an \
              earlier cascade has erased them, erase by key, or with --where in each derived table"
         } else {
             return None;
@@ -147,14 +155,19 @@ impl Embedded {
             stored = unrecognizable_requests(&lake, table, &id.0, &digest_keys).await?;
         }
         for file in stored {
-            request.merged_paths.insert(file.path);
             let mut earlier = file.request;
             if has_condition && !is_keyless {
                 Box::pin(forget_returned_keys(work, &request.values, &mut earlier)).await?;
             }
-            if !request.values.merge(&earlier.values) && request.values.hashes.is_empty() {
+            if !request.values.merge(&earlier.values) {
+                if !request.values.hashes.is_empty() {
+                    // Its values are of other columns, so its file stays for a later run or a full refresh.
+                    request.omits_earlier_request |= !earlier.is_complete;
+                    continue;
+                }
                 request.values = earlier.values;
             }
+            request.merged_paths.insert(file.path);
             for (derived, selection) in earlier.selections {
                 request
                     .selections
@@ -177,6 +190,14 @@ impl Embedded {
                         .merge(selection);
                 }
             }
+        }
+        if order.cascades && has_condition {
+            let has_other_request =
+                lake.list(&requests_of(table)).await?.len() > request.merged_paths.len();
+            let search =
+                Unfollowed::new(work, &asked.condition, &request.values, has_other_request);
+            let search = Box::pin(search).await?;
+            request.unfollowed = Box::pin(search.warnings(self, table, &downstream)).await?;
         }
         order.request_path = Some(path);
         order.request = Some(request);

@@ -27,7 +27,7 @@ pub struct ErasedValues {
     pub(super) hashes: BTreeSet<ErasedHash>,
 }
 
-fn failed(error: ArrowError) -> Error {
+pub(super) fn failed(error: ArrowError) -> Error {
     Error::internal("failed to compare the values of erased rows").with_source(error)
 }
 
@@ -114,11 +114,7 @@ impl ErasedValues {
 
     fn hashes_of(&self, columns: &[ArrayRef]) -> Result<Vec<Option<ErasedHash>>> {
         let fields = self.fields()?;
-        let converted = columns
-            .iter()
-            .zip(&fields)
-            .map(|(column, field)| cast(column, field.data_type()));
-        let converted = converted.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+        let converted = cast_to(columns, &fields)?;
         // Unlike a key column, a member of a struct may be NULL.
         let rows: ArrayRef =
             Arc::new(StructArray::try_new(fields.into(), converted, None).map_err(failed)?);
@@ -156,7 +152,15 @@ impl ErasedValues {
     }
 }
 
-fn columns_of(rows: &RecordBatch, names: &[String]) -> Result<Vec<ArrayRef>> {
+/// Converts copies back to the types of their originals.
+pub(super) fn cast_to(columns: &[ArrayRef], fields: &[Field]) -> Result<Vec<ArrayRef>> {
+    let pairs = columns.iter().zip(fields);
+    pairs
+        .map(|(column, field)| cast(column, field.data_type()).map_err(failed))
+        .collect()
+}
+
+pub(super) fn columns_of(rows: &RecordBatch, names: &[String]) -> Result<Vec<ArrayRef>> {
     let positions = names.iter().map(|name| rows.schema_ref().index_of(name));
     positions
         .map(|position| Ok(Arc::clone(rows.column(position.map_err(failed)?))))

@@ -191,6 +191,7 @@ pub(super) async fn may_have_keys(
         return Ok(true);
     }
     let key = identifier(key);
+    let erased_keys = erased.lookup();
     let mut range = "IS NOT NULL".to_owned();
     loop {
         let sql = format!(
@@ -208,7 +209,7 @@ pub(super) async fn may_have_keys(
         };
         range = format!("> {last}");
         let values: ArrayRef = Arc::new(Int64Array::from(values));
-        if erased.contains_any(&[values])? {
+        if erased_keys.contains_any(&[values])? {
             return Ok(true);
         }
     }
