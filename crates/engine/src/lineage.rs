@@ -19,6 +19,16 @@ pub const TRIGGER: &str = "view.trigger";
 /// For each column of an input, the derived table's columns that copy it.
 pub type Copies = BTreeMap<String, BTreeSet<String>>;
 
+/// The id of the table that had each name when it was read. It is None if several tables of that name were read.
+pub type SourceIds = BTreeMap<String, Option<String>>;
+
+fn merge_ids(ids: &mut SourceIds, others: SourceIds) {
+    for (name, id) in others {
+        let is_same = ids.get(&name).is_none_or(|known| *known == id);
+        ids.insert(name, id.filter(|_| is_same));
+    }
+}
+
 /// A derived table and one of its inputs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LineageEdge {
@@ -70,15 +80,15 @@ pub struct LineageInput {
     /// The tables that the input was derived from, so that they remain known if it is dropped or redefined.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub upstream: BTreeSet<String>,
+    /// The ids of those tables, and of earlier tables that had the input's name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub upstream_ids: SourceIds,
     /// The other inputs whose rows it was joined with. The rest supply rows of their own.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub joined: BTreeSet<String>,
     /// Whether it has only selected the rows to update or delete, and supplied no value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_filter: bool,
-    /// Whether an earlier table of the same name has supplied values too.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub was_recreated: bool,
 }
 
 impl LineageInput {
@@ -94,12 +104,14 @@ impl LineageInput {
             let name = field.name();
             (column_id(&changes, name), BTreeSet::from([name.clone()]))
         });
+        let lineage = Lineage::of(snapshot)?.unwrap_or_default();
         Ok(Self {
             id: snapshot.metadata.id.clone(),
             name: name.to_owned(),
             version: snapshot.version.0,
             copies: Some(copies.collect()),
-            upstream: Lineage::of(snapshot)?.unwrap_or_default().sources(),
+            upstream: lineage.sources(),
+            upstream_ids: lineage.source_ids(),
             ..Self::default()
         })
     }
@@ -139,8 +151,10 @@ impl LineageInput {
             });
             self.copies = Some(copies);
         }
-        self.was_recreated |=
-            earlier.was_recreated || (earlier.id != self.id && !earlier.is_filter);
+        if earlier.id != self.id && !earlier.is_filter {
+            self.upstream_ids.insert(earlier.name, None);
+        }
+        merge_ids(&mut self.upstream_ids, earlier.upstream_ids);
         self.is_filter &= earlier.is_filter;
         self.upstream.extend(earlier.upstream);
         self.joined.extend(earlier.joined);
@@ -248,12 +262,27 @@ impl Lineage {
             .collect()
     }
 
+    /// The ids of the tables that have supplied values.
+    #[must_use]
+    pub fn source_ids(&self) -> SourceIds {
+        let mut ids = SourceIds::new();
+        for input in self.inputs.iter().filter(|input| !input.is_filter) {
+            merge_ids(
+                &mut ids,
+                [(input.name.clone(), Some(input.id.clone()))].into(),
+            );
+            merge_ids(&mut ids, input.upstream_ids.clone());
+        }
+        ids
+    }
+
     /// Forgets dropped tables, so that staging tables do not accumulate. One remains for each set of tables behind them.
     pub fn forget_dropped(&mut self, exists: impl Fn(&str) -> bool) {
         self.former.retain(|name, _| exists(name));
         let mut seen = BTreeSet::from([BTreeSet::new()]);
         self.inputs.retain_mut(|input| {
             input.upstream.retain(|name| exists(name));
+            input.upstream_ids.retain(|name, _| exists(name));
             input.joined.retain(|name| exists(name));
             exists(&input.name) || seen.insert(input.upstream.clone())
         });

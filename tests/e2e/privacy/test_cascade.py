@@ -333,15 +333,30 @@ def test_a_returned_key_causes_a_warning_only_if_its_erasure_had_no_cascade(cli,
     assert warned_tables(cli.json("erase", "people", "--where", "name = 'bob'", "--cascade")) == expected
 
 
-def test_a_cascade_names_a_table_with_a_row_whose_original_has_left_no_trace(cli):
+@pytest.mark.parametrize("condition, untested", [(IS_ANN, "narrow"), (f"{IS_ANN} OR phone = '1'", "narrow, wide")])
+def test_a_cascade_names_a_table_with_a_row_whose_original_has_left_no_trace(cli, condition, untested):
     load(cli, COPIES)
     cli.run("sql", "UPDATE people SET name = 'anonymous' WHERE id = 1")
     # This deletes the version with the former name.
     cli.run("erase", "people", "--key", 2, "--cascade")
     cli.run("sql", f"INSERT INTO people VALUES (4, '{ANN}')")
-    receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade")
+    cli.run("sql", "ALTER TABLE people ADD COLUMN phone STRING")
+    receipt = cli.json("erase", "people", "--where", condition, "--cascade")
     assert warned_tables(receipt) == {"wide"}
-    assert "former_keys" in receipt["not_searched"]
+    assert receipt["not_searched"]["untested_tables"].endswith(f": {untested}")
+
+
+def test_a_table_remembers_a_dropped_table_that_it_read_through_another(cli):
+    stage = "DROP TABLE IF EXISTS staging; CREATE TABLE staging AS SELECT * FROM people"
+    copy = "CREATE OR REPLACE TABLE copy AS SELECT * FROM staging"
+    erase = ["erase", "people", "--key", 2, "--cascade"]
+    load(cli, f"{stage}; {copy}; {stage}; INSERT INTO copy SELECT * FROM staging")
+    assert warned_tables(cli.json(*erase), "dropped table") == set()
+    cli.run("sql", f"{RECREATE}; INSERT INTO people VALUES (4, '{ANN}'); {stage}")
+    assert warned_tables(cli.json(*erase), "dropped table") == {"copy"}
+    for script, expected in [("INSERT INTO copy SELECT * FROM staging", {"copy"}), (copy, set())]:
+        cli.run("sql", script)
+        assert warned_tables(cli.json(*erase), "dropped table") == expected
 
 
 def test_a_cascade_names_a_table_with_values_that_an_append_table_has_lost(cli):

@@ -140,28 +140,6 @@ impl Downstream {
             unreadable,
         })
     }
-
-    /// The tables that have read rows, directly or through others, of a dropped table whose name one of these has now.
-    /// Each comes with such a name.
-    pub(super) fn dropped_inputs(&self, root: &str) -> BTreeMap<&str, &str> {
-        let tables = self.tables.iter();
-        let mut ids = BTreeMap::from_iter(tables.map(|(name, table)| (name.as_str(), &table.id)));
-        ids.insert(root, &self.root.id);
-        let mut dropped = BTreeMap::new();
-        for (name, table) in &self.tables {
-            let inputs = table.lineage.iter().flat_map(|lineage| &lineage.inputs);
-            let found = inputs.filter(|input| !input.is_filter).find_map(|input| {
-                let input_name = input.name.as_str();
-                let current_id = *ids.get(input_name)?;
-                if input.was_recreated || input.id != *current_id {
-                    return Some(input_name);
-                }
-                dropped.get(input_name).copied()
-            });
-            dropped.extend(found.map(|input_name| (name.as_str(), input_name)));
-        }
-        dropped
-    }
 }
 
 fn add_links(

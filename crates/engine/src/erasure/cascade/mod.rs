@@ -127,11 +127,12 @@ impl Embedded {
             .iter()
             .any(|step| !(step.is_refreshed && cascade.has_match));
         let missing_values = request.warning().filter(|_| needs_values);
-        for warning in missing_values.iter().chain(&request.unfollowed) {
+        for warning in missing_values.iter().chain(&request.unfollowed.warnings) {
             outcome.warnings.push(report::json(warning)?);
         }
         let is_stored = !is_dry_run && (outcome.has_actions() || !outcome.not_reached.is_empty());
         outcome.add_to(&mut report);
+        request.unfollowed.list_untested(&mut report);
         if is_stored {
             let reader = self.current_reader().await?;
             let now_ms = self.options.clock.now_ms();

@@ -34,7 +34,14 @@ pub(super) struct Step {
     pub is_refreshed: bool,
 }
 
-/// The steps in the order in which they run. `identifying` are columns of the table `root`.
+impl Step {
+    /// Whether it finds rows by their values. Any other table is refreshed, loses its earlier versions, or is not reached.
+    pub(super) fn follows_values(&self) -> bool {
+        !self.is_refreshed && !self.carriers.is_empty()
+    }
+}
+
+/// One step for each downstream table, in the same order. `identifying` are columns of the table `root`.
 pub(super) fn steps(root: &str, identifying: &[Field], downstream: &Downstream) -> Vec<Step> {
     let first = Step {
         carriers: [identifying
@@ -227,8 +234,8 @@ fn keeps_values(table: &ResolvedSpec, column: &str, original: &DataType) -> bool
 }
 
 /// Every way to choose one column from each list. There is none without a list.
-fn combinations(choices: impl Iterator<Item = Vec<String>>) -> Vec<Carrier> {
-    let mut all = vec![Carrier::new()];
+pub(super) fn combinations<T: Clone>(choices: impl Iterator<Item = Vec<T>>) -> Vec<Vec<T>> {
+    let mut all = vec![Vec::<T>::new()];
     for columns in choices {
         let mut longer = Vec::new();
         for start in &all {

@@ -17,7 +17,7 @@ use tidegate_rpc::v1;
 
 use super::plan::{self, ROW_ID, Step};
 use super::request_files::{self, RequestFile};
-use super::unfollowed::Unfollowed;
+use super::unfollowed::{Search, Unfollowed};
 use super::values::ErasedValues;
 use crate::embedded::Embedded;
 use crate::embedded::erased_keys::requests_of;
@@ -46,8 +46,7 @@ pub(in crate::erasure) struct Request {
     pub(super) omits_returned_keys: bool,
     /// Whether it omits an unfinished request whose values are of other columns.
     pub(super) omits_earlier_request: bool,
-    /// The warnings about derived tables with rows that its cascade does not follow.
-    pub(super) unfollowed: Vec<Warning>,
+    pub(super) unfollowed: Unfollowed,
     /// Whether a cascade has completed it.
     pub(super) is_complete: bool,
 }
@@ -179,9 +178,20 @@ impl Embedded {
             request.omits_returned_keys |= earlier.omits_returned_keys && !earlier.is_complete;
             order.requires_match &= earlier.is_complete || !order.cascades;
         }
+        let steps = plan::steps(table, &request.values.fields()?, &downstream);
+        if order.cascades && has_condition {
+            let has_other_request =
+                lake.list(&requests_of(table)).await?.len() > request.merged_paths.len();
+            let search = Search::new(work, &asked.condition, &request.values, has_other_request);
+            let search = Box::pin(search).await?;
+            request.unfollowed = Box::pin(search.run(self, table, &steps, &downstream)).await;
+        }
         if order.cascades && !is_keyless {
+            request
+                .unfollowed
+                .note_dropped_root(table, &steps, &downstream);
             let values = order.selection.key_values()?;
-            for step in plan::steps(table, &request.values.fields()?, &downstream) {
+            for step in steps {
                 if let Some(selection) = Box::pin(self.same_keys(&step, keys, &values)).await? {
                     request
                         .selections
@@ -190,14 +200,6 @@ impl Embedded {
                         .merge(selection);
                 }
             }
-        }
-        if order.cascades && has_condition {
-            let has_other_request =
-                lake.list(&requests_of(table)).await?.len() > request.merged_paths.len();
-            let search =
-                Unfollowed::new(work, &asked.condition, &request.values, has_other_request);
-            let search = Box::pin(search).await?;
-            request.unfollowed = Box::pin(search.warnings(self, table, &downstream)).await?;
         }
         order.request_path = Some(path);
         order.request = Some(request);
@@ -211,7 +213,7 @@ impl Embedded {
         columns: &[String],
         keys: &[Value],
     ) -> Result<Option<Selection>> {
-        if step.carriers.is_empty() || step.is_refreshed {
+        if !step.follows_values() {
             return Ok(None);
         }
         let work = self.latest(&step.table).await?;

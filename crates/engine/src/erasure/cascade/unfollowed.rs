@@ -1,28 +1,85 @@
-//! Finds the rows of derived tables that a cascade with a condition does not follow.
+//! Finds the rows of derived tables that a cascade does not follow.
 //!
 //! A condition selects rows of the first table, but a derived table can keep rows that this table has lost to an
 //! erasure, a vacuum or a drop. They may belong to somebody else, so they are reported and not erased. The search runs
 //! when the order is made, because a job does not store the condition.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use arrow::array::{BooleanArray, RecordBatch};
+use arrow::array::{BooleanArray, RecordBatch, new_null_array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{filter_record_batch, is_not_null};
 use arrow::datatypes::{Field, Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tidegate_apply::erasure::{self, RowTest};
 use tidegate_apply::{InheritedKeys, KeyLookup, VerifyWork};
 use tidegate_change::{Code, Result, Warning, WarningCode};
 
-use super::plan::{self, Carrier, Step};
+use super::plan::{self, Step};
 use super::values::{Carried, ErasedValues, cast_to, columns_of, failed};
 use crate::embedded::Embedded;
 use crate::erasure::downstream::Downstream;
 
-/// The search of one cascade.
-pub(super) struct Unfollowed<'a> {
+/// For each column of the condition, a derived table's copy of it, if it has one.
+type ConditionCopy = Vec<Option<String>>;
+
+/// What a cascade may leave in the derived tables.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Unfollowed {
+    pub warnings: Vec<Warning>,
+    /// The tables that lack a column of the condition.
+    untested_tables: Vec<String>,
+}
+
+impl Unfollowed {
+    /// Warns about each table that has read an earlier table with the first table's name.
+    pub(super) fn note_dropped_root(
+        &mut self,
+        root_name: &str,
+        steps: &[Step],
+        downstream: &Downstream,
+    ) {
+        for (step, (name, table)) in steps.iter().zip(&downstream.tables) {
+            let read_id = table
+                .lineage
+                .as_ref()
+                .and_then(|lineage| lineage.source_ids().remove(root_name));
+            if step.follows_values()
+                && read_id.is_some_and(|id| id.as_ref() != Some(&downstream.root.id))
+            {
+                let finding = format!(
+                    "it has read a dropped table named {root_name}; if people had other keys there, the cascade erases \
+                     the wrong rows and keeps the person's, so check {name}, or rebuild it with CREATE OR REPLACE"
+                );
+                self.warn(name, &finding);
+            }
+        }
+    }
+
+    fn warn(&mut self, table: &str, finding: &str) {
+        let message = format!("table {table}: {finding}");
+        self.warnings
+            .push(Warning::new(WarningCode::ErasureIncomplete, message));
+    }
+
+    /// Adds to a receipt or a cost the tables in which the condition was not tested.
+    pub(super) fn list_untested(&self, report: &mut Value) {
+        if !self.untested_tables.is_empty() {
+            let text = format!(
+                "these tables lack a column of the condition, so only the selected keys were followed there: {}",
+                self.untested_tables.join(", ")
+            );
+            report["not_searched"]["untested_tables"] = text.into();
+        }
+    }
+}
+
+/// The search for what one condition misses.
+pub(super) struct Search<'a> {
     values: &'a ErasedValues,
     condition: Box<dyn RowTest>,
     condition_fields: Vec<Field>,
@@ -30,7 +87,7 @@ pub(super) struct Unfollowed<'a> {
     erased_keys: Option<KeyLookup>,
 }
 
-impl<'a> Unfollowed<'a> {
+impl<'a> Search<'a> {
     /// `values` are those that the cascade follows from its first table, `root`. The rows of a returned key count as
     /// those of its new record, unless that table has another request that no cascade has completed.
     pub(super) async fn new(
@@ -66,24 +123,30 @@ impl<'a> Unfollowed<'a> {
     }
 
     /// Searches the derived tables. A failure in one is a warning too, so that it does not prevent the erasure.
-    pub(super) async fn warnings(
+    pub(super) async fn run(
         &self,
         tables: &Embedded,
         root_name: &str,
+        steps: &[Step],
         downstream: &Downstream,
-    ) -> Result<Vec<Warning>> {
-        let steps = plan::steps(root_name, &self.values.fields()?, downstream);
-        let condition_steps = plan::steps(root_name, &self.condition_fields, downstream);
-        let dropped_inputs = downstream.dropped_inputs(root_name);
-        let mut warnings = Vec::new();
-        for (step, condition_step) in steps.iter().zip(&condition_steps) {
-            // The cascade refreshes these, deletes their earlier versions, or lists them as not reached.
-            if step.is_refreshed || step.carriers.is_empty() {
+    ) -> Unfollowed {
+        let plan_column = |field| plan::steps(root_name, slice::from_ref(field), downstream);
+        let column_plans = Vec::from_iter(self.condition_fields.iter().map(plan_column));
+        let mut unfollowed = Unfollowed::default();
+        for (position, step) in steps.iter().enumerate() {
+            if !step.follows_values() {
                 continue;
             }
             let table = step.table.as_str();
-            let search = self.search(tables, root_name, step, &condition_step.carriers);
-            let mut findings = match Box::pin(search).await {
+            let column_steps = Vec::from_iter(column_plans.iter().map(|plan| &plan[position]));
+            if column_steps
+                .iter()
+                .any(|column| column.untraced_input.is_some())
+            {
+                unfollowed.untested_tables.push(step.table.clone());
+            }
+            let copies = self.condition_copies(&column_steps);
+            let findings = match Box::pin(self.scan(tables, root_name, step, &copies)).await {
                 Ok(findings) => findings,
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 Err(error) => {
@@ -93,30 +156,37 @@ impl<'a> Unfollowed<'a> {
                     )]
                 }
             };
-            if let Some(input) = dropped_inputs.get(table) {
-                findings.push(format!("it has read rows of a dropped table named {input}, where the person may have had another key"));
-            }
-            if !findings.is_empty() {
-                let message = format!(
-                    "table {table}: {}; if such rows belong to the person, run `tidegate erase {table} --where CONDITION --cascade`",
-                    findings.join("; ")
-                );
-                warnings.push(Warning::new(WarningCode::ErasureIncomplete, message));
+            for finding in findings {
+                unfollowed.warn(table, &finding);
             }
         }
-        Ok(warnings)
+        unfollowed
     }
 
-    /// Describes what the cascade leaves in one table. The `condition_carriers` copy the condition's columns.
-    async fn search(
+    /// The ways to test the condition in a table, given its step for each column. A lookup does not need all columns,
+    /// because the NULL that stands for a missing one never makes a row match.
+    fn condition_copies(&self, column_steps: &[&Step]) -> Vec<ConditionCopy> {
+        let choices = column_steps.iter().map(|step| {
+            if step.carriers.is_empty() && self.condition.is_lookup() {
+                return vec![None];
+            }
+            step.carriers.iter().flatten().cloned().map(Some).collect()
+        });
+        let mut copies = plan::combinations(choices);
+        copies.retain(|copy| copy.iter().any(Option::is_some));
+        copies
+    }
+
+    /// Describes what the cascade leaves in one table.
+    async fn scan(
         &self,
         tables: &Embedded,
         root_name: &str,
         step: &Step,
-        condition_carriers: &BTreeSet<Carrier>,
+        condition_copies: &[ConditionCopy],
     ) -> Result<Vec<String>> {
         let mut findings = Vec::new();
-        if self.erased_keys.is_none() && condition_carriers.is_empty() {
+        if self.erased_keys.is_none() && condition_copies.is_empty() {
             return Ok(findings);
         }
         let scan = Scan {
@@ -125,11 +195,12 @@ impl<'a> Unfollowed<'a> {
                 values: self.values,
                 carriers: &step.carriers,
             },
-            condition_carriers,
+            condition_copies,
             has_matching_row: AtomicBool::new(false),
             has_erased_key: AtomicBool::new(false),
         };
-        let work = tables.latest(&step.table).await?;
+        let table = step.table.as_str();
+        let work = tables.latest(table).await?;
         for warning in erasure::select_where(&work, &scan).await?.warnings {
             if warning.code == WarningCode::ErasureIncomplete.as_str() {
                 findings.push(warning.message);
@@ -137,12 +208,15 @@ impl<'a> Unfollowed<'a> {
         }
         if scan.has_matching_row.into_inner() {
             findings.push(format!(
-                "it keeps current or former rows that match the condition, but that belong to no selected row of {root_name}"
+                "it keeps current or former rows that match the condition, but that belong to no selected row of \
+                 {root_name}; if they are the person's, erase their keys in {root_name} with --key and --cascade, or \
+                 erase them in {table} with --where, by the values or hashes that it stores"
             ));
         }
         if scan.has_erased_key.into_inner() {
             findings.push(format!(
-                "it keeps current or former rows of keys that were erased in {root_name} earlier"
+                "it keeps current or former rows of keys that were erased in {root_name} earlier; unless those keys \
+                 belong to new records, repeat their erasures with --cascade"
             ));
         }
         Ok(findings)
@@ -151,9 +225,9 @@ impl<'a> Unfollowed<'a> {
 
 /// Notes what the rows of one table have. It selects none, so their number is not limited.
 struct Scan<'a> {
-    search: &'a Unfollowed<'a>,
+    search: &'a Search<'a>,
     followed: Carried<'a>,
-    condition_carriers: &'a BTreeSet<Carrier>,
+    condition_copies: &'a [ConditionCopy],
     has_matching_row: AtomicBool,
     has_erased_key: AtomicBool,
 }
@@ -172,16 +246,18 @@ impl Scan<'_> {
     fn matches_condition(&self, rows: &RecordBatch) -> Result<bool> {
         let fields = &self.search.condition_fields;
         let schema = Arc::new(Schema::new(fields.clone()));
-        for carrier in self.condition_carriers {
-            let columns = cast_to(&columns_of(rows, carrier)?, fields)?;
-            let copies = RecordBatch::try_new(Arc::clone(&schema), columns).map_err(failed)?;
-            if self
-                .search
-                .condition
-                .matches_leniently(&copies)?
-                .true_count()
-                > 0
-            {
+        for copy in self.condition_copies {
+            let mut columns = Vec::new();
+            for (name, field) in copy.iter().zip(fields) {
+                match name {
+                    Some(name) => columns.extend(columns_of(rows, slice::from_ref(name))?),
+                    None => columns.push(new_null_array(field.data_type(), rows.num_rows())),
+                }
+            }
+            let originals = RecordBatch::try_new(Arc::clone(&schema), cast_to(&columns, fields)?)
+                .map_err(failed)?;
+            let matching = self.search.condition.matches_leniently(&originals)?;
+            if matching.true_count() > 0 {
                 return Ok(true);
             }
         }
@@ -204,8 +280,9 @@ impl Scan<'_> {
 
 impl RowTest for Scan<'_> {
     fn columns(&self) -> Vec<String> {
-        let carriers = self.followed.carriers.iter().chain(self.condition_carriers);
-        Vec::from_iter(BTreeSet::from_iter(carriers.flatten().cloned()))
+        let mut names = BTreeSet::from_iter(self.followed.columns());
+        names.extend(self.condition_copies.iter().flatten().flatten().cloned());
+        Vec::from_iter(names)
     }
 
     fn is_lookup(&self) -> bool {
