@@ -58,6 +58,7 @@ pub const FLOW_PREFIX: &str = "flow-";
 
 /// One batch of input to a transform.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a batch has only one input")]
 pub enum TransformInput {
     /// A change feed, with `_change_type`, `_commit_version` and `_commit_timestamp`. That of a table in this lake
     /// has a range.
