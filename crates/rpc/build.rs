@@ -6,7 +6,8 @@ use std::{env, fs};
 
 use prost::Message;
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
+    "tidegate/v1/diagnostics.proto",
     "tidegate/v1/job.proto",
     "tidegate/v1/pipeline.proto",
     "tidegate/v1/batch.proto",

@@ -16,12 +16,21 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// The problem, if its condition `holds`. Its `fix` has one statement on each line, and may be empty.
+    /// The problem, if its condition `holds`. Its `fix` is a script that may be empty.
     pub fn when(holds: bool, message: impl Into<String>, fix: impl Into<String>) -> Option<Self> {
         holds.then(|| Self {
             message: message.into(),
             fix: fix.into(),
         })
+    }
+
+    /// A further statement in the fix of other problems.
+    #[must_use]
+    pub fn step(fix: String) -> Self {
+        Self {
+            message: String::new(),
+            fix,
+        }
     }
 
     /// The SQL in an error of [`Self::check`].

@@ -20,6 +20,17 @@ pub fn controls() -> [(&'static str, DataType); 8] {
     ]
 }
 
+/// The key that a mirror gives a source table without one. Underscores are appended while the source has that name.
+pub const ROW_ID: &str = "_row_id";
+
+/// The name of a mirror's row id, if it is one of a table's key columns.
+#[must_use]
+pub fn row_id_key(keys: &[String]) -> Option<&str> {
+    keys.iter()
+        .map(String::as_str)
+        .rfind(|key| key.trim_end_matches('_') == ROW_ID)
+}
+
 /// A letter from [`letter`].
 pub const OPERATION: &str = "__tidegate_op";
 /// The members of the sequence, each with its column.

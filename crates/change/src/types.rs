@@ -157,6 +157,51 @@ pub fn widens_to(from: &DataType, to: &DataType) -> bool {
     }
 }
 
+/// Whether a change of type is the one that requires a rewrite of the table, because Delta cannot widen it (R-E2).
+#[must_use]
+pub fn is_long_to_double(from: &DataType, to: &DataType) -> bool {
+    *from == DataType::Int64 && *to == DataType::Float64
+}
+
+/// Selects changes of a primitive type, given the old and the new type.
+pub type LeafChange = fn(&DataType, &DataType) -> bool;
+
+/// `from` with those primitive types of `to`, at any depth, that `change` selects. Struct fields are matched by name.
+#[must_use]
+pub fn change_leaves(from: &DataType, to: &DataType, change: LeafChange) -> DataType {
+    let changed = |from: &Field, to: &Field| {
+        let data_type = change_leaves(from.data_type(), to.data_type(), change);
+        Arc::new(from.clone().with_data_type(data_type))
+    };
+    match (from, to) {
+        (DataType::List(from), DataType::List(to)) => DataType::List(changed(from, to)),
+        (DataType::Map(from, is_sorted), DataType::Map(to, _)) => {
+            DataType::Map(changed(from, to), *is_sorted)
+        }
+        (DataType::Struct(from), DataType::Struct(to)) => {
+            let fields = from.iter().map(|field| match to.find(field.name()) {
+                Some((_, other)) => changed(field, other),
+                None => Arc::clone(field),
+            });
+            DataType::Struct(fields.collect())
+        }
+        _ if change(from, to) => to.clone(),
+        _ => from.clone(),
+    }
+}
+
+/// Whether [`change_leaves`] would change anything.
+#[must_use]
+pub fn has_leaf_change(from: &DataType, to: &DataType, change: LeafChange) -> bool {
+    from != to && change_leaves(from, to, change) != *from
+}
+
+/// Whether `to` differs from `from` only by wider types and appended struct fields, at any depth (R-E1, R-E2).
+#[must_use]
+pub fn evolves_to(from: &DataType, to: &DataType) -> bool {
+    gains_fields(&change_leaves(from, to, widens_to), to)
+}
+
 /// Whether `to` is `from` with struct fields appended, at any depth (R-E1).
 #[must_use]
 pub fn gains_fields(from: &DataType, to: &DataType) -> bool {

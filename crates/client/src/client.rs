@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::Result;
+use tidegate_rpc::status::error_id_of;
 use tonic::{Request, Status};
 
 use crate::connection::Connection;
@@ -68,7 +69,7 @@ impl Client {
                 self.connection.channel(),
                 Authorization::of(self.token.as_ref(), retry_ms)?,
             );
-            let status = match call(channel).await {
+            let status = match call(channel.clone()).await {
                 Ok(answer) => return Ok(answer),
                 Err(status) => status,
             };
@@ -86,7 +87,13 @@ impl Client {
             match next {
                 Next::Redirect(leader) => self.connection.redirect(&self.options, &leader)?,
                 Next::Again(duration) => pause(duration).await,
-                Next::GiveUp => return Err(error_at(&address, &status)),
+                Next::GiveUp => {
+                    let error = error_at(&address, &status);
+                    return Err(match error_id_of(&status) {
+                        Some(id) => self.whole_error(channel, id, error).await,
+                        None => error,
+                    });
+                }
             }
         }
     }

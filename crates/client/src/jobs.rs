@@ -5,12 +5,12 @@ use std::time::Duration;
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::status::error_from;
 use tidegate_rpc::v1;
-use tidegate_rpc::v1::job_service_client::JobServiceClient;
 use tidegate_rpc::v1::start_job_request::Work;
 
 use crate::client::Client;
 use crate::pause::{pause, within};
 use crate::repeat::Repeat;
+use crate::services::job_service;
 
 /// The deadline of one wait, after which a node that has stopped responding is left for another.
 const WAIT_DEADLINE: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ impl Client {
         };
         let message = &message;
         let response = self.call(Repeat::Always, |channel| async move {
-            let mut service = JobServiceClient::new(channel);
+            let mut service = job_service(channel);
             match message.to_start_request() {
                 Some(start) => service.start_job(self.request(start)).await,
                 None => service.submit_job(self.request(message.clone())).await,
@@ -78,7 +78,7 @@ impl Client {
             if wait {
                 request.set_timeout(WAIT_DEADLINE);
             }
-            JobServiceClient::new(channel).get_job(request).await
+            job_service(channel).get_job(request).await
         });
         job_in(response.await?.into_inner().job)
     }
@@ -157,9 +157,7 @@ impl Client {
             let message = v1::CancelJobRequest {
                 job_id: job_id.to_owned(),
             };
-            JobServiceClient::new(channel)
-                .cancel_job(self.request(message))
-                .await
+            job_service(channel).cancel_job(self.request(message)).await
         });
         job_in(response.await?.into_inner().job)
     }
@@ -180,9 +178,7 @@ impl Client {
                 page_size,
                 page_token: page_token.to_owned(),
             };
-            JobServiceClient::new(channel)
-                .list_jobs(self.request(message))
-                .await
+            job_service(channel).list_jobs(self.request(message)).await
         });
         Ok(response.await?.into_inner())
     }

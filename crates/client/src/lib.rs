@@ -11,6 +11,7 @@ mod batches;
 mod client;
 mod cluster;
 mod connection;
+mod diagnostics;
 mod handshake;
 mod jobs;
 mod maintenance;
@@ -21,12 +22,14 @@ mod put;
 mod repair;
 mod repeat;
 mod rows;
+mod services;
 mod sources;
 mod sql;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod token;
+mod verification;
 mod warnings;
 
 pub use batches::{BatchPage, SubmitOptions};

@@ -3,10 +3,10 @@
 use tidegate_change::{Result, TableVersion};
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::v1;
-use tidegate_rpc::v1::maintenance_service_client::MaintenanceServiceClient;
 
 use crate::client::Client;
 use crate::repeat::Repeat;
+use crate::services::maintenance_service;
 
 impl Client {
     /// Merges small files of a table and drops dead rows; with `full`, rewrites all of it.
@@ -20,7 +20,7 @@ impl Client {
                 table: table.to_owned(),
                 full,
             };
-            let mut service = MaintenanceServiceClient::new(channel);
+            let mut service = maintenance_service(channel);
             service.optimize(self.request(message)).await
         });
         Ok(answer.await?.into_inner())
@@ -37,7 +37,7 @@ impl Client {
                 table: table.to_owned(),
                 version: Some(version_message(version)),
             };
-            MaintenanceServiceClient::new(channel)
+            maintenance_service(channel)
                 .restore(self.request(message))
                 .await
         });
@@ -50,7 +50,7 @@ impl Client {
     /// If the lake cannot be listed or holds no table. The failure of one table is reported in its entry.
     pub async fn recover_lake(&self) -> Result<Vec<v1::RecoveredTable>> {
         let response = self.call(Repeat::Always, |channel| async move {
-            MaintenanceServiceClient::new(channel)
+            maintenance_service(channel)
                 .recover_lake(self.request(v1::RecoverLakeRequest {}))
                 .await
         });
@@ -68,7 +68,7 @@ impl Client {
                 table: table.to_owned(),
                 dry_run,
             };
-            let mut service = MaintenanceServiceClient::new(channel);
+            let mut service = maintenance_service(channel);
             service.vacuum(self.request(message)).await
         });
         Ok(answer.await?.into_inner())
@@ -95,7 +95,7 @@ impl Client {
         dry_run: bool,
     ) -> Result<String> {
         let response = self.call(Repeat::Always, |channel| async move {
-            let mut service = MaintenanceServiceClient::new(channel);
+            let mut service = maintenance_service(channel);
             let table = table.to_owned();
             if job.has_options() {
                 let message = v1::EraseWithRequest {
@@ -124,7 +124,7 @@ impl Client {
             let message = v1::VerifyErasuresRequest {
                 table: table.to_owned(),
             };
-            MaintenanceServiceClient::new(channel)
+            maintenance_service(channel)
                 .verify_erasures(self.request(message))
                 .await
         });
@@ -141,7 +141,7 @@ impl Client {
                 table: table.to_owned(),
                 index: with_index,
             };
-            let mut service = MaintenanceServiceClient::new(channel);
+            let mut service = maintenance_service(channel);
             service.verify(self.request(message)).await
         });
         Ok(answer.await?.into_inner())

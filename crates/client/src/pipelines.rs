@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tidegate_change::Result;
 use tidegate_rpc::v1;
-use tidegate_rpc::v1::pipeline_service_client::PipelineServiceClient;
 
 use crate::client::Client;
 use crate::pause::{pause, within};
 use crate::repeat::Repeat;
+use crate::services::pipeline_service;
 
 /// The time between two requests while waiting for a mirror.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,7 +24,7 @@ impl Client {
                 spec: spec.to_owned(),
                 replace,
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.create_pipeline(self.request(message)).await
         });
         Ok(response.await?.into_inner())
@@ -37,7 +37,7 @@ impl Client {
     pub async fn list_pipelines(&self) -> Result<Vec<v1::Pipeline>> {
         let response = self.call(Repeat::Always, |channel| async move {
             let message = v1::ListPipelinesRequest {};
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.list_pipelines(self.request(message)).await
         });
         Ok(response.await?.into_inner().pipelines)
@@ -52,7 +52,7 @@ impl Client {
             let message = v1::GetPipelineRequest {
                 name: name.to_owned(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.get_pipeline(self.request(message)).await
         });
         Ok(response.await?.into_inner())
@@ -67,7 +67,7 @@ impl Client {
             let message = v1::ListPipelineEventsRequest {
                 name: name.to_owned(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.list_pipeline_events(self.request(message)).await
         });
         Ok(response.await?.into_inner().events)
@@ -82,7 +82,7 @@ impl Client {
             let message = v1::GetPipelineDefinitionRequest {
                 name: name.to_owned(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.get_pipeline_definition(self.request(message)).await
         });
         Ok(response.await?.into_inner().spec)
@@ -102,7 +102,7 @@ impl Client {
                 name: name.to_owned(),
                 min_position,
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.get_pipeline_versions(self.request(message)).await
         });
         Ok(response.await?.into_inner())
@@ -117,7 +117,7 @@ impl Client {
             let message = v1::GetSourcePositionRequest {
                 name: name.to_owned(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.get_source_position(self.request(message)).await
         });
         Ok(response.await?.into_inner().position)
@@ -155,7 +155,7 @@ impl Client {
             let message = v1::PausePipelineRequest {
                 name: name.to_owned(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.pause_pipeline(self.request(message)).await
         });
         Ok(response.await?.into_inner())
@@ -170,7 +170,7 @@ impl Client {
             let message = v1::ResumePipelineRequest {
                 name: name.to_owned(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.resume_pipeline(self.request(message)).await
         });
         Ok(response.await?.into_inner())
@@ -185,7 +185,7 @@ impl Client {
         request: &v1::SeekPipelineRequest,
     ) -> Result<Vec<v1::PipelineMove>> {
         let response = self.call(Repeat::WhenNotDone, |channel| async move {
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.seek_pipeline(self.request(request.clone())).await
         });
         Ok(response.await?.into_inner().moves)
@@ -201,7 +201,7 @@ impl Client {
         request: &v1::CleanPipelineRequest,
     ) -> Result<v1::CleanPipelineResponse> {
         let response = self.call(Repeat::WhenNotDone, |channel| async move {
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.clean_pipeline(self.request(request.clone())).await
         });
         Ok(response.await?.into_inner())
@@ -216,7 +216,7 @@ impl Client {
             let message = v1::DropPipelineRequest {
                 name: name.to_owned(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.drop_pipeline(self.request(message)).await
         });
         response.await.map(drop)
@@ -236,7 +236,7 @@ impl Client {
                 spec: spec.to_owned(),
                 sources: sources.to_vec(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.run_pipeline(self.request(message)).await
         });
         Ok(response.await?.into_inner())
@@ -268,7 +268,7 @@ impl Client {
                 spec: spec.to_owned(),
                 sources: sources.to_vec(),
             };
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.discover_pipeline(self.request(message)).await
         });
         Ok(response.await?.into_inner())

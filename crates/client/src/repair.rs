@@ -3,10 +3,10 @@
 use tidegate_change::{BatchResult, Result};
 use tidegate_rpc::batch::result_from;
 use tidegate_rpc::v1;
-use tidegate_rpc::v1::maintenance_service_client::MaintenanceServiceClient;
 
 use crate::client::Client;
 use crate::repeat::Repeat;
+use crate::services::maintenance_service;
 
 impl Client {
     /// Returns what a table stores for a key, and the commit that wrote it. Key and result are JSON.
@@ -19,7 +19,7 @@ impl Client {
                 table: table.to_owned(),
                 key: key.to_owned(),
             };
-            MaintenanceServiceClient::new(channel)
+            maintenance_service(channel)
                 .explain_key(self.request(message))
                 .await
         });
@@ -36,7 +36,7 @@ impl Client {
                 table: table.to_owned(),
                 dry_run,
             };
-            MaintenanceServiceClient::new(channel)
+            maintenance_service(channel)
                 .replay_rejects(self.request(message))
                 .await
         });

@@ -3,6 +3,7 @@
 use tidegate_change::{Error, Result, TableVersion};
 use tidegate_rpc::batch::version_from;
 use tidegate_rpc::v1;
+use tidegate_rpc::v1::pipeline_service_client::PipelineServiceClient;
 use tidegate_rpc::v1::table_service_client::TableServiceClient;
 
 use crate::client::Client;
@@ -82,6 +83,21 @@ impl Client {
             .await?
             .into_inner();
         version_from(response.version)
+    }
+
+    /// Returns the views, flows and pipelines that read a table, directly or indirectly.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` or `PERMISSION_DENIED` if the node's release lacks this call.
+    pub async fn get_table_dependents(&self, table: &str) -> Result<v1::TableDependents> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::GetTableDependentsRequest {
+                table: table.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.get_table_dependents(self.request(message)).await
+        });
+        Ok(response.await?.into_inner())
     }
 
     /// Drops a table, with its files unless they are kept.

@@ -2,12 +2,12 @@
 
 use tidegate_change::{LastingWarning, Result};
 use tidegate_rpc::v1;
-use tidegate_rpc::v1::pipeline_service_client::PipelineServiceClient;
 use tidegate_rpc::v1::table_service_client::TableServiceClient;
 use tidegate_rpc::warning::convert_warnings;
 
 use crate::client::Client;
 use crate::repeat::Repeat;
+use crate::services::pipeline_service;
 
 impl Client {
     /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
@@ -44,7 +44,7 @@ impl Client {
                 name: name.to_owned(),
                 codes: codes.to_vec(),
             });
-            let mut service = PipelineServiceClient::new(channel);
+            let mut service = pipeline_service(channel);
             service.acknowledge_pipeline_warnings(request).await
         });
         Ok(convert_warnings(response.await?.into_inner().warnings))

@@ -11,7 +11,7 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 ///
 /// A cluster has one active protocol, in its Raft state. A new entry, field of an entry, task or stored format needs a new
 /// protocol and a [`Feature`], because an older member would silently drop what it does not know.
-pub const PROTOCOL: u32 = 9;
+pub const PROTOCOL: u32 = 10;
 /// The oldest protocol that this build can run. It is also the active one of a directory that records none.
 pub const PROTOCOL_MIN: u32 = 5;
 /// The latest table format that this build writes to. Tables without [`TABLE_DOMAIN`] have format 1, and
@@ -270,6 +270,12 @@ impl Feature {
         protocol: 9,
     };
 
+    /// An older node cannot parse a pipeline file with these fields.
+    pub const TRANSFER_AND_ALERT_SETTINGS: Self = Self {
+        name: "verify.max_bytes_per_day and notify.format",
+        protocol: 10,
+    };
+
     /// An older node would drop these columns.
     pub const GENERATED_COLUMNS: Self = Self {
         name: "mirrors of generated columns",
@@ -286,6 +292,18 @@ impl Feature {
     pub const TEXT_EXPORTS: Self = Self {
         name: "text exports of databases",
         protocol: 9,
+    };
+
+    /// The replicated state lists the workers that have stopped, whose disks an erasure cannot clean.
+    pub const STOPPED_WORKERS: Self = Self {
+        name: "records of stopped workers",
+        protocol: 10,
+    };
+
+    /// An older worker cannot rewrite a table for this change of type.
+    pub const DOUBLE_CONVERSIONS: Self = Self {
+        name: "conversions of inferred integers to doubles",
+        protocol: 10,
     };
 
     /// Checks that a cluster with this active protocol has all features that a spec uses.

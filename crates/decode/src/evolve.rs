@@ -7,6 +7,7 @@ mod definition;
 mod fills;
 mod hidden_defaults;
 pub(crate) mod memory;
+pub(crate) mod mistyped;
 mod statement;
 mod warnings;
 

@@ -64,6 +64,9 @@ pub struct Findings {
     /// Columns whose structs have new fields.
     #[serde(default)]
     pub grown: Vec<SeenField>,
+    /// Columns with values that contradict their inferred type, at any depth.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) mistyped: Vec<SeenField>,
     /// Columns that some upsert had no field for.
     #[serde(default)]
     pub lacking: BTreeSet<String>,
@@ -109,6 +112,7 @@ impl Findings {
         merge_fields(&mut self.fields, other.fields);
         merge_fields(&mut self.widened, other.widened);
         merge_fields(&mut self.grown, other.grown);
+        merge_fields(&mut self.mistyped, other.mistyped);
         self.lacking.extend(other.lacking);
         for order in other.column_orders {
             crate::hidden::push_order(&mut self.column_orders, order);
@@ -194,6 +198,20 @@ fn merge_fields(fields: &mut Vec<SeenField>, others: Vec<SeenField>) {
     }
 }
 
+/// Names the columns in which something was seen.
+fn by_column(plan: &DecodePlan, seen: Vec<Seen>) -> Vec<SeenField> {
+    plan.columns
+        .iter()
+        .zip(seen)
+        .filter(|(_, seen)| *seen != Seen::Nothing)
+        .map(|(column, seen)| SeenField {
+            name: column.name.clone(),
+            at: None,
+            seen,
+        })
+        .collect()
+}
+
 /// Where the fields of a source's objects go; adapts to the order that they come in.
 #[derive(Debug)]
 pub(crate) struct FieldOrder<'p> {
@@ -203,6 +221,7 @@ pub(crate) struct FieldOrder<'p> {
     places: HashMap<Box<str>, usize>,
     misfits: Vec<Seen>,
     grown: Vec<Seen>,
+    mistyped: Vec<Seen>,
     lacking: BTreeSet<String>,
     lacking_first: Option<BTreeSet<String>>,
     defaults: BTreeMap<String, FieldDefault>,
@@ -240,6 +259,7 @@ impl<'p> FieldOrder<'p> {
             places: HashMap::new(),
             misfits: vec![Seen::Nothing; plan.columns.len()],
             grown: vec![Seen::Nothing; plan.columns.len()],
+            mistyped: vec![Seen::Nothing; plan.columns.len()],
             lacking: BTreeSet::new(),
             lacking_first: None,
             defaults: BTreeMap::new(),
@@ -468,6 +488,9 @@ impl<'p> FieldOrder<'p> {
         for (grown, builder) in self.grown.iter_mut().zip(rows.builders()) {
             grown.join(builder.new_members());
         }
+        for (mistyped, builder) in self.mistyped.iter_mut().zip(rows.builders()) {
+            mistyped.join(builder.mistyped());
+        }
         let plan = self.plan;
         let names = |lacking: &[bool]| -> BTreeSet<String> {
             let columns = plan.columns.iter().zip(lacking).filter(|(_, own)| **own);
@@ -514,17 +537,6 @@ impl<'p> FieldOrder<'p> {
                     seen: Seen::Typed(needed),
                 })
             });
-        let grown = self
-            .plan
-            .columns
-            .iter()
-            .zip(self.grown)
-            .filter(|(_, seen)| *seen != Seen::Nothing);
-        let grown = grown.map(|(column, seen)| SeenField {
-            name: column.name.clone(),
-            at: None,
-            seen,
-        });
         let mut fields = Vec::new();
         merge_fields(&mut fields, self.fields);
         let columns = &self.plan.columns;
@@ -541,7 +553,8 @@ impl<'p> FieldOrder<'p> {
                 .map(|sampler| sampler.finish(self.plan))
                 .unwrap_or_default(),
             widened: widened.collect(),
-            grown: grown.collect(),
+            grown: by_column(self.plan, self.grown),
+            mistyped: by_column(self.plan, self.mistyped),
             lacking: self.lacking,
             lacking_first: self.lacking_first,
             defaults: self.defaults,

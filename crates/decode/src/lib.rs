@@ -53,6 +53,7 @@ pub use column::ValueReader;
 pub use evolve::announced::compact_ddl;
 pub use evolve::evolve;
 pub use evolve::memory::{BatchRows, DdlMemory};
+pub use evolve::mistyped::DoubleConversion;
 pub use findings::{Findings, FoundAt, SeenField};
 pub use flat::{DetectedExport, detect_text_export, numbered_column};
 pub use hidden::samples::{FieldSample, MIGRATION_ROWS_MIN, ValueForm};

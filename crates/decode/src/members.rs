@@ -55,7 +55,7 @@ pub(crate) fn missing(column: &DataType, source: &DataType) -> Seen {
     }))
 }
 
-/// The type with the new fields appended; None if a struct would have too many.
+/// The type with the new fields appended, and doubles for the longs that got fractions; None if a struct would have too many.
 pub(crate) fn grow(data_type: &DataType, new: &Seen) -> Option<DataType> {
     Some(match (data_type, new) {
         (DataType::List(item), Seen::List(new)) => types::list_of(grow(item.data_type(), new)?),
@@ -76,6 +76,7 @@ pub(crate) fn grow(data_type: &DataType, new: &Seen) -> Option<DataType> {
             }
             (fields.len() <= crate::seen::FIELDS_MAX).then(|| DataType::Struct(fields.into()))?
         }
+        (DataType::Int64, Seen::Double) => DataType::Float64,
         _ => data_type.clone(),
     })
 }

@@ -19,7 +19,8 @@ use crate::actions::{
 use crate::log::TableSnapshot;
 use crate::schema::{
     Assigned, Column, Mapping, TableSchema, assign, assign_field_ids, check_promotions,
-    follow_changes, forbidden_column, needs_mapping, remove_field_ids, uses_type, was_widened,
+    convert_to_doubles, follow_changes, forbidden_column, needs_mapping, remove_field_ids,
+    uses_type, was_widened,
 };
 
 pub use statistics::statistics_columns;
@@ -149,7 +150,14 @@ impl TableDefinition {
         let mapping = mapping_start(spec, from, &arrow)?;
         refuse_mapped_partitions(spec, &arrow, mapping)?;
         let previous = renamed_columns(previous, spec, from, (&arrow, mapping.is_some()))?;
-        let previous = typed_columns(previous, spec, from)?;
+        let mut previous = typed_columns(previous, spec, from)?;
+        for column in &mut previous {
+            if !spec.spec.declares(&column.name)
+                && let Ok(field) = arrow.field_with_name(&column.name)
+            {
+                convert_to_doubles(column, field.data_type());
+            }
+        }
         let mut assigned = assign_all(spec, (&previous, &arrow), table_id, mapping, from)
             .map_err(|e| e.context(format!("table {name}")))?;
         if from.is_some_and(crate::schema::never_had_rows) {

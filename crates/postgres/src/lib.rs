@@ -24,6 +24,7 @@ pub use catalog::partitions::NewPartitions;
 pub use catalog::preflight::{Preflight, table_problems, table_warnings};
 pub use catalog::setup::Coverage;
 pub use catalog::shape::{Identity, Shape};
+pub use catalog::triggers::TriggerProblem;
 pub use catalog::{Table, describe, is_awaited, list};
 pub use polling::{CLOCK, list_readable};
 pub use replication::anchor::Anchor;

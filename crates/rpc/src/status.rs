@@ -19,6 +19,8 @@ pub const DOMAIN: &str = "tidegate";
 const HINT: &str = "hint";
 /// Metadata of `ErrorInfo`: where the leader is, for `NOT_LEADER`.
 const LEADER: &str = "leader_endpoint";
+/// Metadata of `ErrorInfo`: the id under which the node keeps an error whose text was truncated.
+const ERROR_ID: &str = "error_id";
 /// Longest text of a status; headers of every client hold it.
 const TEXT_BYTES_MAX: usize = 1_500;
 /// Causes that a status tells.
@@ -45,6 +47,42 @@ pub fn status_of_field(field: &str, error: &Error) -> Status {
     let text = shortened(&error.to_string());
     details.add_bad_request_violation(field, text.clone());
     Status::with_error_details(grpc_code(error.code()), text, details)
+}
+
+/// Whether a status has only a part of the error's message or hint.
+#[must_use]
+pub fn is_truncated(error: &Error) -> bool {
+    error
+        .to_string()
+        .len()
+        .max(error.hint().map_or(0, str::len))
+        > TEXT_BYTES_MAX
+}
+
+/// The status of an error whose whole text `GetError` returns for this id.
+#[must_use]
+pub fn status_with_id(error: &Error, id: &str) -> Status {
+    let mut details = details_of(error);
+    let mut metadata = details
+        .error_info()
+        .map(|info| info.metadata.clone())
+        .unwrap_or_default();
+    metadata.insert(ERROR_ID.to_owned(), id.to_owned());
+    details.set_error_info(error.code().as_str(), DOMAIN, metadata);
+    Status::with_error_details(
+        grpc_code(error.code()),
+        shortened(&error.to_string()),
+        details,
+    )
+}
+
+/// The id that [`status_with_id`] gave a status.
+#[must_use]
+pub fn error_id_of(status: &Status) -> Option<String> {
+    let mut info = status
+        .get_details_error_info()
+        .filter(|info| info.domain == DOMAIN)?;
+    info.metadata.remove(ERROR_ID)
 }
 
 /// The status of a call that only the leader can answer.

@@ -64,8 +64,7 @@ pub(crate) fn compare(before: &Snapshot, after: &Snapshot) -> ColumnChanges {
 fn keeps_values(old: &DataType, new: &DataType) -> bool {
     match [old, new].map(ArrowType::try_from_kernel) {
         [Ok(old), Ok(new)] => {
-            types::widens_to(&old, &new)
-                || types::gains_fields(&old, &new)
+            types::evolves_to(&old, &new)
                 || (old.is_integer() && (new.is_integer() || new == ArrowType::Utf8))
         }
         _ => old == new,

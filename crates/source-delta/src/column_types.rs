@@ -27,17 +27,7 @@ pub(crate) fn target_column<'a>(stored: &'a ResolvedSpec, name: &str) -> Option<
 
 /// Whether a type, or one that is nested in it, has become wider.
 pub(crate) fn is_widened(old: &DataType, new: &DataType) -> bool {
-    match (old, new) {
-        (DataType::List(old), DataType::List(new))
-        | (DataType::Map(old, _), DataType::Map(new, _)) => {
-            is_widened(old.data_type(), new.data_type())
-        }
-        (DataType::Struct(old), DataType::Struct(new)) => old.iter().any(|member| {
-            new.find(member.name())
-                .is_some_and(|(_, now)| is_widened(member.data_type(), now.data_type()))
-        }),
-        _ => old != new && types::widens_to(old, new),
-    }
+    types::has_leaf_change(old, new, types::widens_to)
 }
 
 /// Widens a target's column, now or with the first value that needs it: some readers reject a widened table.
@@ -55,7 +45,7 @@ pub(crate) async fn follow_widening(
         | (DataType::Float32, DataType::Float64) => true,
         (old, new) => old.is_integer() && new.is_integer(),
     };
-    let can_wait = only_gains_digits
+    let can_wait = (only_gains_digits || field.data_type().is_nested())
         && !matches!(
             stored.spec.schema_evolution,
             SchemaEvolution::None | SchemaEvolution::WidenTypes
@@ -111,7 +101,11 @@ pub(crate) async fn watch_narrow_columns(
 
 /// Whether a type holds all values exactly.
 fn fits(values: &ArrayRef, narrow: &DataType) -> bool {
-    let restored = cast(values, narrow).and_then(|narrowed| cast(&narrowed, values.data_type()));
+    // The source's structs may have other fields than the target's.
+    let narrow = types::change_leaves(values.data_type(), narrow, |wide, narrow| {
+        types::widens_to(narrow, wide)
+    });
+    let restored = cast(values, &narrow).and_then(|narrowed| cast(&narrowed, values.data_type()));
     restored.is_ok_and(|restored| restored.to_data() == values.to_data())
 }
 
@@ -142,8 +136,9 @@ async fn widen(session: &mut Session, table: &str, field: &Field) -> Result<()> 
     if !is_widened(&column.data_type()?, field.data_type()) {
         return Ok(());
     }
+    let data_type = types::change_leaves(&column.data_type()?, field.data_type(), types::widens_to);
     let wider = ColumnSpec {
-        type_name: types::type_name(field.data_type())?,
+        type_name: types::type_name(&data_type)?,
         ..column.clone()
     };
     let not_followed = |advice: String| {

@@ -18,12 +18,14 @@ pub(crate) struct ColumnChanges {
     pub(crate) added: Vec<String>,
     /// Columns whose values changed in a way that no alter reproduces.
     pub(crate) diverged: Vec<String>,
-    /// Added columns that have their earlier values again.
+    /// Columns that have their earlier values again, which the feed may not show.
     pub(crate) restored: Vec<String>,
     /// Columns with a wider type, by their new name.
     pub(crate) widened: Vec<String>,
     /// Columns whose new type may not hold their earlier values.
     pub(crate) retyped: Vec<String>,
+    /// Whether a long became a double. Earlier versions must then be read with their own types.
+    pub(crate) has_conversion: bool,
 }
 
 impl ColumnChanges {

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use tidegate_change::spec::{ColumnChange, ResolvedSpec};
-use tidegate_change::{Error, Result, TableVersion};
+use tidegate_change::{Error, Result, TableVersion, types};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::feed::{self, VersionRange};
 use tidegate_delta::{DeltaLog, TableSnapshot};
@@ -86,9 +87,23 @@ impl Own {
                 Some(now) => {
                     if let Ok(from) = before.schema().arrow().field_with_name(&name)
                         && let Ok(to) = after.schema().arrow().field_with_name(&now)
-                        && is_widened(from.data_type(), to.data_type())
                     {
-                        changes.widened.push(now.clone());
+                        if is_widened(from.data_type(), to.data_type()) {
+                            changes.widened.push(now.clone());
+                        }
+                        changes.has_conversion |= types::has_leaf_change(
+                            from.data_type(),
+                            to.data_type(),
+                            types::is_long_to_double,
+                        );
+                        // The feed of such a restore compares longs, so it omits a change from 5.5 to 5.
+                        if types::has_leaf_change(
+                            from.data_type(),
+                            to.data_type(),
+                            is_double_to_long,
+                        ) {
+                            changes.restored.push(now.clone());
+                        }
                     }
                     changes.added.retain(|added| *added != now);
                     changes.renamed.extend((now != name).then_some((name, now)));
@@ -96,7 +111,7 @@ impl Own {
             }
         }
         if !undone.is_empty() {
-            changes.restored.clone_from(&changes.added);
+            changes.restored.extend_from_slice(&changes.added);
         }
         Ok(changes)
     }
@@ -110,6 +125,10 @@ impl Own {
     async fn at(&self, version: u64) -> Result<TableSnapshot> {
         Box::pin(self.log.snapshot(Some(TableVersion(version)))).await
     }
+}
+
+fn is_double_to_long(from: &DataType, to: &DataType) -> bool {
+    types::is_long_to_double(to, from)
 }
 
 fn history(snapshot: &TableSnapshot) -> Result<Vec<ColumnChange>> {

@@ -53,7 +53,9 @@ worker:
   # With 0, the metadata nodes also do the workers' job. With 1, batches can fail while it restarts.
   replicas: 2
   partition: 0
-  # Holds the node id and spill files.
+  # {whenScaled: Delete} deletes a worker's volume after a scale-down. An erasure cannot clean an unused volume.
+  persistentVolumeClaimRetentionPolicy: {}
+  # Holds the node id, cached data files and spill files.
   storage: {size: 50Gi, storageClass: ""}
   resources:
     requests: {cpu: "2", memory: 4Gi}

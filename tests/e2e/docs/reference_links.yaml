@@ -85,7 +85,9 @@ warnings:
   KEY_NOT_IDENTITY: {replica identity: debezium.md#keys}
   LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-snapshots}
   MISORDERED: {lone tombstones: details/debezium.md#compacted-topics}
+  MISSING_EVENT_TRIGGER: {event trigger: details/postgres.md#event-triggers-in-upgrades-and-restores}
   NEW_COLUMN: {set it: column-changes.md}
+  NOTIFY_FAILED: {webhook: notifications.md#delivery}
   NO_REPLICA_IDENTITY: {replica identity: details/postgres.md#tables-without-a-replica-identity}
   PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': details/postgres.md#statements-that-postgresql-rejects}
   SCOPE_CHANGED: {scoped snapshot: snapshots.md#snapshots-of-one-region-or-day}

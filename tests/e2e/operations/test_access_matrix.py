@@ -42,6 +42,7 @@ TABLE, DESCRIPTOR, NODE = field(1, "shop.absent"), field(3, "shop.absent"), b"\x
 RPCS = [
     ("ListTables ListBatches", b"", SIGNED_IN),
     ("DescribeTable ListTableHistory ListTableSources GetBatch WatchBatch ListBatches", TABLE, INSPECT),
+    ("GetTableDependents", TABLE, INSPECT),
     ("ReadTable ReadChanges ReadRejects ExplainKey", TABLE, READ),
     ("AlterTable RaiseTableEpoch SubmitBatch ReplayRejects ReportReplayMismatch", TABLE, WRITE),
     ("CreateTable", field(1, json.dumps(spec("shop.new"))), WRITE),
@@ -63,6 +64,8 @@ RPCS = [
     ("CreatePipeline RunPipeline DiscoverPipeline DropPipeline SeekPipeline", field(1, "absent"), PIPELINES),
     ("CleanPipeline SelectPipelineTables", field(1, "absent"), PIPELINES),
     ("AcknowledgePipelineWarnings RequestPipelineVerification", field(1, "absent"), OPERATE),
+    ("SendTestAlert", field(1, "absent"), PIPELINES),
+    ("GetError", b"", ADMIN),
     ("GetClusterStatus", b"", MONITOR),
     ("DrainNode", NODE, OPERATE),
     ("AddNode RemoveNode", NODE, MEMBERS),

@@ -246,6 +246,35 @@ def test_wider_types_are_followed_or_reported(cli, other_readers):
     assert warnings(cli) == [("SOURCE_COLUMN_DIVERGED", "part"), ("READER_FEATURE", "id"), ("READER_FEATURE", "ratio")]
 
 
+@pytest.mark.parametrize("scd_type", [1, 2])
+def test_nested_types_are_widened_with_the_first_value_that_needs_it(cli, other_readers, scd_type):
+    source = Source(cli, "typeWidening")
+
+    def alter(kind):
+        counts = {"type": "map", "keyType": "string", "valueType": kind, "valueContainsNull": True}
+        source.alter(id="long", item=source.struct(n=kind), sizes=array(kind), counts=counts)
+
+    def insert(value, kind):
+        source.insert(
+            id=[value],
+            item=pyarrow.array([{"n": value}], pyarrow.struct({"n": kind})),
+            sizes=pyarrow.array([[value]], pyarrow.list_(kind)),
+            counts=pyarrow.array([[("a", value)]], pyarrow.map_(pyarrow.string(), kind)),
+        )
+        once(cli, mirror(cli, stored_as_scd_type=scd_type))
+
+    alter("integer")
+    insert(1, pyarrow.int32())
+    alter("long")
+    insert(2, pyarrow.int64())
+    for rows in other_readers(cli.location("copy")).values():
+        assert sorted(row["item"]["n"] for row in rows) == [1, 2]
+    insert(2**40, pyarrow.int64())
+    rows = cli.json("sql", "SELECT item.n AS a, sizes[0] AS b, counts['a'] AS c FROM copy ORDER BY id")
+    assert rows == [dict.fromkeys("abc", value) for value in (1, 2, 2**40)]
+    assert sorted(warnings(cli)) == [("READER_FEATURE", name) for name in ("counts", "item", "sizes")]
+
+
 def test_a_void_column_is_reported(cli):
     source = Source(cli)
     source.alter(id="long", nothing="void")

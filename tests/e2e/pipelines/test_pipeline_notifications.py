@@ -60,3 +60,59 @@ def test_the_url_must_be_a_reference_and_a_missing_one_stops_no_batch(cli, hook)
     cli.write("landing.yaml", FILE.replace("env:HOOK", hook.url))
     error = cli.run(*ONCE, code=2).stderr
     assert "env:NAME" in error and TOKEN not in error
+
+
+def warning_codes(cli):
+    return [warning["code"] for warning in cli.json("pipeline", "status", "landing")["warnings"]]
+
+
+def test_the_last_alert_is_retried_and_its_failure_stays_in_the_status(cli, hook):
+    hook.status, hook.retry_after = 429, 600
+    cli.run(*ONCE, code=None)
+    assert warning_codes(cli) == ["NOTIFY_FAILED"]
+    hook.next_statuses, hook.status, hook.retry_after = [503], 200, 0
+    cli.run(*ONCE, code=None)
+    assert hook.alerts("raised") == [("pipeline_failed", None)]
+    assert warning_codes(cli) == []
+
+
+def test_a_node_sends_a_test_alert_and_shows_failed_deliveries(cli, hook, serve, eventually):
+    cli.write("in/a/1.jsonl", [{"id": 1, "v": "invalid"}])
+    cli.write("landing.yaml", FILE.replace("path: in", f"path: '{cli.cwd}/in'"))
+    cli.write("node.yaml", "sources: {directories: [in]}")
+    node = serve("--config", "node.yaml")
+    node.env.pop("HOOK", None)
+    node.run("pipeline", "test-alert", "-f", "landing.yaml")
+    assert "Test" in hook.messages[0]["text"] and hook.alerts("raised") == []
+    hook.status = 404
+    assert "404" in node.run("pipeline", "test-alert", "-f", "landing.yaml", code=None).stderr
+    assert hook.requests == 2
+    node.run("pipeline", "create", "-f", "landing.yaml")
+    eventually(lambda: warning_codes(node) == ["NOTIFY_FAILED"])
+    node.run("pipeline", "pause", "landing")
+    hook.status = 200
+    eventually(lambda: warning_codes(node) == [])
+    node.run("pipeline", "test-alert", "landing")
+
+
+def has_adaptive_card(message):
+    cards = [card for card in message.get("attachments", []) if card["content"]["type"] == "AdaptiveCard"]
+    return [card["contentType"] for card in cards] == ["application/vnd.microsoft.card.adaptive"]
+
+
+# What each service documents as the body of a request.
+SERVICES = {
+    "teams": has_adaptive_card,
+    "google_chat": lambda message: set(message) == {"text"},
+    "discord": lambda message: 0 < len(message.get("content", "")) <= 2000,
+}
+
+
+@pytest.mark.parametrize("service", SERVICES)
+def test_a_test_alert_fails_until_the_format_is_that_of_the_service(cli, hook, service):
+    hook.accepts = SERVICES[service]
+    rejected = cli.run("pipeline", "test-alert", "-f", "landing.yaml", code=None)
+    assert rejected.returncode != 0 and "notify.format" in rejected.stderr and TOKEN not in rejected.stderr
+    cli.write("landing.yaml", FILE.replace("notify: {", f"notify: {{format: {service}, "))
+    cli.run("pipeline", "test-alert", "-f", "landing.yaml")
+    assert "Tidegate pipeline landing" in json.dumps(hook.messages)

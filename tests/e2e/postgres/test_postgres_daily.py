@@ -121,7 +121,8 @@ def test_python_operates_a_mirror_on_a_node(db, serve, eventually):
         assert lake.clean_pipeline("shop", dry_run=True).dropped == ["shop.items"]
         assert actions(node.json("pipeline", "clean", "shop", "--yes")) >= {("shop.items", "drop")}
         assert list(states()) == ["public.orders"]
-        assert lake.resume_pipeline("shop").retained_log_bytes is not None
+        assert lake.resume_pipeline("shop").state != "paused"
+        eventually(lambda: lake.pipeline_status("shop").retained_log_bytes is not None)
         assert {"created", "replaced", "paused", "resumed"} <= {event.kind for event in lake.pipeline_events("shop")}
         lake.drop_pipeline("shop")
         assert (lake.pipelines(), lake.tables(), db.slots()) == ([], ["shop.orders", "shop.taken"], [])

@@ -67,3 +67,16 @@ def test_an_edited_file_names_the_command_and_a_later_copy_of_the_column_stops_t
     db.sync()
     assert db.cli.rows("shop.people")[0]["tax_id"] == rig.hashed("s3cr3t-1")
     assert rig.leaks(db.cli) == []
+
+
+def test_row_ids_are_recognized_if_the_source_has_a_column_of_their_name(db, rig) -> None:
+    db.sql("""CREATE TABLE visits (_row_id text, email text); ALTER TABLE visits REPLICA IDENTITY FULL;
+              INSERT INTO visits VALUES ('ann', 's3cr3t@1'), ('bob', 's3cr3t@2')""")
+    db.sync()
+    digests = [row["_row_id_"][:32] for row in db.cli.rows("shop.visits")]
+    db.cli.run("table", "hide", "shop.visits", "--exclude", "email")
+    assert rig.holders([rig.MARKER, *digests], rig.files_below(db.cli.cwd / "data")) == []
+
+    db.cli.run("sql", "CREATE TABLE names AS SELECT _row_id AS name FROM shop.visits")
+    db.cli.run("erase", "shop.visits", "--where", "_row_id = 'ann'", "--cascade")
+    assert db.cli.json("read", "names") == [{"name": "bob"}]

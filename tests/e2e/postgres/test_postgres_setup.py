@@ -2,6 +2,7 @@
 
 import pytest
 from mirror_recovery import create_tables
+from postgres_server import Database, Server
 
 
 @pytest.fixture
@@ -12,9 +13,16 @@ def reader(db, cli):
     return role
 
 
+def hint(db):
+    return db.sync(code=1).rpartition("run as an administrator:\n")[2]
+
+
 def run_hint(db):
-    for line in db.sync(code=1).rpartition("run as an administrator:\n")[2].splitlines():
-        db.server.run("psql", "-X", db.server.url(db.name), "-c", line)
+    db.admin(hint(db))
+
+
+def full_identities(db):
+    return db.admin("SELECT relname FROM pg_class WHERE relreplident = 'f' ORDER BY 1").split()
 
 
 def test_the_sql_covers_future_tables_and_keeps_keyless_ones_writable(db, reader):
@@ -43,7 +51,95 @@ def test_the_sql_covers_future_tables_and_keeps_keyless_ones_writable(db, reader
     assert db.admin(f"SELECT has_table_privilege('{reader}', 'replaced', 'INSERT, UPDATE, DELETE')") == "f"
 
 
-@pytest.mark.core
+def test_the_trigger_undoes_only_its_own_temporary_identities(db, reader):
+    create_tables(db, "rekeyed")
+    db.sql("CREATE TABLE parts (id int PRIMARY KEY) PARTITION BY LIST (id)")
+    script = hint(db)
+    assert max(map(len, script.splitlines())) <= 120
+    db.admin(script)
+    db.sync()
+    db.sql("""
+        CREATE TABLE attached (LIKE parts); CREATE TABLE late (id int);
+        BEGIN;
+        ALTER TABLE rekeyed DROP CONSTRAINT rekeyed_pkey;
+        INSERT INTO rekeyed VALUES (1, 99); DELETE FROM rekeyed WHERE v = 99;
+        ALTER TABLE rekeyed ADD PRIMARY KEY (id);
+        CREATE TABLE chosen (id int); ALTER TABLE chosen REPLICA IDENTITY FULL; ALTER TABLE chosen ADD PRIMARY KEY (id);
+        COMMIT;
+    """)
+    db.sql("ALTER TABLE parts ATTACH PARTITION attached DEFAULT; ALTER TABLE late ADD PRIMARY KEY (id)")
+    assert full_identities(db) == ["chosen", "late"]
+    db.sync()
+    db.assert_mirrored("rekeyed")
+    if db.server.version >= 15:
+        db.sql("CREATE PUBLICATION other FOR TABLE rekeyed (id)")
+        migration = "ALTER TABLE rekeyed DROP CONSTRAINT rekeyed_pkey; ALTER TABLE rekeyed ADD PRIMARY KEY (id);"
+        db.sql(f"BEGIN; {migration} COMMIT; UPDATE rekeyed SET v = 5; {migration} UPDATE rekeyed SET v = 6")
+
+
+def test_the_sql_publishes_nothing_if_a_statement_fails(db, reader):
+    db.sql("CREATE TABLE t (v int NOT NULL UNIQUE)")
+    db.pipeline("[{match: public.t}]")
+    script = hint(db)
+    db.sql("ALTER TABLE t DROP CONSTRAINT t_v_key")
+    # By default, psql continues after an error.
+    db.server.run("psql", "-X", db.server.url(db.name), stdin=script)
+    assert db.admin("TABLE pg_publication") == ""
+    db.sql("UPDATE t SET v = 1")
+
+
+def test_a_missing_trigger_warns_until_it_is_installed_again(db, cli, reader):
+    create_tables(db, "t")
+    run_hint(db)
+    db.sync()
+    assert db.pipeline_warnings() == []
+    db.admin("DROP EVENT TRIGGER tidegate_identity; DROP EVENT TRIGGER IF EXISTS tidegate_virtual")
+    db.sync()
+    assert db.pipeline_warnings() == ["MISSING_EVENT_TRIGGER"]
+    db.sql("CREATE TABLE keyless (v int)")
+    [event] = [event for event in cli.json("pipeline", "events", "shop") if "event trigger" in event["message"]]
+    db.admin(event["hint"].removeprefix("run as an administrator:"))
+    db.sql("UPDATE keyless SET v = 1")
+    db.sync()
+    assert db.pipeline_warnings() == []
+
+
+def test_the_owner_restores_a_dump_as_the_manual_describes(db, reader, tmp_path):
+    db.sql("CREATE TABLE t AS SELECT 1 AS v")
+    run_hint(db)
+    dump = tmp_path / "shop.dump"
+    db.server.run("pg_dump", "-Fc", "-f", dump, db.url)
+    entries = db.server.run("pg_restore", "-l", dump).splitlines(keepends=True)
+    selected = tmp_path / "restore.list"
+    selected.write_text("".join(entry for entry in entries if "tidegate" not in entry))
+    db.admin(f"CREATE DATABASE {db.name}_copy OWNER {db.name}")
+    db.server.run("pg_restore", "-L", selected, "-d", f"{db.url}_copy", dump)
+    assert db.server.sql("UPDATE t SET v = 2 RETURNING v", f"{db.name}_copy") == "2"
+
+
+def test_a_managed_service_gets_steps_that_need_no_superuser(cli, tmp_path):
+    server = Server(tmp_path, wal_level="replica", max_replication_slots=0)
+    try:
+        db = Database(server, "shop", cli)
+        db.admin("ALTER ROLE shop NOREPLICATION")
+        for role, step in {
+            "rds_replication": "rds.logical_replication = 1",
+            "alloydbsuperuser": "alloydb.logical_decoding = on",
+            "cloudsqlsuperuser": "cloudsql.logical_decoding = on",
+            "azure_pg_admin": "server parameters",
+            "supabase_admin": "supabase postgres-config",
+            "neon_superuser": "Neon's console",
+        }.items():
+            db.admin(f"CREATE ROLE {role}")
+            script = hint(db)
+            assert step in script
+            assert "ALTER SYSTEM" not in script
+            assert ("ALTER ROLE" in script) == (role not in ("rds_replication", "neon_superuser"))
+            db.admin(f"BEGIN; {script}\nROLLBACK; DROP ROLE {role}")
+    finally:
+        server.close()
+
+
 def test_future_tables_with_virtual_columns_stay_writable(db, cli, reader):
     if db.server.version < 18:
         pytest.skip("virtual columns need PostgreSQL 18")

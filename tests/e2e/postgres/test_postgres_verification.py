@@ -51,6 +51,50 @@ def test_key_ranges_contain_every_row_once(db, cli, eventually):
     assert found == dict.fromkeys(KEYS, 10) | {"numbers": 12}, verified(db)
 
 
+def test_the_transfer_is_reported_and_limited(db, cli, eventually):
+    create(db, "small")
+    db.sql("CREATE TABLE wide AS SELECT 1 AS id, repeat('x', 1000000) AS v; ALTER TABLE wide ADD PRIMARY KEY (id)")
+    configure(db, "verify: {interval: 100ms, max_bytes_per_day: 300MB}")
+    with db.running():
+        eventually(lambda: statuses(db) == {"small": "equal", "wide": "equal"})
+        first = verified(db)
+        eventually(lambda: verified(db)["small"]["time"] > max(result["time"] for result in first.values()))
+    assert verified(db)["wide"] == first["wide"]
+    assert 1_000_000 < first["wide"]["bytes_per_day"] < 1_020_000
+    assert cli.json("pipeline", "status", "shop")["verify_bytes_per_day"] > first["wide"]["bytes_per_day"]
+
+
+def test_a_repair_is_verified_at_once(db, cli, eventually):
+    create(db, "t")
+    tables = "[{match: public.t, name: shop.t}, {match: public.t, name: shop.polled, poll: {column: id}}]"
+    configure(db, "verify: {interval: 7d, repair: true, max_bytes_per_day: 1B}", tables=tables)
+    db.sync()
+    for table in ["t", "polled"]:
+        cli.run("sql", f"DELETE FROM shop.{table} WHERE id = 1")
+    with db.running():
+        eventually(lambda: statuses(db) == {"t": "equal", "polled": "equal"})
+    assert any("repairing it" in message for message in verify_events(db))
+    db.assert_mirrored("t")
+
+
+def test_the_command_clears_a_difference_that_has_ended(db, cli, eventually):
+    for table in ["a", "b_1", "b_2"]:
+        create(db, table)
+    tables = "[{match: public.a, name: shop.a}, {match: 'public.b_*', name: shop.b}]"
+    configure(db, "verify: {interval: 7d}", tables=tables)
+    db.sync()
+    for table in "ab":
+        cli.run("sql", f"DELETE FROM shop.{table} WHERE id = 1")
+    with db.running():
+        eventually(lambda: statuses(db) == {"a": "different", "b": "different"})
+        db.sql("DELETE FROM a WHERE id = 1; DELETE FROM b_1 WHERE id = 1")
+        cli.run("pipeline", "verify", "shop", code=1)
+        eventually(lambda: statuses(db) == {"a": "equal", "b": "different"})
+    db.sql("DELETE FROM b_2 WHERE id = 1")
+    cli.run("pipeline", "verify", "shop")
+    assert statuses(db) == {"a": "equal", "b": "equal"}
+
+
 def test_the_delete_limit_applies_to_each_tenant(db, cli, eventually):
     for table in ["t_1", "t_2", "t_3"]:
         create(db, table, rows=2)

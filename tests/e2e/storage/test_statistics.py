@@ -63,6 +63,14 @@ def test_properties_select_the_columns_in_the_log(cli: Any, properties: dict[str
     assert {name for name, chunk in chunks(table).items() if chunk.is_stats_set} == set(TYPES)
 
 
+def test_a_timestamp_without_a_zone_has_bounds_only_in_the_footer(cli: Any) -> None:
+    """Trino's JSON_STATISTICS_TIMESTAMP_FORMATTER requires an offset."""
+    table = create(cli, TYPES | {"local": "timestamp_ntz"})
+    cli.apply("t", [ROW | {"local": "2026-03-01T10:00:00"}])
+    assert bounded(table) == {"id", "born", "seen"}
+    assert chunks(table)["local"].statistics.has_min_max
+
+
 def test_the_list_follows_alters(cli: Any) -> None:
     table = create(cli, column_mapping="name")
     for change, expected in [

@@ -139,7 +139,7 @@ def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventuall
     expect(state_of("shop.orders")).to_have_text("active")
 
     send("orders", [None], partition=1)
-    expect(state_of("shop.orders")).to_have_text("failing")
+    expect(state_of("shop.orders")).to_have_text("failed")
     expect(state_of("shop.payments")).to_have_text("warned")
     send("orders", range(30, 430), partition=1)
     check(page, "stuck-tables", "NULL_KEY", "Hint:", "since")
@@ -148,7 +148,7 @@ def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventuall
         expect(page.get_by_label("Needs attention")).to_contain_text("NULL_KEY")
     check(page, "stuck-elsewhere", "shop.orders", "shop.payments")
     follow(page, "shop.orders")
-    expect(page.locator("h1 .badge")).to_have_text("failing")
+    expect(page.locator("h1 .badge")).to_have_text("failed")
     eventually(lambda: len(json.loads(rig.fetch(node, "/api/pipeline?pipeline=shop")[1])["lag"]) > 8)
     check(page, "stuck-table", "NULL_KEY", "Hint:", "Lag by partition", "Lag (time)")
     follow(page, "shop")
@@ -365,7 +365,7 @@ def test_an_admin_operates_a_mirror_after_a_migration(request, db, page, eventua
     press(page, "Sign out")
     sign_in(page, TOKENS["admin"])
     press(page, "Pause")
-    expect_state(page, "shop.orders", "waiting")
+    expect_state(page, "shop.orders", "paused")
     press(page, "Drop mirror")
     check(page, "mirror-dropped", "No pipelines yet")
     assert db.slots() == []

@@ -123,3 +123,22 @@ def test_spark_reads_the_remaining_rows_and_later_changes_after_an_erasure(spark
     consumer.apply(range(1, 4), 3)
     consumer.stream(startingVersion=oldest + 1)
     consumer.assert_complete()
+
+
+def test_spark_reads_a_table_whose_inferred_long_became_a_double(spark, cli):
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
+    cli.apply("t", [{"id": 1, "seq": 1, "price": 5}])
+    version = cli.apply("t", [{"id": 2, "seq": 1, "price": 4.99}])["version"]
+    rows = spark.read.format("delta").load(cli.location("t")).collect()
+    assert {row["id"]: row["price"] for row in rows} == {1: 5.0, 2: 4.99}
+    feed = spark.read.format("delta").options(readChangeFeed="true", startingVersion=version)
+    assert [row["price"] for row in feed.load(cli.location("t")).collect()] == [4.99]
+
+
+def test_a_stream_receives_the_deletes_that_empty_a_file(spark, cli):
+    consumer = Consumer(spark, cli)
+    consumer.apply(range(3), 1)
+    for key in range(3):
+        consumer.apply([key], 2, "d")
+    consumer.stream()
+    consumer.assert_complete()

@@ -47,3 +47,20 @@ def test_key_filters_return_the_right_rows(cli, trino, kind):
     points = [key(number) for number in (97 * 300, 89 * 300, 30_001, 97 * 89 * 4)]
     for keys in [*([point] for point in points), points]:
         assert select(f"id IN ({', '.join(map(repr, keys))})") == [row for row in expected if row[0] in keys]
+
+
+@pytest.mark.parametrize(
+    ("kind", "suffix", "literal"),
+    [
+        ("date", "", "DATE '2026-03-02'"),
+        ("timestamp", "T10:00:00Z", "TIMESTAMP '2026-03-02 10:00:00 UTC'"),
+        ("timestamp_ntz", "T10:00:00", "TIMESTAMP '2026-03-02 10:00:00'"),
+    ],
+)
+def test_time_filters_return_the_right_rows(cli, trino, kind, suffix, literal):
+    schema = [{"name": "id", "type": "long"}, {"name": "n", "type": "long"}, {"name": "seen", "type": kind}]
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "n", "schema": schema})
+    for day in (1, 2, 3):
+        cli.apply("t", [{"id": day, "n": 1, "seen": f"2026-03-0{day}{suffix}"}])
+    trino.sql(f"CALL system.register_table('lake', 'by_{kind}', 'file://{cli.location('t')}')")
+    assert trino.sql(f"SELECT id FROM by_{kind} WHERE seen >= {literal} ORDER BY id") == [[2], [3]]

@@ -71,6 +71,7 @@ impl Table {
             }],
             rebuild_index: false,
             has_unguarded_nodes: false,
+            can_convert_to_doubles: true,
             limits,
             indexes: OpenIndexes::default(),
             observer: None,

@@ -118,10 +118,22 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
             ..spec.clone()
         });
     }
+    // Only a batch that would otherwise fail is worth a rewrite of the table.
+    if all.refused.is_some()
+        && spec.can_convert_to_doubles
+        && let Some(conversion) = findings.convert_to_doubles(&spec.resolved)?
+    {
+        let mut next = spec.clone();
+        next.evolved = true;
+        next.resolved = conversion.resolved;
+        next.conversion_warnings.extend(conversion.warnings);
+        return read_again(next);
+    }
     all.truncates
         .extend(advance.sweep.map(|sequence| sequence.to_string()));
     let (stored, latest_ms) = (spec.stored.as_deref(), spec.order.latest_commit_ms());
-    let columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
+    let mut columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
+    columns.extend_from_slice(&spec.conversion_warnings);
     let is_first = spec.is_unwritten && all.events > 0;
     let text = text_sequence::warnings(&spec.resolved).filter(|_| is_first);
     for warning in advance.warnings.into_iter().chain(columns).chain(text) {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field};
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
-use tidegate_change::{ExpectationReport, Warnings};
+use tidegate_change::{ExpectationReport, Warning, Warnings};
 use tidegate_change::{capture, types};
 use tidegate_decode::DdlMemory;
-use tidegate_delta::TableSnapshot;
+use tidegate_delta::{TableSnapshot, properties};
 
 use super::order::ReadOrder;
 use super::privacy;
@@ -65,6 +65,12 @@ pub struct ReadSpec {
     /// Whether an older coordinator may still apply unguarded batches. Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) has_unguarded_nodes: bool,
+    /// Whether the table can be rewritten with doubles for longs. Only the node that settles needs it.
+    #[serde(skip)]
+    pub(crate) can_convert_to_doubles: bool,
+    /// The warnings of such conversions in earlier rounds. Only the node that settles needs them.
+    #[serde(skip)]
+    pub(crate) conversion_warnings: Vec<Warning>,
     /// The seed of the key index, if the guard compares events with earlier versions of their rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) index_seed: Option<u64>,
@@ -113,6 +119,7 @@ impl ReadSpec {
                 .unwrap_or_else(|| privacy::first_identity(work)),
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
             has_unguarded_nodes: work.has_unguarded_nodes,
+            can_convert_to_doubles: can_convert_to_doubles(work),
             index_seed: privacy::compares_versions(&work.resolved.spec)
                 .then(|| progress::index_of(&work.snapshot).seed()),
             stored_masks: stored,
@@ -164,6 +171,8 @@ impl ReadSpec {
             identity: RecordIdentity::All,
             may_hold_hidden: false,
             has_unguarded_nodes: false,
+            can_convert_to_doubles: false,
+            conversion_warnings: Vec::new(),
             index_seed: None,
             resolved,
             first,
@@ -175,6 +184,12 @@ impl ReadSpec {
             without_order: false,
         }
     }
+}
+
+/// Iceberg needs a new field id for the new type. Under column mapping, Delta readers would take that for a dropped column.
+fn can_convert_to_doubles(work: &Work) -> bool {
+    let is_mapped = work.snapshot.property(properties::MAPPING_MODE) == Some("name");
+    work.can_convert_to_doubles && !(is_mapped && work.resolved.spec.iceberg)
 }
 
 /// Counts of reading a batch.

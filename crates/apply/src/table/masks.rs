@@ -11,6 +11,7 @@ use arrow::array::{
 use arrow::error::ArrowError;
 use ring::hmac;
 use serde_json::Value;
+use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{AbsentFields, Hiding, Mask, ResolvedSpec, SourceFormat, TableLayout};
 use tidegate_change::{Code, Digest, Error, Result, SourceBatch, TableSpec};
 
@@ -20,8 +21,6 @@ use super::guard::KnownForms;
 pub const DOMAIN: &str = "tidegate.mask";
 /// Marks a value that is a hash already, so that a replayed reject or a mirror's correction is not hashed twice.
 pub(crate) const MASKED: &str = "tidegate-masked:";
-/// The key of a mirrored table whose source has none.
-pub(crate) const ROW_ID: &str = "_row_id";
 /// The fingerprint is in the table's log, so a shorter secret could be guessed from it.
 const SECRET_BYTES_MIN: usize = 16;
 
@@ -90,7 +89,7 @@ impl RecordIdentity {
 
 /// Whether a mirror's key may start with a digest of the row.
 pub(crate) fn has_row_ids(spec: &TableSpec) -> bool {
-    spec.source.format == SourceFormat::Postgres && spec.keys.iter().any(|key| key == ROW_ID)
+    spec.source.format == SourceFormat::Postgres && row_id_key(&spec.keys).is_some()
 }
 
 /// The masks of a table, with their secret.

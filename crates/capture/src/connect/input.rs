@@ -1,6 +1,8 @@
 //! The bytes that a server has sent, read in few system calls.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -27,6 +29,8 @@ pub struct Input {
     waits: u32,
     /// The bytes that were read since the last pause.
     burst: usize,
+    /// Counts the bytes that are read.
+    pub counter: Option<Arc<AtomicU64>>,
 }
 
 impl Input {
@@ -56,9 +60,14 @@ impl Input {
         };
         match read {
             Ok(0) => Err(dialect.broken("the server closed it")),
-            read => read
-                .map(|bytes| self.burst += bytes)
-                .map_err(|e| dialect.broken(e)),
+            Ok(bytes) => {
+                self.burst += bytes;
+                if let Some(counter) = &self.counter {
+                    counter.fetch_add(bytes as u64, Ordering::Relaxed);
+                }
+                Ok(())
+            }
+            Err(error) => Err(dialect.broken(error)),
         }
     }
 }

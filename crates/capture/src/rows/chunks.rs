@@ -99,6 +99,18 @@ impl CopyPlan {
         StagedWriter::with_memory(&self.directory, self.memory.as_ref())
     }
 
+    /// The `WHERE` clause for its filter and further conditions; empty if there are none.
+    #[must_use]
+    pub fn where_clause(&self, conditions: &[Option<String>]) -> String {
+        let conditions = conditions.iter().flatten().chain(&self.filter);
+        let conditions = Vec::from_iter(conditions.map(|condition| format!("({condition})")));
+        if conditions.is_empty() {
+            String::new()
+        } else {
+            format!("WHERE {}", conditions.join(" AND "))
+        }
+    }
+
     /// The stamp of its first row. The ordinals of a transaction are below those of any read but a copy.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
@@ -166,19 +178,20 @@ impl Chunks {
         }
     }
 
+    /// The most rows of the next key range; none if one query reads all rows.
+    #[must_use]
+    pub fn range_rows(&self) -> Option<usize> {
+        (!self.plan.is_exact).then_some(self.limit)
+    }
+
     /// The clauses that follow `FROM`. `conditions` are those beyond the plan's filter, and `keys` the list of key columns.
     /// The server compares the keys, so their collation does not matter.
     #[must_use]
     pub fn clauses(&self, conditions: &[Option<String>], keys: &str) -> String {
-        let conditions = conditions.iter().flatten().chain(&self.plan.filter);
-        let conditions: Vec<_> = conditions.map(|own| format!("({own})")).collect();
-        let filter = match conditions.is_empty() {
-            true => String::new(),
-            false => format!("WHERE {}", conditions.join(" AND ")),
-        };
-        match self.plan.is_exact {
-            true => filter,
-            false => format!("{filter} ORDER BY {keys} LIMIT {}", self.limit),
+        let filter = self.plan.where_clause(conditions);
+        match self.range_rows() {
+            None => filter,
+            Some(rows) => format!("{filter} ORDER BY {keys} LIMIT {rows}"),
         }
     }
 

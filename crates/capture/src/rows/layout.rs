@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
+use tidegate_change::capture::ROW_ID;
 
 use super::source_types::FilterTypes;
 
@@ -33,7 +34,7 @@ impl Layout {
     pub fn new(source: String, mut fields: Vec<Field>, mut key_positions: Vec<usize>) -> Self {
         let has_key = !key_positions.is_empty();
         if !has_key {
-            let mut name = "_row_id".to_owned();
+            let mut name = ROW_ID.to_owned();
             while (fields.iter()).any(|own| own.name().eq_ignore_ascii_case(&name)) {
                 name.push('_');
             }

@@ -321,7 +321,7 @@ fn change_column(spec: &TableSpec, known: &mut ColumnSpec, new: &ColumnSpec) -> 
         );
         return Err(refused(spec, &what));
     }
-    if !types::widens_to(&from, &to) && !types::gains_fields(&from, &to) {
+    if !types::evolves_to(&from, &to) {
         let what = format!(
             "column {} cannot change from {} to {}, which is not a widening conversion",
             new.name, known.type_name, new.type_name

@@ -31,7 +31,7 @@ crate::codes::documented_codes! {
     /// raises it again. It ends when the whole table has been compared or copied.
     ChangesNotMirrored = "CHANGES_NOT_MIRRORED";
     /// A column was renamed or dropped, following the source's DDL. Update specs and queries. It also reports equal
-    /// consecutive SCD 2 versions after a drop or merge.
+    /// consecutive SCD 2 versions after a drop or merge, and an inferred integer that became a double.
     ColumnChanged = "COLUMN_CHANGED";
     /// A data file from an earlier release has both a Parquet column index and a deletion vector, so Trino can return
     /// deleted rows. Run `tidegate optimize TABLE --full`, then acknowledge the warning. Only the table shows it.
@@ -103,6 +103,9 @@ crate::codes::documented_codes! {
     /// The insert of a key change arrived before the old key's delete, so its unchanged values may be NULL or stale.
     /// It clears by itself when the delete arrives. If it stays, check that every partition or file is read.
     KeyChangePending = "KEY_CHANGE_PENDING";
+    /// A mirror's role may not use the schema of a key's type, which slows down copies and verification. Earlier
+    /// releases could skip rows of such a table. Run the `GRANT` in the message, and `tidegate pipeline verify`.
+    KeyIndexUnusable = "KEY_INDEX_UNUSABLE";
     /// `keys` is not the source's replica identity, or the table lacks a DMS before-image column.
     KeyNotIdentity = "KEY_NOT_IDENTITY";
     /// A full export arrived or changed too late to be applied. Give it a later version.
@@ -118,6 +121,9 @@ crate::codes::documented_codes! {
     /// A Maxwell or Canal change arrived after a later-dated change of its key. Use binlog positions or
     /// `_source_offset`. Or changes were resent or late around lone tombstones; snapshot the table again.
     Misordered = "MISORDERED";
+    /// A PostgreSQL publication includes future tables, but its event trigger is missing, disabled or outdated, so the
+    /// database may reject updates. Run the SQL that `tidegate pipeline events -o json` shows.
+    MissingEventTrigger = "MISSING_EVENT_TRIGGER";
     /// A file lacks a column of the delete or truncate condition.
     MissingOperationColumn = "MISSING_OPERATION_COLUMN";
     /// A table with hidden columns stores a new column in clear text. If it is sensitive, run `tidegate table hide`.
@@ -125,6 +131,9 @@ crate::codes::documented_codes! {
     NewClearColumn = "NEW_CLEAR_COLUMN";
     /// The source added a column. If it gave existing rows a default, set it.
     NewColumn = "NEW_COLUMN";
+    /// The webhook under `notify` did not accept an alert, or its URL cannot be read. Check it with
+    /// `pipeline test-alert`. The warning ends when the pipeline delivers an alert.
+    NotifyFailed = "NOTIFY_FAILED";
     /// A batch had NULL in a column that SQL declared `NOT NULL`, and its rows were kept. An expectation can reject
     /// such rows.
     NotNullViolated = "NOT_NULL_VIOLATED";
@@ -184,6 +193,9 @@ crate::codes::documented_codes! {
     SharedKey = "SHARED_KEY";
     /// A declared column is missing, and an undeclared one has almost its name.
     SimilarColumn = "SIMILAR_COLUMN";
+    /// A mirror was copied again from another database, and did not drop its replication slot in the first one. The slot
+    /// retains WAL until you run the SQL in the message.
+    SlotLeftBehind = "SLOT_LEFT_BEHIND";
     /// PostgreSQL events lack `source.sequence`, so a transaction that was open during a snapshot can be lost. For
     /// flattened events, add it to `add.fields`.
     SnapshotOrder = "SNAPSHOT_ORDER";
@@ -208,6 +220,9 @@ crate::codes::documented_codes! {
     /// A MySQL session logged a write as a statement, so what it changed through triggers or views is missing. Set
     /// `binlog_format = ROW` in that session.
     StatementLogged = "STATEMENT_LOGGED";
+    /// Numbers, booleans, arrays or objects were stored as text, because their column or nested field was inferred as a
+    /// string. Cast it in queries, or declare its type and reload the table.
+    StoredAsText = "STORED_AS_TEXT";
     /// A column was renamed or dropped without `column_mapping: name`. Restart Spark's streams, if you have any.
     StreamsInterrupted = "STREAMS_INTERRUPTED";
     /// PostgreSQL's `synchronous_standby_names` matches the mirror, so commits can wait for it instead of a standby.

@@ -55,14 +55,6 @@ impl Backend for Local<'_> {
         Ok((table, version))
     }
 
-    async fn drop_table(&self, table: &str, keep_files: bool) -> Result<()> {
-        self.context
-            .writer()
-            .await?
-            .drop_table(table, keep_files)
-            .await
-    }
-
     async fn release_table(&self, table: &str) -> Result<TableVersion> {
         self.context.writer().await?.release_table(table).await
     }

@@ -37,9 +37,6 @@ pub(crate) trait Backend: Send + Sync {
         name: Option<&str>,
     ) -> Result<(String, TableVersion)>;
 
-    /// Drops a table.
-    async fn drop_table(&self, table: &str, keep_files: bool) -> Result<()>;
-
     /// Ends the quarantine of a table.
     async fn release_table(&self, table: &str) -> Result<TableVersion>;
 

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
+use tidegate_change::spec::FeedMode;
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::output::OutputFormat;
 use tidegate_server::{TableDescription, iceberg_name};
@@ -116,9 +117,10 @@ impl<'a> Table<'a> {
                 format!("CREATE VIEW \"{name}\" AS SELECT * FROM delta_scan({location});")
             }
             Engine::Pandas => format!(
-                "import deltalake\nimport pyarrow\n\n\
+                "import deltalake\nimport pyarrow\n\n{}\
                  query = deltalake.QueryBuilder().register(\"t\", deltalake.DeltaTable({}))\n\
                  frame = pyarrow.table(query.execute(\"SELECT * FROM t\").read_all()).to_pandas()",
+                self.delta_rs_caution(),
                 json!(self.description.location)
             ),
             Engine::Polars => format!(
@@ -216,6 +218,14 @@ impl<'a> Table<'a> {
                 );
             }
         })
+    }
+
+    fn delta_rs_caution(&self) -> &'static str {
+        if self.description.spec.spec.change_data_feed == FeedMode::Inferred {
+            "# load_cdf can return wrong deletes for this table. To use it, set `change_data_feed: true` in the spec.\n"
+        } else {
+            ""
+        }
     }
 
     fn trino(&self) -> String {

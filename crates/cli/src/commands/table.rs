@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{ArgAction, Args, Subcommand};
 use serde::Serialize;
@@ -11,6 +12,8 @@ use tidegate_change::{BatchId, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::v1;
 use tidegate_client::v1::column_change::Change;
 use tidegate_client::v1::submit_job_request::Work;
+use tidegate_pipeline::Host;
+use tidegate_pipeline::derived::Dependents;
 use tidegate_server::{HistoryLine, with_column_change};
 
 use super::{connect, hide, sources, warnings};
@@ -326,10 +329,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             backend.adopt_table(&location, name.as_deref()).await?
         }
         Noun::Drop(arguments) => {
-            confirm_drop(&arguments)?;
-            backend
-                .drop_table(&arguments.table, arguments.keep_files)
-                .await?;
+            Box::pin(drop_table(context, &arguments)).await?;
             context.say(&format!("dropped {}", arguments.table));
             return Ok(());
         }
@@ -361,8 +361,39 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     render::object(context, &Standing { table, version })
 }
 
+async fn drop_table(context: &Context, arguments: &DropArguments) -> Result<()> {
+    let table = &arguments.table;
+    let Some(client) = context.node()? else {
+        let host = Host::embedded(Arc::new(context.writer().await?));
+        confirm_drop(
+            context,
+            arguments,
+            Dependents::load(&host).await?.warning(table),
+        )?;
+        return host
+            .sink
+            .tables()
+            .drop_table(table, arguments.keep_files)
+            .await;
+    };
+    let warning = match client.get_table_dependents(table).await {
+        // An older node lacks the call, and the drop reports a missing role itself.
+        Err(error) if matches!(error.code(), Code::Unsupported | Code::PermissionDenied) => None,
+        dependents => dependents?.warning,
+    };
+    confirm_drop(context, arguments, warning)?;
+    client.drop_table(table, arguments.keep_files).await
+}
+
 /// Asks before files are lost; where nobody can be asked, `--yes` must say it.
-fn confirm_drop(arguments: &DropArguments) -> Result<()> {
+fn confirm_drop(
+    context: &Context,
+    arguments: &DropArguments,
+    warning: Option<String>,
+) -> Result<()> {
+    if let Some(warning) = warning {
+        context.say(&format!("warning: {warning}"));
+    }
     if arguments.yes || arguments.keep_files {
         return Ok(());
     }
@@ -385,7 +416,7 @@ pub(crate) fn confirm_deletion(action: &str, question: &str) -> Result<()> {
     Ok(())
 }
 
-fn confirmed(question: &str) -> Result<bool> {
+pub(crate) fn confirmed(question: &str) -> Result<bool> {
     let failed = |e| Error::io("terminal", e);
     let mut stderr = std::io::stderr().lock();
     stderr

@@ -301,6 +301,8 @@ impl Coordinator {
             now_ms: self.parts.clock.now_ms(),
             sources: request.sources.clone(),
             rebuild_index: batch.rebuild_index,
+            can_convert_to_doubles: Feature::DOUBLE_CONVERSIONS
+                .is_in(self.parts.consensus.known_state().protocol),
             has_unguarded_nodes: !Feature::HIDING
                 .is_in(self.parts.consensus.known_state().protocol),
             limits,

@@ -35,12 +35,13 @@ impl Place {
                 what: "bytes in an endpoint".into(),
             });
         }
-        let placement = &mut state.placement;
-        if placement.epoch != self.expected {
+        if state.placement.epoch != self.expected {
             return Err(Refusal::PlacementMoved {
-                epoch: placement.epoch,
+                epoch: state.placement.epoch,
             });
         }
+        state.note_stopped_workers(&self.workers.keys().copied().collect());
+        let placement = &mut state.placement;
         if placement.workers != self.workers {
             placement.note_deaths(&self.workers, &(&state.members | &state.removed));
             placement.workers.clone_from(&self.workers);

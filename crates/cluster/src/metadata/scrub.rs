@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::limits::NODES_MAX;
 use super::{NodeId, Outcome, State};
+use crate::format::Feature;
 
 /// The last request, and the nodes that have yet to follow it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -15,15 +17,60 @@ pub struct Scrubbing {
     pub index: u64,
     /// The members and workers of that time that have not reported.
     pub pending: BTreeSet<NodeId>,
+    /// The workers that have stopped or died, and were not removed. Needs [`Feature::STOPPED_WORKERS`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stopped: BTreeSet<NodeId>,
+    /// The workers that were stopped at the last request, and have not reported. No erasure waits for them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub absent: BTreeSet<NodeId>,
 }
 
 impl Scrubbing {
     pub(crate) fn is_unused(&self) -> bool {
-        self.index == 0
+        self.index == 0 && self.stopped.is_empty()
+    }
+
+    /// Whether a node has yet to follow the last request.
+    pub(crate) fn expects(&self, node: NodeId) -> bool {
+        self.pending.contains(&node) || self.absent.contains(&node)
     }
 }
 
-/// Needs [`Feature::ERASURES`](crate::format::Feature::ERASURES).
+impl State {
+    /// The workers that missed the last request because they were not running.
+    #[must_use]
+    pub fn absent_workers(&self) -> Vec<NodeId> {
+        if Feature::STOPPED_WORKERS.is_in(self.protocol) {
+            return self.scrubbing.absent.iter().copied().collect();
+        }
+        self.placement.dead.keys().copied().collect()
+    }
+
+    /// Updates the stopped workers, given the nodes that will be `running` workers.
+    pub(super) fn note_stopped_workers(&mut self, running: &BTreeSet<NodeId>) {
+        if !Feature::STOPPED_WORKERS.is_in(self.protocol) {
+            return;
+        }
+        let is_stopped = |node: &NodeId| {
+            !running.contains(node) && !self.members.contains(node) && !self.removed.contains(node)
+        };
+        let stopped = &mut self.scrubbing.stopped;
+        stopped.retain(is_stopped);
+        // A worker may have died before the cluster was upgraded.
+        for node in self
+            .placement
+            .workers
+            .keys()
+            .chain(self.placement.dead.keys())
+        {
+            if is_stopped(node) && stopped.len() < NODES_MAX {
+                stopped.insert(*node);
+            }
+        }
+    }
+}
+
+/// Needs [`Feature::ERASURES`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Scrub {
@@ -36,24 +83,35 @@ pub enum Scrub {
         /// The request's index.
         index: u64,
     },
+    /// A stopped worker was removed, and its disk is no longer reported. Needs [`Feature::STOPPED_WORKERS`].
+    Forget {
+        /// The worker.
+        node: NodeId,
+    },
 }
 
 impl Scrub {
     pub(super) fn apply(&self, state: &mut State, at: u64) -> Outcome {
         match self {
             Self::Request => {
-                let pending = state
-                    .members
-                    .iter()
-                    .chain(state.placement.workers.keys())
-                    .copied()
-                    .collect();
-                state.scrubbing = Scrubbing { index: at, pending };
+                let running = BTreeSet::from_iter(state.placement.workers.keys().copied());
+                state.note_stopped_workers(&running);
+                state.scrubbing.index = at;
+                state.scrubbing.pending = &state.members | &running;
+                state.scrubbing.absent = state.scrubbing.stopped.clone();
             }
             Self::Done { node, index } if *index >= state.scrubbing.index => {
                 state.scrubbing.pending.retain(|own| own != node);
+                state.scrubbing.absent.remove(node);
             }
             Self::Done { .. } => {}
+            Self::Forget { node } => {
+                if state.scrubbing.stopped.remove(node) {
+                    state.scrubbing.pending.remove(node);
+                    state.scrubbing.absent.remove(node);
+                    state.placement.dead.remove(node);
+                }
+            }
         }
         Outcome::Done
     }
@@ -85,8 +143,22 @@ mod tests {
             state.scrubbing,
             Scrubbing {
                 index: 6,
-                pending: [NodeId(1)].into()
+                pending: [NodeId(1)].into(),
+                ..Scrubbing::default()
             }
         );
+    }
+
+    #[test]
+    fn a_dead_worker_is_reported_in_every_protocol_but_recorded_only_after_the_upgrade() {
+        let mut state = State::new(WriterId(1));
+        state.placement.dead.insert(NodeId(7), "http://a:1".into());
+        for (protocol, is_recorded) in [(9, false), (10, true)] {
+            state.protocol = protocol;
+            Scrub::Request.apply(&mut state, 5);
+            assert_eq!(state.absent_workers(), [NodeId(7)]);
+            assert_eq!(state.scrubbing.stopped.contains(&NodeId(7)), is_recorded);
+            assert!(state.scrubbing.pending.is_empty());
+        }
     }
 }

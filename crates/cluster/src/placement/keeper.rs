@@ -99,7 +99,7 @@ impl PlacementKeeper {
     /// Those of the log.
     pub async fn note_scrubbed(&self, node: NodeId, index: u64) -> Result<u64> {
         let asked = self.view.scrubbing();
-        if index >= asked.index && asked.pending.contains(&node) {
+        if index >= asked.index && asked.expects(node) {
             self.consensus
                 .propose(Entry::Scrub(crate::metadata::Scrub::Done { node, index }))
                 .await?;

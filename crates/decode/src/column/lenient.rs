@@ -63,6 +63,7 @@ impl Column {
 
     /// Converts a number in JSON notation.
     pub(super) fn lenient_number(&mut self, text: &str) -> Parsed<()> {
+        self.is_mistyped |= matches!(self.values, Values::Long(_)) && is_fraction(text);
         let exact = |scale| number::parse_decimal(text, DECIMAL_DIGITS_MAX, scale);
         let whole = |scale| i64::try_from(exact(scale)?).map_err(|_| Failure::Invalid);
         let value = match self.values {
@@ -184,6 +185,13 @@ impl Column {
         }
         self.try_append(value)
     }
+}
+
+/// Whether a number is not whole, and a double preserves its digits.
+fn is_fraction(text: &str) -> bool {
+    text.parse::<f64>()
+        .is_ok_and(|value| value.fract().abs() > 0.0)
+        && fits_double(text)
 }
 
 /// Whether a number has an exponent that stands in for digits. Spreadsheets and doubles round long ids that way.

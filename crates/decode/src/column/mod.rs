@@ -76,6 +76,8 @@ pub(crate) struct Column {
     pub(crate) truncated_nanos: i32,
     /// Whether a decimal arrived that can only be base64.
     has_base64: bool,
+    /// Whether a value contradicted the inferred type: a fraction for a long, or other JSON than a string for a string.
+    is_mistyped: bool,
     /// Fields of JSON objects that the struct does not have.
     unknown: Vec<(String, Seen)>,
 }
@@ -220,6 +222,7 @@ impl Column {
             notes: Notes::NONE,
             truncated_nanos: 0,
             has_base64: false,
+            is_mistyped: false,
             unknown: Vec::new(),
         })
     }
@@ -397,6 +400,24 @@ impl Column {
                 let names = fields.iter().map(|field| field.name().clone());
                 let known = names.zip(members.iter().map(Self::new_members));
                 members::in_struct(known.chain(self.unknown.iter().cloned()))
+            }
+            _ => Seen::Nothing,
+        }
+    }
+
+    /// The fields whose values contradicted the inferred type, each with the type that holds those values.
+    pub(crate) fn mistyped(&self) -> Seen {
+        match &self.values {
+            _ if !self.rules.is_inferred => Seen::Nothing,
+            Values::Long(_) if self.is_mistyped => Seen::Double,
+            Values::Text(_) if self.is_mistyped => Seen::Text,
+            Values::List { items, .. } => members::in_elements(items.mistyped()),
+            Values::Map { pair, .. } => members::in_elements(pair.1.mistyped()),
+            Values::Struct {
+                fields, members, ..
+            } => {
+                let names = fields.iter().map(|field| field.name().clone());
+                members::in_struct(names.zip(members.iter().map(Self::mistyped)))
             }
             _ => Seen::Nothing,
         }

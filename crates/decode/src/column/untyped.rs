@@ -75,6 +75,7 @@ impl Column {
     /// # Errors
     /// Why the value does not fit.
     pub(crate) fn append_json(&mut self, raw: Raw<'_>) -> Parsed<()> {
+        self.is_mistyped |= self.is_text() && shows_other_type(raw);
         match raw.kind() {
             Kind::Null => {
                 self.append_null();
@@ -274,6 +275,11 @@ impl Column {
             _ => self.refuse(Failure::Invalid),
         }
     }
+}
+
+/// Whether a JSON value would not be inferred as a string.
+fn shows_other_type(raw: Raw<'_>) -> bool {
+    !matches!(raw.kind(), Kind::Null | Kind::String) && !matches!(raw.0, "{}" | "NaN")
 }
 
 #[inline(always)]

@@ -31,6 +31,7 @@ impl Findings {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let changes = changes.unwrap_or_default();
         warnings.extend(changes.iter().map(followed));
+        warnings.extend(self.text_warnings(before));
         let names = before.columns.iter().map(|own| own.column.name.as_str());
         let known: Vec<&str> = names
             .filter_map(|name| ColumnChange::follow(changes, name))

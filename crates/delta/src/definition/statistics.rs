@@ -48,12 +48,13 @@ pub fn statistics_columns(
             .take(count)
             .map(|field| field.name())
             .collect(),
+        // Trino before 476 fails to parse a bound without an offset, so `timestamp_ntz` is left out.
         Selection::Times => fields
             .clone()
             .filter(|field| {
                 matches!(
                     field.data_type(),
-                    DataType::Date32 | DataType::Timestamp(..)
+                    DataType::Date32 | DataType::Timestamp(_, Some(_))
                 )
             })
             .take(TIME_COLUMNS_MAX)

@@ -245,6 +245,7 @@ fn check_schema(
                     || changes.iter().any(is_merged)
                     // A placeholder for a derived sequence, which changes only while the table has no rows.
                     || (field.data_type().is_integer() && logical.data_type().is_nested())
+|| types::is_long_to_double(field.data_type(), logical.data_type())
                     || types::widens_to(field.data_type(), logical.data_type()))
         });
         if !holds {

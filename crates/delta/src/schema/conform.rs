@@ -8,7 +8,7 @@ use arrow::array::{
 };
 use arrow::compute::{CastOptions, cast_with_options, take};
 use arrow::datatypes::{DataType, Field, Fields};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, types};
 
 use crate::error;
 
@@ -72,6 +72,21 @@ pub fn conform(array: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
             cast_with_options(array, target, &options).map_err(failed)
         }
     }
+}
+
+/// Whether [`conform`] would round a long to a double, which it does silently.
+#[must_use]
+pub fn rounds_longs(array: &ArrayRef, target: &DataType) -> bool {
+    let stored = array.data_type();
+    if !types::has_leaf_change(stored, target, types::is_long_to_double) {
+        return false;
+    }
+    let doubles = conform(
+        array,
+        &types::change_leaves(stored, target, types::is_long_to_double),
+    );
+    let restored = doubles.and_then(|doubles| conform(&doubles, stored));
+    !restored.is_ok_and(|restored| restored.to_data() == array.to_data())
 }
 
 fn shared(array: impl Array + 'static) -> ArrayRef {

@@ -8,6 +8,7 @@ use tidegate_change::spec::{ChangeKind, ColumnChange};
 use tidegate_change::{Code, Error, Result, TableSpec, types};
 
 use super::column::{ColumnType, of_arrow};
+use super::field_ids::{FIELD_IDS, visit_columns};
 use super::{Column, same_type};
 use crate::log::TableSnapshot;
 
@@ -69,6 +70,43 @@ pub(crate) fn follow_changes(
     }
 }
 
+/// Changes the longs in a column to the doubles that `wanted` has. All files are rewritten, so this is no widening.
+pub(crate) fn convert_to_doubles(column: &mut Column, wanted: &DataType) {
+    if convert_type(&mut column.data_type, wanted) {
+        column.metadata.remove(TYPE_CHANGES);
+        // Iceberg has no such promotion, so it gets a new field.
+        column.metadata.remove(FIELD_IDS);
+    }
+}
+
+/// Returns whether the type changed outside of its structs, whose members have their own metadata.
+fn convert_type(column_type: &mut ColumnType, wanted: &DataType) -> bool {
+    match (column_type, wanted) {
+        (ColumnType::Primitive(stored), _) if types::is_long_to_double(stored, wanted) => {
+            *stored = DataType::Float64;
+            true
+        }
+        (ColumnType::Array { element, .. }, DataType::List(item)) => {
+            convert_type(element, item.data_type())
+        }
+        (ColumnType::Map { value, .. }, DataType::Map(entries, _)) => match entries.data_type() {
+            DataType::Struct(pair) => pair
+                .last()
+                .is_some_and(|field| convert_type(value, field.data_type())),
+            _ => false,
+        },
+        (ColumnType::Struct(members), DataType::Struct(fields)) => {
+            for member in members {
+                if let Some((_, field)) = fields.find(&member.name) {
+                    convert_to_doubles(member, field.data_type());
+                }
+            }
+            false
+        }
+        _ => false,
+    }
+}
+
 /// Whether no version so far has had a data file. A batch with rows always leaves a state domain behind.
 pub(crate) fn never_had_rows(snapshot: &TableSnapshot) -> bool {
     snapshot.files.is_empty()
@@ -81,9 +119,9 @@ pub(crate) fn never_had_rows(snapshot: &TableSnapshot) -> bool {
 impl Assigned {
     /// Drops the record of widening. A table that never had a data file does not need that reader feature.
     pub(crate) fn forget_widening(&mut self) {
-        for column in &mut self.columns {
+        visit_columns(&mut self.columns, &mut |column| {
             column.metadata.remove(TYPE_CHANGES);
-        }
+        });
     }
 }
 

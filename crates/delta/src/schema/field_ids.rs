@@ -54,7 +54,7 @@ impl ColumnType {
     }
 }
 
-fn visit_columns(columns: &mut [Column], visit: &mut dyn FnMut(&mut Column)) {
+pub(super) fn visit_columns(columns: &mut [Column], visit: &mut dyn FnMut(&mut Column)) {
     for column in columns {
         visit(column);
         column.data_type.visit_columns(visit);

@@ -20,11 +20,11 @@ use tidegate_change::{Error, Result};
 use crate::actions::Metadata;
 
 pub(crate) use column::Column;
-pub use conform::conform;
+pub use conform::{conform, rounds_longs};
 pub(crate) use conform::{relabel, repeat};
 pub(crate) use evolve::{
-    Assigned, Mapping, assign, follow_changes, forbidden_column, needs_mapping, never_had_rows,
-    uses_type, was_widened,
+    Assigned, Mapping, assign, convert_to_doubles, follow_changes, forbidden_column, needs_mapping,
+    never_had_rows, uses_type, was_widened,
 };
 pub use field_ids::FIELD_ID_MAX;
 pub(crate) use field_ids::{FIELD_IDS, assign_field_ids, check_promotions, remove_field_ids};

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_apply::erasure::Erasures;
 use tidegate_apply::{InheritedKeys, MASK_DOMAIN, Masks};
+use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::coordinator::changes_key;
@@ -102,7 +103,7 @@ impl FormerTable {
                 spec.source.columns
             ])
         };
-        let has_own_key = after.keys.last().is_some_and(|key| key != "_row_id");
+        let has_own_key = !after.keys.is_empty() && row_id_key(&after.keys).is_none();
         let has_same_rows = !is_computed && has_same_secret && row_form(before) == row_form(after);
         // Only a mirror's transform is sure to keep the key.
         let has_same_events = match after.source.format {

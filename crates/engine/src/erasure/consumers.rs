@@ -6,14 +6,26 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tidegate_apply::erasure::Erasures;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::spec::SourceFormat;
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId};
 
 use super::downstream::Downstream;
+use super::shared_rejects;
 use crate::cascaded::Cascaded;
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::CheckpointReader;
 use crate::embedded::origin::{Relation, SourceOrigin, SourcedTable};
+
+/// The tries to read the lineage. A table that is dropped while it is read looks damaged.
+const LINEAGE_TRIES: u32 = 3;
+
+/// The other tables that may have a table's rows.
+pub(super) struct Consumers {
+    pub tables: Vec<Consumer>,
+    /// Name the tables for which that is unknown.
+    pub warnings: Vec<Warning>,
+}
 
 /// A table that is filled from the erased one, or from the same source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -172,6 +184,22 @@ impl Pipelines {
         Ok(found)
     }
 
+    /// The other tables that a table's pipelines write.
+    fn of_same_pipeline(&self, table: &str) -> Result<BTreeSet<String>> {
+        let mut found = BTreeSet::new();
+        for record in self.state.pipelines.values() {
+            if (self.read_checkpoint)(record, table)?.is_none() {
+                continue;
+            }
+            for other in self.state.tables.values() {
+                if other.name != table && (self.read_checkpoint)(record, &other.name)?.is_some() {
+                    found.insert(other.name.clone());
+                }
+            }
+        }
+        Ok(found)
+    }
+
     /// What each of its pipelines fills a table from.
     pub(super) fn sources_of(&self, table: &str) -> Result<Vec<SourcedTable>> {
         let mut found = Vec::new();
@@ -222,12 +250,21 @@ impl Embedded {
 
     pub(super) fn downstream<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<Downstream>> {
         Box::pin(async move {
-            Downstream::of(&self.current_reader().await?, &self.pipelines()?, table).await
+            let mut tries = 1;
+            loop {
+                let downstream =
+                    Downstream::of(&self.current_reader().await?, &self.pipelines()?, table)
+                        .await?;
+                if downstream.unreadable.is_empty() || tries == LINEAGE_TRIES {
+                    return Ok(downstream);
+                }
+                tries += 1;
+            }
         })
     }
 
     /// All tables that depend on a table. The readers of its feed are behind unless they have come to version `needed`.
-    pub(super) async fn consumers(&self, table: &str, needed: u64) -> Result<Vec<Consumer>> {
+    pub(super) async fn consumers(&self, table: &str, needed: u64) -> Result<Consumers> {
         let (id, _) = self.coordinator.table_named(table).await?;
         let snapshot = self.coordinator.snapshot(table).await?;
         let erasures = Erasures::of(&snapshot)?;
@@ -239,7 +276,16 @@ impl Embedded {
             reader.is_behind &= erasures.resume_at(next) < needed;
         }
         found.extend(pipelines.of_same_source(table)?);
-        for (name, _) in self.downstream(table).await?.tables {
+        let downstream = self.downstream(table).await?;
+        let mut warnings = Vec::from_iter(unreadable_warning(&downstream.unreadable));
+        // A mirror knows the table of every change.
+        if downstream.root.resolved.spec.source.format != SourceFormat::Postgres {
+            let mut others = pipelines.of_same_pipeline(table)?;
+            others.retain(|name| found.iter().all(|consumer| consumer.table != *name));
+            let reader = self.current_reader().await?;
+            warnings.extend(Box::pin(shared_rejects::warnings(&reader, &others)).await);
+        }
+        for (name, _) in downstream.tables {
             if found.iter().all(|consumer| consumer.table != name) {
                 found.push(Consumer {
                     table: name,
@@ -247,8 +293,21 @@ impl Embedded {
                 });
             }
         }
-        Ok(found)
+        Ok(Consumers {
+            tables: found,
+            warnings,
+        })
     }
+}
+
+fn unreadable_warning(unreadable: &[(String, String)]) -> Option<Warning> {
+    let names = Vec::from_iter(unreadable.iter().map(|(name, _)| name.as_str()));
+    let message = format!(
+        "failed to read these tables, which may be derived from this one and missing from `downstream`: {}; run \
+         `tidegate verify TABLE` for each, and repeat the command",
+        names.join(", ")
+    );
+    (!names.is_empty()).then(|| Warning::new(WarningCode::ErasureIncomplete, message))
 }
 
 #[cfg(test)]

@@ -231,7 +231,9 @@ impl Embedded {
         };
         let mut cost = self.cost_of(table, &work, order, &estimate).await?;
         cost.columns = Some(request.columns.keys().cloned().collect());
-        cost.warnings = plan.warnings;
+        cost.warnings
+            .retain(|warning| !warning.is(WarningCode::ErasureUnmatched));
+        cost.warnings.extend(plan.warnings);
         Ok(cost)
     }
 

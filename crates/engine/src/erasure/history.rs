@@ -8,7 +8,7 @@ use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::{NodeId, Scrub};
 
 use super::Order;
-use super::consumers::{self, Consumer};
+use super::consumers::{self, Consumer, Consumers};
 use super::report::Receipt;
 use crate::embedded::Embedded;
 use crate::runtime::pause;
@@ -48,7 +48,7 @@ impl Embedded {
         let start = self.coordinator.start_history(table).await?;
         self.after_commit(table).await;
         receipt.oldest_version = start.version;
-        receipt.downstream = Box::pin(self.await_consumers(table, start, order.force)).await?;
+        receipt.note_consumers(Box::pin(self.await_consumers(table, start, order.force)).await?);
         let erasures = Box::pin(self.delete_history(table, start, receipt)).await?;
         Box::pin(self.delete_copies(table, receipt)).await?;
         Box::pin(self.clean_staged_files(table, receipt)).await?;
@@ -93,6 +93,7 @@ impl Embedded {
     pub(super) async fn delete_copies(&self, table: &str, receipt: &mut Receipt) -> Result<()> {
         Box::pin(self.erase_view_state(table)).await?;
         receipt.nodes_pending = Box::pin(self.scrub_nodes()).await?;
+        receipt.workers_absent = self.member().state().absent_workers();
         Ok(())
     }
 
@@ -102,7 +103,7 @@ impl Embedded {
         table: &str,
         start: HistoryStart,
         force: bool,
-    ) -> Result<Vec<Consumer>> {
+    ) -> Result<Consumers> {
         let is_settled = || async {
             let (id, _) = self.coordinator.table_named(table).await?;
             let consumers = self.pipelines()?.of_feed(&id, start.unchanged_from)?;
@@ -116,7 +117,7 @@ impl Embedded {
         let consumers = self.consumers(table, start.unchanged_from).await?;
         match force {
             true => Ok(consumers),
-            false => consumers::require_current(table, &consumers).map(|()| consumers),
+            false => consumers::require_current(table, &consumers.tables).map(|()| consumers),
         }
     }
 

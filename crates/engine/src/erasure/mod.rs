@@ -14,6 +14,7 @@ mod mirror;
 mod remains;
 mod report;
 mod resume;
+mod shared_rejects;
 mod staged;
 
 use std::sync::{Arc, PoisonError};
@@ -468,10 +469,11 @@ impl Embedded {
     ) -> Result<()> {
         let oldest = self.reader().log(table)?.oldest_version().await?;
         receipt.oldest_version = oldest.unwrap_or_default().0;
-        receipt.downstream = self.consumers(table, 0).await?;
+        receipt.note_consumers(self.consumers(table, 0).await?);
         Box::pin(self.clean_staged_files(table, receipt)).await?;
         let Some(version) = recorded else {
             receipt.nodes_pending = self.pending_nodes();
+            receipt.workers_absent = self.member().state().absent_workers();
             receipt.conclude(self.options.clock.now_ms());
             return Ok(());
         };

@@ -8,14 +8,18 @@ use tidegate_change::{TableSpec, Warning, WarningCode};
 
 use super::Order;
 
-const UNKNOWN_COPIES: [(&str, &str); 3] = [
+const UNKNOWN_COPIES: [(&str, &str); 4] = [
     (
         "backups",
-        "backups, replicas, noncurrent object versions and free disk blocks",
+        "backups, replicas, noncurrent object versions, soft-deleted objects in Google Cloud Storage or Azure, and free disk blocks",
     ),
     (
         "sources",
         "source databases, their logs, Kafka topics and source files",
+    ),
+    (
+        "stopped_nodes",
+        "the disks of stopped and removed nodes, including those in nodes_pending and workers_absent",
     ),
     (
         "untracked_copies",

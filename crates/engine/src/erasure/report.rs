@@ -13,7 +13,7 @@ use tidegate_cluster::metadata::NodeId;
 use tidegate_delta::{TableRoot, names};
 
 use super::Order;
-use super::consumers::Consumer;
+use super::consumers::{Consumer, Consumers};
 use super::remains::Remains;
 
 /// Most hashes in a result. The stored receipt has all of them.
@@ -47,7 +47,7 @@ impl Cost {
         work: &VerifyWork,
         estimate: &Estimate,
         oldest: TableVersion,
-        downstream: Vec<Consumer>,
+        consumers: Consumers,
     ) -> Self {
         Self {
             table: work.resolved.spec.name.clone(),
@@ -58,15 +58,15 @@ impl Cost {
             matched: true,
             keys_unmatched: 0,
             versions_lost: vec![oldest, work.snapshot.version],
-            downstream,
-            warnings: Vec::new(),
+            downstream: consumers.tables,
+            warnings: consumers.warnings,
         }
     }
 
     pub(super) fn note_match(&mut self, selection: &Selection, estimate: &Estimate) {
         self.matched = estimate.has_match;
         self.keys_unmatched = unmatched_keys(selection, estimate);
-        self.warnings = warnings(selection, estimate);
+        self.warnings.extend(warnings(selection, estimate));
         if !estimate.has_match {
             self.versions_lost.clear();
         }
@@ -136,6 +136,8 @@ pub(super) struct Receipt {
     pub search: Search,
     /// Nodes that were offline, and clean up before they serve again.
     pub nodes_pending: Vec<NodeId>,
+    /// Workers that had stopped before the erasure, and clean up if they return.
+    pub workers_absent: Vec<NodeId>,
     /// The source locations with directories that were not searched for staged files.
     pub sources_partly_searched: BTreeSet<String>,
     pub downstream: Vec<Consumer>,
@@ -173,6 +175,11 @@ impl Receipt {
                     .times(self.search.rejects_without_key),
             );
         }
+    }
+
+    pub(super) fn note_consumers(&mut self, consumers: Consumers) {
+        self.downstream = consumers.tables;
+        self.warnings.extend(consumers.warnings);
     }
 
     pub(super) fn note_rewritten(&mut self, rewritten: Rewritten, spec: &TableSpec) {

@@ -10,6 +10,8 @@ mod startup;
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -299,6 +301,11 @@ impl Connection {
         self.running = Some(sql.chars().take(RECOGNIZED_CHARS).collect());
         self.command(EXECUTE, &request).await?;
         self.columns().await
+    }
+
+    /// Adds the bytes that it receives from now on to a counter.
+    pub fn count_received(&mut self, counter: Arc<AtomicU64>) {
+        self.input.counter = Some(counter);
     }
 
     /// Whether it still runs queries.

@@ -53,6 +53,24 @@ async fn try_edit<T>(host: &Host, name: &str, edit: &impl Fn(&mut Checkpoint) ->
     Ok(outcome)
 }
 
+/// Applies `edit` for a run that has ended, unless the pipeline was claimed, changed or dropped since its `epoch`.
+pub(super) async fn edit_after_run(
+    host: &Host,
+    name: &str,
+    epoch: u64,
+    edit: impl Fn(&mut Checkpoint),
+) -> Result<()> {
+    let known = host.sink.state().await?.pipelines.get(name).cloned();
+    let Some(known) = known.filter(|record| record.epoch == epoch) else {
+        return Ok(());
+    };
+    let ((), saves) = plan(&known, &edit)?;
+    for save in saves {
+        host.sink.change(name, save).await?;
+    }
+    StatusFiles::default().publish(host, name, false)
+}
+
 /// The result of an edit, and the entries that store it.
 fn plan<T>(
     record: &PipelineRecord,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::pipeline::split_member;
-use tidegate_change::spec::ScdType;
 use tidegate_change::{LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 use tidegate_rpc::v1;
@@ -13,9 +12,11 @@ use tidegate_rpc::warning::convert_warnings;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 use tidegate_stream::host::Host;
 use tidegate_stream::run::Failure;
+use tidegate_stream::spec::is_plain;
 
 use super::checkpoint_edit::edit_checkpoint;
 use super::{is_running, record};
+use crate::derived::Dependents;
 use crate::saved::table_inputs;
 use crate::spec::empty_checkpoint;
 
@@ -34,6 +35,14 @@ pub async fn clean(
     let mut checkpoint = read_checkpoint(host, name).await?;
     let mut read_at = host.elapsed();
     let mut tables = Vec::new();
+    let mut dependents = Dependents::default();
+    if checkpoint
+        .states
+        .values()
+        .any(|state| state.kind == StateKind::Retired)
+    {
+        dependents = Dependents::load(host).await?;
+    }
     for table in written_tables(&checkpoint) {
         let is_outdated = host.elapsed() > read_at + CHECKPOINT_AGE_MAX;
         if is_outdated && retired_id(&checkpoint, &table).is_some() {
@@ -46,6 +55,9 @@ pub async fn clean(
         };
         if let Err(error) = Box::pin(clean_table(host, request, &checkpoint, &mut cleaned)).await {
             cleaned.error = Some(Failure::from(&error).into());
+        }
+        if cleaned.dropped {
+            cleaned.dependents_warning = dependents.warning(&cleaned.table);
         }
         let has_obstacle = cleaned.kept_reason.is_some() || cleaned.error.is_some();
         if cleaned.dropped || has_obstacle || !cleaned.warnings.is_empty() {
@@ -136,7 +148,7 @@ async fn reason_to_keep(
     if !request.keep_files {
         // The copy of a renamed source has the current rows, but not the earlier ones.
         let spec = Box::pin(host.sink.resolved(table)).await?.spec;
-        if spec.stored_as_scd_type == ScdType::Two || spec.is_soft_delete() {
+        if !is_plain(&spec) {
             return Ok(Some(format!(
                 "no copy can rebuild its history; `tidegate table drop {table}` deletes it"
             )));

@@ -1,7 +1,7 @@
 //! Creates and drops stored pipelines.
 
 use serde_json::Value;
-use tidegate_change::{Code, Digest, Result, yaml};
+use tidegate_change::{Code, Digest, Error, Result, yaml};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineChange, PipelineEventKind as Kind, PipelineRecord};
 use tidegate_engine::stores::Address;
@@ -78,6 +78,9 @@ fn check_protocol(spec: &StreamSpec, protocol: u32) -> Result<()> {
     if file.get("exclude").is_some() || file.get("notify").is_some() || !has_released_verify {
         Feature::MIRROR_SETTINGS.require(protocol)?;
     }
+    if file["verify"].get("max_bytes_per_day").is_some() || file["notify"].get("format").is_some() {
+        Feature::TRANSFER_AND_ALERT_SETTINGS.require(protocol)?;
+    }
     if file.get("views").is_some() {
         Feature::TRIGGERED_VIEWS.require(protocol)?;
     }
@@ -92,6 +95,12 @@ pub(crate) async fn set_paused(
     by: Option<&str>,
 ) -> Result<()> {
     host.reject_foreground(name)?;
+    if super::record(host, name).await?.definition.is_none() {
+        let message = format!("pipeline {name}: it is not stored, so no node runs it");
+        return Err(Error::new(Code::NotFound, message).with_hint(
+            "start it with `tidegate mirror --endpoint` or `tidegate pipeline create`",
+        ));
+    }
     let (kind, text) = match is_paused {
         true => (Kind::Paused, "the pipeline was paused"),
         false => (Kind::Resumed, "the pipeline was resumed"),

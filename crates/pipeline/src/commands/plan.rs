@@ -15,6 +15,8 @@ use tidegate_stream::run::Failure;
 use tidegate_stream::source::{Inventory, Omission};
 use tidegate_stream::spec::{StreamSpec, Target, changed_fields};
 
+use crate::derived::Dependents;
+
 /// The two sides of the comparison.
 pub(super) struct Planner<'a> {
     pub(super) host: &'a Host,
@@ -81,6 +83,14 @@ impl Planner<'_> {
                 && !self.checkpoint.merges_sources(&step.table);
             step.action != "retire" || !has_new_source
         });
+        if steps.iter().any(|step| step.action == "retire") {
+            let dependents = Dependents::load(self.host).await?;
+            for step in steps.iter_mut().filter(|step| step.action == "retire") {
+                if let Some(warning) = dependents.warning(&step.table) {
+                    step.reason.extend(["; ", &warning]);
+                }
+            }
+        }
         for (table, routes) in by_table {
             steps.extend(self.table_steps(table, &routes).await?);
         }

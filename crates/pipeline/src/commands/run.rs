@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Kind, Result};
-use tidegate_cluster::metadata::PipelineChange;
+use tidegate_cluster::metadata::{PipelineChange, PipelineEvent, PipelineEventKind};
 use tidegate_stream::checkpoint::{Checkpoint, published};
 use tidegate_stream::host::{Host, Lookups, PendingViews, backoff};
 use tidegate_stream::run::{Event, Failure, Report, RunOptions};
@@ -11,7 +11,7 @@ use tidegate_stream::session::Session;
 use tidegate_stream::spec::StreamSpec;
 
 use super::single_run;
-use crate::derived::declared;
+use crate::derived::{Dependents, declared};
 use crate::saved::local;
 use crate::spec::{PipelineSpec, empty_checkpoint, source_of};
 
@@ -44,9 +44,8 @@ pub fn run(
     let (sink, is_command) = (host.sink.clone(), options.definition.is_none());
     // A stored flow that runs once has neither background maintenance nor a final publication.
     let defers_catalogs = is_command || !options.once;
-    let observer = options.observer.clone();
-    let running = with_views(host.clone(), StreamSpec::clone(spec), options).boxed();
-    let running = super::notify::during(host, spec, observer, running);
+    let running = with_views(host.clone(), StreamSpec::clone(spec), options.clone()).boxed();
+    let running = super::notify::during(host, spec, options, running);
     async move {
         let deferral = defers_catalogs.then(|| sink.tables().defer_catalogs());
         let report = running.await;
@@ -96,6 +95,7 @@ async fn own(mut host: Host, spec: StreamSpec, options: RunOptions) -> Result<Re
     let mut session =
         Session::claim(host, spec.clone(), options.clone(), empty_checkpoint()).await?;
     session.start_milestones();
+    report_exclusions(&mut session).await?;
     let mut failures = 0;
     loop {
         let outcome;
@@ -136,6 +136,22 @@ async fn own(mut host: Host, spec: StreamSpec, options: RunOptions) -> Result<Re
     }
     forget_if_unreached(&session).await;
     session.report()
+}
+
+/// Names the views and flows over the tables that this run stops updating.
+async fn report_exclusions(session: &mut Session) -> Result<()> {
+    let warnings =
+        Dependents::exclusion_warnings(&session.host, &session.spec, session.saved()).await?;
+    for warning in warnings {
+        let text = format!("a source table is no longer selected; {warning}");
+        session.notify(Event::Notice(&text));
+        session.note(PipelineEvent::new(
+            session.host.now_ms(),
+            PipelineEventKind::Schema,
+            &text,
+        ));
+    }
+    Ok(())
 }
 
 /// Whether a command should retry after an error of the source.

@@ -9,6 +9,7 @@ use tidegate_stream::host::Host;
 use tidegate_stream::spec::StreamSpec;
 
 use super::{manage, record};
+use crate::derived::Dependents;
 use crate::saved::definition::not_stored;
 use crate::spec::{self, MirrorFile, empty_checkpoint};
 
@@ -91,6 +92,18 @@ async fn try_edit(
         return Ok(());
     }
     manage::store(host, &after.json, true, current.digest(), by).await
+}
+
+/// The warnings that an edit would cause. Nothing is changed.
+pub(crate) async fn preview(
+    host: &Host,
+    request: &v1::SelectPipelineTablesRequest,
+) -> Result<Vec<String>> {
+    let known = record(host, &request.name).await?;
+    let checkpoint = empty_checkpoint().with_record(&known)?;
+    let spec = edited(&stored_spec(&request.name, &known)?, request)?
+        .keeping_names(checkpoint.created_tables());
+    Dependents::exclusion_warnings(host, &spec, &checkpoint).await
 }
 
 /// The tables of a stored mirror's database that have no target.

@@ -1,4 +1,4 @@
-//! Asks a running mirror to compare tables with their source.
+//! Asks a running mirror to compare tables with their source, or stores the result of a command's comparison.
 
 use tidegate_change::{Code, Error, Result};
 use tidegate_source_database::Verifier;
@@ -18,6 +18,18 @@ pub(crate) async fn request(host: &Host, name: &str, table: Option<&str>) -> Res
     }
     edit_checkpoint(host, name, |checkpoint| {
         Verifier::request(checkpoint, table)
+    })
+    .await?
+}
+
+/// Stores that the caller has just found some tables of a mirror equal to their sources.
+///
+/// # Errors
+/// `NOT_FOUND` for an unknown pipeline or table.
+pub async fn record_equal(host: &Host, name: &str, tables: &[String]) -> Result<()> {
+    let now_ms = host.now_ms();
+    edit_checkpoint(host, name, |checkpoint| {
+        Verifier::record_equal(checkpoint, tables, now_ms)
     })
     .await?
 }

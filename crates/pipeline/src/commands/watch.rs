@@ -6,7 +6,7 @@ use tidegate_change::Result;
 use tidegate_cluster::metadata::{PartChanges, PipelineChange, PipelineRecord};
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::host::{Host, sleep};
-use tidegate_stream::run::RunOptions;
+use tidegate_stream::run::{Deliveries, DeliveryOutcome, RunOptions};
 use tidegate_stream::session::Session;
 use tidegate_stream::source::update_lag;
 use tidegate_stream::spec::StreamSpec;
@@ -24,13 +24,17 @@ struct Watcher<'a> {
 }
 
 /// Measures the lag until the future is dropped, or the pipeline is no longer paused.
-pub(crate) async fn watch(host: &Host, spec: &StreamSpec) {
+pub(crate) async fn watch(host: &Host, spec: &StreamSpec, deliveries: &Deliveries) {
     let watcher = Watcher { host, spec };
     let record = || host.sink.local_state().pipelines.get(spec.name()).cloned();
     while let Some(record) = record().filter(|record| record.is_paused) {
         let start = host.elapsed();
-        if let Err(error) = Box::pin(watcher.update(&record)).await {
-            tracing::debug!(pipeline = spec.name(), %error, "failed to save the lag of a paused pipeline");
+        let delivery = deliveries.unsaved();
+        match Box::pin(watcher.update(&record, delivery.as_ref())).await {
+            Ok(()) => deliveries.note_saved(delivery.as_ref()),
+            Err(error) => {
+                tracing::debug!(pipeline = spec.name(), %error, "failed to save the lag of a paused pipeline");
+            }
         }
         let rest = host.elapsed().saturating_sub(start) * REST_FACTOR;
         sleep(
@@ -43,8 +47,16 @@ pub(crate) async fn watch(host: &Host, spec: &StreamSpec) {
 }
 
 impl Watcher<'_> {
-    async fn update(&self, record: &PipelineRecord) -> Result<()> {
-        let (name, measured) = (self.spec.name(), self.measure(record).await);
+    async fn update(
+        &self,
+        record: &PipelineRecord,
+        delivery: Option<&DeliveryOutcome>,
+    ) -> Result<()> {
+        let name = self.spec.name();
+        let mut measured = self.measure(record).await;
+        if let (Ok((_, checkpoint)), Some(outcome)) = (&mut measured, delivery) {
+            outcome.apply(&mut checkpoint.warnings, self.host.now_ms());
+        }
         let change = |checkpoint, parts| {
             let basis = record.basis();
             self.host.sink.change(
@@ -59,10 +71,11 @@ impl Watcher<'_> {
         let (saved, measured) = match measured {
             Ok((saved, measured)) if record.is_measured && saved == measured => return Ok(()),
             Ok(checkpoints) => checkpoints,
-            Err(_) if !record.is_measured => return Ok(()),
+            Err(error) if !record.is_measured => return Err(error),
             Err(error) => {
                 tracing::warn!(pipeline = name, %error, "failed to measure the lag of a paused pipeline");
-                return change(None, PartChanges::new()).await.map(drop);
+                change(None, PartChanges::new()).await?;
+                return Err(error);
             }
         };
         if record.parts.saved().is_empty() {

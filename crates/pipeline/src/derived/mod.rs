@@ -1,9 +1,10 @@
 //! Views and flows over the tables of a pipeline.
 //!
 //! `points` tells a view which versions of mirrored tables belong to one source transaction. `declared` creates the views
-//! of a pipeline file.
+//! of a pipeline file. `dependents` finds what reads a table.
 
 pub(crate) mod declared;
+mod dependents;
 mod points;
 
 use std::path::Path;
@@ -16,6 +17,7 @@ use tidegate_stream::checkpoint::published;
 use tidegate_stream::run::{Event, RunOptions};
 
 use crate::saved::parse_head;
+pub use dependents::Dependents;
 pub use points::{MirroredTable, Point, mirrored_table};
 
 /// How far a pipeline in a local data directory has read the feed from which it writes a table. Takes no lock.

@@ -128,13 +128,15 @@ impl Task {
             }
             let watched_host = host.clone();
             let watched_spec = spec.clone();
+            let deliveries = options.deliveries.clone();
+            let stop = options.stop.clone();
             let watching = async move {
-                Box::pin(watch::watch(&watched_host, &watched_spec)).await;
+                Box::pin(watch::watch(&watched_host, &watched_spec, &deliveries)).await;
                 Ok(())
             };
             // The lag and the retained WAL of a paused pipeline keep growing.
-            let guarded = Box::pin(async move { options.stop.guard(watching).await });
-            notify::during(&host, &spec, None, guarded).await
+            let guarded = Box::pin(async move { stop.guard(watching).await });
+            notify::during(&host, &spec, options, guarded).await
         };
         let Err(error) = node.run(work).await else {
             return;

@@ -1,9 +1,10 @@
 //! Pipelines on a cluster.
 //!
 //! The leader's `placer` assigns each stored pipeline to a coordinator, whose `supervisor` starts a `job` for it.
-//! `presence` tells the leader when a node should get none. `service` is the gRPC API, and `monitor` serves metrics
-//! and the console, with the `samples` of past lag and the `setup` of mirrors.
+//! `presence` tells the leader when a node should get none. `service` and `diagnostics` are the gRPC API, and `monitor`
+//! serves metrics and the console, with the `samples` of past lag and the `setup` of mirrors.
 
+mod diagnostics;
 mod job;
 mod monitor;
 mod operations;
@@ -17,21 +18,26 @@ mod supervisor;
 use std::sync::Arc;
 
 use tidegate_change::Result;
+use tidegate_rpc::v1::diagnostics_service_server::DiagnosticsServiceServer;
 use tidegate_rpc::v1::pipeline_service_server::PipelineServiceServer;
 use tidegate_server::extension::{Extensions, NodeHandle};
 use tidegate_stream::host::Host;
 
+use diagnostics::DiagnosticsApi;
 use monitor::Monitor;
 use service::PipelineApi;
 
 /// Adds pipelines to a node.
 pub fn install(node: &NodeHandle, host: Host, extensions: &mut Extensions) {
+    let diagnostics = DiagnosticsApi::new(host.clone());
     let api = PipelineApi {
+        diagnostics: diagnostics.clone(),
         node: node.clone(),
         host: host.clone(),
     };
     extensions
         .services
+        .add_service(DiagnosticsServiceServer::new(diagnostics))
         .add_service(PipelineServiceServer::new(api));
     let monitor = Arc::new(Monitor::new(host.clone()));
     let sampling = Arc::clone(&monitor).sample();

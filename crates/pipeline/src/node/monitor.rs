@@ -16,13 +16,13 @@ use tidegate_server::extension::{
 };
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::run::Failure;
-use tidegate_stream::status::{Status, listed, not_found};
+use tidegate_stream::status::{Status, not_found};
 
 use super::samples::Samples;
 use super::{operations, setup};
 use crate::commands::{manage, warnings};
 use crate::saved;
-use crate::saved::definition;
+use crate::saved::{definition, listed};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A sample parses all checkpoints, so the interval is added again for each such amount of them.
@@ -108,6 +108,10 @@ fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
             .verification
             .as_ref()
             .and_then(|result| result.reason.clone()),
+        verify_bytes_per_day: table
+            .verification
+            .as_ref()
+            .and_then(|result| result.bytes_per_day),
         equal_ms: table
             .verification
             .as_ref()
@@ -136,6 +140,7 @@ fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
         error_since_ms: pipeline.error_since.as_ref().map(timestamp_ms),
         paused_by: pipeline.paused_by,
         paused_ms: pipeline.paused_at.as_ref().map(timestamp_ms),
+        retains_wal: pipeline.retains_log,
         retained_wal_bytes: status.retention().map(|own| own.retained_bytes),
         safe_wal_bytes: status.retention().and_then(|own| own.safe_bytes),
         warnings: convert_warnings(pipeline.warnings),

@@ -32,8 +32,16 @@ pub(super) async fn operate(
             };
             return Box::pin(clean(host, &request)).await.map(cleaned);
         }
-        PipelineOperation::Select { add, exclude } => {
+        PipelineOperation::Select {
+            add,
+            exclude,
+            dry_run,
+        } => {
             let request = v1::SelectPipelineTablesRequest { name, add, exclude };
+            if dry_run {
+                let warnings = Box::pin(selection::preview(host, &request)).await?;
+                return Ok(json!({"warnings": warnings}));
+            }
             Box::pin(selection::select(host, &request, Some(by))).await?;
         }
         PipelineOperation::Recopy { table, source } => {
@@ -66,6 +74,7 @@ fn cleaned(response: v1::CleanPipelineResponse) -> Value {
             "id": table.table_id,
             "dropped": table.dropped,
             "kept_reason": table.kept_reason,
+            "dependents_warning": table.dependents_warning,
             "error": table.error.map(Failure::from),
         })
     });

@@ -14,7 +14,6 @@ use tidegate_server::extension::NodeHandle;
 use tidegate_server::grpc_methods;
 use tidegate_stream::host::Host;
 use tidegate_stream::run::{Failure, RunOptions};
-use tidegate_stream::status;
 use tidegate_stream::status::history;
 use tonic::{Request, Response, Status};
 
@@ -23,6 +22,7 @@ use crate::commands::discover::discover_with_plan;
 use crate::commands::run::run;
 use crate::commands::seek::seek;
 use crate::commands::{manage, record, selection, verification, warnings};
+use crate::derived::Dependents;
 use crate::saved;
 use crate::saved::versions::{Saved, failing, source_position};
 use crate::saved::{definition, local, parse_head};
@@ -33,6 +33,7 @@ type Reply<T> = Result<Response<T>, Status>;
 pub(super) struct PipelineApi {
     pub(super) node: NodeHandle,
     pub(super) host: Host,
+    pub(super) diagnostics: super::diagnostics::DiagnosticsApi,
 }
 
 fn reply<T>(result: Result<T>) -> Reply<T> {
@@ -54,7 +55,7 @@ fn client<T>(request: &Request<T>) -> Option<String> {
 impl PipelineApi {
     fn listed(&self, state: &State) -> Result<Vec<v1::Pipeline>> {
         let now_ms = self.host.now_ms();
-        status::listed(&self.host, state)
+        saved::listed(&self.host, state)
             .map(|(name, record)| Ok(saved::status_of(&self.host, name, record)?.summary(now_ms)))
             .collect()
     }
@@ -240,6 +241,19 @@ impl PipelineApi {
         )
     }
 
+    async fn get_table_dependents(
+        &self,
+        request: Request<v1::GetTableDependentsRequest>,
+    ) -> Reply<v1::TableDependents> {
+        let caller = Caller::of(request.extensions()).map_err(|error| status_of(&error))?;
+        let host = self.host.clone();
+        let loaded = self
+            .node
+            .run(async move { Dependents::load(&host).await })
+            .await;
+        reply(loaded.map(|dependents| dependents.of_table(&request.get_ref().table, &caller)))
+    }
+
     async fn select_pipeline_tables(
         &self,
         request: Request<v1::SelectPipelineTablesRequest>,
@@ -288,7 +302,7 @@ impl PipelineApi {
         };
         let stop = options.stop.clone();
         tokio::select! {
-            report = self.node.run(run(&self.host, &spec, options)) => reply(report.map(Into::into)),
+            report = self.node.run(run(&self.host, &spec, options)) => self.diagnostics.reply(report.map(Into::into)),
             () = self.node.stopped() => {
                 stop.cancel();
                 reply(Err(Error::new(Code::Unavailable, "the node is shutting down")))
@@ -301,7 +315,8 @@ impl PipelineApi {
         request: Request<v1::DiscoverPipelineRequest>,
     ) -> Reply<v1::DiscoverPipelineResponse> {
         let spec = parse(&request.get_ref().spec, &request.get_ref().sources)?;
-        reply(discover_with_plan(&self.host, &spec).await)
+        let discovered = discover_with_plan(&self.host, &spec).await;
+        self.diagnostics.reply(discovered)
     }
 }
 
@@ -320,6 +335,7 @@ impl PipelineService for PipelineApi {
         fn resume_pipeline(v1::ResumePipelineRequest) -> v1::Pipeline;
         fn seek_pipeline(v1::SeekPipelineRequest) -> v1::SeekPipelineResponse;
         fn clean_pipeline(v1::CleanPipelineRequest) -> v1::CleanPipelineResponse;
+        fn get_table_dependents(v1::GetTableDependentsRequest) -> v1::TableDependents;
         fn select_pipeline_tables(v1::SelectPipelineTablesRequest) -> v1::Pipeline;
         fn request_pipeline_verification(v1::RequestPipelineVerificationRequest) -> v1::RequestPipelineVerificationResponse;
         fn drop_pipeline(v1::DropPipelineRequest) -> v1::DropPipelineResponse;

@@ -1,10 +1,13 @@
-//! A pipeline file as it is shown to clients.
+//! Finds the file of a pipeline, and masks its secrets for clients.
+
+use std::path::Path;
 
 use serde_json::Value;
-use tidegate_capture::Address;
+use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_engine::config::SecretPlace;
+use tidegate_stream::checkpoint::{parts, published};
 use tidegate_stream::host::Host;
 use tidegate_stream::spec::is_secret;
 use url::Url;
@@ -12,14 +15,37 @@ use url::Url;
 const MASK: &str = "REDACTED";
 
 pub(crate) fn of_record(host: &Host, name: &str, record: &PipelineRecord) -> Result<Value> {
-    let foreground = host.foreground(name).map(|own| &own.spec.json);
-    without_secrets(
-        record
-            .definition
-            .as_ref()
-            .or(foreground)
-            .ok_or_else(|| not_stored(name))?,
-    )
+    match host.foreground(name) {
+        Some(foreground) => without_secrets(&foreground.spec.json),
+        None => without_secrets(&saved_file(host.sink.tables().directory(), name, record)?),
+    }
+}
+
+/// A pipeline's stored file as JSON, or else that of its last run.
+pub(crate) fn saved_file(data: &Path, name: &str, record: &PipelineRecord) -> Result<String> {
+    if let Some(definition) = &record.definition {
+        return Ok(definition.clone());
+    }
+    if let Some(file) = parts::file(record.parts.saved())? {
+        return Ok(file.to_string());
+    }
+    // Other sources, and mirrors that last ran in an earlier release, have only the copy in the data directory.
+    let file = published::read_definition(data, name)?;
+    if file.is_empty() {
+        return Err(not_stored(name));
+    }
+    Ok(file)
+}
+
+/// Whether a pipeline's file is known, and reads a database.
+pub(super) fn is_mirror(host: &Host, name: &str, record: &PipelineRecord) -> bool {
+    match of_record(host, name, record) {
+        Ok(file) => [Dialect::Postgres, Dialect::Mysql]
+            .iter()
+            .any(|dialect| file["source"][dialect.word()].is_object()),
+        // An unreadable file may be a mirror's, whose slot must not go unnoticed.
+        Err(error) => error.code() != Code::NotFound,
+    }
 }
 
 pub(crate) fn not_stored(name: &str) -> Error {

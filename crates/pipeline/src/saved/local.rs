@@ -19,7 +19,12 @@ use crate::spec;
 
 /// In embedded mode, publishes the pipeline's file, and shows it as running for as long as the result is kept.
 pub(crate) fn mark_running(host: &Host, spec: &StreamSpec) -> Result<Option<File>> {
-    published::mark_running(host, spec.name(), &definition::without_secrets(&spec.json)?)
+    let file = definition::without_secrets(&spec.json)?;
+    if !host.is_embedded && spec.reads_database() {
+        // The directory may be used in embedded mode later.
+        published::write_definition(host, spec.name(), &file)?;
+    }
+    published::mark_running(host, spec.name(), &file)
 }
 
 pub(crate) fn require_known(data: &Path, name: &str) -> Result<()> {
@@ -61,16 +66,16 @@ pub fn local_events(data: &Path, name: &str) -> Result<Vec<v1::PipelineEvent>> {
     Ok(history::messages(&read_history(data, name)?))
 }
 
-/// A pipeline's stored file, or else that of its last local run.
+/// A pipeline's stored file, or else that of its last run.
 pub(crate) fn spec_of(host: &Host, name: &str, record: &PipelineRecord) -> Result<StreamSpec> {
     if let Some(foreground) = host.foreground(name) {
         return Ok(foreground.spec.clone());
     }
-    let local = || local_definition(host.sink.tables().directory(), name);
-    match &record.definition {
-        Some(text) => spec::parse(text),
-        None => spec::parse(&local()?.to_string()),
-    }
+    spec::parse(&definition::saved_file(
+        host.sink.tables().directory(),
+        name,
+        record,
+    )?)
 }
 
 /// The file of a pipeline's last run in a local data directory, without secrets.
@@ -78,9 +83,11 @@ pub(crate) fn spec_of(host: &Host, name: &str, record: &PipelineRecord) -> Resul
 /// # Errors
 /// `NOT_FOUND`, `IO` or `CORRUPT`.
 pub fn local_definition(data: &Path, name: &str) -> Result<Value> {
-    require_known(data, name)?;
     match read_definition(data, name)?.as_str() {
-        "" => Err(definition::not_stored(name)),
+        "" => {
+            require_known(data, name)?;
+            Err(definition::not_stored(name))
+        }
         json => definition::without_secrets(json),
     }
 }

@@ -15,7 +15,7 @@ use tidegate_engine::runtime::within;
 use tidegate_source_database::DatabaseSpec;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 
-use super::local::local_definition;
+use super::definition::saved_file;
 use super::{parse_head, table_inputs};
 use crate::spec;
 
@@ -109,10 +109,7 @@ fn other_targets(
 }
 
 fn database_of(data: &Path, name: &str, record: &PipelineRecord) -> Result<DatabaseSpec> {
-    let spec = match &record.definition {
-        Some(text) => spec::parse(text)?,
-        None => spec::parse(&local_definition(data, name)?.to_string())?,
-    };
+    let spec = spec::parse(&saved_file(data, name, record)?)?;
     let source = spec.section::<DatabaseSpec>().cloned();
     source.ok_or_else(|| Error::new(Code::Unsupported, "the source is not a database"))
 }

@@ -7,7 +7,7 @@ pub(crate) mod versions;
 
 use tidegate_change::Result;
 use tidegate_change::pipeline::member_name;
-use tidegate_cluster::metadata::{PipelineRecord, TableId};
+use tidegate_cluster::metadata::{PipelineRecord, State, TableId};
 use tidegate_engine::{FeedPosition, TableInputs};
 use tidegate_source_database::DatabaseSpec;
 use tidegate_source_delta::feed_position;
@@ -20,6 +20,22 @@ use crate::spec::{self, empty_checkpoint};
 /// Parses a checkpoint without its parts.
 pub(crate) fn parse_head(json: &str) -> Result<Checkpoint> {
     empty_checkpoint().with_head(json)
+}
+
+/// The stored pipelines, the one in the foreground, and the stopped mirrors, by name.
+pub(crate) fn listed<'a>(
+    host: &Host,
+    state: &'a State,
+) -> impl Iterator<Item = (&'a String, &'a PipelineRecord)> {
+    let records = state
+        .pipelines
+        .iter()
+        .map(|(name, record)| (name, record.as_ref()));
+    records.filter(|(name, record)| {
+        record.definition.is_some()
+            || host.foreground(name).is_some()
+            || definition::is_mirror(host, name, record)
+    })
 }
 
 /// The status of a pipeline that has a record.

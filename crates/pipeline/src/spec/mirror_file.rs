@@ -115,10 +115,11 @@ fn file_text(file: &Value, dialect: Dialect) -> String {
     }));
     lines.extend(lines_of(database, "    ", &["url", "password"]));
     lines.extend(lines_of(&file["source"], "  ", &[kind]));
+    lines.extend(lines_of(file, "", &["name", "source", "tables"]));
+    // Last, so that an entry can be appended to the file.
     lines.push("tables:".to_owned());
     let entries = file["tables"].as_array().into_iter().flatten();
     lines.extend(entries.map(|entry| format!("  - {}", flow_text(entry))));
-    lines.extend(lines_of(file, "", &["name", "source", "tables"]));
     lines.join("\n") + "\n"
 }
 
@@ -229,6 +230,51 @@ impl MirrorFile {
             kept.push("its selection of tables".to_owned());
         }
         Ok((self.with_fields(&file)?, kept))
+    }
+
+    /// Whether an earlier file of the same kind of database has other entries under `tables`.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`.
+    pub fn changes_selection_of(&self, earlier: &Value) -> Result<bool> {
+        Ok(earlier["source"][self.dialect.word()].is_object()
+            && self.fields()?["tables"] != earlier["tables"])
+    }
+
+    /// Takes all entries under `tables` from an earlier file.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`.
+    pub fn with_selection_of(self, earlier: &Value) -> Result<Self> {
+        let mut file = self.fields()?;
+        file["tables"].clone_from(&earlier["tables"]);
+        self.with_fields(&file)
+    }
+
+    /// Registers its tables in the catalogs of an earlier file.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`.
+    pub fn with_catalogs_of(self, earlier: &Value) -> Result<Self> {
+        let mut file = self.fields()?;
+        for field in CatalogKind::ALL.map(|kind| kind.field()) {
+            if let Some(catalog) = earlier["defaults"].get(field) {
+                file["defaults"][field].clone_from(catalog);
+            }
+        }
+        self.with_fields(&file)
+    }
+
+    /// The names of the database's tables and views.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn source_names(&self) -> Result<Vec<String>> {
+        let spec = self.spec()?;
+        let database = spec
+            .section::<DatabaseSpec>()
+            .ok_or_else(|| invalid("expected a database as the source"))?;
+        Box::pin(database.list_names()).await
     }
 
     /// Adds the settings of further flags.

@@ -71,3 +71,17 @@ fn a_kept_name_with_unknown_sources_belongs_to_the_source_without_another_table(
     assert_eq!(names(&spec, "public.订单"), ["shop.__"]);
     assert_eq!(names(&spec, "public.客户"), ["shop.u5ba2u6237"]);
 }
+
+#[test]
+fn a_stored_file_keeps_names_that_yaml_reads_as_other_types() {
+    for word in ["n", "Off", "True", "0x1f", "1.10", "2024"] {
+        let text = format!(
+            "{{name: {word}, source: {{delta: {word}}}, tables: [{{name: t}}], exclude: [{word}], views: [{{name: {word}, query: SELECT 1}}]}}"
+        );
+        let stored = parse(&parse(&text).unwrap().json).unwrap();
+        assert_eq!(stored.name(), word);
+        assert_eq!(stored.section::<DeltaSource>().unwrap().0, word);
+        assert_eq!(stored.views[0].name, word);
+        assert!(stored.exclusion(word).is_some(), "{word}");
+    }
+}

@@ -89,7 +89,7 @@ impl Sharing {
             Some(advice) if is_comment(&advice) => format!(
                 "{advice}\n-- once it and its partitions or inheriting tables have a replica identity: {addition}"
             ),
-            Some(statement) => format!("{statement}\n{addition}"),
+            Some(statement) => format!("BEGIN;\n{statement}\n{addition}\nCOMMIT;"),
         };
         let missing = Problem::when(
             !table.is_published(),

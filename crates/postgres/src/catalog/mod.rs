@@ -3,12 +3,15 @@
 pub(crate) mod cache;
 pub(crate) mod ddl;
 pub(crate) mod generated;
+mod key_order;
 mod membership;
 pub(crate) mod partitions;
 pub(crate) mod preflight;
+mod provider;
 pub(crate) mod setup;
 pub(crate) mod shape;
 mod source_types;
+pub(crate) mod triggers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -341,6 +344,12 @@ impl Table {
     #[must_use]
     pub fn unlogged_relation(&self) -> Option<&str> {
         self.access.unlogged.as_deref()
+    }
+
+    /// Whether the log identifies its rows by an index, and not by all their values.
+    #[must_use]
+    pub fn logs_only_key(&self) -> bool {
+        !self.indexed_key.is_empty() && self.shape.primary_key.is_none()
     }
 
     /// The name of its schema.

@@ -6,8 +6,10 @@ use tidegate_capture::Problem;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::Table;
+use super::provider::Provider;
 use super::setup::{Coverage, schema_grants};
 use super::shape::{Column, Identity};
+use super::triggers::BEGIN;
 use crate::Slot;
 use crate::wire::{Connection, malformed};
 
@@ -21,14 +23,10 @@ const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(cu
     current_setting('max_wal_senders')::int AS senders_max, (SELECT count(*) FROM pg_stat_replication) AS senders, \
     current_setting('max_slot_wal_keep_size') <> '-1' AS limits_wal, \
     has_database_privilege(current_database(), 'CREATE') AS may_create, \
-    (SELECT oid FROM pg_roles WHERE rolname = 'rds_replication') IS NOT NULL AS is_rds, \
     EXISTS (SELECT FROM pg_roles WHERE (rolname = current_user AND (rolsuper OR rolreplication)) \
         OR (rolname = 'rds_replication' AND pg_has_role(oid, 'MEMBER'))) AS may_replicate, \
     ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT active AND slot_name LIKE 'tidegate\\_%' \
         AND database = current_database()) AS idle_slots";
-
-const STANDBY_FIX: &str = "/* use the application_name of each real standby in pg_stat_replication */ \
-    ALTER SYSTEM SET synchronous_standby_names = 'STANDBY_NAME';\nSELECT pg_reload_conf();";
 
 /// What the role may do with a table. Names are quoted for SQL.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -69,7 +67,7 @@ pub struct Preflight {
     senders: u32,
     limits_wal: bool,
     may_create: bool,
-    is_rds: bool,
+    provider: Provider,
     may_replicate: bool,
     idle_slots: Vec<String>,
 }
@@ -80,7 +78,8 @@ impl Preflight {
     /// # Errors
     /// `SOURCE_NOT_READY` for a standby before PostgreSQL 16, or an error of the connection.
     pub async fn read(connection: &mut Connection) -> Result<Self> {
-        let settings = connection.objects(SETTINGS).await?.pop();
+        let query = format!("{SETTINGS}, {} AS provider", Provider::EXPRESSION);
+        let settings = connection.objects(&query).await?.pop();
         let settings: Self = settings.ok_or_else(|| malformed("query result"))?;
         if settings.is_standby && settings.version < 16 {
             let message = format!(
@@ -101,24 +100,15 @@ impl Preflight {
             Problem::when(
                 is_new && is_used_up,
                 format!("{setting} is used up, and raising it needs a restart of the server"),
-                format!("ALTER SYSTEM SET {setting} = {};", limit + 4),
+                self.provider.set(setting, &(limit + 4).to_string()),
             )
         };
-        let (level, grant) = match self.is_rds {
-            true => (
-                "/* set rds.logical_replication = 1 in the parameter group */",
-                format!("GRANT rds_replication TO {role};"),
-            ),
-            false => (
-                "ALTER SYSTEM SET wal_level = logical;",
-                format!("ALTER ROLE {role} REPLICATION;"),
-            ),
-        };
+        let feedback = self.provider.set_and_reload("hot_standby_feedback", "on");
         let problems = [
             Problem::when(
                 self.is_standby && !self.has_feedback,
                 "hot_standby_feedback is off, so vacuum on the primary would invalidate the slot",
-                "/* on the standby */ ALTER SYSTEM SET hot_standby_feedback = on;\nSELECT pg_reload_conf();",
+                format!("/* on the standby */ {feedback}"),
             ),
             Problem::when(
                 self.wal_level != "logical",
@@ -126,7 +116,7 @@ impl Preflight {
                     "wal_level is {}, and changing it to logical needs a restart of the server",
                     self.wal_level
                 ),
-                level,
+                self.provider.enable_logical_decoding(),
             ),
             raise(
                 "max_replication_slots",
@@ -141,7 +131,7 @@ impl Preflight {
             Problem::when(
                 !self.may_replicate,
                 format!("role {role} may not replicate"),
-                grant,
+                self.provider.allow_replication(role),
             ),
         ];
         problems.into_iter().flatten().collect()
@@ -175,7 +165,8 @@ impl Preflight {
         let Some(cause) = cause else {
             return tables.iter().copied().flat_map(table_problems).collect();
         };
-        let fix = coverage.publication_sql(self.version, named, tables);
+        let publication = coverage.publication_sql(self.version, named, tables);
+        let fix = format!("{BEGIN}\n{publication}");
         let mut problems = Vec::from_iter(Problem::when(true, cause, fix));
         let has_column_grants = tables.iter().any(|table| table.access.has_column_grants);
         for table in tables {
@@ -189,14 +180,16 @@ impl Preflight {
                 format!("role {role} may not read {}", access.table)
             };
             problems.extend(Problem::when(is_covered, message, schema_grants(table)));
+            problems.extend(table.key_grant().map(Problem::step));
         }
+        problems.push(Problem::step("COMMIT;".to_owned()));
         problems
     }
 
     /// What prevents a new mirror, if it would confirm commits that no standby has.
     #[must_use]
     pub fn standby_problem(&self) -> Option<Problem> {
-        Problem::when(self.lacks_standby, self.standby_risk()?, STANDBY_FIX)
+        Problem::when(self.lacks_standby, self.standby_risk()?, self.standby_fix())
     }
 
     /// The warning for a running mirror, if commits could wait for it. Stopping it would make its slot retain WAL.
@@ -205,9 +198,18 @@ impl Preflight {
         let message = format!(
             "{}; run: {}",
             self.standby_risk()?,
-            STANDBY_FIX.replace('\n', " ")
+            self.standby_fix().replace('\n', " ")
         );
         Some(Warning::new(WarningCode::SynchronousStandby, message))
+    }
+
+    fn standby_fix(&self) -> String {
+        let steps = self
+            .provider
+            .set_and_reload("synchronous_standby_names", "'STANDBY_NAME'");
+        format!(
+            "/* use the application_name of each real standby in pg_stat_replication */ {steps}"
+        )
     }
 
     /// Any replication client that this setting names can become the synchronous standby, for which every commit waits.
@@ -234,8 +236,8 @@ impl Preflight {
     /// The warning that a slot may retain any amount of WAL.
     #[must_use]
     pub fn wal_warning(&self) -> Option<Warning> {
-        let fix = if self.is_rds {
-            "set it in the parameter group"
+        let fix = if let Some(location) = self.provider.settings_location() {
+            &format!("set it {location}")
         } else {
             "run: ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; and then: SELECT pg_reload_conf();"
         };

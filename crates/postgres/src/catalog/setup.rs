@@ -1,22 +1,15 @@
 //! The SQL with which an administrator publishes the selected tables, and lets the mirror's role read them.
 //!
-//! PostgreSQL rejects updates and deletes of a published table without a replica identity. A publication that includes
-//! future tables therefore comes with an event trigger, which gives them one in the transaction that creates them.
-//!
-//! From version 18, a table with a virtual generated column and no key can have none, and a schema cannot be published
-//! without one of its tables. A second trigger then replaces the schema with a list of its other tables, and maintains that.
-//! It records such schemas in a publication that publishes nothing.
+//! PostgreSQL rejects updates and deletes of a published table without a replica identity. The script is therefore one
+//! transaction, which fails unless every published table has one.
 
 use std::collections::BTreeSet;
 
 use super::Table;
 use super::shape::Identity;
+use super::triggers;
 use crate::replication::publication::DEFAULT_NAME;
-use crate::wire::{identifier, literal};
-
-/// The condition that table `c`, or the root of its partitions, is in a schema of publication `p`.
-const IN_PUBLISHED_SCHEMA: &str = "EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid AND pnnspid IN \
-    (c.relnamespace, (SELECT relnamespace FROM pg_class WHERE oid = pg_partition_root(c.oid))))";
+use crate::wire::identifier;
 
 /// How much of a database a pipeline selects.
 #[derive(Debug, Default)]
@@ -53,7 +46,7 @@ impl Coverage {
         schemas
     }
 
-    /// The statements that create a publication of some tables, one on each line.
+    /// The statements that create a publication of some tables.
     pub(super) fn publication_sql(
         &self,
         version: u32,
@@ -61,6 +54,8 @@ impl Coverage {
         tables: &[&Table],
     ) -> String {
         let schemas = self.published_schemas(version, tables);
+        let publication = named.unwrap_or(DEFAULT_NAME);
+        let has_future_tables = !schemas.is_empty();
         let mut statements = Vec::new();
         let mut listed = Vec::new();
         for table in tables {
@@ -76,25 +71,11 @@ impl Coverage {
         let mut members = Vec::new();
         if !listed.is_empty() {
             statements.push("-- A list does not include future tables. `tidegate pipeline status` shows the SQL for each.".to_owned());
-            members.push(format!("TABLE {}", listed.join(", ")));
+            members.push(format!("TABLE {}", listed.join(",\n  ")));
         }
-        if !schemas.is_empty() {
+        if has_future_tables {
             // ORDER: the trigger also fires for the new publication, and handles the tables that were skipped above.
-            let publication = named.unwrap_or(DEFAULT_NAME);
-            statements.extend(event_trigger(
-                version,
-                publication,
-                "identity",
-                include_str!("keep_identity.sql"),
-            ));
-            if version >= 18 {
-                statements.extend(event_trigger(
-                    version,
-                    publication,
-                    "virtual",
-                    include_str!("keep_updatable.sql"),
-                ));
-            }
+            statements.push(triggers::creation(version, publication));
             members.push(if version < 15 {
                 "ALL TABLES".to_owned()
             } else {
@@ -109,9 +90,11 @@ impl Coverage {
             ", publish_generated_columns = stored"
         };
         statements.push(format!(
-            "CREATE PUBLICATION {name}{keyword}{} WITH (publish_via_partition_root = true{generated});",
+            "CREATE PUBLICATION {name}{keyword}{}\n  WITH (publish_via_partition_root = true{generated});",
             members.join(", ")
         ));
+        statements
+            .extend(has_future_tables.then(|| triggers::identity_check(version, publication)));
         statements.join("\n")
     }
 }
@@ -133,30 +116,4 @@ pub(super) fn schema_grants(table: &Table) -> String {
         "GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO {role};\n\
          ALTER DEFAULT PRIVILEGES FOR ROLE {owner} IN SCHEMA {schema} GRANT SELECT ON TABLES TO {role};"
     )
-}
-
-/// Event triggers fire in the order of their names.
-fn event_trigger(version: u32, publication: &str, suffix: &str, template: &str) -> [String; 5] {
-    let name = identifier(&format!("{publication}_{suffix}"));
-    let is_published = if version < 15 {
-        "p.puballtables"
-    } else {
-        IN_PUBLISHED_SCHEMA
-    };
-    let lines = template.lines().map(str::trim);
-    let function = Vec::from_iter(lines)
-        .join(" ")
-        .replace("{is_published}", is_published)
-        .replace("{function}", &name)
-        .replace("{publication}", &literal(publication));
-    [
-        "CREATE SCHEMA IF NOT EXISTS tidegate;".to_owned(),
-        // Replacing the function would keep its owner, who could then change what an administrator's DDL runs.
-        format!("DROP FUNCTION IF EXISTS tidegate.{name}() CASCADE;"),
-        function,
-        format!(
-            "CREATE EVENT TRIGGER {name} ON ddl_command_end EXECUTE FUNCTION tidegate.{name}();"
-        ),
-        format!("ALTER EVENT TRIGGER {name} ENABLE ALWAYS;"),
-    ]
 }

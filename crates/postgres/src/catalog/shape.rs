@@ -208,28 +208,41 @@ impl Shape {
         names.join(", ")
     }
 
-    /// The key's columns as an SQL row, to compare with a [`Self::key_row`].
-    pub(crate) fn key_operand(&self) -> String {
+    /// The key's columns as an SQL row, to compare with a [`Self::key_row`]. The `wrapped` columns become arrays.
+    pub(crate) fn key_operand(&self, wrapped: &[i16]) -> String {
         let positions = self.key_positions().into_iter();
         let columns = positions.filter_map(|at| self.columns.get(at));
-        let names = columns.map(|column| match column.labels.is_empty() {
-            true => identifier(&column.name),
-            // A domain over an enum has no operators. This has the enum's type, and still uses the index.
-            false => format!("CASE WHEN true THEN {} END", identifier(&column.name)),
+        let names = columns.map(|column| {
+            let name = identifier(&column.name);
+            if wrapped.contains(&column.number) {
+                format!("ARRAY[CASE WHEN true THEN {name} END]")
+            } else if column.labels.is_empty() {
+                name
+            } else {
+                // A domain over an enum has no operators. This has the enum's type, and still uses the index.
+                format!("CASE WHEN true THEN {name} END")
+            }
         });
         format!("({})", Vec::from_iter(names).join(", "))
     }
 
     /// The values of a key as an SQL row.
-    pub(crate) fn key_row<'a>(&self, values: impl Iterator<Item = &'a str>) -> String {
+    pub(crate) fn key_row<'a>(
+        &self,
+        values: impl Iterator<Item = &'a str>,
+        wrapped: &[i16],
+    ) -> String {
         let positions = self.key_positions().into_iter();
         let columns = positions.filter_map(|at| self.columns.get(at));
         let values = columns.zip(values).map(|(column, value)| {
             let (name, value) = (identifier(&column.name), literal(value));
-            match column.labels.is_empty() {
-                true => value,
+            if wrapped.contains(&column.number) {
+                format!("ARRAY[CASE WHEN false THEN {name} ELSE {value} END]")
+            } else if column.labels.is_empty() {
+                value
+            } else {
                 // This gives the literal the column's type, which the operators of composite types do not.
-                false => format!("CASE WHEN false THEN {name} ELSE {value} END"),
+                format!("CASE WHEN false THEN {name} ELSE {value} END")
             }
         });
         format!("({})", Vec::from_iter(values).join(", "))

@@ -12,11 +12,15 @@ use super::shape::Column;
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct BaseType {
     /// In SQL, without a modifier.
-    name: String,
+    pub(super) name: String,
     /// `pg_type.typtype`.
     kind: char,
     /// The schema of a type that an extension defines.
-    schema: Option<String>,
+    pub(super) schema: Option<String>,
+    /// Whether the role has `USAGE` on the type's schema.
+    pub(super) may_use_schema: bool,
+    /// Whether `>` and `<=` in that schema are the operators by which the type is sorted.
+    pub(super) has_order_operators: bool,
     /// The column's collation in SQL, unless it is the database's.
     collation: Option<String>,
     is_deterministic: bool,

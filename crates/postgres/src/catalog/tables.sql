@@ -64,6 +64,13 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
     'is_omitted', attgenerated = 'v' OR (attgenerated = 's' AND current_setting('server_version_num')::int < 180000),
     'base_type', json_build_object('name', format_type(t.oid, -1), 'kind', typtype,
       'schema', CASE WHEN typtype = 'b' AND t.oid >= 16384 THEN typnamespace::regnamespace::text END,
+      'may_use_schema', has_schema_privilege(typnamespace, 'USAGE'),
+      'has_order_operators', typtype <> 'b' OR t.oid < 16384 OR t.typinput = 'array_in'::regproc OR (
+        SELECT count(*) = 2 FROM pg_opclass JOIN pg_am ON pg_am.oid = opcmethod
+        JOIN pg_amop ON (amopfamily, amoplefttype, amoprighttype) = (opcfamily, opcintype, opcintype)
+        JOIN pg_operator ON pg_operator.oid = amopopr
+        WHERE opcintype = t.oid AND opcdefault AND amname = 'btree' AND oprnamespace = t.typnamespace
+          AND (amopstrategy, oprname) IN ((2, '<='), (5, '>'))),
       'collation', CASE WHEN attcollation NOT IN (0, 100) THEN attcollation::regcollation::text END,
       'is_deterministic', attcollation IN (0, 100) OR (SELECT collisdeterministic FROM pg_collation WHERE oid = attcollation)),
     'generation', CASE WHEN attgenerated <> '' THEN (

@@ -120,6 +120,27 @@ impl Slot {
         Ok(connection.objects(&sql).await?.pop())
     }
 
+    /// The slot's database, if it is on this server but is not the connection's. Slot names are unique in a server.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn other_database(&self, connection: &mut Connection) -> Result<Option<String>> {
+        let sql = format!(
+            "SELECT database FROM pg_replication_slots WHERE slot_name = {} AND database <> current_database()",
+            literal(&self.name)
+        );
+        let rows = connection.query(&sql).await?;
+        rows.first().map(|row| cell(row, 0)).transpose()
+    }
+
+    /// Whether the connection's database has the slot.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn exists(&self, connection: &mut Connection) -> Result<bool> {
+        Ok(self.state(connection).await?.is_some())
+    }
+
     /// Creates its own publications and then the slot, which waits for all running transactions. Returns where the
     /// stream starts.
     ///
@@ -237,7 +258,18 @@ impl Slot {
     /// `EXPIRED` if it does not, or an error of the connection.
     pub async fn check(&self, connection: &mut Connection, needed: Lsn) -> Result<Retention> {
         let problem = match self.state(connection).await? {
-            None => "does not exist",
+            None => {
+                if let Some(other) = self.other_database(connection).await? {
+                    let current: String =
+                        cell(&connection.row("SELECT current_database()").await?, 0)?;
+                    let message = format!(
+                        "replication slot {} belongs to database {other}, not to {current}",
+                        self.name
+                    );
+                    return Err(Error::new(Code::Expired, message));
+                }
+                "does not exist"
+            }
             Some(state) if state.is_lost && connection.is_standby => {
                 "was invalidated, because it retained too much WAL or conflicted with recovery"
             }

@@ -38,6 +38,8 @@ pub struct Route {
     pub epoch: i64,
     /// Whether a message must have the names of the shape, because the catalog no longer shows changes of its columns.
     pub requires_names: bool,
+    /// See [`Table::logs_only_key`]. A whole old row then dates from a time when the key may have had duplicates.
+    pub logs_only_key: bool,
     /// How rows without a key are identified.
     pub row_ids: tidegate_capture::RowIds,
     /// The table already has the transactions that committed before this.
@@ -218,6 +220,11 @@ impl Translation {
                 if route.shape.identity == Identity::None && (old.is_some() || *is_update) => {}
             Message::Change { .. } if is_doubted => {
                 self.changes.doubt = Some("a new partition may have been emptied again".to_owned());
+            }
+            Message::Change {
+                oid, old: Some(_), ..
+            } if route.logs_only_key && relations.0.get(oid).is_some_and(|sent| sent.is_full) => {
+                self.changes.doubt = Some("its key or replica identity changed".to_owned());
             }
             Message::Change {
                 oid,

@@ -24,6 +24,9 @@ pub struct Selection {
     is_table: bool,
     #[serde(default)]
     has_column_grants: bool,
+    /// The numbers of the key columns that are compared as arrays.
+    #[serde(default)]
+    wrapped_keys: Vec<i16>,
 }
 
 impl From<&Table> for Selection {
@@ -31,7 +34,8 @@ impl From<&Table> for Selection {
         Self {
             shape: table.shape.clone(),
             row_filter: table.row_filter(),
-            search_path: table.search_path(),
+            search_path: table.checked_search_path(),
+            wrapped_keys: table.wrapped_keys(),
             is_table: table.is_table,
             has_column_grants: table.access.has_column_grants,
         }
@@ -66,8 +70,19 @@ impl Selection {
 
     /// The condition that compares the key with some values.
     fn compare(&self, operator: &str, key: Option<&Vec<String>>) -> Option<String> {
-        let row = self.shape.key_row(key?.iter().map(String::as_str));
-        Some(format!("{} {operator} {row}", self.shape.key_operand()))
+        let values = key?.iter().map(String::as_str);
+        let row = self.shape.key_row(values, &self.wrapped_keys);
+        let operand = self.shape.key_operand(&self.wrapped_keys);
+        Some(format!("{operand} {operator} {row}"))
+    }
+
+    /// The query that counts the rows which meet a plan's filter. It does not depend on the order of keys.
+    #[must_use]
+    pub fn count_query(&self, plan: &CopyPlan) -> String {
+        let filter = plan.where_clause(std::slice::from_ref(&self.row_filter));
+        let relation = self.shape.relation();
+        let path = &self.search_path;
+        format!("{path}; SELECT count(*) FROM {relation} {filter}")
     }
 
     /// The key of the row that is so many rows after a key; none if there are fewer. It reads only the index.
@@ -256,7 +271,13 @@ impl TableCopy {
             table.row_filter.clone(),
         ];
         let (columns, relation) = (&self.columns, table.shape.relation());
-        let clauses = self.chunks.clauses(&conditions, &table.keys());
+        let filter = plan.where_clause(&conditions);
+        let keys = table.keys();
+        let clauses = match self.chunks.range_rows() {
+            // An index with its own collation or operator class may admit keys that sort as equal.
+            Some(rows) => format!("{filter} ORDER BY {keys} FETCH FIRST {rows} ROWS WITH TIES"),
+            None => filter,
+        };
         let transcoder = self.connection.transcoder.as_ref();
         let encoding =
             transcoder.map(|own| format!("SET LOCAL client_encoding = {}; ", literal(&own.name)));

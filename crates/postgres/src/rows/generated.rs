@@ -252,10 +252,11 @@ impl Pending {
                 .iter()
                 .flat_map(|(_, change)| change.unknown.iter().copied()),
         );
+        let wrapped = table.wrapped_keys();
         let keys = BTreeSet::from_iter(
             wanted
                 .iter()
-                .map(|(key, _)| shape.key_row(key.iter().map(String::as_str))),
+                .map(|(key, _)| shape.key_row(key.iter().map(String::as_str), &wrapped)),
         );
         let sql = format!(
             "{}; SELECT {}, {} FROM {} WHERE {} IN ({})",
@@ -267,7 +268,7 @@ impl Pending {
                 "xmin"
             },
             shape.relation(),
-            shape.key_operand(),
+            shape.key_operand(&wrapped),
             Vec::from_iter(keys).join(", ")
         );
         let xids = wanted

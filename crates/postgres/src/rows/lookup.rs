@@ -58,14 +58,15 @@ pub(super) async fn complete(
 ) -> Result<bool> {
     let (shape, mut has_all) = (&table.shape, true);
     let positions = shape.key_positions();
+    let wrapped = table.wrapped_keys();
     for moves in moves.chunks(KEYS_PER_QUERY) {
-        let tuple = |own: &Move| shape.key_row(own.key(&positions).into_iter());
+        let tuple = |own: &Move| shape.key_row(own.key(&positions).into_iter(), &wrapped);
         let sql = format!(
             "{}; SELECT {} FROM {} WHERE {} IN ({})",
             table.search_path(),
             shape.list(0..shape.columns.len()),
             shape.relation(),
-            shape.key_operand(),
+            shape.key_operand(&wrapped),
             moves.iter().map(tuple).collect::<Vec<_>>().join(", ")
         );
         let rows = connection.query(&sql).await?;

@@ -26,6 +26,7 @@ fn changes(
         new_partitions: None,
         epoch: 1,
         row_ids: tidegate_capture::RowIds::default(),
+        logs_only_key: false,
         requires_names: false,
         from: Lsn(0),
         snapshot: None,

@@ -7,6 +7,8 @@ mod startup;
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -263,6 +265,11 @@ impl Connection {
                 .map_err(|e| malformed("query result").with_source(e))
         };
         self.query(&sql).await?.iter().map(parse).collect()
+    }
+
+    /// Adds the bytes that it receives from now on to a counter.
+    pub fn count_received(&mut self, counter: Arc<AtomicU64>) {
+        self.input.counter = Some(counter);
     }
 
     /// Whether it still runs queries.

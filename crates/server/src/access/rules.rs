@@ -91,6 +91,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         ("MaintenanceService", "Restore" | "Erase" | "EraseWith") => ADMIN,
         ("MaintenanceService", "RecoverLake") => Requires(Admin),
 
+        ("PipelineService", "GetTableDependents") => INSPECT,
         ("PipelineService", "AcknowledgePipelineWarnings") => OPERATE,
         ("PipelineService", "RequestPipelineVerification") => OPERATE,
         ("PipelineService", "ListPipelines" | "GetPipeline") => Requires(Monitor),
@@ -102,6 +103,9 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         }
         ("PipelineService", "DropPipeline" | "SeekPipeline") => ADMIN,
         ("PipelineService", "CleanPipeline" | "SelectPipelineTables") => ADMIN,
+
+        ("DiagnosticsService", "SendTestAlert") => Custom(pipeline_file),
+        ("DiagnosticsService", "GetError") => Requires(Admin),
 
         ("ClusterService", "GetClusterStatus") => Requires(Monitor),
         ("ClusterService", "UpgradeCluster") => Requires(Admin),

@@ -72,6 +72,9 @@ pub enum PipelineOperation {
         /// Source tables to stop mirroring.
         #[serde(default)]
         exclude: Vec<String>,
+        /// Whether it only returns the warnings of the edit.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// Copies a source table again.
     Recopy {
@@ -214,6 +217,8 @@ pub struct PipelineView {
     pub paused_ms: Option<i64>,
     /// Unacknowledged warnings that belong to no single table.
     pub warnings: Vec<LastingWarning>,
+    /// Whether it has had a replication slot, even if the retained WAL is unknown.
+    pub retains_wal: bool,
     /// The bytes of WAL that its replication slot keeps in the source database.
     pub retained_wal_bytes: Option<u64>,
     /// The bytes that the database may write before it invalidates the slot, if it has a limit.
@@ -270,6 +275,8 @@ pub struct PipelineTableView {
     pub verified_ms: Option<i64>,
     /// Why it was skipped or failed.
     pub verify_reason: Option<String>,
+    /// The bytes that comparisons have read from the database in the last 24 hours.
+    pub verify_bytes_per_day: Option<u64>,
     /// When a comparison last found the table equal to its source.
     pub equal_ms: Option<i64>,
     /// For a mirror: the state of the source table that most needs attention.

@@ -211,6 +211,7 @@ fn summary(
         "is_foreground": view.is_foreground,
         "owner": view.owner.map(|id| id.to_string()),
         "error": view.error,
+        "retains_wal": view.retains_wal,
         "retained_wal_bytes": view.retained_wal_bytes,
         "safe_wal_bytes": view.safe_wal_bytes,
         "not_followed": view.source_tables.iter().filter(|source| source.state == "not_followed").count(),

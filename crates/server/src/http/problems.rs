@@ -19,6 +19,7 @@ pub(super) enum Condition {
     Unreadable,
     Failing,
     Different,
+    Stopped,
     Paused,
     Starting,
     Lagging,
@@ -163,6 +164,10 @@ fn stops(pipeline: &PipelineView, can_monitor: bool) -> Vec<Problem> {
                 ..Problem::new(Condition::Paused, message)
             })
         }
+        "stopped" => Some(Problem {
+            hint: Some("to run it here, repeat its `tidegate mirror` command with --endpoint, or use `tidegate pipeline create`".to_owned()),
+            ..Problem::new(Condition::Stopped, "No node runs this mirror, so its tables change only when a command runs it.")
+        }),
         "starting" => Some(Problem::new(
             Condition::Starting,
             "The pipeline has no owner, or has not finished its first trigger.",
@@ -203,6 +208,7 @@ mod tests {
             ("failed", Some("down"), None, None, Condition::Failing),
             ("paused", None, None, Some(0.0), Condition::Paused),
             ("paused", None, Some("bad"), None, Condition::Failing),
+            ("stopped", None, None, None, Condition::Stopped),
             ("starting", None, None, None, Condition::Starting),
         ] {
             let table = PipelineTableView {

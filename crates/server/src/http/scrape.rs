@@ -440,6 +440,10 @@ impl Scrape {
                     u8::from(table.verify_failed),
                 );
             }
+            if let Some(bytes) = table.verify_bytes_per_day {
+                let help = "Bytes that verification read from the database in the last 24 hours";
+                self.gauge("pipeline_verify_daily_bytes", help, labels, bytes as f64);
+            }
             if let Some(time_ms) = table.equal_ms {
                 let help = "When a comparison last found the table equal to its source";
                 self.gauge(

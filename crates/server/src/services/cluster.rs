@@ -6,7 +6,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::PROTOCOL;
 use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::replicated::{GroupStatus, MemberStatus};
-use tidegate_cluster::metadata::{Absence, NodeId, Role, State};
+use tidegate_cluster::metadata::{Absence, NodeId, Role, Scrub, State};
 use tidegate_cluster::placement::Placement;
 use tidegate_rpc::status::{not_leader, status_of};
 use tidegate_rpc::v1;
@@ -287,6 +287,14 @@ impl ClusterApi {
         self.require_cluster(&format!("remove {node}"))?;
         let (node, serving) = (NodeId(node), &self.serving);
         let work = async {
+            let member = serving.embedded.member();
+            if member.with_state(|state| state.scrubbing.stopped.contains(&node)) {
+                return serving
+                    .embedded
+                    .coordinator
+                    .scrub(Scrub::Forget { node })
+                    .await;
+            }
             let is_dead_worker = serving
                 .embedded
                 .member()

@@ -8,6 +8,7 @@ use tidegate_change::Result;
 use tidegate_mysql as my;
 use tidegate_postgres as pg;
 
+use crate::rows::Reader;
 use crate::spec::DatabaseSpec;
 
 /// A table of a source database.
@@ -22,6 +23,17 @@ pub struct ListedTable {
 }
 
 impl DatabaseSpec {
+    /// The names of the tables and views, without reading their definitions.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn list_names(&self) -> Result<Vec<String>> {
+        let mut reader = Box::pin(Reader::open(&self.address()?)).await?;
+        let listed = reader.list().await;
+        reader.close().await;
+        Ok(listed?.into_iter().map(|table| table.source).collect())
+    }
+
     /// The tables that the login can see, by name. No setting or grant is checked.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 //! a copy.
 
 pub(crate) mod adapt;
+pub(crate) mod changed_url;
 mod clock;
 pub(crate) mod divided;
 mod listing;

@@ -55,7 +55,7 @@ fn require_same_selection(spec: &StreamSpec, backup: &Checkpoint) -> Result<()> 
     Ok(())
 }
 
-/// Leaves out the cursors of reads, the defaults of columns that are being added, and errors.
+/// Leaves out the pipeline file, the cursors of reads, the defaults of columns that are being added, and errors.
 /// They can hold values of rows, which masks and erasures would not reach in the backup.
 fn backed_up(checkpoint: &Checkpoint) -> Option<Checkpoint> {
     let database = checkpoint.database();
@@ -63,6 +63,7 @@ fn backed_up(checkpoint: &Checkpoint) -> Option<Checkpoint> {
         return None;
     }
     let mut backup = checkpoint.clone();
+    backup.file = None;
     let database = backup.database_mut();
     reset_copies(&mut database.postgres);
     reset_copies(&mut database.mysql);

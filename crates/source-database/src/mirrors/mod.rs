@@ -33,7 +33,7 @@ use tidegate_stream::session::Session;
 
 use self::merged::Members;
 use crate::identity::{Findings, Followed};
-use crate::progress::polled_mirror;
+use crate::progress::{HasDatabase, polled_mirror};
 use crate::rows::Evaluator;
 use crate::spec::DatabaseSettings;
 use crate::verify::Schedule;
@@ -75,6 +75,17 @@ impl DerefMut for MirrorSession {
 }
 
 impl MirrorSession {
+    /// Whether a table needs the log, although only the polls have started.
+    fn awaits_log(&self) -> bool {
+        let database = self.checkpoint.database();
+        self.needs_log
+            && database
+                .postgres
+                .position
+                .or(database.mysql.position)
+                .is_none()
+    }
+
     pub(crate) fn new(session: Session) -> Self {
         Self {
             generated: BTreeMap::new(),
@@ -115,9 +126,12 @@ impl Target for MirrorSession {
     }
 
     fn after_batch(&mut self) -> bool {
-        self.verifications
+        let has_recovered = !self.awaits_log() && self.checkpoint.error.take().is_some();
+        let has_verified = self
+            .verifications
             .as_mut()
-            .is_some_and(|schedule| schedule.step(&mut self.session))
+            .is_some_and(|schedule| schedule.step(&mut self.session));
+        has_recovered || has_verified
     }
 
     fn now_ms(&self) -> i64 {

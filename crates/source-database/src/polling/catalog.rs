@@ -18,7 +18,7 @@ use super::views::{follow_views, remove_redefined};
 use super::{Polling, Source, Tracked};
 use crate::databases::mysql::add_revoked_tables;
 use crate::databases::no_match;
-use crate::databases::postgres::warnings::watch_numeric_strings;
+use crate::databases::postgres::warnings::{watch_key_grants, watch_numeric_strings};
 use crate::identity::Sighting;
 use crate::mirrors::MirrorSession;
 use crate::progress::polled::PollSettings;
@@ -268,6 +268,15 @@ impl Catalog for Polling {
                 )
             }));
             Box::pin(watch_numeric_strings(session, &strings, true)).await?;
+            let grants = BTreeMap::from_iter(
+                tables
+                    .iter()
+                    .map(|table| (table.name(), table.source.relation.key_grant())),
+            );
+            Box::pin(watch_key_grants(session, &grants, |target| {
+                target.poll.is_some()
+            }))
+            .await?;
             Ok(tables)
         })
     }

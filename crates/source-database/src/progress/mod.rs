@@ -38,6 +38,9 @@ pub(crate) struct DatabaseProgress {
     /// Whether it was first run by a release that verifies without a `verify` section.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) verifies_by_default: bool,
+    /// The hosts and the name of the database that it last read. It explains errors, and never causes one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_address: Option<String>,
 }
 
 /// The progress of one target table, apart from its place in the log.
@@ -65,6 +68,9 @@ pub(crate) struct DatabaseTableProgress {
     /// The `numeric` columns that the table has been warned about, so that an acknowledgement holds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) numeric_strings: BTreeSet<String>,
+    /// Whether it has been warned that the role lacks a grant for its key, so that an acknowledgement holds.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_key_grant_warning: bool,
     /// Whether it was created by a release that mirrors PostgreSQL's generated columns without a setting.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) gets_generated: bool,
@@ -181,6 +187,7 @@ impl Progress for DatabaseProgress {
             postgres: self.postgres.head(),
             mysql: self.mysql.head(),
             verifies_by_default: self.verifies_by_default,
+            last_address: self.last_address.clone(),
             ..Self::default()
         })
     }
@@ -316,12 +323,15 @@ impl Progress for DatabaseProgress {
             .or_else(|| self.mysql.copied_rows(name))
     }
 
-    fn verification(&self, table: &TableProgress) -> Option<v1::PipelineVerification> {
+    fn verification(&self, table: &TableProgress, now_ms: i64) -> Option<v1::PipelineVerification> {
         let progress = table.database();
-        Some(progress.verify.message(progress.verification.as_ref()?))
+        let latest = progress.verification.as_ref()?;
+        Some(progress.verify.message(latest, now_ms))
     }
 
     fn retained_log(&self) -> Option<RetainedLog> {
+        // A slot that a new copy will replace is no longer measured.
+        self.postgres.position?;
         self.postgres.log.retention.map(|retention| RetainedLog {
             retained_bytes: retention.retained_bytes,
             safe_bytes: retention.safe_bytes,

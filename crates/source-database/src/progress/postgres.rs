@@ -20,6 +20,9 @@ pub(crate) struct Log {
     /// Whether unlimited WAL retention has been reported, so that an acknowledgement holds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_wal_warning: bool,
+    /// Whether a missing event trigger has been reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_trigger_warning: bool,
 
     /// By topic: a hash of the last notice, so that it is given once.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

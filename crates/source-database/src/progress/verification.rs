@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 
+const HOUR_MS: i64 = 3_600_000;
+
 /// The result of a table's latest comparison in the background.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Verification {
@@ -24,6 +26,16 @@ pub(crate) struct VerifyState {
     pub(crate) equal_ms: Option<i64>,
     /// The rows that the latest pass compared.
     pub(crate) rows: u64,
+    /// The bytes that the latest pass read from the database.
+    pub(crate) pass_bytes: u64,
+    /// The bytes that all comparisons have read.
+    pub(crate) total_bytes: u64,
+    /// The hours since 1970 in which comparisons ran, each with its bytes. It spans at most a day.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) hourly_bytes: Vec<(i64, u64)>,
+    /// Whether a pass is due as soon as a repair has finished.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) follows_repair: bool,
     /// Whether a client has asked for a pass.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_requested: bool,
@@ -39,6 +51,8 @@ pub(crate) struct VerifyState {
 #[serde(default)]
 pub(crate) struct Pass {
     pub(crate) started_ms: i64,
+    /// The bytes that it has read from the database.
+    pub(crate) bytes: u64,
     /// The source that is being compared. Those with lower names are complete.
     pub(crate) source: String,
     /// The last compared value of that source's first key column.
@@ -83,12 +97,28 @@ impl VerifyState {
         *self == Self::default()
     }
 
+    fn last_day(&self, now_ms: i64) -> impl Iterator<Item = (i64, u64)> {
+        let hours = self.hourly_bytes.iter().copied();
+        hours.filter(move |(hour, _)| hour.abs_diff(now_ms / HOUR_MS) < 24)
+    }
+
+    /// Counts bytes that were just read from the database.
+    pub(crate) fn add_transfer(&mut self, bytes: u64, now_ms: i64) {
+        let mut hours = BTreeMap::from_iter(self.last_day(now_ms));
+        *hours.entry(now_ms / HOUR_MS).or_default() += bytes;
+        self.hourly_bytes = Vec::from_iter(hours);
+        self.total_bytes += bytes;
+    }
+
     /// The latest result as a gRPC message.
-    pub(crate) fn message(&self, latest: &Verification) -> v1::PipelineVerification {
+    pub(crate) fn message(&self, latest: &Verification, now_ms: i64) -> v1::PipelineVerification {
         // Earlier releases stored only the latest result.
         let latest_equal_ms = (latest.status == "equal").then_some(latest.time_ms);
         v1::PipelineVerification {
             equal_at: self.equal_ms.or(latest_equal_ms).map(timestamp),
+            // Earlier releases did not count bytes.
+            bytes_per_day: (self.total_bytes > 0)
+                .then(|| self.last_day(now_ms).map(|(_, bytes)| bytes).sum()),
             ..latest.clone().into()
         }
     }
@@ -102,6 +132,29 @@ impl From<Verification> for v1::PipelineVerification {
             differences_count: latest.differences,
             reason: latest.reason,
             equal_at: None,
+            bytes_per_day: None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_has_the_bytes_of_the_last_day() {
+        let bytes_at = |state: &VerifyState, hour: i64| {
+            state
+                .message(&Verification::default(), hour * HOUR_MS)
+                .bytes_per_day
+        };
+        let mut state = VerifyState::default();
+        assert_eq!(bytes_at(&state, 0), None);
+        for half_hour in 0..200 {
+            state.add_transfer(10, half_hour * HOUR_MS / 2);
+        }
+        assert_eq!(state.hourly_bytes.len(), 24);
+        assert_eq!(bytes_at(&state, 99), Some(480));
+        assert_eq!(bytes_at(&state, 123), Some(0));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::member_name;
@@ -112,6 +113,14 @@ impl Reader {
             Dialect::Postgres => Self::Postgres(postgres::Connection::open(address).await?),
             Dialect::Mysql => Self::Mysql(mysql::Connection::open(address).await?),
         })
+    }
+
+    /// Adds the bytes that it receives from now on to a counter.
+    pub(crate) fn count_received(&mut self, counter: Arc<AtomicU64>) {
+        match self {
+            Self::Postgres(connection) => connection.count_received(counter),
+            Self::Mysql(connection) => connection.count_received(counter),
+        }
     }
 
     pub(crate) async fn close(self) {
@@ -495,6 +504,25 @@ impl Relation {
         match &mut self.table {
             Table::Postgres(table) => table.set_filter(filter),
             Table::Mysql(table) => table.shape.filter = filter,
+        }
+    }
+
+    /// The query that counts the rows which meet a plan's filter.
+    pub(crate) fn count_query(&self, plan: &CopyPlan) -> String {
+        match &self.table {
+            Table::Postgres(table) => postgres::Selection::from(&**table).count_query(plan),
+            Table::Mysql(table) => {
+                let filter = plan.where_clause(&[]);
+                format!("SELECT count(*) FROM {} {filter}", table.shape.relation())
+            }
+        }
+    }
+
+    /// See [`postgres::Table::key_grant`].
+    pub(crate) fn key_grant(&self) -> Option<String> {
+        match &self.table {
+            Table::Postgres(table) => table.key_grant(),
+            Table::Mysql(_) => None,
         }
     }
 

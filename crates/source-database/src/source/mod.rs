@@ -13,6 +13,7 @@ use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{Checkpoint, Progress};
 use tidegate_stream::host::Host;
+use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
 use tidegate_stream::source::{Cleanup, Inventory, Listing, Source, update_lag};
 use tidegate_stream::spec::StreamSpec;
@@ -20,6 +21,7 @@ use tidegate_stream::status::history;
 
 use self::release::Release;
 use crate::databases::adapt::{Adapt, choose_columns};
+use crate::databases::changed_url;
 use crate::databases::check_room;
 use crate::databases::mysql::{self, Mysql};
 use crate::databases::postgres::{self, Postgres};
@@ -82,7 +84,15 @@ impl Source for DatabaseSpec {
     ) -> BoxFuture<'a, Result<Vec<v1::PipelineMove>>> {
         Box::pin(async move {
             Box::pin(recovery::resume(session)).await?;
-            let moves = recopy(session, request, by)?;
+            let mut moves = recopy(session, request, by)?;
+            // Only the run needs the URL, so its variable may be unset here.
+            if request.table.is_none()
+                && request.topic.is_none()
+                && let Some(first) = moves.first_mut()
+                && let Ok(address) = self.address()
+            {
+                first.warning = changed_url::describe(&session.checkpoint, &address).await;
+            }
             session.save().await.map(|()| moves)
         })
     }
@@ -145,12 +155,19 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
     }
     session.verifications = Schedule::of(session);
     session.needs_log = has_log || !session.spec.polls();
+    if !session.needs_log {
+        // Without a log, nothing shows whether another address has the same data.
+        if let Some(change) = changed_url::describe(&session.checkpoint, &address).await {
+            session.notify(Event::Notice(&change));
+        }
+        changed_url::remember(&mut session.checkpoint, &address);
+    }
     let poll_address = session.spec.polls().then(|| address.clone());
     let outcome = match address.dialect {
         Dialect::Postgres => {
             Box::pin(mirror::run::<Postgres, Polling>(
                 session,
-                address,
+                address.clone(),
                 poll_address,
             ))
             .await
@@ -158,7 +175,7 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
         Dialect::Mysql => {
             Box::pin(mirror::run::<Mysql, Polling>(
                 session,
-                address,
+                address.clone(),
                 poll_address,
             ))
             .await
@@ -167,12 +184,12 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
     // A running verification holds a connection.
     session.verifications = None;
     session.evaluator.close().await;
-    outcome.map_err(|error| match error.code() {
-        Code::Expired | Code::SourceReset => error.with_hint(format!(
-            "run `tidegate pipeline recopy {name}` to copy all tables again"
-        )),
-        _ => error,
-    })
+    match outcome {
+        Err(error) if matches!(error.code(), Code::Expired | Code::SourceReset) => {
+            Err(changed_url::explain_gap(error, &name, &session.checkpoint, &address).await)
+        }
+        other => other,
+    }
 }
 
 /// Checks the database, and lists its tables.

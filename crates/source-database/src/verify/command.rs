@@ -7,6 +7,7 @@ use serde::Serialize;
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::QueryMemory;
 use tidegate_query::compare::Comparison;
+use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 use tidegate_stream::run::Failure;
@@ -14,7 +15,7 @@ use tidegate_stream::spec::{StreamSpec, is_merged};
 
 use super::comparer::{Compared, Comparer, Extent, Mirrored};
 use super::database::Database;
-use crate::progress::HasDatabaseTable;
+use crate::progress::{HasDatabaseTable, Verification};
 use crate::rows::check_deletes;
 use crate::spec::address;
 
@@ -230,6 +231,64 @@ impl Verifier<'_> {
         }
     }
 
+    /// The tables whose stored difference or failure the results refute. A result that the pipeline stored between
+    /// the two statuses may be later than these, so it stays.
+    #[must_use]
+    pub fn refuted(
+        results: &[Verified],
+        before: &v1::Pipeline,
+        after: &v1::Pipeline,
+    ) -> Vec<String> {
+        let earlier = problem_times(before);
+        let mut problems = problem_times(after);
+        problems.retain(|table, time_ms| earlier.get(table) == Some(&*time_ms));
+        let mut equal = BTreeMap::<&str, usize>::new();
+        for result in results.iter().filter(|result| result.status == "equal") {
+            *equal.entry(&result.table).or_default() += 1;
+        }
+        // One tenant proves nothing about the others.
+        let mut expected = BTreeMap::<&str, usize>::new();
+        for source in &before.source_tables {
+            let is_skipped =
+                Verified::of_state(source).is_some_and(|result| result.status == "skipped");
+            if !is_skipped || source.state == StateKind::Copying.name() {
+                *expected.entry(&source.table).or_default() += 1;
+            }
+        }
+        equal
+            .into_iter()
+            .filter(|(table, count)| {
+                problems.contains_key(table) && expected.get(table) == Some(count)
+            })
+            .map(|(table, _)| table.to_owned())
+            .collect()
+    }
+
+    /// Stores that tables were just found equal.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if one has no source in a database. Nothing is stored then.
+    pub fn record_equal(checkpoint: &mut Checkpoint, tables: &[String], now_ms: i64) -> Result<()> {
+        for table in tables {
+            if !checkpoint.tables.contains_key(table) || checkpoint.state_of(table).is_none() {
+                let message = format!("the pipeline mirrors no table {table}");
+                return Err(Error::new(Code::NotFound, message));
+            }
+        }
+        for table in tables {
+            let progress = checkpoint.table_mut(table).database_mut();
+            progress.verification = Some(Verification {
+                time_ms: now_ms,
+                status: "equal".to_owned(),
+                ..Verification::default()
+            });
+            progress.verify.equal_ms = Some(now_ms);
+            progress.verify.pass = None;
+            progress.verify.follows_repair = false;
+        }
+        Ok(())
+    }
+
     /// Makes the next run of a mirror verify one table or all, at once and without a budget.
     ///
     /// # Errors
@@ -260,6 +319,17 @@ impl Verifier<'_> {
         }
         Ok(())
     }
+}
+
+/// The tables whose latest verification found a difference or failed, each with its time.
+fn problem_times(status: &v1::Pipeline) -> BTreeMap<&str, Option<i64>> {
+    let problems = status.tables.iter().filter_map(|table| {
+        let latest = table.verification.as_ref()?;
+        let time_ms = latest.finished_at.as_ref().map(timestamp_ms);
+        matches!(latest.status.as_str(), "different" | "failed")
+            .then_some((table.table.as_str(), time_ms))
+    });
+    problems.collect()
 }
 
 /// `count` is the number of results for the same table.

@@ -337,10 +337,11 @@ impl Comparer<'_> {
                 .condition(range.and_then(KeyRange::source_condition)),
             ..CopyPlan::default()
         };
-        let mut files = self
-            .database
-            .export(relation, plan, subject.is_unordered_sample)
-            .await?;
+        let mut files = if subject.is_unordered_sample {
+            self.database.sample(relation, plan).await?
+        } else {
+            Box::pin(self.database.export(relation, plan)).await?
+        };
         files = Box::pin(subject.filtering.select(self.spec, files, &self.directory)).await?;
         if let Some(member) = member {
             files = member.convert_files(files).await?;

@@ -1,12 +1,14 @@
 //! The connection of a verification. It lists the database's tables once, and charges every query to the budget.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidegate_capture::{Address, CopyPlan, Staged};
-use tidegate_change::Result;
+use tidegate_capture::{Address, Chunk, CopyPlan, Staged};
+use tidegate_change::{Error, Result};
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::spec::{StreamSpec, Target};
 
@@ -23,6 +25,7 @@ pub(super) struct Database {
     /// None while a request has it. A request that fails does not return it.
     reader: Option<Reader>,
     requests: usize,
+    received_bytes: Arc<AtomicU64>,
     listed: BTreeMap<String, Listed>,
     /// The budget, with the host whose clock it uses.
     pub(super) pacing: Option<(Host, Budget)>,
@@ -34,6 +37,7 @@ impl Database {
             address,
             reader: None,
             requests: 0,
+            received_bytes: Arc::default(),
             listed: BTreeMap::new(),
             pacing: None,
         }
@@ -44,6 +48,11 @@ impl Database {
             reader.close().await;
         }
         self.requests = 0;
+    }
+
+    /// The bytes that the database has sent since the last call.
+    pub(super) fn take_received_bytes(&self) -> u64 {
+        self.received_bytes.swap(0, Ordering::Relaxed)
     }
 
     /// Waits until the budget allows another query.
@@ -77,7 +86,9 @@ impl Database {
             return Ok(reader);
         }
         let address = self.address.clone();
-        self.charged(Reader::open(&address).boxed()).await
+        let mut reader = self.charged(Reader::open(&address).boxed()).await?;
+        reader.count_received(Arc::clone(&self.received_bytes));
+        Ok(reader)
     }
 
     /// Reads the list of tables and views again.
@@ -139,24 +150,60 @@ impl Database {
         Ok(position)
     }
 
-    /// Reads the rows of a plan into files, or only its first chunk.
+    async fn count(&mut self, relation: &Relation, plan: &CopyPlan) -> Result<usize> {
+        let text = self.value(&relation.count_query(plan)).await?;
+        text.and_then(|text| text.parse().ok())
+            .ok_or_else(|| Error::internal("a count returned no number"))
+    }
+
+    /// Reads the rows of a plan into files.
+    ///
+    /// The copy used the same key ranges, so both would skip the same rows. If the ranges return fewer rows than the
+    /// table has both before and afterwards, it is read again in one query, which does not depend on any order.
     pub(super) async fn export(
         &mut self,
         relation: &Relation,
-        plan: CopyPlan,
-        is_first_chunk_only: bool,
+        mut plan: CopyPlan,
     ) -> Result<Vec<Staged>> {
+        if !plan.is_exact && !has_fixed_order(relation) {
+            let before = self.count(relation, &plan).await?;
+            let read = self.read(relation, plan.clone(), ReadExtent::All).await?;
+            if read.rows >= before || read.rows >= self.count(relation, &plan).await? {
+                return Ok(read.files);
+            }
+            plan.is_exact = true;
+        }
+        Ok(self.read(relation, plan, ReadExtent::All).await?.files)
+    }
+
+    /// Reads the first chunk of a plan into files.
+    pub(super) async fn sample(
+        &mut self,
+        relation: &Relation,
+        plan: CopyPlan,
+    ) -> Result<Vec<Staged>> {
+        let read = self.read(relation, plan, ReadExtent::FirstChunk).await?;
+        Ok(read.files)
+    }
+
+    async fn read(
+        &mut self,
+        relation: &Relation,
+        plan: CopyPlan,
+        extent: ReadExtent,
+    ) -> Result<Chunk> {
         let is_one_transaction = plan.is_exact;
         let reader = self.take_reader().await?;
         let mut scan = self.charged(reader.scan(relation, plan).boxed()).await?;
-        let mut files = Vec::new();
+        let mut read = Chunk::default();
         loop {
             let chunk = self.charged(scan.next_chunk().boxed()).await?;
-            files.extend(chunk.files);
-            if chunk.is_last || is_first_chunk_only {
+            read.files.extend(chunk.files);
+            read.rows += chunk.rows;
+            if chunk.is_last || extent == ReadExtent::FirstChunk {
                 // Dropping the connection ends a query that has more rows.
                 self.reader = (chunk.is_last || !is_one_transaction).then(|| scan.finish());
-                return Ok(files);
+                return Ok(read);
             }
             // A pause within a transaction would hold its lock.
             if !is_one_transaction {
@@ -164,4 +211,19 @@ impl Database {
             }
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadExtent {
+    All,
+    FirstChunk,
+}
+
+/// Whether no collation, extension or time zone can affect the order of the key.
+fn has_fixed_order(relation: &Relation) -> bool {
+    let layout = &relation.layout;
+    layout.key_positions.iter().all(|position| {
+        let field = &layout.fields[*position];
+        field.data_type().is_integer() || relation.is_uuid(field.name())
+    })
 }

@@ -1,4 +1,8 @@
 //! Decides when a running pipeline verifies a table.
+//!
+//! Providers bill the bytes that leave a database, so the tables share a daily allowance. A table that needs less than
+//! an equal share keeps its interval, and the others divide the rest. With 50 MB a day, three tables of 5 MB are each
+//! verified every 7.2 hours.
 
 use std::time::Duration;
 
@@ -12,7 +16,10 @@ const INTERVAL_PER_TABLE_MS: u64 = 5_000;
 const INTERVAL_PER_ROW_MS: u64 = 10;
 const INTERVAL_MIN: Duration = Duration::from_secs(30);
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// A comparison that failed, or led to a repair, is repeated after this long, unless the interval is shorter.
+const DAY_MS: u64 = 24 * 3_600_000;
+/// This is 1.5 GB a month, which fits in the 5 GB of common free plans.
+const DEFAULT_BYTES_PER_DAY: u64 = 50_000_000;
+/// A comparison that failed, or whose repair did not help, is repeated after this long, unless the interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// These exceed the mirror's interval between two readings of the catalog, which grows with its tables.
 const CONFIRMATION_DELAY_MS: u64 = 6_000;
@@ -24,6 +31,40 @@ pub(super) struct Policy {
     /// Whether tables are verified without a request.
     pub(super) is_enabled: bool,
     pub(super) settings: VerifySpec,
+}
+
+/// How the other tables of a mirror affect a table's interval.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MirrorLoad {
+    source_tables: usize,
+    /// The bytes a day that one table may read; none if no table needs to back off.
+    share: Option<u64>,
+}
+
+/// The highest share that keeps the sum of the demands within a total; none if they all fit.
+fn fair_share(mut demands: Vec<u64>, mut total: u64) -> Option<u64> {
+    demands.sort_unstable();
+    for (served, demand) in demands.iter().enumerate() {
+        let share = total / (demands.len() - served) as u64;
+        if *demand > share {
+            return Some(share);
+        }
+        total -= demand;
+    }
+    None
+}
+
+/// Divides a pass's bytes times a day. This turns an interval in milliseconds into bytes a day, and the reverse.
+fn per_day(pass_bytes: u64, divisor: u128) -> u64 {
+    let quotient = u128::from(pass_bytes) * u128::from(DAY_MS) / divisor.max(1);
+    u64::try_from(quotient).unwrap_or(u64::MAX)
+}
+
+fn has_status(table: &DatabaseTableProgress, status: &str) -> bool {
+    table
+        .verification
+        .as_ref()
+        .is_some_and(|latest| latest.status == status)
 }
 
 impl Policy {
@@ -52,26 +93,70 @@ impl Policy {
             .min(self.settings.interval.unwrap_or(Duration::MAX))
     }
 
-    /// `tables` is the number of the mirror's source tables.
-    pub(super) fn is_due(self, table: &DatabaseTableProgress, tables: usize, now_ms: i64) -> bool {
-        if table.verify.is_requested || !self.is_enabled {
-            return table.verify.is_requested;
+    /// Divides the daily bytes among the tables that can be verified.
+    pub(super) fn load(
+        self,
+        tables: &[&DatabaseTableProgress],
+        source_tables: usize,
+    ) -> MirrorLoad {
+        let settings = self.settings;
+        let is_tuned = settings.interval.is_some() || settings.budget.is_some() || settings.repair;
+        // A new mirror keeps its short intervals until it has used one day's bytes.
+        let used: u64 = tables.iter().map(|table| table.verify.total_bytes).sum();
+        let default = (!is_tuned && used > DEFAULT_BYTES_PER_DAY).then_some(DEFAULT_BYTES_PER_DAY);
+        let limit = settings.max_bytes_per_day.map(|bytes| bytes.0).or(default);
+        let demands = tables.iter().map(|table| {
+            let interval = self.shortest_interval(table, source_tables);
+            per_day(table.verify.pass_bytes, interval.as_millis())
+        });
+        MirrorLoad {
+            source_tables,
+            share: limit.and_then(|limit| fair_share(demands.collect(), limit)),
         }
-        let Some(latest) = table
+    }
+
+    fn shortest_interval(self, table: &DatabaseTableProgress, source_tables: usize) -> Duration {
+        let work_ms =
+            INTERVAL_PER_TABLE_MS * source_tables as u64 + INTERVAL_PER_ROW_MS * table.verify.rows;
+        let default = Duration::from_millis(work_ms).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        let interval = self.settings.interval.unwrap_or(default);
+        if has_status(table, "failed") || (self.settings.repair && has_status(table, "different")) {
+            interval.min(RETRY_INTERVAL)
+        } else {
+            interval
+        }
+    }
+
+    fn interval(self, table: &DatabaseTableProgress, load: MirrorLoad) -> Duration {
+        let shortest = self.shortest_interval(table, load.source_tables);
+        let Some(share) = load.share else {
+            return shortest;
+        };
+        let affordable = Duration::from_millis(per_day(table.verify.pass_bytes, share.into()));
+        if self.settings.max_bytes_per_day.is_some() {
+            shortest.max(affordable)
+        } else if has_status(table, "failed") || has_status(table, "different") {
+            shortest
+        } else {
+            shortest.max(affordable.min(INTERVAL_MAX))
+        }
+    }
+
+    /// Whether a table is due without a request. A first or unfinished pass always is.
+    pub(super) fn is_due(
+        self,
+        table: &DatabaseTableProgress,
+        load: MirrorLoad,
+        now_ms: i64,
+    ) -> bool {
+        let latest = table
             .verification
             .as_ref()
-            .filter(|_| table.verify.pass.is_none())
-        else {
-            return true;
-        };
-        let work_ms =
-            INTERVAL_PER_TABLE_MS * tables as u64 + INTERVAL_PER_ROW_MS * table.verify.rows;
-        let default = Duration::from_millis(work_ms).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        let mut interval = self.settings.interval.unwrap_or(default);
-        if latest.status == "failed" || (self.settings.repair && latest.status == "different") {
-            interval = interval.min(RETRY_INTERVAL);
-        }
-        Duration::from_millis(now_ms.abs_diff(latest.time_ms)) >= interval
+            .filter(|_| table.verify.pass.is_none());
+        self.is_enabled
+            && latest.is_none_or(|latest| {
+                Duration::from_millis(now_ms.abs_diff(latest.time_ms)) >= self.interval(table, load)
+            })
     }
 }
 
@@ -107,12 +192,59 @@ mod tests {
                 status: status.to_owned(),
                 ..Verification::default()
             });
-            (0..100_000)
-                .find(|seconds| Policy::new(None, true).is_due(&table, tables, seconds * 1_000))
+            let policy = Policy::new(None, true);
+            let load = policy.load(&[&table], tables);
+            (0..100_000).find(|seconds| policy.is_due(&table, load, seconds * 1_000))
         };
         assert_eq!(seconds("equal", 1, 10), Some(30));
         assert_eq!(seconds("equal", 100, 100_000), Some(1_500));
         assert_eq!(seconds("equal", 1, 1_000_000_000), Some(86_400));
         assert_eq!(seconds("failed", 1, 1_000_000_000), Some(900));
+    }
+
+    /// The intervals in seconds of tables with these sizes, after ten passes.
+    fn intervals(settings: &str, status: &str, sizes: &[u64]) -> Vec<u64> {
+        let policy = Policy::new(Some(serde_json::from_str(settings).unwrap()), true);
+        let tables = Vec::from_iter(sizes.iter().map(|bytes| {
+            let mut table = DatabaseTableProgress::default();
+            table.verify.pass_bytes = *bytes;
+            table.verify.total_bytes = 10 * bytes;
+            table.verification = Some(Verification {
+                status: status.to_owned(),
+                ..Verification::default()
+            });
+            table
+        }));
+        let load = policy.load(&Vec::from_iter(&tables), tables.len());
+        assert!(policy.is_due(&DatabaseTableProgress::default(), load, 0));
+        Vec::from_iter(
+            tables
+                .iter()
+                .map(|table| policy.interval(table, load).as_secs()),
+        )
+    }
+
+    #[test]
+    fn equal_tables_back_off_beyond_50_mb_a_day() {
+        assert_eq!(intervals("{}", "equal", &[4_000_000]), [30]);
+        assert_eq!(intervals("{}", "equal", &[5_000_000; 3]), [25_920; 3]);
+        assert_eq!(intervals("{}", "equal", &[1 << 40, 3_000]), [86_400, 30]);
+        assert_eq!(intervals("{}", "different", &[1 << 30]), [30]);
+        for settings in [
+            r#"{"interval": "30s"}"#,
+            r#"{"budget": 0.01}"#,
+            r#"{"repair": true}"#,
+        ] {
+            assert_eq!(intervals(settings, "equal", &[1 << 30]), [30]);
+        }
+    }
+
+    #[test]
+    fn an_explicit_limit_overrides_the_interval_and_the_maximum() {
+        let settings = r#"{"max_bytes_per_day": "1MB", "interval": "1m"}"#;
+        for status in ["equal", "different"] {
+            assert_eq!(intervals(settings, status, &[3_000_000]), [3 * 86_400]);
+        }
+        assert_eq!(intervals(settings, "equal", &[100]), [60]);
     }
 }

@@ -31,6 +31,8 @@ pub(super) enum UpdateKind {
     },
     /// The sample for the column change at this time was compared.
     Sample { requested_ms: i64 },
+    /// A comparison read this much from the database, whatever became of its result.
+    Transfer { bytes: u64 },
 }
 
 /// Whether a result would be reported as a difference or failure.
@@ -121,6 +123,10 @@ impl Update {
         let is_problem = |status: &str| matches!(status, "different" | "failed");
         let state = &mut table.verify;
         match &self.kind {
+            UpdateKind::Transfer { bytes } => {
+                state.add_transfer(*bytes, self.time_ms);
+                return false;
+            }
             UpdateKind::Range { earlier, .. } if *earlier != state.pass => return false,
             UpdateKind::Range { is_last: false, .. } => {
                 state.pass = Some(Box::new(self.pass.clone()));
@@ -128,6 +134,8 @@ impl Update {
             }
             UpdateKind::Range { .. } => {
                 state.is_requested = false;
+                state.follows_repair = false;
+                state.pass_bytes = self.pass.bytes;
                 state.rows = self.pass.total.equal + self.pass.total.differences();
             }
             UpdateKind::Sample { requested_ms } => {
@@ -177,7 +185,7 @@ impl Update {
             };
         }
         let subject = match self.kind {
-            UpdateKind::Range { .. } => "it",
+            UpdateKind::Range { .. } | UpdateKind::Transfer { .. } => "it",
             UpdateKind::Sample { .. } => "a sample after a column change",
         };
         let mut parts = vec![format!(

@@ -131,10 +131,16 @@ fn abandon_passes(earlier: &Checkpoint, checkpoint: &mut Checkpoint) {
 
 fn record(session: &mut Session, update: &Update) {
     let table = &update.table;
-    let progress = session.checkpoint.tables.get_mut(table);
-    if !progress.is_some_and(|progress| update.apply(progress.database_mut())) {
+    let Some(progress) = session.checkpoint.tables.get_mut(table) else {
+        return;
+    };
+    let progress = progress.database_mut();
+    // If a repair did not help, the next one waits for the interval, so that the two do not loop.
+    let is_first_repair = !update.pass.repairable.is_empty() && !progress.verify.follows_repair;
+    if !update.apply(progress) {
         return;
     }
+    progress.verify.follows_repair |= is_first_repair;
     let is_merged = progress::is_merged(&session.checkpoint, table);
     for source in &update.pass.repairable {
         let name = if is_merged {

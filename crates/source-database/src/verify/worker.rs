@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_engine::reader::tickets;
 use tidegate_query::Rows;
 use tidegate_rpc::flight::Ticket;
-use tidegate_stream::checkpoint::{Checkpoint, StateKind};
+use tidegate_stream::checkpoint::{Checkpoint, Progress, StateKind, TableProgress};
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::spec::StreamSpec;
 
@@ -23,7 +23,7 @@ use super::database::Database;
 use super::policy::Policy;
 use super::results::{Update, UpdateKind, add_range, is_finding};
 use crate::progress::verification::Pass;
-use crate::progress::{HasDatabaseTable, is_merged};
+use crate::progress::{HasDatabase, HasDatabaseTable, is_merged};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The search for due tables reads all of them, so its interval grows with their number.
@@ -48,6 +48,16 @@ pub(super) struct Exchange {
 
 fn is_comparable(kind: Option<StateKind>) -> bool {
     matches!(kind, Some(StateKind::Following | StateKind::Comparing))
+}
+
+/// Whether a table's repair has finished, and is yet to be verified. The stored states may not show that it began.
+fn is_repaired(checkpoint: &Checkpoint, table: &str, progress: &TableProgress) -> bool {
+    progress.database().verify.follows_repair
+        && checkpoint.states_of(table).all(|(source, state)| {
+            !is_comparable(Some(state.kind))
+                || checkpoint.database().activity(table, source, progress)
+                    == Some(StateKind::Following)
+        })
 }
 
 impl Running {
@@ -81,23 +91,26 @@ impl Running {
         exchange.updates.push(update);
     }
 
-    /// The tables that are due: first those that were requested, and then those with the oldest results.
+    /// The tables that are due: first those that were requested or repaired, and then those with the oldest results.
     fn due_tables(&self) -> Vec<String> {
         let checkpoint = self.read(Checkpoint::clone);
         let now_ms = self.host.now_ms();
-        let mut due = BTreeSet::new();
-        for (table, progress) in &checkpoint.tables {
-            let progress = progress.database();
-            if self
-                .policy
-                .is_due(progress, checkpoint.states.len(), now_ms)
-                && checkpoint.state_of(table) != Some(StateKind::Copying)
+        let comparable = Vec::from_iter(checkpoint.tables.iter().filter(|(table, _)| {
+            checkpoint.state_of(table) != Some(StateKind::Copying)
                 && checkpoint
                     .states_of(table)
                     .any(|(_, state)| is_comparable(Some(state.kind)))
-            {
+        }));
+        let tables = Vec::from_iter(comparable.iter().map(|(_, progress)| progress.database()));
+        let load = self.policy.load(&tables, checkpoint.states.len());
+        let mut due = BTreeSet::new();
+        for (table, progress) in comparable {
+            let is_urgent = progress.database().verify.is_requested
+                || is_repaired(&checkpoint, table, progress);
+            let progress = progress.database();
+            if is_urgent || self.policy.is_due(progress, load, now_ms) {
                 let latest_ms = progress.verification.as_ref().map(|latest| latest.time_ms);
-                due.insert((!progress.verify.is_requested, latest_ms, table));
+                due.insert((!is_urgent, latest_ms, table));
             }
         }
         due.into_iter().map(|(.., table)| table.clone()).collect()
@@ -210,6 +223,14 @@ impl Worker<'_> {
             .insert(name.to_owned(), running.host.elapsed() + delay);
     }
 
+    /// Charges a table with the bytes that were read since the last call, and returns them.
+    fn record_transfer(&self, table: &str) -> u64 {
+        let bytes = self.comparer.database.take_received_bytes();
+        self.running
+            .publish(table, Pass::default(), UpdateKind::Transfer { bytes });
+        bytes
+    }
+
     async fn run_passes(mut self) {
         let running = self.running;
         loop {
@@ -291,6 +312,7 @@ impl Worker<'_> {
         } else {
             Box::pin(self.comparer.compare(table, &source, extent)).await
         };
+        pass.bytes += self.record_transfer(table);
         // The table's state explains whatever a comparison found after the table stopped following.
         if is_followed && !is_comparable(running.state(table, &source)) {
             return false;
@@ -384,6 +406,7 @@ impl Worker<'_> {
             let result = self
                 .compare_after(goal, table, source, Extent::Sample)
                 .await;
+            self.record_transfer(table);
             if !is_comparable(running.state(table, source))
                 || (is_finding(&result) && !is_second_check)
             {

@@ -1,6 +1,7 @@
 //! A configured librdkafka consumer whose errors never contain secrets.
 
 use std::ops::Deref;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -27,6 +28,31 @@ const FETCH_SIZES: [&str; 5] = [
     "max.partition.fetch.bytes",
     "fetch.message.max.bytes",
 ];
+
+/// Where the OpenSSL that a release includes looks for CA certificates. Linux distributions keep theirs elsewhere.
+const OPENSSL_DIRECTORY: &str = "/usr/local/ssl";
+const CA_VARIABLES: [&str; 2] = ["SSL_CERT_FILE", "SSL_CERT_DIR"];
+
+/// Makes librdkafka search the system's usual CA locations, unless the user has chosen CA certificates.
+fn default_to_system_cas(
+    config: &mut ClientConfig,
+    is_variable_set: impl Fn(&str) -> bool,
+    openssl_directory: &Path,
+) {
+    let is_chosen = config
+        .config_map()
+        .keys()
+        .any(|name| name.starts_with("ssl.ca."))
+        || CA_VARIABLES.into_iter().any(is_variable_set)
+        || openssl_directory.join("cert.pem").is_file()
+        || openssl_directory
+            .join("certs")
+            .read_dir()
+            .is_ok_and(|mut files| files.next().is_some());
+    if !is_chosen {
+        config.set("ssl.ca.location", "probe");
+    }
+}
 
 /// Client settings, with references resolved.
 #[derive(Clone)]
@@ -58,6 +84,9 @@ impl Settings {
             }
             config.set(name, value);
         }
+        let is_variable_set =
+            |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        default_to_system_cas(&mut config, is_variable_set, Path::new(OPENSSL_DIRECTORY));
         Ok(Self { config, secrets })
     }
 
@@ -210,6 +239,37 @@ impl Client {
         {
             Some(cause) => error.with_source(cause),
             None => error,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// librdkafka's CONFIGURATION.md defines `probe`, and openssl-env(7) the variables.
+    #[test]
+    fn system_cas_are_the_default_and_never_replace_chosen_ones() {
+        for (property, variable, file, expected) in [
+            ("ssl.key.pem", "HOME", "openssl.cnf", Some("probe")),
+            ("ssl.ca.location", "HOME", "openssl.cnf", Some("chosen")),
+            ("ssl.ca.pem", "HOME", "openssl.cnf", None),
+            ("ssl.key.pem", "SSL_CERT_FILE", "openssl.cnf", None),
+            ("ssl.key.pem", "SSL_CERT_DIR", "openssl.cnf", None),
+            ("ssl.key.pem", "HOME", "cert.pem", None),
+            ("ssl.key.pem", "HOME", "certs/4042bcee.0", None),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            std::fs::create_dir(directory.path().join("certs")).unwrap();
+            std::fs::write(directory.path().join(file), "").unwrap();
+            let mut config = ClientConfig::new();
+            config.set(property, "chosen");
+            default_to_system_cas(&mut config, |name| name == variable, directory.path());
+            assert_eq!(
+                config.get("ssl.ca.location"),
+                expected,
+                "{property} {variable} {file}"
+            );
         }
     }
 }

@@ -79,6 +79,7 @@ fn movement(
         partition: partition.number,
         from_offset,
         to_offset,
+        warning: None,
     }
 }
 

@@ -9,6 +9,8 @@ use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_pipeline::Host;
+use tidegate_pipeline::derived::Dependents;
 use tidegate_server::access::Permission;
 use tidegate_server::{Embedded, Reader};
 
@@ -217,6 +219,7 @@ async fn drop_table(
     table: &str,
 ) -> Result<Outcome> {
     let is_external = reader.resolved(table).await?.spec.location.is_some();
+    let warnings = dependents_notes(context, table).await?;
     flows::drop_all(context, table).await?;
     writer.drop_table(table, is_external).await?;
     let note = if is_external {
@@ -224,7 +227,16 @@ async fn drop_table(
     } else {
         ""
     };
-    Outcome::status(format!("dropped table {table}{note}"))
+    Ok(Outcome::status(format!("dropped table {table}{note}"))?.with_notes(warnings))
+}
+
+/// Warns of the views and flows that read a table or view which is about to be dropped.
+pub(crate) async fn dependents_notes(context: &Context, name: &str) -> Result<Vec<String>> {
+    let host = Host::embedded(context.engine.host.writer().await?);
+    let warning = Dependents::load(&host).await?.warning(name);
+    Ok(Vec::from_iter(
+        warning.map(|text| format!("warning: {text}")),
+    ))
 }
 
 async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {

@@ -34,6 +34,9 @@ pub struct Checkpoint {
     /// Its identity. An erasure reads these two fields.
     #[serde(skip_serializing_if = "SourceOrigin::is_empty")]
     pub origin: SourceOrigin,
+    /// The pipeline file that a mirror last ran with, as JSON. Unlike a stored definition, it makes no node run the mirror.
+    #[serde(skip)]
+    pub file: Option<Arc<str>>,
     /// Every source table seen so far, including those that no entry matches.
     pub sources: Arc<BTreeSet<String>>,
     #[serde(skip)]

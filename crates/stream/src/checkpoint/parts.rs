@@ -17,6 +17,8 @@ use super::{Checkpoint, SourceState, TableProgress};
 
 const TABLE_PREFIX: &str = "table/";
 const SOURCE_PREFIX: &str = "source/";
+/// Holds [`Checkpoint::file`]. Earlier releases reject other prefixes, but skip this member without a table or a source.
+const FILE_PART: &str = "table/@";
 /// Most bytes of parts in one Raft entry, unless a single part is larger.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 /// Mirrors get no new tables beyond this. The rest of the hard limit is for the tables that they have, which may grow.
@@ -31,6 +33,11 @@ struct TablePart<'a> {
     progress: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<SourceState>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct FilePart {
+    file: Arc<str>,
 }
 
 /// The tables in a head. A head has none if the checkpoint has parts.
@@ -114,6 +121,10 @@ impl Checkpoint {
         for (name, text) in parts {
             let invalid =
                 || Error::corrupt(format!("invalid part {name} of a pipeline checkpoint"));
+            if name == FILE_PART {
+                self.file = file(parts)?;
+                continue;
+            }
             if let Some(source) = name.strip_prefix(SOURCE_PREFIX) {
                 Arc::make_mut(&mut self.sources).insert(source.to_owned());
                 continue;
@@ -177,6 +188,9 @@ impl Checkpoint {
             .iter()
             .flat_map(|source| source.changed_source_parts(earlier));
         names.extend(unowned.map(|name| format!("{TABLE_PREFIX}{name}")));
+        if self.file != earlier.file {
+            names.insert(FILE_PART.to_owned());
+        }
         if !Arc::ptr_eq(&self.sources, &earlier.sources) {
             let sources = self.sources.symmetric_difference(&earlier.sources);
             names.extend(sources.map(|name| format!("{SOURCE_PREFIX}{name}")));
@@ -204,6 +218,9 @@ impl Checkpoint {
 
     /// The text of a part; empty if it does not exist.
     fn part(&self, name: &str) -> Result<String> {
+        if let Some(file) = self.file.clone().filter(|_| name == FILE_PART) {
+            return serde_json::to_string(&FilePart { file }).map_err(serialization_error);
+        }
         let Some(table) = name.strip_prefix(TABLE_PREFIX) else {
             let source = name.strip_prefix(SOURCE_PREFIX);
             let exists = source.is_some_and(|source| self.sources.contains(source));
@@ -265,6 +282,16 @@ fn serialization_error(error: serde_json::Error) -> Error {
 pub fn json_bytes(value: &impl Serialize) -> usize {
     // The save reports a value that has no JSON form.
     serde_json::to_string(value).map_or(0, |text| text.len())
+}
+
+/// Reads only [`Checkpoint::file`].
+pub fn file(parts: &Parts) -> Result<Option<Arc<str>>> {
+    let Some(text) = parts.get(FILE_PART) else {
+        return Ok(None);
+    };
+    let part: FilePart = serde_json::from_str(text)
+        .map_err(|e| Error::corrupt("invalid pipeline file in a checkpoint").with_source(e))?;
+    Ok(Some(part.file))
 }
 
 /// The parts of one target table and its members.

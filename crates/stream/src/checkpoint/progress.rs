@@ -177,7 +177,11 @@ pub trait Progress: StoredFields {
     }
 
     /// The latest scheduled comparison of a table with its source.
-    fn verification(&self, _table: &TableProgress) -> Option<v1::PipelineVerification> {
+    fn verification(
+        &self,
+        _table: &TableProgress,
+        _now_ms: i64,
+    ) -> Option<v1::PipelineVerification> {
         None
     }
 

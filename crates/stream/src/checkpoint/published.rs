@@ -58,11 +58,16 @@ pub fn mark_running(host: &Host, name: &str, file: &Value) -> Result<Option<File
     if !host.is_embedded {
         return Ok(None);
     }
-    write(host, name, DEFINITION, file.to_string())?;
+    write_definition(host, name, file)?;
     let path = path(host.sink.tables().directory(), name, LOCK);
     File::create(&path)
         .and_then(|file| file.lock_shared().map(|()| Some(file)))
         .map_err(|e| Error::io(path.display(), e))
+}
+
+/// Publishes a pipeline's file, which must not contain secrets.
+pub fn write_definition(host: &Host, name: &str, file: &Value) -> Result<()> {
+    write(host, name, DEFINITION, file.to_string())
 }
 
 /// One save in the checkpoint's file.
@@ -185,6 +190,10 @@ pub fn read_history(data: &Path, name: &str) -> Result<PipelineHistory> {
 
 /// The file of a pipeline's last run; empty if none was published.
 pub fn read_definition(data: &Path, name: &str) -> Result<String> {
+    // The name can come from a request, and no pipeline has such a one.
+    if name.contains('/') {
+        return Ok(String::new());
+    }
     read(data, name, DEFINITION)
 }
 

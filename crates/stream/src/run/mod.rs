@@ -1,6 +1,7 @@
 //! What goes into a run of a pipeline, and what comes out of it: options, progress events and the report.
 
 mod activity;
+mod deliveries;
 mod messages;
 mod report;
 
@@ -11,6 +12,7 @@ use tidegate_change::{BatchResult, Digest};
 use tidegate_cluster::Cancellation;
 
 pub use activity::Activity;
+pub use deliveries::{Deliveries, DeliveryOutcome};
 pub use report::{Failure, Report, TableReport};
 
 /// Progress of a run.
@@ -44,6 +46,8 @@ pub struct RunOptions {
     pub definition: Option<Digest>,
     /// Counts the triggers and the time of the batches.
     pub activity: Activity,
+    /// The results of sending alerts, for the checkpoint's warnings.
+    pub deliveries: Deliveries,
 }
 
 impl fmt::Debug for RunOptions {

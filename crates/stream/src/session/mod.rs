@@ -215,7 +215,12 @@ impl Session {
     fn roll_back(&mut self) {
         self.checkpoint = Checkpoint {
             source: self.spec.source.describe(),
-            error: None,
+            // A mirror also saves before it has opened the log, which is no evidence that its error has ended.
+            error: self.saved_error().filter(|_| self.spec.reads_database()),
+            file: self
+                .spec
+                .reads_database()
+                .then(|| self.spec.json.as_str().into()),
             ..self.saved.clone()
         };
         (self.matched_sources, self.basis) = (None, Basis::new(&self.empty));
@@ -494,7 +499,12 @@ impl Session {
         }
         Ok(Report {
             tables,
-            error: self.checkpoint.error.clone(),
+            // A mirror returns its errors, so the checkpoint's is that of an earlier attempt.
+            error: self
+                .checkpoint
+                .error
+                .clone()
+                .filter(|_| !self.spec.reads_database()),
         })
     }
 }

@@ -56,6 +56,10 @@ impl Session {
         self.check_matches();
         self.note_schema_changes().await;
         self.note_batch_end();
+        let delivery = self.options.deliveries.unsaved();
+        if let Some(outcome) = &delivery {
+            outcome.apply(&mut self.checkpoint.warnings, self.host.now_ms());
+        }
         let has_recovered = std::mem::replace(&mut self.has_saved, true) && self.has_failed;
         let has_news = has_recovered
             || self.recovery.is_behind
@@ -67,6 +71,8 @@ impl Session {
         } else {
             self.store(self.checkpoint.clone()).await?;
         }
+        self.options.deliveries.note_saved(delivery.as_ref());
+        self.options.deliveries.note_epoch(self.epoch);
         if self.spec.reads_database() && !self.options.once {
             for message in self.milestones.after_save(self.spec.name(), &self.saved) {
                 self.announce(&message);

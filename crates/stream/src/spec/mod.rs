@@ -12,6 +12,7 @@ mod rules;
 mod schema;
 mod secrets;
 mod section;
+mod spelling;
 mod table_names;
 mod target;
 mod views;
@@ -30,7 +31,7 @@ use tidegate_change::{Code, Error, Result, yaml};
 pub use differences::changed_fields;
 pub use exports::{Export, ExportNames};
 pub use hiding::{Layers, keep_hidden};
-pub use notify::NotifySpec;
+pub use notify::{NotifyFormat, NotifySpec};
 pub use polling::{PollSpec, VerifySpec};
 pub use relocation::{Relocated, is_location, local_path, resolve_path};
 pub use rules::pattern;
@@ -138,6 +139,7 @@ impl StreamSpec {
         let mut document: Document<S> = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
         let mut json: serde_json::Value = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
         document.check_fields()?;
+        spelling::restore(text, &mut json)?;
         if column_names::restore(text, &mut document.defaults, &mut document.tables) {
             json["defaults"] = document.defaults.clone().into();
             json["tables"] = document.tables.clone().into();

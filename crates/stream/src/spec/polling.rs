@@ -7,6 +7,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use tidegate_change::{Code, Result, yaml};
+use tidegate_engine::config::Bytes;
 
 use super::rules::Fields;
 use super::{duration, invalid};
@@ -87,6 +88,10 @@ pub struct VerifySpec {
     /// The fraction of the time that verification may spend in the database: 0.01 by default, or 1 if `interval` is set.
     #[serde(default, deserialize_with = "budget")]
     pub budget: Option<f64>,
+    /// The average bytes a day that repeated comparisons may read from the database. It takes precedence over `interval`.
+    /// By default, equal tables back off to 24h beyond 50MB, unless `interval`, `budget` or `repair` is set.
+    #[serde(default, deserialize_with = "daily_bytes")]
+    pub max_bytes_per_day: Option<Bytes>,
     /// Whether a table that differs is corrected.
     #[serde(default)]
     pub repair: bool,
@@ -101,6 +106,15 @@ fn interval<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duratio
 
 fn budget<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<f64>, D::Error> {
     fraction(deserializer, 0.0001)
+}
+
+fn daily_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D::Error> {
+    match Option::<Bytes>::deserialize(deserializer)? {
+        Some(Bytes(0)) => Err(D::Error::custom(
+            "expected a size above 0; `enabled: false` turns verification off",
+        )),
+        bytes => Ok(bytes),
+    }
 }
 
 fn delete_fraction<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<f64>, D::Error> {

@@ -23,18 +23,6 @@ pub fn stored(state: &State) -> impl Iterator<Item = (&String, &PipelineRecord)>
     records.filter_map(|(name, own)| own.definition.is_some().then_some((name, own.as_ref())))
 }
 
-/// The stored pipelines and the one in the foreground, by name.
-pub fn listed<'a>(
-    host: &Host,
-    state: &'a State,
-) -> impl Iterator<Item = (&'a String, &'a PipelineRecord)> {
-    let records = state
-        .pipelines
-        .iter()
-        .map(|(name, own)| (name, own.as_ref()));
-    records.filter(|(name, own)| own.definition.is_some() || host.foreground(name).is_some())
-}
-
 #[derive(Debug)]
 pub struct Status<'a> {
     name: &'a str,
@@ -100,8 +88,22 @@ impl<'a> Status<'a> {
         }
     }
 
-    /// What its source's server retains, as last measured.
+    /// Corrects the state for the run's own use. Others see a single run as stopped, and any run's earlier checkpoint
+    /// as current.
+    pub fn set_owner_view(&mut self, has_saved: bool) {
+        if matches!(self.idle, None | Some("stopped")) {
+            self.idle = (!has_saved).then_some("starting");
+            self.is_measured &= has_saved;
+        }
+    }
+
+    /// What its source's server retains; none unless a run keeps measuring that, because it grows with every write.
     pub fn retention(&self) -> Option<RetainedLog> {
+        let is_current = self.is_measured && self.idle != Some("stopped");
+        self.last_retention().filter(|_| is_current)
+    }
+
+    fn last_retention(&self) -> Option<RetainedLog> {
         let mut sources = self.checkpoint.by_source.iter();
         sources.find_map(|source| source.retained_log())
     }
@@ -140,7 +142,8 @@ impl<'a> Status<'a> {
                 .map(|(name, own)| self.table(name, own, now_ms))
                 .collect(),
             partitions: Vec::new(),
-            source_tables: checkpoint.state_messages(),
+            source_tables: self.source_tables(since_ms),
+            retains_log: self.last_retention().is_some(),
             retained_log_bytes: self.retention().map(|log| log.retained_bytes),
             safe_log_bytes: self.retention().and_then(|log| log.safe_bytes),
         }
@@ -160,6 +163,23 @@ impl<'a> Status<'a> {
         }
     }
 
+    /// Whether the pipeline's error stops a table. Its stored state is the one with which it will resume.
+    fn is_interrupted(&self, state: StateKind) -> bool {
+        self.checkpoint.error.is_some() && state.is_active()
+    }
+
+    fn source_tables(&self, error_since_ms: Option<i64>) -> Vec<v1::PipelineSourceTable> {
+        let mut sources = self.checkpoint.state_messages();
+        for (source, stored) in sources.iter_mut().zip(self.checkpoint.states.values()) {
+            if self.is_interrupted(stored.kind) {
+                source.state = StateKind::Failed.name().to_owned();
+                source.reason = "the pipeline has an error".to_owned();
+                source.since = error_since_ms.map(timestamp).or(source.since);
+            }
+        }
+        sources
+    }
+
     fn table(&self, name: &str, progress: &TableProgress, now_ms: i64) -> v1::PipelineTable {
         let lag = self.checkpoint.lag(name);
         let state = self.checkpoint.state_of(name);
@@ -169,9 +189,16 @@ impl<'a> Status<'a> {
         let is_stopped_mirror = is_mirror && self.idle == Some("stopped");
         let is_watched = !is_stopped_mirror && state.is_none_or(StateKind::is_active);
         let is_known = self.is_measured && (is_watched || lag.pending > 0);
+        let shown_state = state.map(|state| {
+            if self.is_interrupted(state) {
+                StateKind::Failed
+            } else {
+                state
+            }
+        });
         v1::PipelineTable {
             table: name.to_owned(),
-            state: state.map(|state| state.name().to_owned()),
+            state: shown_state.map(|state| state.name().to_owned()),
             lag_events: lag.events.filter(|_| is_known),
             lag_seconds: match lag.pending {
                 0 => is_known.then_some(0.0),
@@ -185,7 +212,7 @@ impl<'a> Status<'a> {
                 .checkpoint
                 .by_source
                 .iter()
-                .find_map(|source| source.verification(progress)),
+                .find_map(|source| source.verification(progress, now_ms)),
             error: progress.error.clone().map(Into::into),
             error_since: self.history.failing_since_ms(Some(name)).map(timestamp),
             warnings: Vec::new(),

@@ -13,6 +13,9 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $nodes.replicas }}
+  {{- with $nodes.persistentVolumeClaimRetentionPolicy }}
+  persistentVolumeClaimRetentionPolicy: {{ toJson . }}
+  {{- end }}
   # A cluster forms only when all metadata nodes are up.
   podManagementPolicy: Parallel
   # An update replaces one pod at a time, and waits until it has been ready for minReadySeconds.

@@ -23,8 +23,8 @@ impl Runner {
         rows: &mut Stage,
     ) -> Result<Box<MergeOutcome>> {
         let outline = part.outline();
-        // No other task can make change files unnecessary.
-        if needs_feed || decide_feed(&[outline]) == FeedDecision::Write {
+        // No other task can make change files unnecessary. For deletes alone, a coordinator of an earlier release wants none.
+        if needs_feed || (outline.has_adds && decide_feed(&[outline]) == FeedDecision::Write) {
             let output = &mut part.merged.output;
             output
                 .finish_feed(&part.table.view, FeedDecision::Write)

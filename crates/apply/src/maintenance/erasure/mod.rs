@@ -26,6 +26,7 @@ pub use self::condition::{RowTest, condition_test};
 pub use self::estimate::Estimate;
 pub use self::keys::ErasedKeys;
 pub use self::record::finish;
+pub use self::rejects::has_malformed_rejects;
 pub use self::search::Search;
 pub use self::select::{select, select_where};
 pub use self::selection::{Hints, Selection, add_warnings};

@@ -6,6 +6,7 @@ use arrow::array::{AsArray, RecordBatch, RecordBatchOptions, StringArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_delta::data::{RowSelection, read_rows};
+use tidegate_delta::{TableRoot, names};
 
 use super::condition::RowTest;
 use super::files::{File, Listing, failed};
@@ -29,6 +30,38 @@ pub(super) fn texts<'a>(rejects: &'a RecordBatch, column: &str) -> Result<&'a St
 /// Whether a reject was stored without its values.
 pub(super) fn is_withheld(record: &str) -> bool {
     record.is_empty() || record.starts_with("\"withheld, ")
+}
+
+/// Whether any retained version of a table has a reject that could not be parsed, with its text.
+///
+/// # Errors
+/// Storage failures.
+pub async fn has_malformed_rejects(root: &TableRoot) -> Result<bool> {
+    let directory = format!("{}/rejects", names::PRIVATE_DIRECTORY);
+    for file in root.list(&directory).await? {
+        let Some(name) = file
+            .location
+            .filename()
+            .filter(|name| name.ends_with(".parquet"))
+        else {
+            continue;
+        };
+        let path = format!("{directory}/{name}");
+        let mut batches =
+            match read_rows(root, &path, Some(&[REASON, EVENT]), RowSelection::All).await {
+                // A vacuum has deleted it.
+                Err(error) if error.code() == Code::NotFound => continue,
+                batches => batches?,
+            };
+        while let Some((rows, _)) = batches.next_batch().await? {
+            for (reason, record) in texts(&rows, REASON)?.iter().zip(texts(&rows, EVENT)?) {
+                if reason == Some(Code::InvalidRecord.as_str()) && !record.is_none_or(is_withheld) {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+    Ok(false)
 }
 
 struct RecordTest<'a> {

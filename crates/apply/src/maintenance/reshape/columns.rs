@@ -8,7 +8,7 @@ use arrow::datatypes::DataType;
 use tidegate_change::history::HistoryLayout;
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
 use tidegate_change::spec::{ColumnChange, ColumnSpec, Mask, ResolvedSpec, TableLayout, TableMode};
-use tidegate_change::{Code, Error, Result, hidden, json};
+use tidegate_change::{Code, Error, Result, hidden, json, types};
 
 use crate::table::masks::Masks;
 
@@ -56,7 +56,9 @@ impl ColumnPlan {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let changes = changes.unwrap_or_default();
         let has_default = after.columns.iter().any(|own| own.column.default.is_some());
-        let changes_format = is_hiding || changes_file_format(before, after);
+        let changes_format = is_hiding
+            || changes_file_format(before, after)
+            || converts_to_doubles(before, after, changes)?;
         let new_times = new_times(before, after);
         let is_same = changes.is_empty() && !has_default && !changes_format && new_times.is_empty();
         if before.columns.is_empty() || is_same {
@@ -181,13 +183,38 @@ fn new_times(before: &ResolvedSpec, after: &ResolvedSpec) -> Vec<(String, String
     }
 }
 
+/// Whether a stored long becomes a double, which no reader converts by itself.
+fn converts_to_doubles(
+    before: &ResolvedSpec,
+    after: &ResolvedSpec,
+    changes: &[ColumnChange],
+) -> Result<bool> {
+    for old in before.columns.iter().map(|known| &known.column) {
+        let new = ColumnChange::follow(changes, &old.name).and_then(|name| after.column(name));
+        if let Some(new) = new.filter(|new| new.column.type_name != old.type_name)
+            && !before.spec.excludes(&old.name)
+            && types::has_leaf_change(
+                &old.data_type()?,
+                &new.column.data_type()?,
+                types::is_long_to_double,
+            )
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether Iceberg readers, or Delta readers after them, need the same rows in new files.
 fn changes_file_format(before: &ResolvedSpec, after: &ResolvedSpec) -> bool {
-    let has_type = |column: &ColumnSpec, wanted| column.data_type().is_ok_and(|own| own == wanted);
     let is_widened_float = |old: &ColumnSpec| {
-        let new = after.column(&old.name);
-        has_type(old, DataType::Float32)
-            && new.is_some_and(|new| has_type(&new.column, DataType::Float64))
+        let new = after.column(&old.name).map(|new| new.column.data_type());
+        let (Ok(old), Some(Ok(new))) = (old.data_type(), new) else {
+            return false;
+        };
+        types::has_leaf_change(&old, &new, |from, to| {
+            *from == DataType::Float32 && *to == DataType::Float64
+        })
     };
     match (before.spec.iceberg, after.spec.iceberg) {
         (false, false) => false,

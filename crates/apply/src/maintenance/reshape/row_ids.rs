@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch, StringArray};
+use tidegate_change::capture::{ROW_ID, row_id_key};
 use tidegate_change::position::{content_digests, with_digest};
 use tidegate_change::spec::{ColumnChange, ResolvedSpec, TableMode};
 use tidegate_change::{Result, hidden};
@@ -12,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::rows::failed;
 use crate::table::input_names::NameKey;
-use crate::table::masks::{self, ROW_ID, StoredMasks, has_row_ids};
+use crate::table::masks::{self, StoredMasks, has_row_ids};
 
 /// Most rows of an append table whose ids are recomputed. One task remembers a hash of each, to keep them distinct.
 const RECOMPUTED_ROWS_MAX: u64 = 14_000_000;
@@ -40,9 +41,12 @@ impl RowIds {
         let stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
         let is_append = after.spec.mode == TableMode::Append;
         let rows = snapshot.files.iter().map(|file| file.num_records());
+        // Earlier releases kept row ids with a longer name, and still recorded the table as clean.
+        let may_have_been_kept = row_id_key(&after.spec.keys).is_some_and(|name| name != ROW_ID);
         // An upload from before a column was hidden may still have its plain name.
         let may_depend = after.spec.hides_columns()
             && (is_append
+                || may_have_been_kept
                 || before != after
                 || stored.identity.is_none()
                 || stored.may_hold_values);
@@ -88,7 +92,8 @@ impl RowIds {
                 Some(self.record_id(id, digest, file.wrapping_add(u64::from(*position))))
             });
             columns[at] = Arc::new(replaced.collect::<BinaryArray>());
-        } else if let Ok(at) = rows.schema_ref().index_of(ROW_ID)
+        } else if let Some(name) = row_id_key(&resolved.spec.keys)
+            && let Ok(at) = rows.schema_ref().index_of(name)
             && let Some(ids) = rows.column(at).as_string_opt::<i32>()
         {
             let replaced = ids

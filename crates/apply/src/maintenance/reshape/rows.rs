@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::{Code, Error, Result, types};
-use tidegate_delta::schema::conform;
+use tidegate_delta::schema::{conform, rounds_longs};
 
 use super::authors::Authors;
 use super::columns::{ColumnPlan, Target};
@@ -84,13 +84,26 @@ fn system_column(plan: &ColumnPlan, rows: &RecordBatch, name: &str) -> Result<Ar
 
 fn source_values(target: &Target, rows: &RecordBatch, wanted: &DataType) -> Result<Vec<ArrayRef>> {
     let sources = target.sources.iter().map(|source| {
+        let values = column(rows, &source.name)?;
+        require_exact_doubles(&source.name, values, wanted)?;
         // The cause is left out, because it quotes the value.
-        conform(column(rows, &source.name)?, wanted).map_err(|_| {
+        conform(values, wanted).map_err(|_| {
             let message = format!("column {}: a value does not fit type {wanted}", source.name);
             Error::new(Code::InvalidAlter, message).with_hint("widen the column first")
         })
     });
     sources.collect()
+}
+
+fn require_exact_doubles(name: &str, values: &ArrayRef, wanted: &DataType) -> Result<()> {
+    if !rounds_longs(values, wanted) {
+        return Ok(());
+    }
+    let message = format!(
+        "column {name}: cannot hold fractions, because a double would round one of its stored integers"
+    );
+    Err(Error::new(Code::InvalidValue, message)
+        .with_hint("declare a decimal type, such as decimal(38,9), with `table alter`"))
 }
 
 /// The latest author wins. An event that lacks a field may set it to NULL, so a value wins a tie.

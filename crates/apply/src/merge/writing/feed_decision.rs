@@ -38,11 +38,8 @@ pub(crate) fn decide_feed(outlines: &[FeedOutline]) -> FeedDecision {
     if !any(|outline| outline.has_changes) {
         return FeedDecision::Invisible;
     }
-    match any(|outline| outline.has_adds) {
-        true => FeedDecision::Write,
-        // So are deletes alone.
-        false => FeedDecision::Leave,
-    }
+    // Also for deletes alone: delta-rs infers the wrong rows from a removed file that has a deletion vector.
+    FeedDecision::Write
 }
 
 #[cfg(test)]
@@ -50,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn change_files_are_written_where_rows_die_and_others_come() {
+    fn change_files_are_written_where_visible_rows_die() {
         let outline = |has_dead, has_adds, has_changes| FeedOutline {
             is_wanted: true,
             has_dead,
@@ -59,13 +56,13 @@ mod tests {
         };
         let decide = |outlines: &[FeedOutline]| decide_feed(outlines);
         assert_eq!(decide(&[outline(true, true, true)]), FeedDecision::Write);
-        assert_eq!(decide(&[outline(true, false, true)]), FeedDecision::Leave);
+        assert_eq!(decide(&[outline(true, false, true)]), FeedDecision::Write);
         assert_eq!(decide(&[outline(false, true, true)]), FeedDecision::Leave);
         assert_eq!(
             decide(&[outline(true, true, false)]),
             FeedDecision::Invisible
         );
-        let apart = [outline(true, false, true), outline(false, true, true)];
+        let apart = [outline(true, false, false), outline(false, true, true)];
         assert_eq!(decide(&apart), FeedDecision::Write, "decided for all parts");
         let unwanted = FeedOutline {
             is_wanted: false,

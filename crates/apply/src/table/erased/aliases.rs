@@ -7,19 +7,18 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use tidegate_change::Result;
+use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
 
 use super::hash::{ErasedHash, KeyHasher};
 
-const ROW_ID: &str = "_row_id";
 /// The hex digits at the start of a row id that are derived from the row's values.
 const CONTENT_DIGITS: usize = 32;
 
 /// The position of a mirror's row id among the key columns.
 pub(crate) fn row_id_position(resolved: &ResolvedSpec, layout: &TableLayout) -> Option<usize> {
-    let position = layout
-        .key_columns()
-        .position(|key| key.name.trim_end_matches('_') == ROW_ID);
+    let name = row_id_key(&resolved.spec.keys)?;
+    let position = layout.key_columns().position(|key| key.name == name);
     position.filter(|_| resolved.spec.source.format == SourceFormat::Postgres)
 }
 

@@ -51,10 +51,6 @@ impl Backend for Remote<'_> {
         self.client.adopt_table(&location, name).await
     }
 
-    async fn drop_table(&self, table: &str, keep_files: bool) -> Result<()> {
-        self.client.drop_table(table, keep_files).await
-    }
-
     async fn release_table(&self, table: &str) -> Result<TableVersion> {
         self.client.release_table(table).await
     }

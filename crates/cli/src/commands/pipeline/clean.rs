@@ -52,6 +52,13 @@ pub(super) async fn run(context: &Context, arguments: Clean) -> Result<()> {
             ..request.clone()
         };
         let planned = send(context, &mut host, &preview).await?;
+        for warning in planned
+            .tables
+            .iter()
+            .filter_map(|table| table.dependents_warning.as_ref())
+        {
+            context.say(&format!("warning: {warning}"));
+        }
         request.confirmed = Some(confirm(&request.name, planned.tables)?);
     }
     let response = send(context, &mut host, &request).await?;
@@ -104,11 +111,11 @@ fn lines(response: v1::CleanPipelineResponse) -> Vec<ActionLine> {
         };
         lines.extend(acknowledgements(Some(&cleaned.table), cleaned.warnings));
         if cleaned.dropped {
-            lines.push(line(
-                "drop",
-                None,
-                "its source was dropped or renamed".to_owned(),
-            ));
+            let mut message = "its source was dropped or renamed".to_owned();
+            if let Some(warning) = &cleaned.dependents_warning {
+                message.extend(["; warning: ", warning]);
+            }
+            lines.push(line("drop", None, message));
         }
         lines.extend(cleaned.kept_reason.map(|reason| line("keep", None, reason)));
         lines.extend(

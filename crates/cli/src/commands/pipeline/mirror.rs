@@ -1,15 +1,16 @@
 //! `tidegate mirror` and `tidegate pipeline recopy`
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 use clap::Args;
-use serde_json::json;
-use tidegate_change::{Code, Error, Result};
+use serde_json::{Value, json};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_client::v1;
-use tidegate_pipeline::{MirrorFile, MirrorOptions, RECOPY, local_definition};
+use tidegate_pipeline::{MirrorFile, MirrorOptions, PipelineSpec, RECOPY, local_definition};
 
 use super::hosting::RunMode;
 use super::{output, running, seek};
+use crate::commands::table::confirmed;
 use crate::context::Context;
 use crate::render;
 
@@ -22,14 +23,10 @@ pub(crate) struct Mirror {
     #[arg(long, value_name = "NAME")]
     publication: Option<String>,
     /// Tables to mirror, as schema.table patterns. A name without a schema is in public, or in the
-    /// URL's MySQL database.
-    #[arg(
-        long,
-        value_name = "PATTERN",
-        value_delimiter = ',',
-        default_value = "*"
-    )]
-    tables: Vec<String>,
+    /// URL's MySQL database. Without it, --print and a mirror that is stored in a cluster keep the last run's selection
+    /// [default: *].
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    tables: Option<Vec<String>>,
     /// Tables to leave out, as patterns like those of --tables. Later runs keep them; --exclude '' removes them.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     exclude: Option<Vec<String>>,
@@ -76,38 +73,42 @@ pub(crate) struct Recopy {
     /// Copy only this source table, such as one tenant of a merged table.
     #[arg(long, value_name = "SCHEMA.TABLE")]
     source: Option<String>,
+    /// Do not ask on a terminal if the mirror's URL names another database than before.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
+    let all_tables = ["*".to_owned()];
     let file = MirrorFile::new(
         &arguments.url,
         arguments.name.as_deref(),
         arguments.publication.as_deref(),
-        &arguments.tables,
+        arguments.tables.as_deref().unwrap_or(&all_tables),
     )?
     .registered_in(&arguments.catalog)?
     .with_options(&MirrorOptions {
-        exclude: arguments.exclude,
-        numeric: arguments.numeric,
+        exclude: arguments.exclude.clone(),
+        numeric: arguments.numeric.clone(),
         repair: arguments.repair,
         iceberg: arguments.iceberg,
-        iceberg_location: arguments.iceberg_location,
+        iceberg_location: arguments.iceberg_location.clone(),
     })?;
-    let file = with_earlier_settings(context, file)?;
+    if arguments.mode.http.is_some() {
+        context.require_local("--http")?;
+    }
+    if context.cluster().is_some() && file.has_password() && !arguments.print {
+        let message = "a password in the URL cannot be sent to a cluster";
+        return Err(Error::new(Code::InvalidArgument, message)
+            .with_hint("put the URL in a variable here and on every node, and pass env:NAME"));
+    }
+    let file = Box::pin(with_earlier_settings(context, &arguments, file)).await?;
     if arguments.print {
         let mut output = context.output();
         let written = output.write_all(file.text.as_bytes());
         return (written.and_then(|()| output.flush())).map_err(|e| Error::io("stdout", e));
     }
-    if arguments.mode.http.is_some() {
-        context.require_local("--http")?;
-    }
     match context.cluster() {
-        Some(_) if file.has_password() => {
-            let message = "a password in the URL cannot be sent to a cluster";
-            Err(Error::new(Code::InvalidArgument, message)
-                .with_hint("put the URL in a variable here and on every node, and pass env:NAME"))
-        }
         Some(client) if !arguments.mode.once => {
             output::status(context, client.create_pipeline(&file.text, false).await?)
         }
@@ -115,25 +116,107 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
     }
 }
 
-/// Keeps the settings of the pipeline's last local run. On a cluster, `mirror` never replaces a stored file.
-fn with_earlier_settings(context: &Context, file: MirrorFile) -> Result<MirrorFile> {
-    if context.cluster().is_some() {
-        return Ok(file);
-    }
-    let spec = file.spec()?;
-    let earlier = match local_definition(&context.local, spec.name()) {
-        Err(error) if error.code() == Code::NotFound => return Ok(file),
-        earlier => earlier?,
+/// Keeps the settings of the pipeline's last run that the flags do not replace.
+async fn with_earlier_settings(
+    context: &Context,
+    arguments: &Mirror,
+    file: MirrorFile,
+) -> Result<MirrorFile> {
+    let requested = file.spec()?;
+    let name = requested.name();
+    let earlier = match earlier_file(context, name).await {
+        Ok(Some(earlier)) => earlier,
+        Ok(None) => return Ok(file),
+        // Printing needs no access to the cluster.
+        Err(error) if arguments.print && context.cluster().is_some() => {
+            context.say(&format!(
+                "warning: this file lacks any earlier settings of pipeline {name}: {error}"
+            ));
+            return Ok(file);
+        }
+        Err(error) => return Err(error),
     };
-    let (file, kept) = file.keeping(&earlier)?;
+    let (mut file, mut kept) = file.keeping(&earlier)?;
+    // These two turn the mirror into a pipeline file, whereas a rerun gives an omitted flag its default.
+    let is_export = arguments.print || (context.cluster().is_some() && !arguments.mode.once);
+    if is_export && arguments.catalog.is_empty() {
+        file = file.with_catalogs_of(&earlier)?;
+    }
+    if file.changes_selection_of(&earlier)? {
+        if is_export && arguments.tables.is_none() {
+            file = file.with_selection_of(&earlier)?;
+            kept.push("its selection of tables".to_owned());
+        } else if !arguments.print && Box::pin(deselects_all(context, &requested, &file)).await? {
+            let patterns = arguments
+                .tables
+                .as_ref()
+                .map_or_else(|| "*".to_owned(), |patterns| patterns.join(","));
+            let message = format!(
+                "--tables {patterns} matches no table of the database, so pipeline {name} keeps the selection of its last run"
+            );
+            context.say(&Warning::new(WarningCode::UnmatchedRule, message).to_string());
+            file = file.with_selection_of(&earlier)?;
+        }
+    }
     if !kept.is_empty() {
         context.say(&format!(
-            "pipeline {} keeps these settings of its last run: {}; a kept entry applies in addition to --tables, and only to the table that it names; to change them, edit the output of --print, and run it with `tidegate pipeline run -f`",
-            spec.name(),
+            "pipeline {name} keeps these settings of its last run: {}; to change them, edit the output of --print, and pass it to `tidegate pipeline run` or `create --replace`",
             kept.join(", ")
         ));
     }
     Ok(file)
+}
+
+fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.code() == Code::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+async fn earlier_file(context: &Context, name: &str) -> Result<Option<Value>> {
+    let Some(client) = context.cluster() else {
+        return if_found(local_definition(&context.local, name));
+    };
+    let Some(json) = if_found(client.get_pipeline_definition(name).await)? else {
+        if if_found(client.get_pipeline(name).await)?.is_some() {
+            context.say(&format!("warning: this node lacks the settings that pipeline {name} last ran with, so only the flags apply"));
+        }
+        return Ok(None);
+    };
+    serde_json::from_str(&json)
+        .map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))
+}
+
+/// Whether the mirror has tables, and the `requested` patterns match none of the database's.
+async fn deselects_all(
+    context: &Context,
+    requested: &PipelineSpec,
+    file: &MirrorFile,
+) -> Result<bool> {
+    let is_selected = |source: &String| !requested.matching_targets(source).is_empty();
+    let pipelines = super::list(context).await?;
+    if let Some(status) = pipelines
+        .iter()
+        .find(|status| status.name == requested.name())
+    {
+        // Usually a pattern matches a known table, and the database need not be reachable yet.
+        let mut present = status
+            .source_tables
+            .iter()
+            .filter(|table| table.state != "retired");
+        if status.tables.is_empty() || present.any(|table| is_selected(&table.source)) {
+            return Ok(false);
+        }
+    }
+    let sources = match context.cluster() {
+        Some(client) => {
+            let routes = client.plan_pipeline(&file.text, &[]).await?.routes;
+            routes.into_iter().map(|route| route.source).collect()
+        }
+        None => file.source_names().await?,
+    };
+    Ok(!sources.iter().any(is_selected))
 }
 
 pub(super) async fn recopy(context: &Context, arguments: Recopy) -> Result<()> {
@@ -144,8 +227,30 @@ pub(super) async fn recopy(context: &Context, arguments: Recopy) -> Result<()> {
         topic: arguments.source,
         ..v1::SeekPipelineRequest::default()
     };
-    let moves = seek::send(context, &request).await?.into_iter();
+    if !arguments.yes && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        let preview = v1::SeekPipelineRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        let planned = seek::send(context, &preview).await?;
+        if let Some(warning) = planned.iter().find_map(|moved| moved.warning.as_ref()) {
+            let question = format!(
+                "warning: {warning}\nReplace the rows of all tables with that database's? [y/N] "
+            );
+            if !confirmed(&crate::terminal::escaped(&question))? {
+                return Err(Error::new(
+                    Code::InvalidArgument,
+                    "the new copy was not confirmed",
+                ));
+            }
+        }
+    }
+    let moves = seek::send(context, &request).await?;
+    if let Some(warning) = moves.iter().find_map(|moved| moved.warning.as_ref()) {
+        context.say(&format!("warning: {warning}; unless you correct the URL first, that database's rows replace those of all tables"));
+    }
     let lines: Vec<_> = moves
+        .into_iter()
         .map(|own| json!({"table": own.table, "source": own.topic}))
         .collect();
     render::objects(context, &lines, &["table", "source"])?;

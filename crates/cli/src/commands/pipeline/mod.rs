@@ -7,6 +7,7 @@ mod mirror;
 mod output;
 mod running;
 mod seek;
+mod test_alert;
 mod validate;
 mod verify;
 mod versions;
@@ -75,6 +76,10 @@ pub(crate) enum Noun {
     ///
     /// In embedded mode, it prints the file of the last run.
     Show(Name),
+    /// Send a test message to the webhook under `notify`.
+    ///
+    /// If a node or a running pipeline serves the lake, that process reads the URL and sends the message.
+    TestAlert(test_alert::TestAlert),
     /// Pause a pipeline of the cluster.
     Pause(Name),
     /// Resume a pipeline of the cluster, and retry its failed tables now.
@@ -89,7 +94,7 @@ pub(crate) enum Noun {
     /// Acknowledge the warnings of a pipeline and its tables, and drop its retired tables.
     ///
     /// A table is retired when all its source tables were dropped or renamed. Stale and excluded tables are kept, and
-    /// the files of a table with history are never deleted.
+    /// the files of a table that no copy can rebuild are never deleted.
     Clean(clean::Clean),
     /// Move the positions of tables in a Kafka source, to accept a gap or to skip or repeat records.
     Seek(seek::Seek),
@@ -177,6 +182,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Recopy(recopy) => return Box::pin(mirror::recopy(context, recopy)).await,
         Noun::Verify(verify) => return Box::pin(verify::run(context, verify)).await,
         Noun::Versions(versions) => return Box::pin(versions::run(context, versions)).await,
+        Noun::TestAlert(alert) => return Box::pin(test_alert::run(context, alert)).await,
         Noun::List => return output::list(context, list(context).await?),
         Noun::Drop(Name { name }) => return remove(context, &name).await,
         Noun::Create { file, replace } => {

@@ -29,8 +29,11 @@ struct PipelineLine<Tables> {
     paused_at: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     partitions: Vec<PartitionLine>,
+    /// Omitted without a replication slot, and NULL if it is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
-    retained_wal_bytes: Option<u64>,
+    retained_wal_bytes: Option<Option<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verify_bytes_per_day: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     source_tables: Vec<SourceTableLine>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -130,6 +133,8 @@ struct VerificationLine {
     status: String,
     differences: u64,
     reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes_per_day: Option<u64>,
 }
 
 impl VerificationLine {
@@ -220,7 +225,9 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> 
         paused_by: pipeline.paused_by,
         paused_at: pipeline.paused_at.as_ref().map(timestamp_ms).map(time_text),
         partitions: Vec::new(),
-        retained_wal_bytes: pipeline.retained_log_bytes,
+        retained_wal_bytes: (pipeline.retains_log || pipeline.retained_log_bytes.is_some())
+            .then_some(pipeline.retained_log_bytes),
+        verify_bytes_per_day: None,
         source_tables: Vec::new(),
         warnings: None,
     }
@@ -285,15 +292,21 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
             status: own.status,
             differences: own.differences_count,
             reason: own.reason,
+            bytes_per_day: own.bytes_per_day,
         }),
         warnings: Some(convert_warnings(table.warnings)),
     };
     let mut tables: Vec<_> = pipeline.tables.drain(..).map(table).collect();
+    let verify_bytes_per_day = tables
+        .iter()
+        .filter_map(|table| table.verified.as_ref()?.bytes_per_day)
+        .reduce(u64::saturating_add);
     let own = convert_warnings(std::mem::take(&mut pipeline.warnings));
     if matches!(context.format, OutputFormat::Json | OutputFormat::JsonLines) {
         let partitions = pipeline.partitions.drain(..).map(Into::into).collect();
         let mut line = line(pipeline, tables);
         line.partitions = partitions;
+        line.verify_bytes_per_day = verify_bytes_per_day;
         line.source_tables = sources;
         line.warnings = Some(own);
         return render::object(context, &line);
@@ -319,7 +332,11 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
         }
         return render::objects(context, &tables, &columns);
     }
-    render::object(context, &line(pipeline, tables.len()))?;
+    let summary = PipelineLine {
+        verify_bytes_per_day,
+        ..line(pipeline, tables.len())
+    };
+    render::object(context, &summary)?;
     if !sources.is_empty() {
         render::objects(
             context,

@@ -107,6 +107,12 @@ pub(super) async fn run(context: &Context, arguments: Verify) -> Result<()> {
         )
         .await?;
     print(context, &outcomes)?;
+    // A role that may only read can still verify.
+    if let Err(error) = Box::pin(record_equal(context, &current, &outcomes)).await {
+        context.say(&format!(
+            "warning: failed to update the pipeline's status: {error}"
+        ));
+    }
     let with_status = |status| Vec::from_iter(outcomes.iter().filter(|own| own.status == status));
     let names =
         |outcomes: &[&Verified]| Vec::from_iter(outcomes.iter().copied().map(label)).join(", ");
@@ -135,6 +141,32 @@ pub(super) async fn run(context: &Context, arguments: Verify) -> Result<()> {
     }
     let message = format!("failed to compare these tables: {}", names(&uncompared));
     Err(Error::new(code, message))
+}
+
+/// Clears the differences and failures that the pipeline's status reports for tables that are now equal.
+async fn record_equal(
+    context: &Context,
+    before: &v1::Pipeline,
+    outcomes: &[Verified],
+) -> Result<()> {
+    let name = &before.name;
+    let tables = Verifier::refuted(outcomes, before, &status(context, name).await?);
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let Some(client) = context.node()? else {
+        return tidegate_pipeline::record_equal(&local_host(context).await?, name, &tables).await;
+    };
+    // A running mirror checks for itself. Each request restarts it, so one covers all tables if most need it.
+    if 2 * tables.len() > before.tables.len() {
+        return client.request_pipeline_verification(name, None).await;
+    }
+    for table in &tables {
+        client
+            .request_pipeline_verification(name, Some(table))
+            .await?;
+    }
+    Ok(())
 }
 
 fn label(outcome: &Verified) -> String {

@@ -60,8 +60,17 @@ class Client:
         self._cluster.call("TableService", "AlterTable", table=table, spec=_spec_text(spec))
 
     def drop_table(self, table: str, *, keep_files: bool = False) -> None:
-        """Drops a table and deletes its files, unless `keep_files` is set."""
+        """Drops a table and deletes its files, unless `keep_files` is set. Warns of views and flows that read it."""
+        try:
+            warning = self._cluster.call("PipelineService", "GetTableDependents", table=table).warning
+        except TidegateError as error:
+            # An older node lacks the call, and the drop reports a missing role itself.
+            if error.code not in ("UNSUPPORTED", "PERMISSION_DENIED"):
+                raise
+            warning = ""
         self._cluster.call("TableService", "DropTable", table=table, keep_files=keep_files, idempotent=False)
+        if warning:
+            warnings.warn(warning, TidegateWarning, stacklevel=2)
 
     def tables(self) -> list[str]:
         """Returns the table names in order."""

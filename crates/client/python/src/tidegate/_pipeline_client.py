@@ -1,10 +1,12 @@
 """The daily operations on pipelines and mirrors."""
 
 import json
+import warnings
 from collections.abc import Sequence
 from typing import Any
 
 from ._client import Client, Spec, _names, _spec_text
+from ._errors import TidegateWarning
 from ._pipeline_results import (
     CleanResult,
     PipelineEvent,
@@ -20,7 +22,7 @@ class PipelineClient(Client):
     """The calls behind `tidegate pipeline`."""
 
     def pipelines(self) -> list[str]:
-        """Returns the names of the pipelines that the node or cluster runs, including paused ones."""
+        """Returns the names of the pipelines of the node or cluster, including paused ones and stopped mirrors."""
         return [pipeline.name for pipeline in self._pipeline_call("ListPipelines").pipelines]
 
     def create_pipeline(self, spec: Spec, *, replace: bool = False) -> PipelineStatus:
@@ -56,6 +58,7 @@ class PipelineClient(Client):
         response = self._pipeline_call(
             "SeekPipeline", name=name, to="copy", table=table, topic=source, idempotent=False
         )
+        _report_warnings(response.moves, "warning")
         return sorted({move.table for move in response.moves})
 
     def request_verification(self, name: str, *, table: str | None = None) -> None:
@@ -70,6 +73,7 @@ class PipelineClient(Client):
         response = self._pipeline_call(
             "CleanPipeline", name=name, dry_run=dry_run, keep_files=keep_files, idempotent=dry_run
         )
+        _report_warnings(response.tables, "dependents_warning")
         for table in response.tables:
             if error := error_of(table):
                 raise error
@@ -81,3 +85,10 @@ class PipelineClient(Client):
 
     def _pipeline_call(self, method: str, /, **fields: Any) -> Any:
         return self._cluster.call("PipelineService", method, **fields)
+
+
+def _report_warnings(messages: Any, field: str) -> None:
+    for message in messages:
+        # The messages of an older node lack the field.
+        if warning := getattr(message, field, ""):
+            warnings.warn(warning, TidegateWarning, stacklevel=3)

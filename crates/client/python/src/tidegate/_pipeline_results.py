@@ -17,6 +17,7 @@ class Verification:
     reason: str | None
     finished_at: datetime | None
     equal_at: datetime | None
+    bytes_per_day: int | None = None
 
 
 @dataclass(frozen=True)
@@ -137,6 +138,7 @@ def _verification(result: Any) -> Verification:
         reason=_field(result, "reason"),
         finished_at=_time(result, "finished_at"),
         equal_at=_time(result, "equal_at"),
+        bytes_per_day=_field(result, "bytes_per_day"),
     )
 
 

@@ -34,7 +34,7 @@ use crate::cascaded::{self, Cascaded};
 use crate::embedded::Embedded;
 use crate::monitoring::redacted_message;
 
-/// The tries of a step, or of a read of the lineage. Both can lose a race, for example to the drop of a view's state.
+/// The tries of a step. It can lose a race, for example to the drop of a view's state.
 const STEP_TRIES: u32 = 3;
 
 struct Cascade<'a, 'files> {
@@ -158,13 +158,7 @@ impl Cascade<'_, '_> {
 
     /// Reads the lineage. Returns the tables for which that failed, each with the error.
     async fn plan(&mut self) -> Result<Vec<(String, String)>> {
-        let mut downstream = self.tables.downstream(self.root).await?;
-        // A table that is dropped while it is read looks damaged.
-        for _ in 1..STEP_TRIES {
-            if !downstream.unreadable.is_empty() {
-                downstream = self.tables.downstream(self.root).await?;
-            }
-        }
+        let downstream = self.tables.downstream(self.root).await?;
         self.steps = plan::steps(self.root, &self.request.values.fields()?, &downstream);
         Ok(downstream.unreadable)
     }

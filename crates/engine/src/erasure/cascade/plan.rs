@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, Field};
 use serde_json::Value;
+use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, SourceFormat};
 use tidegate_change::types::widens_to;
 
 use crate::erasure::downstream::{Downstream, Link, Table, VIEW_DEFINITION};
 use crate::lineage::{Copies, column_id};
-
-/// The key that a mirror gives a source table without one. Each table has its own values.
-pub(super) const ROW_ID: &str = "_row_id";
 
 /// Columns that together copy the erased table's identifying columns, in their order.
 pub(super) type Carrier = Vec<String>;
@@ -194,7 +192,10 @@ fn from_same_field(table: &Table, column: &str, other: &Table) -> Vec<String> {
             is_merged,
         )
     };
-    let is_same = column != ROW_ID && form(&table.resolved, column) == form(&other.resolved, name);
+    // Each table has different row ids.
+    let is_row_id =
+        row_id_key(&spec.keys) == Some(column) || row_id_key(&other_spec.keys) == Some(name);
+    let is_same = !is_row_id && form(&table.resolved, column) == form(&other.resolved, name);
     Vec::from_iter(is_same.then(|| name.to_owned()))
 }
 

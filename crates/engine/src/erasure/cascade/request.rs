@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{self, Erasures, Selection};
+use tidegate_change::capture::row_id_key;
 use tidegate_change::{Digest, Error, Result, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_delta::TableRoot;
 use tidegate_rpc::v1;
 
-use super::plan::{self, ROW_ID, Step};
+use super::plan::{self, Step};
 use super::request_files::{self, RequestFile};
 use super::unfollowed::{Search, Unfollowed};
 use super::values::ErasedValues;
@@ -128,10 +129,11 @@ impl Embedded {
             ..Request::default()
         };
         let downstream = self.downstream(table).await?;
-        if downstream.tables.is_empty() && !request.outlives_table && !order.cascades {
+        let has_no_readers = downstream.tables.is_empty() && downstream.unreadable.is_empty();
+        if has_no_readers && !request.outlives_table && !order.cascades {
             return Ok(());
         }
-        let is_keyless = asked.keys.is_empty() && keys.last().is_none_or(|key| key == ROW_ID);
+        let is_keyless = asked.keys.is_empty() && (keys.is_empty() || row_id_key(keys).is_some());
         request.values = match is_keyless {
             true => ErasedValues::of_condition(work, &asked.condition).await?,
             false => ErasedValues::of_keys(work, &order.selection)?,

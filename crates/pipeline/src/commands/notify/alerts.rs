@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::WarningCode;
 use tidegate_rpc::v1;
 use tidegate_stream::spec::NotifySpec;
 
@@ -85,6 +86,44 @@ fn has_left(table: &v1::PipelineTable) -> bool {
     table.error.is_none() && matches!(table.state.as_deref(), Some("excluded" | "retired"))
 }
 
+/// While a mirror fails, its tables are `failed`, and only the lack of a position shows a copy.
+fn is_copying(table: &v1::PipelineTable) -> bool {
+    match table.state.as_deref() {
+        Some("copying") => true,
+        Some("failed") => table.error.is_none() && table.source_position.is_none(),
+        _ => false,
+    }
+}
+
+/// The highest known lag, in seconds, and its table.
+fn highest_lag(status: &v1::Pipeline) -> Option<(f64, &String)> {
+    let following = status.tables.iter().filter(|table| !is_copying(table));
+    let lags = following.filter_map(|table| Some((table.lag_seconds?, &table.table)));
+    lags.max_by(|left, right| left.0.total_cmp(&right.0))
+}
+
+/// Whether a status has the evidence to resolve an alert. An unknown value, or an attempt in progress, is none.
+///
+/// `table` is the alert's table, unless the pipeline no longer writes it.
+fn can_resolve(kind: Kind, status: &v1::Pipeline, table: Option<&v1::PipelineTable>) -> bool {
+    let is_running = matches!(status.state.as_str(), "running" | "degraded");
+    let verification = table.and_then(|table| table.verification.as_ref());
+    let result = verification.map(|latest| latest.status.as_str());
+    match (kind, table) {
+        (Kind::PipelineFailed, _) => is_running,
+        (Kind::WalRetained, _) => {
+            status.retained_log_bytes.is_some() || (is_running && !status.retains_log)
+        }
+        (Kind::Lag, _) => status.error.is_none() && highest_lag(status).is_some(),
+        (_, None) => true,
+        (Kind::TableFailed, Some(table)) => {
+            !matches!(table.state.as_deref(), Some("copying" | "failed"))
+        }
+        (Kind::TableDiffers, _) => result == Some("equal"),
+        (Kind::VerificationFailed, _) => matches!(result, Some("equal" | "different")),
+    }
+}
+
 fn of_status(status: &v1::Pipeline, spec: &NotifySpec) -> Vec<Alert> {
     let mut alerts = Vec::from_iter(
         status
@@ -103,14 +142,8 @@ fn of_status(status: &v1::Pipeline, spec: &NotifySpec) -> Vec<Alert> {
         );
         alerts.push(Alert::new(Kind::WalRetained, None, summary));
     }
-    let following = status
-        .tables
-        .iter()
-        .filter(|table| table.state.as_deref() != Some("copying"));
-    let lags = following.filter_map(|table| Some((table.lag_seconds?, &table.table)));
-    let highest = lags.max_by(|left, right| left.0.total_cmp(&right.0));
     if let Some((seconds, table)) =
-        highest.filter(|(seconds, _)| *seconds > spec.max_lag.as_secs_f64())
+        highest_lag(status).filter(|(seconds, _)| *seconds > spec.max_lag.as_secs_f64())
     {
         let limit = humantime::format_duration(spec.max_lag);
         let summary = format!("the highest lag is {seconds:.0}s, in {table}; the limit is {limit}");
@@ -168,8 +201,13 @@ pub(super) struct Tracker {
 
 impl Tracker {
     pub(super) fn new(delivered: Vec<Alert>, status: &v1::Pipeline, spec: &NotifySpec) -> Self {
-        let delivered = by_subject(delivered);
+        let mut delivered = by_subject(delivered);
         let inherited = by_subject(of_status(status, spec));
+        // A fenced run cannot save that its last message arrived. Repeating the open alerts ends the warning.
+        let code = WarningCode::NotifyFailed.as_str();
+        if status.warnings.iter().any(|warning| warning.code == code) {
+            delivered.retain(|subject, _| !inherited.contains_key(subject));
+        }
         Self {
             open: inherited
                 .clone()
@@ -186,22 +224,11 @@ impl Tracker {
     /// Replaces the open alerts by those of a status.
     pub(super) fn observe(&mut self, status: &v1::Pipeline, spec: &NotifySpec) {
         let written = status.tables.iter().filter(|table| !has_left(table));
-        let results: BTreeMap<_, _> = written
-            .map(|table| (&table.table, table.verification.as_ref()))
-            .collect();
-        self.tables = results.keys().copied().cloned().collect();
-        // An alert stays open while the status cannot show that it has ended.
-        let has_lag = status
-            .tables
-            .iter()
-            .any(|table| table.lag_seconds.is_some());
-        self.open.retain(|(kind, table), _| match kind {
-            Kind::Lag => !has_lag,
-            Kind::TableDiffers => {
-                let result = table.as_ref().and_then(|table| results.get(table));
-                result.is_some_and(|latest| latest.is_none_or(|latest| latest.status != "equal"))
-            }
-            _ => false,
+        let written = BTreeMap::from_iter(written.map(|table| (&table.table, table)));
+        self.tables = written.keys().copied().cloned().collect();
+        self.open.retain(|(kind, name), _| {
+            let table = name.as_ref().and_then(|name| written.get(name).copied());
+            !can_resolve(*kind, status, table)
         });
         self.open.extend(by_subject(of_status(status, spec)));
     }
@@ -262,6 +289,7 @@ mod tests {
     fn observe(tracker: &mut Tracker, table: v1::PipelineTable) -> [Vec<Kind>; 2] {
         let spec = serde_json::from_str(r#"{"url": "env:HOOK", "max_lag": "1m"}"#).unwrap();
         let status = v1::Pipeline {
+            state: "running".to_owned(),
             tables: vec![table],
             ..v1::Pipeline::default()
         };
@@ -296,6 +324,36 @@ mod tests {
             observe(&mut tracker, with_lag(Some(0.0))),
             [vec![], vec![Kind::Lag]]
         );
+    }
+
+    #[test]
+    fn only_evidence_resolves_an_alert() {
+        let status = |state: &str, table_state: &str| v1::Pipeline {
+            state: state.to_owned(),
+            retains_log: true,
+            tables: vec![v1::PipelineTable {
+                state: Some(table_state.to_owned()),
+                ..with_lag(Some(0.0))
+            }],
+            ..v1::Pipeline::default()
+        };
+        for (kind, status, expected) in [
+            (Kind::PipelineFailed, status("starting", "following"), false),
+            (Kind::PipelineFailed, status("paused", "following"), false),
+            (Kind::PipelineFailed, status("degraded", "failed"), true),
+            (Kind::WalRetained, status("failed", "failed"), false),
+            (Kind::Lag, status("running", "copying"), false),
+            (Kind::TableFailed, status("running", "copying"), false),
+            (Kind::TableFailed, status("running", "following"), true),
+            (
+                Kind::VerificationFailed,
+                status("running", "following"),
+                false,
+            ),
+        ] {
+            let found = can_resolve(kind, &status, status.tables.first());
+            assert_eq!(found, expected, "{kind:?} {status:?}");
+        }
     }
 
     #[test]

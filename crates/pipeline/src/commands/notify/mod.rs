@@ -3,6 +3,7 @@
 //! A separate task reads the saved status, so notifications work for every source and never delay a batch.
 
 mod alerts;
+mod message;
 mod webhook;
 
 use std::time::Duration;
@@ -14,23 +15,45 @@ use tidegate_cluster::metadata::PipelineEventKind;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::published::{read_alerts, write_alerts};
 use tidegate_stream::host::{Host, backoff, blocking, sleep};
-use tidegate_stream::run::{Event, Failure, Observer};
+use tidegate_stream::run::{DeliveryOutcome, Event, Failure, RunOptions};
 use tidegate_stream::spec::{NotifySpec, StreamSpec};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use self::alerts::{Alert, Kind, Tracker};
+use self::webhook::Undelivered;
+use super::checkpoint_edit::edit_after_run;
 use crate::saved::status_of;
+use crate::spec::PipelineSpec;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Reading the status takes time for each table, so the interval grows with their number.
 const POLL_INTERVAL_PER_TABLE_MS: u64 = 3;
+/// The retries of a run's last message delay its exit, so they are few, and it does not wait long for one.
+const LAST_RETRIES_MAX: u32 = 2;
+const LAST_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Posts a test message to a pipeline's webhook.
+///
+/// # Errors
+/// `INVALID_SPEC` without `notify`, an error of the secret, or `IO` if the webhook does not accept the message.
+pub async fn send_test_alert(spec: &PipelineSpec) -> Result<()> {
+    let Some(notify) = &spec.notify else {
+        let text = format!("pipeline {}: it has no webhook", spec.name());
+        return Err(Error::new(Code::InvalidSpec, text)
+            .with_hint("add `notify: {url: 'env:WEBHOOK_URL'}` to its file"));
+    };
+    let body = message::of_test(notify.format, spec.name());
+    webhook::post(&notify.url, &body)
+        .await
+        .map_err(|failed| failed.error)
+}
 
 /// Sends a pipeline's notifications while `work` runs it, and a last one when that ends.
 pub(crate) fn during<T: Send + 'static>(
     host: &Host,
     spec: &StreamSpec,
-    observer: Option<Observer>,
+    options: RunOptions,
     work: BoxFuture<'static, Result<T>>,
 ) -> BoxFuture<'static, Result<T>> {
     let Some(notify) = spec.notify.clone() else {
@@ -40,7 +63,7 @@ pub(crate) fn during<T: Send + 'static>(
         host: host.clone(),
         name: spec.name().to_owned(),
         spec: notify,
-        observer,
+        options,
         tracker: Tracker::default(),
         events_until_ms: host.now_ms(),
         poll_interval: POLL_INTERVAL,
@@ -67,7 +90,7 @@ struct Notifier {
     host: Host,
     name: String,
     spec: NotifySpec,
-    observer: Option<Observer>,
+    options: RunOptions,
     tracker: Tracker,
     /// The time of the latest event that was read.
     events_until_ms: i64,
@@ -86,7 +109,9 @@ impl Notifier {
         };
         let status = self.status().await?.unwrap_or_default();
         self.tracker = Tracker::new(delivered, &status, &self.spec);
-        webhook::read_url(&self.spec.url).map(drop)
+        webhook::read_url(&self.spec.url)
+            .map(drop)
+            .inspect_err(|error| self.report_failure(error))
     }
 
     /// `ended` yields the code of the error that ended the run, if any.
@@ -101,23 +126,68 @@ impl Notifier {
             match self.update(None, may_send).await {
                 Ok(false) => {}
                 Ok(true) => next_message = self.host.elapsed() + self.spec.interval,
-                Err(error) => {
+                Err(failed) => {
                     if self.failures == 0 {
-                        self.warn(&error);
+                        self.warn(&failed.error);
                     }
                     self.failures = self.failures.saturating_add(1);
-                    next_message = self.host.elapsed() + backoff(self.failures);
+                    let wait = backoff(self.failures).max(failed.retry_after.unwrap_or_default());
+                    next_message = self.host.elapsed() + wait;
                 }
             }
         };
         let code = code.filter(|code| !matches!(code, Code::Cancelled | Code::Fenced));
-        if let Err(error) = self.update(code, true).await {
+        if let Err(error) = Box::pin(self.send_last(code)).await {
+            self.warn(&error);
+        }
+        if let Err(error) = Box::pin(self.save_outcome()).await {
             self.warn(&error);
         }
     }
 
+    /// Sends what remains when the run ends. A request to stop ends the retries.
+    async fn send_last(&mut self, fatal: Option<Code>) -> Result<()> {
+        let mut retries = 0;
+        while let Err(failed) = self.update(fatal, true).await {
+            retries += 1;
+            let wait = failed
+                .retry_after
+                .filter(|wait| retries <= LAST_RETRIES_MAX && *wait <= LAST_WAIT_MAX);
+            let Some(wait) = wait else {
+                return Err(failed.error);
+            };
+            let waiting = sleep(wait.max(backoff(retries))).map(Ok);
+            if self.options.stop.guard(waiting).await.is_err() {
+                return Err(failed.error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the outcome that came after a command's last save. A stored pipeline's next run sends the message again.
+    async fn save_outcome(&self) -> Result<()> {
+        let deliveries = &self.options.deliveries;
+        let epoch = deliveries
+            .epoch()
+            .filter(|_| self.options.definition.is_none());
+        let Some((outcome, epoch)) = deliveries.unsaved().zip(epoch) else {
+            return Ok(());
+        };
+        edit_after_run(&self.host, &self.name, epoch, |checkpoint| {
+            outcome.apply(&mut checkpoint.warnings, self.host.now_ms());
+        })
+        .await
+    }
+
+    fn report_failure(&self, error: &Error) {
+        let reason = Failure::from(error).message;
+        self.options
+            .deliveries
+            .report(DeliveryOutcome::Failed(reason));
+    }
+
     /// Reads the status, and sends what has changed if it may. Returns whether it sent a message.
-    async fn update(&mut self, fatal: Option<Code>, may_send: bool) -> Result<bool> {
+    async fn update(&mut self, fatal: Option<Code>, may_send: bool) -> Result<bool, Undelivered> {
         match self.status().await {
             Ok(Some(status)) => {
                 let tables = status.tables.len().max(status.source_tables.len());
@@ -128,7 +198,7 @@ impl Notifier {
             // The run may have failed before it saved anything, or because its checkpoint is unreadable.
             _ if fatal.is_some() => {}
             Ok(None) => return Ok(false),
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
         let mut others = self.new_differences();
         others.extend(fatal.map(|code| Alert::failure(None, &code.to_string())));
@@ -136,7 +206,11 @@ impl Notifier {
         let Some(changes) = self.tracker.changes().filter(|_| may_send) else {
             return Ok(false);
         };
-        webhook::post(&self.spec.url, &webhook::body(&self.name, &changes)).await?;
+        let body = message::of_changes(self.spec.format, &self.name, &changes);
+        webhook::post(&self.spec.url, &body)
+            .await
+            .inspect_err(|failed| self.report_failure(&failed.error))?;
+        self.options.deliveries.report(DeliveryOutcome::Delivered);
         tracing::debug!(
             pipeline = self.name,
             raised = changes.raised.len(),
@@ -153,13 +227,14 @@ impl Notifier {
     async fn status(&self) -> Result<Option<v1::Pipeline>> {
         let host = self.host.clone();
         let name = self.name.clone();
+        let has_saved = self.options.deliveries.epoch().is_some();
         blocking(move || {
             let Some(record) = host.sink.local_state().pipelines.get(&name).cloned() else {
                 return Ok(None);
             };
-            Ok(Some(
-                status_of(&host, &name, &record)?.summary(host.now_ms()),
-            ))
+            let mut status = status_of(&host, &name, &record)?;
+            status.set_owner_view(has_saved);
+            Ok(Some(status.summary(host.now_ms())))
         })
         .await
     }
@@ -193,7 +268,7 @@ impl Notifier {
 
     fn warn(&self, error: &Error) {
         let text = format!("notify: {}", Failure::from(error).message);
-        match &self.observer {
+        match &self.options.observer {
             Some(observer) => observer(Event::Notice(&text)),
             None => tracing::warn!(pipeline = self.name, "{text}"),
         }

@@ -1,52 +1,33 @@
-//! Formats a message, and posts it. No error contains the URL.
+//! Posts a message. No error contains the URL.
 
 use std::time::Duration;
 
-use reqwest::header::CONTENT_TYPE;
+use reqwest::StatusCode;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tidegate_change::{Code, Error, Result, SecretPlace};
 use url::Url;
 
-use super::alerts::{Alert, Changes};
-
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The most raised alerts in a message, and the most resolved ones. The others are counted.
-const LISTED_MAX: usize = 20;
+/// A wrong `Retry-After` must not silence the alerts for long.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(15 * 60);
 
-fn listed(alerts: &[Alert]) -> &[Alert] {
-    &alerts[..alerts.len().min(LISTED_MAX)]
+/// Why a message was not delivered.
+#[derive(Debug)]
+pub(super) struct Undelivered {
+    pub(super) error: Error,
+    /// The shortest wait before another attempt; none if only a change of the configuration is likely to help.
+    pub(super) retry_after: Option<Duration>,
 }
 
-/// Slack shows `text`. The other fields are for programs.
-pub(super) fn body(pipeline: &str, changes: &Changes) -> Value {
-    let mut lines = vec![format!("Tidegate pipeline {pipeline}")];
-    for (label, alerts) in [("Alert", &changes.raised), ("Resolved", &changes.resolved)] {
-        lines.extend(listed(alerts).iter().map(|alert| match &alert.table {
-            Some(table) => format!("{label}: table {table}: {}", alert.summary),
-            None => format!("{label}: {}", alert.summary),
-        }));
-        if alerts.len() > LISTED_MAX {
-            lines.push(format!("{label}: {} more", alerts.len() - LISTED_MAX));
+impl From<Error> for Undelivered {
+    fn from(error: Error) -> Self {
+        Self {
+            error,
+            retry_after: None,
         }
     }
-    if !changes.raised.is_empty() {
-        lines.push(format!("Details: `tidegate pipeline status {pipeline}`"));
-    }
-    // Slack reads these characters as links and mentions.
-    let text = lines
-        .join("\n")
-        .replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;");
-    json!({
-        "text": text,
-        "pipeline": pipeline,
-        "raised": listed(&changes.raised),
-        "raised_count": changes.raised.len(),
-        "resolved": listed(&changes.resolved),
-        "resolved_count": changes.resolved.len(),
-    })
 }
 
 /// Reads the URL. That is done for each message, so that a file can be rotated.
@@ -61,10 +42,12 @@ pub(super) fn read_url(secret: &SecretPlace) -> Result<Url> {
         })
 }
 
-pub(super) async fn post(secret: &SecretPlace, body: &Value) -> Result<()> {
-    let failed = |error: reqwest::Error| {
-        Error::new(Code::Unavailable, "failed to post to the webhook")
-            .with_source(error.without_url())
+/// Its errors are `IO`, because a client would repeat a test alert after `UNAVAILABLE`.
+pub(super) async fn post(secret: &SecretPlace, body: &Value) -> Result<(), Undelivered> {
+    let failed = |error: reqwest::Error| Undelivered {
+        error: Error::new(Code::Io, "failed to post to the webhook")
+            .with_source(error.without_url()),
+        retry_after: Some(Duration::ZERO),
     };
     // A redirect would send the message to a server that the admin did not choose.
     let client = reqwest::Client::builder()
@@ -76,14 +59,28 @@ pub(super) async fn post(secret: &SecretPlace, body: &Value) -> Result<()> {
         .post(read_url(secret)?)
         .header(CONTENT_TYPE, "application/json")
         .body(body.to_string());
-    let status = request.send().await.map_err(failed)?.status();
+    let response = request.send().await.map_err(failed)?;
+    let status = response.status();
     if status.is_success() {
         return Ok(());
     }
-    Err(Error::new(
-        Code::Unavailable,
-        format!("the webhook returned {status}"),
-    ))
+    Err(Undelivered {
+        error: Error::new(Code::Io, format!("the webhook returned {status}"))
+            .with_hint("check `notify.url` and `notify.format`"),
+        retry_after: retry_after(status, response.headers()),
+    })
+}
+
+fn retry_after(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
+    let is_transient = status.is_server_error()
+        || matches!(
+            status,
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS
+        );
+    let seconds = headers
+        .get(RETRY_AFTER)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
+    is_transient.then(|| Duration::from_secs(seconds.unwrap_or(0)).min(RETRY_AFTER_MAX))
 }
 
 #[cfg(test)]
@@ -91,17 +88,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_about_many_tables_is_short_and_has_no_mentions() {
-        let changes = Changes {
-            raised: vec![Alert::failure(Some("<!channel>"), "IO"); 10_000],
-            resolved: Vec::new(),
-        };
-        let body = body("shop", &changes);
-        let text = body["text"].as_str().unwrap();
-        assert!(
-            text.len() < 4_000 && text.contains("9980 more") && !text.contains('<'),
-            "{text}"
-        );
-        assert_eq!(body["raised_count"], 10_000);
+    fn only_a_transient_status_has_a_wait() {
+        for (status, header, seconds) in [
+            (429, "30", Some(30)),
+            (503, "soon", Some(0)),
+            (429, "99999", Some(900)),
+            (404, "30", None),
+        ] {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, header.parse().unwrap())]);
+            let wait = retry_after(StatusCode::from_u16(status).unwrap(), &headers);
+            assert_eq!(wait, seconds.map(Duration::from_secs));
+        }
     }
 }

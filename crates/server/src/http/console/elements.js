@@ -5,7 +5,7 @@ import { count, plural } from "./format.js";
 const TONES = {
   good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded", "following"],
   bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete", "stale", "different"],
-  warning: ["paused", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists", "not followed"],
+  warning: ["paused", "stopped", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists", "not followed"],
   accent: ["leader", "key", "update_postimage", "queued", "copying", "comparing"],
 };
 
@@ -34,7 +34,8 @@ export const muted = (...text) => html("span", { class: "muted" }, text);
 export const empty = (...text) => html("p", { class: "empty" }, text);
 
 export const toneOf = (text) => Object.keys(TONES).find((tone) => TONES[tone].includes(text)) ?? "";
-export const badge = (text) => html("span", { class: `badge ${toneOf(text)}` }, text);
+// The routes call a table `failing` when `pipeline status` calls it `failed`.
+export const badge = (text) => html("span", { class: `badge ${toneOf(text)}` }, text === "failing" ? "failed" : text);
 
 export const heading = (title, subtitle) => html("header", {}, html("h1", {}, title), muted(subtitle));
 

@@ -5,8 +5,9 @@ import { code, fill, href, html, muted } from "./elements.js";
 import { plural } from "./format.js";
 import { action, taskButton } from "./problems.js";
 
-/** A command's file and flags decide what it mirrors, so only a stored mirror can be edited or dropped. */
-const canEdit = (pipeline, session) => session.is_admin && !pipeline.is_foreground;
+const canDrop = (pipeline, session) => session.is_admin && !pipeline.is_foreground;
+/** A command's file and flags decide what it mirrors, so only a stored mirror can be edited. */
+const canEdit = (pipeline, session) => canDrop(pipeline, session) && pipeline.state !== "stopped";
 const canVerify = (pipeline, session) => session.can_operate && ["running", "degraded"].includes(pipeline.state);
 
 /** These operations restart the mirror, which matters only during a copy. */
@@ -21,6 +22,14 @@ function verifyButton(label, pipeline, table) {
   return action(label, "pipeline/verify", { pipeline: pipeline.name }, { table }, { question, done });
 }
 
+const warningNotes = (warnings) => warnings.map((warning) => (warning ? `\n\nWarning: ${warning}.` : "")).join("");
+
+async function exclude(pipeline, source, note) {
+  const { warnings } = await post("pipeline/select", { exclude: [source], dry_run: true }, { pipeline });
+  const question = `Stop mirroring ${source}? Its tables keep their rows, and get no more changes.`;
+  if (confirm(question + warningNotes(warnings) + note)) await post("pipeline/select", { exclude: [source] }, { pipeline });
+}
+
 /** Previews the clean-up, and drops only the tables that the user has seen. */
 async function clean(pipeline, note) {
   const droppedIn = (result) => result.tables.filter((table) => table.dropped);
@@ -28,7 +37,8 @@ async function clean(pipeline, note) {
   if (plan.warnings === 0 && plan.tables.length === 0) return "There are no warnings and no retired tables.";
   const names = droppedIn(plan).map(({ table }) => table);
   const drops = names.length ? `, and delete these retired tables with their files?\n\n${names.join(", ")}` : "?";
-  if (!confirm(`Acknowledge ${plural(plan.warnings, "warning")}${drops}${note}`)) return null;
+  const dependents = warningNotes(plan.tables.map((table) => table.dependents_warning));
+  if (!confirm(`Acknowledge ${plural(plan.warnings, "warning")}${drops}${dependents}${note}`)) return null;
   const result = await post("pipeline/clean", { table_ids: droppedIn(plan).map(({ id }) => id) }, { pipeline });
   const summary = `Acknowledged ${plural(result.warnings, "warning")}, and dropped ${plural(droppedIn(result).length, "table")}.`;
   const causes = result.tables.filter(({ error }) => error).map(({ table, error }) => `${table}: ${error.message}`);
@@ -46,14 +56,13 @@ async function drop(pipeline) {
 export const mirrorButtons = (pipeline, session) => [
   canVerify(pipeline, session) && verifyButton("Verify all", pipeline),
   session.is_admin && taskButton("Clean up", () => clean(pipeline.name, restartNote(pipeline))),
-  canEdit(pipeline, session) && taskButton("Drop mirror", () => drop(pipeline.name)),
+  canDrop(pipeline, session) && taskButton("Drop mirror", () => drop(pipeline.name)),
 ];
 
 export function sourceButtons(pipeline, { source, table, state, is_selectable }, session) {
   const change = (label, path, body, question) =>
     action(label, path, { pipeline: pipeline.name }, body, { question: question + restartNote(pipeline) });
   const recopy = `Read all rows of ${source} again? ${table} stays readable meanwhile.`;
-  const exclude = `Stop mirroring ${source}? Its tables keep their rows, and get no more changes.`;
   const include = `Copy ${source} into the lake, and follow its changes?`;
   const canRecopy = session.is_admin && ["following", "comparing", "failed"].includes(state);
   const canExclude = canEdit(pipeline, session) && !["excluded", "retired"].includes(state);
@@ -62,14 +71,14 @@ export function sourceButtons(pipeline, { source, table, state, is_selectable },
     { class: "buttons" },
     canVerify(pipeline, session) && state === "following" && verifyButton("Verify", pipeline, table),
     canRecopy && change("Copy again", "pipeline/recopy", { table, source }, recopy),
-    canExclude && change("Exclude", "pipeline/select", { exclude: [source] }, exclude),
+    canExclude && taskButton("Exclude", () => exclude(pipeline.name, source, restartNote(pipeline))),
     canEdit(pipeline, session) && is_selectable && change("Include", "pipeline/select", { add: [source] }, include),
   );
 }
 
 /** Fills an element with the control that adds a table. The database is asked for its tables only on request. */
-export function showAddTable(element, { name: pipeline, is_foreground }) {
-  if (is_foreground) {
+export function showAddTable(element, { name: pipeline, is_foreground, state }) {
+  if (is_foreground || state === "stopped") {
     const flags = [code("--tables"), " or ", code("--exclude")];
     const edit = ["To change the tables, restart the command with an edited file, ", flags, ". "];
     fill(element, muted(edit, "To drop the mirror, stop it and run ", code(`tidegate pipeline drop ${pipeline}`), "."));

@@ -10,7 +10,7 @@ const ACTIVE = ["following", "comparing", "copying"];
 const ROWS_MAX = 200;
 
 const stateOf = (source) => (source.is_stale ? "stale" : source.state);
-const isInterrupted = (pipeline) => ["paused", "failed"].includes(pipeline.state);
+const isInterrupted = (pipeline) => ["paused", "stopped"].includes(pipeline.state);
 const stateName = (state) => state.replace("_", " ");
 export const stateBadge = (state) => badge(stateName(state));
 export const isCopying = (table) => table.copied_rows != null;
@@ -25,12 +25,12 @@ export function mirrorStats(pipeline, sources, problems) {
   const { retained_wal_bytes: retained, safe_wal_bytes: safe } = pipeline;
   const selected = sources.filter(({ state }) => !["excluded", "retired"].includes(state));
   const followed = selected.filter(({ state }) => ACTIVE.includes(state) && !isInterrupted(pipeline));
-  // A lost slot has no safe size either, and fails the pipeline.
-  const limit = safe === null ? !pipeline.error && "no limit in the database" : `${bytes(safe)} until the slot is lost`;
+  const limit = safe === null ? "no limit in the database" : `${bytes(safe)} until the slot is lost`;
+  const wal = retained === null ? "unknown" : [bytes(retained), html("small", { class: "muted" }, limit)];
   return {
     "Tables followed": sources.length ? `${count(followed.length)} of ${count(selected.length)}` : count(null),
     Warnings: count(problems.filter(({ state }) => state === "warned").length),
-    ...(retained !== null && { "Retained WAL": [bytes(retained), html("small", { class: "muted" }, limit)] }),
+    ...(pipeline.retains_wal && { "Retained WAL": wal }),
   };
 }
 
@@ -71,7 +71,7 @@ function sourceGrid(pipeline, rows, { session, now }) {
   const columns = [
     ["Source", (row) => row.source],
     ["Table", (row) => tableLink({ name: row.table, has_page: row.has_page })],
-    ["State", (row) => stateBadge(isWaiting(row) ? "waiting" : stateOf(row))],
+    ["State", (row) => stateBadge(isWaiting(row) ? pipeline.state : stateOf(row))],
     ["Lag", (row) => duration(hasLag(row) ? row.target.lag_seconds : null), "number"],
     ["Last equal", (row) => lastEqual(row, now)],
     ["", (row) => sourceButtons(pipeline, row, session)],

@@ -8,6 +8,8 @@ import { mirrorButtons } from "./mirror-actions.js";
 import { copyProgress, isCopying, mirrorStats, sourceCard, stateBadge } from "./mirror-status.js";
 import { grouped, pauseButton, problemList, rank, tableLink } from "./problems.js";
 
+const EVENT_CHARS_MAX = 240;
+
 const targetsOf = (pipeline) => pipeline.tables.map((table) => ({ ...table, name: table.table }));
 const problemsOf = (pipeline) => grouped(targetsOf(pipeline), pipeline.problems);
 
@@ -82,11 +84,20 @@ export function partitionCard({ rows, count: total }) {
   return total > 0 && card("Lag by partition", note, behind.length > 0 && grid(columns, behind));
 }
 
-function eventCard(events) {
-  const details = ({ code, message, hint }) => [
+/** Collapses a long text to its beginning. `expanded` has the keys of the texts that stay open across refreshes. */
+function collapsible(text, key, expanded) {
+  const preview = text.split("\n", 1)[0].slice(0, EVENT_CHARS_MAX);
+  if (preview === text) return text;
+  const toggle = ({ target }) => (target.open ? expanded.add(key) : expanded.delete(key));
+  const content = [html("summary", {}, `${preview} …`), html("pre", { class: "block" }, text)];
+  return html("details", { open: expanded.has(key), toggle }, content);
+}
+
+function eventCard(events, expanded) {
+  const details = ({ time_ms, table, code, message, hint }) => [
     code && html("strong", {}, `${code}: `),
-    message,
-    hint && html("div", { class: "muted" }, `Hint: ${hint}`),
+    collapsible(message, `${time_ms} ${table} message`, expanded),
+    hint && html("div", { class: "muted" }, collapsible(`Hint: ${hint}`, `${time_ms} ${table} hint`, expanded)),
   ];
   const columns = [
     ["Time (UTC)", (event) => timestamp(event.time_ms)],
@@ -104,6 +115,7 @@ export function pipelinePage(page, name) {
   const overview = html("div");
   const sourceTables = sourceCard();
   const rest = html("div");
+  const expandedEvents = new Set();
   const file = html("pre");
   const details = html("details", { class: "card", hidden: true }, html("summary", {}, "Pipeline file"), file);
   fill(page, overview, sourceTables.element, rest, details);
@@ -114,7 +126,7 @@ export function pipelinePage(page, name) {
     // A migration can leave dozens of warnings, which would push a mirror's tables out of view.
     const isBelow = (problem) => sources !== null && problem.state === "warned";
     const urgent = problems.filter((problem) => !isBelow(problem));
-    const pause = pipeline.state !== "paused" && !pipeline.is_foreground && pauseButton(name, false, context.session);
+    const pause = !["paused", "stopped"].includes(pipeline.state) && !pipeline.is_foreground && pauseButton(name, false, context.session);
     const buttons = html("span", { class: "buttons" }, pause, sources && mirrorButtons(pipeline, context.session));
     fill(
       overview,
@@ -125,7 +137,7 @@ export function pipelinePage(page, name) {
       !sources?.length && card("Tables", `largest lag ${largestLag(pipeline.tables)}`, targetGrid(pipeline)),
     );
     sourceTables.update(pipeline, sources ?? [], context);
-    fill(rest, problemList(problems.filter(isBelow), context), partitionCard(partitions), eventCard(events));
+    fill(rest, problemList(problems.filter(isBelow), context), partitionCard(partitions), eventCard(events, expandedEvents));
     details.hidden = false;
     fill(file, definition);
     return problems;

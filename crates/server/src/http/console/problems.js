@@ -4,7 +4,7 @@ import { post } from "./api.js";
 import { badge, failure, fill, html, link, muted, toneOf } from "./elements.js";
 import { ago, count, timestamp } from "./format.js";
 
-const ORDER = "quarantined unreadable failing different paused starting lagging warned unknown dropping".split(" ");
+const ORDER = "quarantined unreadable failing different stopped paused starting lagging warned unknown dropping".split(" ");
 const NAMES_MAX = 4;
 const BRIEF_MAX = 3;
 

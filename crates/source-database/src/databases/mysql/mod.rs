@@ -159,6 +159,7 @@ impl Connector for Mysql {
             let position = session.checkpoint.database().mysql.needed();
             let stream =
                 open_stream(session, &address, &mut connection, position, directory).await?;
+            super::changed_url::remember(&mut session.checkpoint, &address);
             let reading = Reading {
                 server: connection.server,
                 folds_names: preflight.folds_names(),

@@ -1,5 +1,7 @@
 //! Describes the tables of PostgreSQL, and follows changes of their definitions.
 
+use std::collections::BTreeMap;
+
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::{Catalog, ChangeLog, Followed, Mirror, Verdict};
 use tidegate_change::{Result, WarningCode};
@@ -11,7 +13,7 @@ use tidegate_stream::source::Listing;
 use super::Postgres;
 use super::checks::{check_again, select};
 use super::notices::give_notices;
-use super::warnings::{choose_decimals, watch_wal_limit};
+use super::warnings::{choose_decimals, watch_key_grants, watch_triggers, watch_wal_limit};
 use crate::databases::{adapt, set_warning};
 use crate::identity::Sighting;
 use crate::mirrors::MirrorSession;
@@ -50,6 +52,8 @@ impl Catalog for Postgres {
                 set_warning(session, WarningCode::SynchronousStandby, warning).await?;
             }
             Box::pin(watch_wal_limit(session, &preflight)).await?;
+            let problem = pg::TriggerProblem::find(connection, &self.slot).await?;
+            Box::pin(watch_triggers(session, problem)).await?;
             pg::forget_visible(connection, &mut self.unseen).await?;
             let (mut tables, mut listing) = select(
                 connection,
@@ -77,6 +81,15 @@ impl Catalog for Postgres {
                 session.warn(None, warning).await?;
             }
             Box::pin(choose_decimals(session, &mut tables)).await?;
+            let grants = BTreeMap::from_iter(
+                tables
+                    .iter()
+                    .map(|table| (table.shape.source(), table.key_grant())),
+            );
+            Box::pin(watch_key_grants(session, &grants, |target| {
+                target.poll.is_none()
+            }))
+            .await?;
             give_notices(session, &tables, &listing.names);
             session.note_logged_tables(listing);
             let generated = Vec::from_iter(

@@ -45,7 +45,10 @@ impl Copier for Postgres {
     ) -> BoxFuture<'a, Result<Box<dyn TableCopy>>> {
         Box::pin(async move {
             let selection = || Selection::Postgres((&source).into());
-            if let Some(copy) = self.divider.start(&source, selection, &plan).await? {
+            // Otherwise each worker would scan the index from its start, and one of an earlier release would skip rows.
+            if source.has_seekable_key()
+                && let Some(copy) = self.divider.start(&source, selection, &plan).await?
+            {
                 return Ok(copy);
             }
             let mut copy = pg::TableCopy::open(&self.address, (&source).into(), plan).await?;

@@ -32,6 +32,7 @@ fn route(mirror: Mirror<Tracked>, source: Option<&Table>) -> Route {
         former: mirror.source.former,
         new_partitions: mirror.source.new_partitions,
         epoch: mirror.epoch,
+        logs_only_key: source.is_some_and(Table::logs_only_key),
         requires_names: mirror.gone.is_some(),
         row_ids: mirror.row_ids.unwrap_or_default(),
         from: mirror.next,

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::Connector;
 use tidegate_capture::{Address, Lsn, PROMPT_SILENCE_MAX};
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_postgres::{
     self as pg, Connection, Descriptions, Relations, Slot, Spool, Stream, Table,
 };
@@ -24,6 +24,7 @@ use tidegate_stream::session::Session;
 pub(crate) use self::checks::survey;
 
 use self::checks::{check, check_again};
+use super::changed_url;
 use super::divided::Divider;
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
@@ -65,15 +66,53 @@ pub(crate) async fn measure(address: &Address, capture: &mut Capture) -> Result<
 
 /// Removes the slot that a request to copy all tables left, in case none of them follows the log any more.
 pub(crate) async fn remove_unused_slot(session: &mut Session, address: &Address) -> Result<()> {
-    let capture = &mut session.checkpoint.database_mut().postgres;
-    if capture.log.slot.name.is_empty() {
+    if session
+        .checkpoint
+        .database()
+        .postgres
+        .log
+        .slot
+        .name
+        .is_empty()
+    {
         return Ok(());
     }
     let mut connection = Connection::open(address).await?;
-    capture.log.slot.remove(&mut connection).await?;
+    let left_behind = remove_earlier_slot(session, address, &mut connection).await?;
     connection.close().await;
-    *capture = Capture::default();
+    if let Some(warning) = left_behind {
+        session.warn(None, warning).await?;
+    }
+    session.checkpoint.database_mut().postgres = Capture::default();
     Ok(())
+}
+
+/// Removes the slot from before a new copy. If it belongs to another database, it stays, and this returns a warning.
+async fn remove_earlier_slot(
+    session: &Session,
+    address: &Address,
+    connection: &mut Connection,
+) -> Result<Option<Warning>> {
+    let slot = &session.checkpoint.database().postgres.log.slot;
+    if slot.name.is_empty() {
+        return Ok(None);
+    }
+    let mut other = slot.other_database(connection).await?;
+    if other.is_none() {
+        if !slot.exists(connection).await? {
+            other = changed_url::earlier_address(&session.checkpoint, address);
+        }
+        // A restored database has the publications without the slot.
+        slot.remove(connection).await?;
+    }
+    Ok(other.map(|other| {
+        let message = format!(
+            "the mirror now copies {address}, and has not dropped replication slot {} of database {other}; if it still exists, it retains WAL until you run there: {}",
+            slot.name,
+            slot.removal()
+        );
+        Warning::new(WarningCode::SlotLeftBehind, message)
+    }))
 }
 
 /// Checks the database, and creates the slot. Nothing is created unless every table can be mirrored.
@@ -82,11 +121,8 @@ async fn create_slot(
     address: &Address,
     connection: &mut Connection,
 ) -> Result<()> {
-    let capture = &mut session.checkpoint.database_mut().postgres;
-    if !capture.log.slot.name.is_empty() {
-        capture.log.slot.remove(connection).await?;
-    }
-    let slot = &mut capture.log.slot;
+    let left_behind = remove_earlier_slot(session, address, connection).await?;
+    let slot = &mut session.checkpoint.database_mut().postgres.log.slot;
     let (preflight, tables, _) = check((address, connection), &session.spec, slot, true).await?;
     if tables.is_empty() {
         return Err(match slot.shared_publication() {
@@ -101,8 +137,14 @@ async fn create_slot(
             .flat_map(|table| session.spec.targets(&table.shape.source())),
     );
     session.require_registered(&targets).await?;
+    if let Some(warning) = left_behind {
+        session.warn(None, warning).await?;
+    }
+    changed_url::remember(&mut session.checkpoint, address);
     let capture = &mut session.checkpoint.database_mut().postgres;
-    if capture.log.slot.name.is_empty() {
+    if capture.log.slot.name.is_empty()
+        || capture.log.slot.other_database(connection).await?.is_some()
+    {
         let unique = session.host.sink.options().random.next_u64() as u32;
         capture.log.slot.set_name(session.spec.name(), unique);
     }
@@ -195,6 +237,7 @@ impl Connector for Postgres {
                 Ok(stream)
             };
             let stream = stop.guard(Box::pin(opening)).await?;
+            changed_url::remember(&mut session.checkpoint, &address);
             Ok(Self {
                 divider: Divider::new(session, &address),
                 address,

@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_change::{Code, Result, Warning, WarningCode};
-use tidegate_postgres::{Preflight, Table};
+use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
+use tidegate_postgres::{Preflight, Table, TriggerProblem};
+use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
+use tidegate_stream::spec::Target;
 
 use crate::databases::set_warning;
 use crate::progress::{HasDatabase, HasDatabaseTable};
@@ -23,6 +26,91 @@ pub(super) async fn watch_wal_limit(session: &mut Session, preflight: &Preflight
         return Ok(());
     }
     set_warning(session, WarningCode::UnlimitedWal, warning).await
+}
+
+/// Warns the pipeline while its publication lacks an event trigger. The SQL is too long for a warning.
+pub(super) async fn watch_triggers(
+    session: &mut Session,
+    problem: Option<TriggerProblem>,
+) -> Result<()> {
+    let code = WarningCode::MissingEventTrigger;
+    let log = &mut session.checkpoint.database_mut().postgres.log;
+    let was_warned = std::mem::replace(&mut log.has_trigger_warning, problem.is_some());
+    let Some(TriggerProblem { message, sql }) = problem else {
+        return set_warning(session, code, None).await;
+    };
+    if was_warned {
+        return Ok(());
+    }
+    let hint = format!("run as an administrator:\n{sql}");
+    session.notify(Event::Notice(&format!("{message}; {hint}")));
+    let event = PipelineEvent::new(session.host.now_ms(), PipelineEventKind::Schema, &message);
+    session.note(PipelineEvent {
+        hint: Some(hint),
+        ..event
+    });
+    let name = session.spec.name();
+    let message = format!("{message}; run the SQL in `tidegate pipeline events {name} -o json`");
+    set_warning(session, code, Some(Warning::new(code, message))).await
+}
+
+/// Warns each target while the role lacks a grant for its key. `grants` has the sources that were just described,
+/// for the targets that `is_described` selects: a poll may use another key than the log.
+pub(crate) async fn watch_key_grants(
+    session: &mut Session,
+    grants: &BTreeMap<String, Option<String>>,
+    is_described: fn(&Target) -> bool,
+) -> Result<()> {
+    let mut changed = Vec::new();
+    for (table, progress) in &session.checkpoint.tables {
+        let sources = progress.sources.iter();
+        if let Some(grant) = sources.filter_map(|source| grants.get(source)).max()
+            && grant.is_some() != progress.database().has_key_grant_warning
+            && session.stored(table).is_some()
+            && session.is_due(table)
+            && session.target(table).is_some_and(is_described)
+        {
+            changed.push((table.clone(), grant.as_deref()));
+        }
+    }
+    for (table, grant) in changed {
+        match Box::pin(set_key_grant_warning(session, &table, grant)).await {
+            Ok(()) => {}
+            Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+                return Err(error);
+            }
+            Err(error) => session.fail(&table, &error),
+        }
+    }
+    Ok(())
+}
+
+async fn set_key_grant_warning(
+    session: &mut Session,
+    table: &str,
+    grant: Option<&str>,
+) -> Result<()> {
+    let code = WarningCode::KeyIndexUnusable;
+    if let Some(grant) = grant {
+        let message = format!(
+            "the role may not use the schema of the key's type, so each key range scans the index from its start; \
+             run: {grant} If an earlier release copied the table, check for missing rows with `tidegate pipeline verify {}`",
+            session.spec.name()
+        );
+        session
+            .warn(Some(table), Warning::new(code, message))
+            .await?;
+    } else {
+        let has_ended = |warning: &Warning| warning.is(code);
+        session
+            .host
+            .sink
+            .tables()
+            .withdraw(table, has_ended)
+            .await?;
+    }
+    session.progress(table).database_mut().has_key_grant_warning = grant.is_some();
+    Ok(())
 }
 
 /// Gives `numeric` columns without a precision their types, and warns the targets of those that default to strings.

@@ -10,7 +10,7 @@ from sqlframe.base.column import Column
 from sqlglot import exp
 
 from .._statements import identifier
-from . import _expressions, _joins, _types
+from . import _expressions, _fallbacks, _joins, _types
 from ._datasets import Namespace
 from ._expressions import aliased
 from ._failure import unsupported
@@ -94,9 +94,11 @@ class DataFrame:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__") and name.endswith("__"):
             raise AttributeError(name)
-        if name != METADATA and not self._named(name):
+        if name == METADATA or self._named(name):
+            return self[name]
+        if name.startswith("_") or not hasattr(_fallbacks.FallbackMembers, name):
             raise unsupported(f"DataFrame.{name}")
-        return self[name]
+        return getattr(_fallbacks.FallbackMembers(self), name)
 
     def __getitem__(self, item: Any) -> Any:
         if isinstance(item, Column):
@@ -118,8 +120,9 @@ class DataFrame:
         node.meta[ORIGIN] = column.source
         return Column(node)
 
-    def alias(self, alias: str) -> "DataFrame":
-        return self._project([replace(column, qualifier=alias.lower()) for column in self._scope().visible])
+    def alias(self, alias: str | None = None, *, name: str | None = None) -> "DataFrame":
+        qualifier = _either(alias=alias, name=name).lower()
+        return self._project([replace(column, qualifier=qualifier) for column in self._scope().visible])
 
     def select(self, *cols: Any) -> "DataFrame":
         columns = _listed(cols)
@@ -171,8 +174,8 @@ class DataFrame:
                 dropped += [column] if column and not fields else []
         return self._project([column for column in scope.visible if column not in dropped])
 
-    def where(self, condition: Any) -> "DataFrame":
-        text = self._late_text(functions.expr(condition).expression)
+    def where(self, condition: Any = None, *, column: Any = None) -> "DataFrame":
+        text = self._late_text(functions.expr(_either(condition=condition, column=column)).expression)
         return self._next(self._step.then(self._step.passed(), Text.of("WHERE {}", [text])))
 
     filter = where
@@ -379,6 +382,14 @@ class DataFrame:
             for call in list(_expressions.aggregates(root)):
                 call.replace(reference(self._step.add_hidden(grouped.text(call)), "aggregate").expression)
         return self._scope(sees_dropped=True).text(root.this)
+
+
+def _either(**arguments: Any) -> Any:
+    """The value of a parameter that PySpark and sqlframe name differently."""
+    given = [value for value in arguments.values() if value is not None]
+    if len(given) != 1:
+        raise TypeError(f"expected exactly one of the arguments {' and '.join(arguments)}")
+    return given[0]
 
 
 def _listed(arguments: Sequence[Any]) -> list[Any]:

@@ -24,6 +24,10 @@ class GroupedData:
     _clause: str = "GROUP BY {}"
     _pivot: tuple[Any, Sequence[Any]] | None = None
 
+    @property
+    def session(self) -> Any:
+        return self._frame.sparkSession
+
     def pivot(self, pivot_col: Any, values: Sequence[Any] | None = None) -> "GroupedData":
         if values is None:
             found = [row[0] for row in self._frame.select(pivot_col).distinct().collect()]
