@@ -40,6 +40,7 @@ def as_text(rows: list[dict[str, Any]]) -> list[str]:
     ],
     ids=["plain", "iceberg", "mapped", "history", "append"],
 )
+@pytest.mark.core
 def test_a_fraction_converts_inferred_longs(cli: Any, other_readers: Any, fields: dict[str, Any]) -> None:
     cli.create(SPEC | fields)
     first = cli.write("a.jsonl", [order(1, 0), order(2, 10)])

@@ -11,6 +11,7 @@ SPEC |= {"apply_as_deletes": "op = 'd'", "apply_as_truncates": "op = 't'"}
 
 
 @pytest.mark.parametrize("removal", ["delete", "truncate", "sql", "restore"])
+@pytest.mark.core
 def test_a_file_with_a_deletion_vector_loses_its_last_rows(cli: Any, removal: str) -> None:
     cli.create(SPEC | {"change_data_feed": True})
     empty = cli.apply("t", [{"id": 9, "seq": 1, "op": "d"}])["version"]

@@ -1,11 +1,13 @@
 """The command line reads a status that exceeds gRPC's default limit of 4 MiB."""
 
+import pytest
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 from google.protobuf.wrappers_pb2 import BytesValue
 
 
+@pytest.mark.core
 def test_a_list_counts_60000_tables(cli):
     # `Pipeline.tables` is field 6, and the names and `ListPipelinesResponse.pipelines` are field 1.
     table = BytesValue(value=b"t" * 100).SerializeToString()

@@ -44,6 +44,7 @@ def test_exclusions_and_cleanups_name_the_views(db, cli):
         assert WARNING in cli.run("pipeline", "clean", "shop", flag).stdout
 
 
+@pytest.mark.core
 def test_drops_name_views_and_flows_but_not_single_copies(db, cli, serve):
     db.sql(ORDERS + OTHER)
     db.sync()

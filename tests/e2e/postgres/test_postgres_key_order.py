@@ -1,5 +1,6 @@
 """Key ranges return every row, whatever the key's type and the role's grants."""
 
+import pytest
 from postgres_server import Database
 
 # In the C locale, these keys sort differently with and without their case.
@@ -25,6 +26,7 @@ def test_keys_of_a_schema_that_the_role_may_not_use(db: Database) -> None:
     assert db.warnings("shop.t") == db.warnings("shop.polled") == []
 
 
+@pytest.mark.core
 def test_keys_whose_index_has_other_operators(db: Database) -> None:
     db.sql(f"""
         CREATE EXTENSION citext; CREATE EXTENSION hstore;

@@ -85,6 +85,7 @@ def staging(db, cli):
     return other
 
 
+@pytest.mark.core
 def test_a_wrong_url_names_both_databases_and_can_be_corrected(db, staging, cli):
     slots = db.slots()
     error = staging.sync(code=1)

@@ -25,6 +25,7 @@ def full_identities(db):
     return db.admin("SELECT relname FROM pg_class WHERE relreplident = 'f' ORDER BY 1").split()
 
 
+@pytest.mark.core
 def test_the_sql_covers_future_tables_and_keeps_keyless_ones_writable(db, reader):
     create_tables(db, "replaced", "rekeyed")
     db.sql("""

@@ -1,5 +1,6 @@
 """A mirror's status and alerts report only what was measured, and its errors arrive whole."""
 
+import pytest
 from mirror_verification import configure
 from webhook_receiver import receiving
 
@@ -39,6 +40,7 @@ def test_a_lost_slot_fails_the_tables_until_a_batch_has_completed(db, cli):
     db.assert_mirrored("t")
 
 
+@pytest.mark.core
 def test_a_node_returns_all_of_the_set_up_sql(db, cli, serve):
     # The mirror's role neither owns these tables nor may read them.
     db.admin("".join(f"CREATE TABLE {'t' * 50}{number} (n int);" for number in range(30)))

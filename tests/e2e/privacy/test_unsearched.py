@@ -1,5 +1,6 @@
 """A receipt names the tables and disks that may still have the person."""
 
+import pytest
 import json
 from pathlib import Path
 from typing import Any
@@ -29,6 +30,7 @@ def test_an_unreadable_table_is_named(cli: Any) -> None:
     assert "soft-deleted" in report["not_searched"]["backups"]
 
 
+@pytest.mark.core
 def test_a_table_that_quarantined_a_malformed_record_is_named(cli: Any) -> None:
     def event(table: str, **row: object) -> str:
         source = {"connector": "postgresql", "db": "shop", "schema": "public", "table": table, "lsn": 1, "ts_ms": 1}
