@@ -1,9 +1,9 @@
 """The command line reads a status that exceeds gRPC's default limit of 4 MiB."""
 
-import pytest
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
+import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
 
 

@@ -1,10 +1,10 @@
 """A receipt names the tables and disks that may still have the person."""
 
-import pytest
 import json
 from pathlib import Path
 from typing import Any
 
+import pytest
 from erasure_rig import files_below, holders
 
 
