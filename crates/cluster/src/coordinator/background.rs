@@ -74,7 +74,9 @@ impl Turns {
         };
         let (files, taken) = (&snapshot.files, locked(&self.taken).clone());
         let changes = locked(&lane.idle_at).map(|idle_at| files.changes().abs_diff(idle_at));
-        if changes.is_some_and(|changes| !compaction::is_worth_planning(files.len(), changes)) {
+        if !bounds.is_quiet
+            && changes.is_some_and(|changes| !compaction::is_worth_planning(files.len(), changes))
+        {
             let may_merge_runs = scope == CompactionScope::Due && taken.is_empty();
             return Ok(may_merge_runs && compaction::index_job(snapshot, bounds)?.is_some());
         }

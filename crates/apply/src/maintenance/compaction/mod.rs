@@ -12,6 +12,7 @@
 //! No visible value and no hidden column changes.
 
 mod clustering;
+mod dead_rows;
 mod file_runs;
 mod finish;
 mod merged_rows;

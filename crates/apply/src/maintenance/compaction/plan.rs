@@ -1,9 +1,7 @@
 //! What is worth rewriting: a pure function of a version's files.
 //!
 //! Files of one partition are merged when many are of one size, as in any log-structured tree, so that a row
-//! is rewritten a few times in its life. Files whose rows die are rewritten when their dead fraction passes
-//! the one at which rewriting rows costs as much as rewriting deletion vectors for ever (key index document,
-//! "The term that is NOT flat"): `x = sqrt(r M / N)` for rows of `r` bytes, `M` of them a commit, `N` in all.
+//! is rewritten a few times in its life. `dead_rows` decides when a file is rewritten for its dead rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +16,7 @@ use tidegate_index::{IndexJob, IndexManifest};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::clustering::{self, Goal, Span};
+use super::dead_rows;
 use crate::resources::limits;
 use crate::table::progress;
 use crate::table::progress::{StateFile, StateManifest};
@@ -35,10 +34,6 @@ const SAME_ATTEMPT_MAX: usize = 4;
 const APART_PER_CROWDED: usize = 4;
 /// Dead rows below which rewriting a file is not due, whatever their share.
 const DEAD_ROWS_DUE: u64 = 100_000;
-/// The greatest dead fraction that is left alone, and the least that is not.
-const FRACTION_RANGE: (f64, f64) = (0.02, 0.30);
-/// The dead fraction from which a deletion vector has a bit for each row, and grows no more.
-const DENSE_FRACTION: f64 = 1.0 / 16.0;
 /// Files below this fraction of the target size are left to size classes: reading them whole is cheap.
 const CLUSTERED_FRACTION: u64 = 128;
 /// Bytes of tombstones that need no merging with others.
@@ -86,6 +81,8 @@ pub struct CompactionBounds {
     pub shards_index_from: Option<u64>,
     /// The files of batches from this attempt on are left alone, so that a series of jobs ends.
     pub batches_before: Option<AttemptId>,
+    /// Whether the table has had no recent commit, so that it keeps fewer dead rows.
+    pub is_quiet: bool,
 }
 
 impl CompactionBounds {
@@ -99,6 +96,7 @@ impl CompactionBounds {
             files_due: FILES_DUE,
             shards_index_from: None,
             batches_before: None,
+            is_quiet: false,
         }
     }
 
@@ -174,8 +172,8 @@ pub fn plan(
         is_whole: true,
     };
     let fraction = match candidates.is_empty() {
-        true => FRACTION_RANGE.1,
-        false => dead_fraction_due(snapshot)?,
+        true => dead_rows::FRACTION_MAX,
+        false => dead_rows::cheapest_fraction(snapshot, stored_index(snapshot).as_ref())?,
     };
     let mut groups = Vec::new();
     for files in candidates {
@@ -300,14 +298,17 @@ fn has_order(snapshot: &TableSnapshot) -> Result<bool> {
     }))
 }
 
+/// None if the index is missing or unreadable; the next batch then rebuilds it.
+fn stored_index(snapshot: &TableSnapshot) -> Option<IndexManifest> {
+    IndexManifest::from_json(snapshot.domains.get(progress::INDEX)?).ok()
+}
+
 /// What the index of a version needs.
 ///
 /// # Errors
 /// `CORRUPT` when the version's spec cannot be read.
 pub fn index_job(snapshot: &TableSnapshot, bounds: CompactionBounds) -> Result<Option<IndexJob>> {
-    let index = snapshot.domains.get(progress::INDEX);
-    // One that cannot be read is rebuilt by the next batch.
-    let Some(index) = index.and_then(|text| IndexManifest::from_json(text).ok()) else {
+    let Some(index) = stored_index(snapshot) else {
         return Ok(None);
     };
     let job = index.job_due(bounds.shards_index_from);
@@ -363,8 +364,22 @@ impl<'a> Size<'a> {
             .saturating_add((self.bytes / groups.max(1)).min(HELD_BYTES_MAX))
     }
 
-    fn is_dying(&self, fraction: f64) -> bool {
-        share(self.dead, self.rows) >= fraction
+    fn is_dying(&self, scope: CompactionScope, bounds: CompactionBounds, cheapest: f64) -> bool {
+        // A request exempts its own output, or it might never end beside a stream.
+        let limit = if scope == CompactionScope::Asked && !bounds.leaves_alone(&self.file.path) {
+            dead_rows::REQUESTED_FRACTION_MAX
+        } else if bounds.is_quiet {
+            dead_rows::QUIET_FRACTION_MAX
+        } else {
+            dead_rows::FRACTION_MAX
+        };
+        dead_rows::ratio(self.dead, self.rows) >= cheapest.min(limit)
+    }
+
+    /// Whether the other file is smaller, and may have keys in this file's range.
+    fn takes_along(&self, other: &Self) -> bool {
+        let ranges = self.file.key_range().zip(other.file.key_range());
+        other.bytes < self.bytes && ranges.is_none_or(|(a, b)| a.0 <= b.1 && b.0 <= a.1)
     }
 }
 
@@ -399,17 +414,27 @@ fn choose<'a>(
         .collect();
     let attempts = joined_attempts(sizes, bounds).into_iter();
     let crowded = crowded_class(&classes, attempts, files_due, scope);
-    let dying = sizes.iter().filter(|size| size.is_dying(fraction));
-    let is_worth_it = dying.map(|size| size.dead).sum::<u64>() >= dead_due;
-    let all = sizes.iter().zip(&classes);
-    let mut chosen: Vec<Size<'a>> = all
-        .filter(|(size, class)| {
-            let is_crowded = crowded.is_some_and(|crowded| **class >= crowded);
-            // Small files go along with the large ones: their rows are the newer ones of the same keys.
-            is_crowded || (is_worth_it && (size.is_dying(fraction) || **class > 0))
-        })
-        .map(|(size, _)| *size)
-        .collect();
+    let is_dying = |size: &Size<'_>| size.is_dying(scope, bounds, fraction);
+    let mut dying: Vec<_> = sizes.iter().copied().filter(is_dying).collect();
+    if dying.iter().map(|size| size.dead).sum::<u64>() < dead_due {
+        dying.clear();
+    }
+    // Smaller overlapping files hold the newer rows of the same keys. They may at most double the job, because a file of
+    // scattered changes overlaps the whole table.
+    let mut spare_bytes: u64 = dying.iter().map(|size| size.bytes).sum();
+    let mut chosen = Vec::new();
+    for (size, class) in sizes.iter().zip(classes) {
+        let is_crowded = crowded.is_some_and(|crowded| class >= crowded);
+        if is_crowded || (!dying.is_empty() && is_dying(size)) {
+            chosen.push(*size);
+        } else if class > 0
+            && size.bytes <= spare_bytes
+            && dying.iter().any(|large| large.takes_along(size))
+        {
+            spare_bytes -= size.bytes;
+            chosen.push(*size);
+        }
+    }
     if matches!(chosen.as_slice(), [only] if only.dead == 0) {
         chosen.clear();
     }
@@ -612,52 +637,6 @@ fn group(
     };
     let files = chosen.iter().map(|size| Arc::clone(size.file)).collect();
     Some(FileGroup { files, level })
-}
-
-/// The dead fraction from which rewriting a file costs less than keeping it.
-fn dead_fraction_due(snapshot: &TableSnapshot) -> Result<f64> {
-    let (mut rows, mut bytes) = (0, 0);
-    let mut commits: BTreeMap<u64, u64> = BTreeMap::new();
-    for file in snapshot.files.iter() {
-        let own = file.num_records()?;
-        rows += own;
-        bytes += u64::try_from(file.size).unwrap_or_default();
-        let path = path::decode(&file.path)?;
-        if FileLevel::of(&path) == Some(FileLevel::Fresh)
-            && let Some(attempt) = names::attempt_of(&path)
-        {
-            *commits.entry(attempt.index).or_default() += own;
-        }
-    }
-    // The median, since a first load is no sign of what follows.
-    let mut commits: Vec<u64> = commits.into_values().collect();
-    commits.sort_unstable();
-    let (least, greatest) = FRACTION_RANGE;
-    let Some(per_commit) = commits.get(commits.len() / 2) else {
-        return Ok(greatest);
-    };
-    let due = (share(bytes, rows) * share(*per_commit, rows)).sqrt();
-    // Where the vector is dense before rewriting pays, rewriting saves commits nothing, ever: readers alone want it.
-    Ok(match due < DENSE_FRACTION {
-        true => due.max(least),
-        false => greatest,
-    })
-}
-
-fn share(part: u64, whole: u64) -> f64 {
-    match whole {
-        0 => 0.0,
-        _ => count(part) / count(whole),
-    }
-}
-
-/// A count as a number to reckon with.
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "rules of thumb need no more digits"
-)]
-fn count(of: u64) -> f64 {
-    of as f64
 }
 
 /// Whether enough files have changed to plan again, after planning found no work.

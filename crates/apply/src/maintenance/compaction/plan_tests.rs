@@ -71,6 +71,21 @@ fn planned(files: Vec<AddFile>, scope: CompactionScope) -> Vec<Vec<i64>> {
     plan.groups.iter().map(sizes).collect()
 }
 
+fn run(number: u64, entries: u64, entry_bytes: u64) -> RunDescriptor {
+    RunDescriptor {
+        keys: None,
+        path: number.to_string(),
+        bytes: entries * entry_bytes,
+        entries,
+        live: entries,
+        tombstones: 0,
+        level: 0,
+        first: 0,
+        last: 1,
+        inline: None,
+    }
+}
+
 fn fresh(count: u64) -> Vec<AddFile> {
     (0..count)
         .map(|n| file(100 + n, FileLevel::Fresh, (MIB + n, 10_000, 0)))
@@ -150,6 +165,76 @@ fn a_large_file_is_rewritten_with_the_newer_rows_once_enough_of_it_is_dead() {
     assert_eq!(dying(1, 3_100_000)[0].len(), 4);
 }
 
+/// 100 million rows of 5 bytes after three batches of 50,000. Returns whether the loaded files are rewritten.
+fn rewrites_narrow_table(
+    (entry_bytes, dead_percent): (u64, u64),
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> bool {
+    let size = (100_000_000, 20_000_000, 200_000 * dead_percent);
+    let loaded = (1..=5).map(|n| file(n, FileLevel::Base, size));
+    let batches = (100..103).map(|n| file(n, FileLevel::Fresh, (250_000, 50_000, 0)));
+    let mut index = IndexManifest::with_seed(0);
+    index.runs = vec![run(0, 100_000_000, entry_bytes)];
+    let snapshot = snapshot_with(loaded.chain(batches).collect(), &index);
+    let plan = plan(&snapshot, scope, bounds, &BTreeSet::new()).unwrap();
+    let mut files = plan.groups.iter().flat_map(|group| &group.files);
+    files.any(|file| file.deleted_count() > 0)
+}
+
+#[test]
+fn the_cost_of_index_entries_delays_a_rewrite() {
+    let bounds = CompactionBounds::of_memory(1 << 30);
+    let rewrites = |table| rewrites_narrow_table(table, CompactionScope::Due, bounds);
+    // sqrt((5 + 1) / 2,000) is 5.5%.
+    assert!(!rewrites((1, 5)));
+    assert!(rewrites((1, 6)));
+    // sqrt((5 + 9) / 2,000) is 8.4%, at which the vectors are already dense.
+    assert!(!rewrites((9, 29)));
+    assert!(rewrites((9, 31)));
+}
+
+#[test]
+fn a_quiet_table_keeps_fewer_dead_rows() {
+    let bounds = CompactionBounds {
+        is_quiet: true,
+        ..CompactionBounds::of_memory(1 << 30)
+    };
+    assert!(!rewrites_narrow_table((9, 9), CompactionScope::Due, bounds));
+    assert!(rewrites_narrow_table((9, 11), CompactionScope::Due, bounds));
+}
+
+#[test]
+fn a_request_rewrites_files_with_few_dead_rows_once() {
+    let (scope, mut bounds) = (CompactionScope::Asked, CompactionBounds::of_memory(1 << 30));
+    assert!(!rewrites_narrow_table((9, 4), scope, bounds));
+    assert!(rewrites_narrow_table((9, 6), scope, bounds));
+    let writer = WriterId(1);
+    bounds.batches_before = Some(AttemptId { writer, index: 1 });
+    assert!(!rewrites_narrow_table((9, 6), scope, bounds));
+}
+
+#[test]
+fn a_dying_file_takes_along_at_most_its_size_in_smaller_overlapping_files() {
+    let sorted = |mib: u64, range: &str, dead: u64| AddFile {
+        tags: Some(BTreeMap::from([(
+            tags::KEY_RANGE.to_owned(),
+            Some(range.to_owned()),
+        )])),
+        ..file(mib, FileLevel::Merged, (mib * MIB, 1_000_000, dead))
+    };
+    let files = vec![
+        sorted(1, "00-ff", 0),
+        sorted(2, "00-0f", 0),
+        sorted(15, "10-1f", 0),
+        sorted(16, "20-2f", 0),
+        sorted(20, "10-7f", 500_000),
+        sorted(30, "30-3f", 0),
+    ];
+    let expected: [i64; 3] = [1 << 20, 15 << 20, 20 << 20];
+    assert_eq!(planned(files, CompactionScope::Due), [expected]);
+}
+
 #[test]
 fn dead_rows_of_small_tables_are_nobodys_concern() {
     let small = || vec![file(1, FileLevel::Fresh, (MIB, 10_000, 9_000))];
@@ -221,21 +306,8 @@ fn files_of_tombstones_are_merged_once_they_are_many() {
 /// A job that ends within a kill and the next is not in vain.
 #[test]
 fn runs_of_the_index_are_merged_in_a_job_of_their_own() {
-    let entries = 2 * LARGE_ENTRIES;
-    let run = |n: u64| RunDescriptor {
-        keys: None,
-        path: n.to_string(),
-        bytes: entries * 10,
-        entries,
-        live: entries,
-        tombstones: 0,
-        level: 0,
-        first: 0,
-        last: 1,
-        inline: None,
-    };
     let mut index = IndexManifest::with_seed(0);
-    index.runs = (0..9).map(run).collect();
+    index.runs = (0..9).map(|n| run(n, 2 * LARGE_ENTRIES, 10)).collect();
     let snapshot = snapshot_with(fresh(16), &index);
     let planned = |scope, taken: &[&str]| {
         let bounds = CompactionBounds::of_memory(1 << 30);

@@ -13,6 +13,7 @@ mod entry_files;
 mod iceberg;
 pub(crate) mod optimize;
 mod publishing;
+mod quiet;
 mod schedule;
 
 use std::collections::BTreeSet;

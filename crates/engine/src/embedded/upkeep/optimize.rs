@@ -388,6 +388,8 @@ impl BackgroundUpkeep {
         *current = Arc::downgrade(&started);
         let sweep = Self::sweep(Arc::downgrade(&started));
         drop(started.threads.handle().spawn(sweep));
+        let quiet = super::quiet::compact_quiet_tables(Arc::downgrade(&started));
+        drop(started.threads.handle().spawn(quiet));
         Ok(started)
     }
 
@@ -500,6 +502,36 @@ impl BackgroundUpkeep {
             }
         }
         self.run_job(table, lane.scope, lane.bounds).await
+    }
+
+    /// Compacts a quiet table until nothing is due or another commit follows `version`. Returns the last version that
+    /// it examined or committed.
+    pub(super) async fn compact_while_quiet(
+        &self,
+        table: &str,
+        mut version: TableVersion,
+    ) -> Result<TableVersion> {
+        let (embedded, [long, _]) = (&self.embedded, &self.lanes);
+        let bounds = CompactionBounds {
+            is_quiet: true,
+            ..long.bounds
+        };
+        while embedded.merges_by_itself(table).await? {
+            let _turn = embedded.scheduling.long_job(embedded.jobs_at_once()).await;
+            if embedded.coordinator.snapshot(table).await?.version != version {
+                break;
+            }
+            let Some(done) = self.run_job(table, long.scope, bounds).await? else {
+                break;
+            };
+            embedded.note_compaction(table, Ok(Some(done)));
+            self.publish(table);
+            if done.version.0 != version.0 + 1 {
+                break;
+            }
+            version = done.version;
+        }
+        Ok(version)
     }
 
     async fn run_job(

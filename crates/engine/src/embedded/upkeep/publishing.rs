@@ -70,9 +70,12 @@ impl BackgroundUpkeep {
         }
     }
 
+    pub(super) fn is_leader(&self) -> bool {
+        self.embedded.member().status().leads() && self.embedded.lake().is_confirmed()
+    }
+
     fn publish_if_leader(&self, table: &str) -> bool {
-        let embedded = &self.embedded;
-        let is_leader = embedded.member().status().leads() && embedded.lake().is_confirmed();
+        let is_leader = self.is_leader();
         if is_leader {
             self.publish(table);
         }
