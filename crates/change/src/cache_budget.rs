@@ -25,3 +25,9 @@ pub fn file_metadata_bytes() -> usize {
 pub fn index_bytes() -> usize {
     BYTES.load(Ordering::Relaxed) / 4
 }
+
+/// What views and change feeds may together read ahead. It is held only while they read, in addition to the caches.
+#[must_use]
+pub fn read_ahead_bytes() -> usize {
+    BYTES.load(Ordering::Relaxed) / 4
+}

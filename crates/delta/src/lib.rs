@@ -6,6 +6,7 @@
 //! - [`TableDefinition`], [`TableSchema`]: what a table declares of itself.
 //! - [`data`], [`dv`], [`cdc`]: data files, deletion vectors, change data files.
 //! - [`Upload`]: writes an object of any size.
+//! - [`diff`]: the rows that commits removed and added.
 //! - [`feed`]: the changes of a range of versions.
 //! - [`names`], [`path`]: names of files, escaping of paths.
 //!
@@ -18,6 +19,7 @@ pub mod actions;
 pub mod cdc;
 pub mod data;
 mod definition;
+pub mod diff;
 pub mod dv;
 pub mod error;
 pub mod feed;

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, BooleanArray, BooleanBufferBuilder, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, SchemaRef};
 use futures::Stream;
+use object_store::OBJECT_STORE_COALESCE_DEFAULT;
+use parquet::file::metadata::ParquetMetaData;
 use tidegate_change::{Error, Result, hidden};
 
 use super::floors::{Floors, later_floors};
@@ -20,6 +22,10 @@ use crate::table::TableRoot;
 const BATCH_ROWS: usize = 8192;
 /// Rows of a batch however large they are, since each batch has a cost of its own.
 const BATCH_ROWS_MIN: usize = 64;
+/// The memory of one column's decoder, most of which is its zstd context.
+const DECODER_BYTES: usize = 128 << 10;
+/// The least memory assumed for a decoded row, because a footer understates the size of repeated values.
+const DECODED_ROW_BYTES_MIN: usize = 1 << 10;
 
 /// Which rows of a file are read.
 #[derive(Clone, Debug, Default)]
@@ -107,6 +113,9 @@ enum Origin {
 #[derive(Debug)]
 pub struct FileStream {
     scan: Scan,
+    footer: Arc<ParquetMetaData>,
+    /// The file's root columns that are read, ascending.
+    columns: Vec<usize>,
     has_pages: bool,
     name: String,
     projection: SchemaRef,
@@ -209,10 +218,13 @@ impl FileStream {
         let row_bytes = options.batch_bytes.map(|_| file.row_bytes(&columns));
         let batch_rows = options.rows_at_once(row_bytes.unwrap_or_default());
         let has_pages = file.has_pages();
+        let footer = Arc::clone(file.metadata.metadata());
         let scan = file.scan(columns, rows, batch_rows)?;
         let projection = Arc::clone(&options.projection);
         Ok(Self {
             scan,
+            footer,
+            columns: order,
             has_pages,
             name: format!("file {relative}"),
             projection,
@@ -226,6 +238,39 @@ impl FileStream {
     #[must_use]
     pub fn has_pages(&self) -> bool {
         self.has_pages
+    }
+
+    /// Estimates the memory for reading a batch with these options: a fetched row group, decoders and rows.
+    pub(crate) fn read_bytes(&self, options: &ReadOptions) -> usize {
+        let unsigned = |number: i64| usize::try_from(number).unwrap_or(0);
+        let schema = self.footer.file_metadata().schema_descr();
+        let is_read = |leaf: &usize| {
+            let root = schema.get_column_root_idx(*leaf);
+            self.columns.binary_search(&root).is_ok()
+        };
+        let leaves: Vec<usize> = (0..schema.num_columns()).filter(is_read).collect();
+        let rows = match &options.rows {
+            RowSelection::All => unsigned(self.footer.file_metadata().num_rows()),
+            RowSelection::Range(range) => range.len(),
+            RowSelection::Positions(positions) => positions.len(),
+        };
+        // A store also fetches the bytes between nearby ranges.
+        let gap_bytes = usize::try_from(OBJECT_STORE_COALESCE_DEFAULT).unwrap_or(0);
+        let group_bytes = self.footer.row_groups().iter().map(|group| {
+            let mut fetched = gap_bytes * leaves.len().saturating_sub(1);
+            let mut decoded = 0_usize;
+            for chunk in leaves.iter().filter_map(|leaf| group.columns().get(*leaf)) {
+                fetched = fetched.saturating_add(unsigned(chunk.compressed_size()));
+                decoded = decoded.saturating_add(unsigned(chunk.uncompressed_size()));
+            }
+            let row_bytes = decoded / unsigned(group.num_rows()).max(1);
+            row_bytes
+                .max(DECODED_ROW_BYTES_MIN)
+                .saturating_mul(rows.min(options.batch_rows))
+                .saturating_add(fetched.min(unsigned(group.compressed_size())))
+        });
+        let largest = group_bytes.max().unwrap_or(0);
+        largest.saturating_add(leaves.len() * DECODER_BYTES)
     }
 
     /// The next rows; None behind the last. Batches are never empty.

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::TryStreamExt;
 use tidegate_change::spec::{ChangeKind, ColumnChange, FeedMode, ResolvedSpec, ScdType};
 use tidegate_change::{Code, Error, Result, TableVersion, types};
 
 use super::{VersionRange, renames};
 use crate::actions::{Action, Metadata, SPEC_DOMAIN, domain_value, parse_commit};
 use crate::definition::properties;
+use crate::diff;
 use crate::log::{DeltaLog, TableSnapshot};
 use crate::names;
 use crate::schema::TableSchema;
@@ -70,12 +72,9 @@ impl Epochs {
         range: VersionRange,
     ) -> Result<Self> {
         let mut changed = Vec::new();
-        for version in (range.first.0..=range.last.0).map(TableVersion) {
+        let mut commits = diff::commit_bytes(log, range.first.0..=range.last.0);
+        while let Some((version, bytes)) = commits.try_next().await? {
             let name = names::commit(version);
-            let bytes = log.read_slot(version).await?.ok_or_else(|| {
-                let message = format!("version {version}: its commit is not in the log");
-                Error::new(Code::Expired, message)
-            })?;
             // Few commits change what holds: only those are parsed.
             if contains(&bytes, b"\"metaData\"") || contains(&bytes, SPEC_DOMAIN.as_bytes()) {
                 changed.push((version, parse_commit(&name, &bytes)?));

@@ -26,6 +26,7 @@ pub use range::{FeedBounds, VersionRange};
 pub use record::record_changes;
 
 use crate::cdc::CHANGE_TYPE;
+use crate::diff::{ChangeColumns, ChangeReader, ChangedRows, RowChange};
 use crate::log::{DeltaLog, TableSnapshot};
 use crate::schema::TableSchema;
 use crate::table::TableRoot;
@@ -110,15 +111,17 @@ pub fn inserts(log: &DeltaLog, snapshot: &TableSnapshot) -> Result<FeedStream> {
     let units = snapshot
         .files
         .iter()
-        .map(|add| plan::Unit::inserts(add.as_ref().clone()))
+        .map(|add| ChangedRows::whole_file(Arc::clone(add), RowChange::Insert))
         .collect();
+    let reader = FeedReader::new(log, snapshot);
+    let rows = reader.read(units);
     Ok(FeedStream {
-        reader: FeedReader::new(log, snapshot),
+        reader,
         log: log.clone(),
         epochs: Epochs::default(),
         next: version.next(),
         last: version,
-        current: Some(VersionChanges::plain(version, time, units)),
+        current: Some(VersionChanges::plain(version, time, rows)),
     })
 }
 
@@ -132,6 +135,20 @@ impl FeedReader {
             schema,
             paired_rows_max: PAIRED_ROWS_MAX,
         }
+    }
+
+    /// Reads the table's columns of these rows.
+    fn read(&self, rows: Vec<ChangedRows>) -> ChangeReader {
+        self.read_columns(Arc::clone(self.schema.arrow()), rows)
+    }
+
+    fn read_columns(&self, projection: SchemaRef, rows: Vec<ChangedRows>) -> ChangeReader {
+        let columns = ChangeColumns {
+            projection,
+            inserted: self.schema.clone(),
+            deleted: self.removed_schema.clone(),
+        };
+        ChangeReader::new(self.root.clone(), columns, rows)
     }
 }
 

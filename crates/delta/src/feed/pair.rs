@@ -14,9 +14,9 @@ use tidegate_change::sequence::normalize_floats;
 use tidegate_change::{Error, Result};
 
 use super::FeedReader;
-use super::plan::{Unit, UnitKind};
-use super::rows::{Stamp, Units};
+use super::rows::Stamp;
 use crate::cdc::change_type;
+use crate::diff::{ChangeReader, ChangedRows, RowChange};
 use crate::error;
 use crate::schema::TableSchema;
 
@@ -27,8 +27,8 @@ const BATCH_ROWS: usize = 8192;
 #[derive(Debug)]
 pub(super) struct Pairing {
     identity: Arc<[String]>,
-    deletes: Vec<Unit>,
-    inserts: Vec<Unit>,
+    deletes: Vec<ChangedRows>,
+    inserts: Vec<ChangedRows>,
     passes: u64,
     next_pass: u64,
     pass: Option<Pass>,
@@ -42,17 +42,17 @@ struct Pass {
     batches: Vec<RecordBatch>,
     /// Places of the deleted rows by identity.
     open: HashMap<OwnedRow, VecDeque<(usize, usize)>>,
-    inserts: Units,
+    inserts: ChangeReader,
     leftover: Option<VecDeque<(usize, usize)>>,
 }
 
 impl Pairing {
     /// Pairs units with at most so many deleted rows in memory, as far as hashing is fair.
-    pub(super) fn new(identity: Arc<[String]>, units: Vec<Unit>, rows_max: u64) -> Self {
+    pub(super) fn new(identity: Arc<[String]>, units: Vec<ChangedRows>, rows_max: u64) -> Self {
         let (deletes, inserts): (Vec<_>, Vec<_>) = units
             .into_iter()
-            .partition(|unit| unit.kind == UnitKind::Delete);
-        let deleted: u64 = deletes.iter().map(Unit::rows).sum();
+            .partition(|unit| unit.kind == RowChange::Delete);
+        let deleted: u64 = deletes.iter().map(ChangedRows::count).sum();
         let passes = deleted.div_ceil(rows_max.max(1)).max(1);
         Self {
             identity,
@@ -82,13 +82,10 @@ impl Pairing {
             if self.next_pass == self.passes {
                 return Ok(None);
             }
-            let inserts = Units::new(self.inserts.iter().cloned());
-            let deletes = Units::new(self.deletes.iter().cloned());
+            let inserts = reader.read(self.inserts.clone());
+            let deletes = reader.read(self.deletes.clone());
             let pass = Pass::begin(reader, &self.identity, self.next_pass, inserts)?;
-            self.pass = Some(
-                pass.load(reader, &self.identity, self.passes, deletes)
-                    .await?,
-            );
+            self.pass = Some(pass.load(&self.identity, self.passes, deletes).await?);
             self.next_pass += 1;
         }
     }
@@ -99,7 +96,7 @@ impl Pass {
         reader: &FeedReader,
         identity: &[String],
         number: u64,
-        inserts: Units,
+        inserts: ChangeReader,
     ) -> Result<Self> {
         Ok(Self {
             converter: converter(&reader.schema, identity.iter().map(String::as_str))?,
@@ -114,12 +111,11 @@ impl Pass {
     /// Reads the deleted rows of the pass.
     async fn load(
         mut self,
-        reader: &FeedReader,
         identity: &[String],
         passes: u64,
-        mut deletes: Units,
+        mut deletes: ChangeReader,
     ) -> Result<Self> {
-        while let Some((rows, _)) = deletes.next(reader).await? {
+        while let Some((rows, _)) = deletes.next_batch().await? {
             let (rows, identities) = self.slice(&rows, identity, passes)?;
             let place = self.batches.len();
             for (row, identity) in identities.iter().enumerate() {
@@ -177,7 +173,7 @@ impl Pass {
         stamp: Stamp,
     ) -> Result<Option<RecordBatch>> {
         while self.leftover.is_none() {
-            match self.inserts.next(reader).await? {
+            match self.inserts.next_batch().await? {
                 Some((rows, _)) => {
                     let (rows, identities) = self.slice(&rows, identity, passes)?;
                     if let Some(batch) = self.pair(reader, &rows, &identities, stamp)? {

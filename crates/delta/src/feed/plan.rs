@@ -1,53 +1,17 @@
 //! Which rows of which files a commit changed, told by its actions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use tidegate_change::{Error, Result};
+use futures::FutureExt;
+use futures::future::try_join_all;
+use tidegate_change::Result;
 
-use crate::actions::{Action, AddFile, CdcFile, RemoveFile};
+use crate::actions::{Action, CdcFile};
+use crate::data;
+use crate::diff::{self, CONCURRENT_METADATA_READS, ChangedRows, FileChange};
 use crate::log::TableCommit;
 use crate::table::TableRoot;
-use crate::{data, dv};
-
-/// What happened to the rows of a unit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum UnitKind {
-    /// They appeared.
-    Insert,
-    /// They disappeared.
-    Delete,
-}
-
-/// Rows of one file that all met the same.
-#[derive(Clone, Debug)]
-pub(super) struct Unit {
-    pub(super) file: AddFile,
-    pub(super) kind: UnitKind,
-    /// The rows by position; None for all that the file's vector leaves.
-    pub(super) positions: Option<Vec<u32>>,
-}
-
-impl Unit {
-    /// All live rows of a file as inserts.
-    pub(super) fn inserts(file: AddFile) -> Self {
-        Self {
-            file,
-            kind: UnitKind::Insert,
-            positions: None,
-        }
-    }
-
-    /// How many rows; what has no count is small.
-    pub(super) fn rows(&self) -> u64 {
-        match &self.positions {
-            Some(positions) => u64::try_from(positions.len()).unwrap_or(u64::MAX),
-            None => {
-                let rows = self.file.num_records().unwrap_or(1);
-                rows.saturating_sub(self.file.deleted_count())
-            }
-        }
-    }
-}
 
 /// Where the changes of a commit stand.
 #[derive(Debug)]
@@ -55,21 +19,21 @@ pub(super) enum Plan {
     /// In change files, and nowhere else (R-C8).
     Written(Vec<CdcFile>),
     /// In files that came and went, and in their vectors.
-    Inferred(Vec<Unit>),
+    Inferred(Vec<ChangedRows>),
 }
 
 impl Plan {
     pub(super) async fn of(root: &TableRoot, commit: &TableCommit) -> Result<Self> {
         let mut written = Vec::new();
-        let mut files = BTreeMap::<&str, (Option<&RemoveFile>, Option<&AddFile>)>::new();
+        let mut files = BTreeMap::<&str, FileChange>::new();
         for action in &commit.actions {
             match action {
                 Action::Cdc(cdc) => written.push(cdc.clone()),
                 Action::Add(add) if add.data_change => {
-                    files.entry(&add.path).or_default().1 = Some(add);
+                    files.entry(&add.path).or_default().after = Some(Arc::new(add.clone()));
                 }
                 Action::Remove(remove) if remove.data_change => {
-                    files.entry(&remove.path).or_default().0 = Some(remove);
+                    files.entry(&remove.path).or_default().before = Some(Arc::new(remove.to_add()));
                 }
                 _ => {}
             }
@@ -77,74 +41,40 @@ impl Plan {
         if !written.is_empty() {
             return Ok(Self::Written(written));
         }
-        let mut units = Vec::new();
-        for pair in files.into_values() {
-            match pair {
-                (None, Some(add)) => units.push(Unit::inserts(add.clone())),
-                (Some(remove), None) => units.push(Unit {
-                    file: remove.to_add(),
-                    kind: UnitKind::Delete,
-                    positions: None,
-                }),
-                (Some(remove), Some(add)) => units.extend(vector_change(root, remove, add).await?),
-                (None, None) => {}
-            }
-        }
+        let units = diff::changed_rows(root, files.into_values().collect()).await?;
         Ok(Self::Inferred(units))
     }
 }
 
 /// Gives every file that appeared or went whole its row count, by which rows are paired; `remove` actions need
 /// not tell it.
-pub(super) async fn count_rows(root: &TableRoot, units: &mut [Unit]) -> Result<()> {
-    for unit in units {
-        if unit.positions.is_none() && unit.file.num_records().is_err() {
-            let rows = data::rows_count(root, &unit.file).await?;
-            unit.file.stats = Some(format!("{{\"numRecords\":{rows}}}"));
+pub(super) async fn count_rows(root: &TableRoot, units: &mut [ChangedRows]) -> Result<()> {
+    let mut uncounted: Vec<_> = units
+        .iter_mut()
+        .filter(|unit| unit.positions.is_none() && unit.file.num_records().is_err())
+        .collect();
+    for group in uncounted.chunks_mut(CONCURRENT_METADATA_READS) {
+        let reads: Vec<_> = group
+            .iter()
+            .map(|unit| data::rows_count(root, &unit.file).boxed())
+            .collect();
+        let counts = try_join_all(reads).await?;
+        for (unit, rows) in group.iter_mut().zip(counts) {
+            Arc::make_mut(&mut unit.file).stats = Some(format!("{{\"numRecords\":{rows}}}"));
         }
     }
     Ok(())
 }
 
-/// The rows in which the two vectors of a file differ.
-async fn vector_change(
-    root: &TableRoot,
-    remove: &RemoveFile,
-    add: &AddFile,
-) -> Result<impl Iterator<Item = Unit>> {
-    let before = dv::of_file(root, &remove.to_add()).await?;
-    let after = dv::of_file(root, add).await?;
-    let unit = |kind, rows: dv::DeletionVector| -> Result<Option<Unit>> {
-        let positions = rows.iter().map(|row| {
-            u32::try_from(row).map_err(|_| {
-                Error::corrupt(format!(
-                    "file {}: invalid row {row} in its deletion vector",
-                    add.path
-                ))
-            })
-        });
-        let positions = positions.collect::<Result<Vec<u32>>>()?;
-        Ok((!positions.is_empty()).then(|| Unit {
-            file: add.clone(),
-            kind,
-            positions: Some(positions),
-        }))
-    };
-    let deleted = unit(UnitKind::Delete, after.difference(&before))?;
-    let restored = unit(UnitKind::Insert, before.difference(&after))?;
-    Ok(deleted.into_iter().chain(restored))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arrow::array::{ArrayRef, Int64Array, RecordBatch};
     use object_store::memory::InMemory;
     use object_store::path::Path;
     use tidegate_change::TableVersion;
 
     use super::*;
+    use crate::actions::AddFile;
 
     /// Memory for pairing is shared out by the rows that went.
     #[tokio::test]
@@ -171,6 +101,6 @@ mod tests {
             panic!("there are no change files");
         };
         count_rows(&root, &mut units).await.unwrap();
-        assert_eq!(units.iter().map(Unit::rows).sum::<u64>(), 700);
+        assert_eq!(units.iter().map(ChangedRows::count).sum::<u64>(), 700);
     }
 }

@@ -1,6 +1,5 @@
 //! The rows of one version's changes.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -12,10 +11,10 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 use super::FeedReader;
 use super::epoch::Epoch;
 use super::pair::Pairing;
-use super::plan::{self, Plan, Unit, UnitKind};
+use super::plan::{self, Plan};
 use crate::actions::{AddFile, CdcFile};
 use crate::cdc::{CHANGE_TYPE, change_type};
-use crate::data::{FileStream, ReadOptions, RowSelection, read_file, read_rest};
+use crate::diff::{ChangeReader, ChangedRows, RowChange};
 use crate::error;
 use crate::log::TableCommit;
 
@@ -36,27 +35,17 @@ pub(super) struct Stamp {
 #[derive(Debug)]
 enum Source {
     /// Change files.
-    Written(VecDeque<CdcFile>, Option<FileStream>),
+    Written(ChangeReader),
     /// Rows of files, each with what it met.
-    Plain(Units),
+    Plain(ChangeReader),
     /// Rows of files, paired by identity.
     Paired(Box<Pairing>),
 }
 
-/// The rows of units, one unit after the other.
-#[derive(Debug, Default)]
-pub(super) struct Units {
-    rest: VecDeque<Unit>,
-    open: Option<(FileStream, UnitKind)>,
-}
-
 impl VersionChanges {
     /// Rows that need no pairing.
-    pub(super) fn plain(version: TableVersion, time_ms: i64, units: VecDeque<Unit>) -> Self {
-        let source = Source::Plain(Units {
-            rest: units,
-            open: None,
-        });
+    pub(super) fn plain(version: TableVersion, time_ms: i64, rows: ChangeReader) -> Self {
+        let source = Source::Plain(rows);
         Self {
             stamp: Stamp { version, time_ms },
             source,
@@ -82,10 +71,10 @@ impl VersionChanges {
             .await
             .map_err(|e| expired(version, e))?;
         let source = match plan {
-            Plan::Written(files) => Source::Written(files.into(), None),
+            Plan::Written(files) => Source::Written(read_change_files(reader, files)),
             Plan::Inferred(mut units) => {
-                let has = |kind| units.iter().any(|unit: &Unit| unit.kind == kind);
-                let is_mixed = has(UnitKind::Insert) && has(UnitKind::Delete);
+                let has = |kind| units.iter().any(|unit: &ChangedRows| unit.kind == kind);
+                let is_mixed = has(RowChange::Insert) && has(RowChange::Delete);
                 if is_mixed && !epoch.identity.is_empty() {
                     plan::count_rows(&reader.root, &mut units)
                         .await
@@ -96,10 +85,7 @@ impl VersionChanges {
                         reader.paired_rows_max,
                     )))
                 } else {
-                    Source::Plain(Units {
-                        rest: units.into(),
-                        open: None,
-                    })
+                    Source::Plain(reader.read(units))
                 }
             }
         };
@@ -113,64 +99,22 @@ impl VersionChanges {
 
     async fn read(&mut self, reader: &FeedReader) -> Result<Option<RecordBatch>> {
         match &mut self.source {
-            Source::Written(files, open) => loop {
-                if let Some(stream) = open {
-                    if let Some(batch) = stream.next_batch().await? {
-                        return self.stamp.written(reader, &batch.rows).map(Some);
-                    }
-                    *open = None;
-                }
-                let Some(file) = files.pop_front() else {
-                    return Ok(None);
-                };
-                *open = Some(open_change_file(reader, &file).await?);
+            Source::Written(files) => match files.next_batch().await? {
+                None => Ok(None),
+                Some((rows, _)) => self.stamp.written(reader, &rows).map(Some),
             },
-            Source::Plain(units) => match units.next(reader).await? {
+            Source::Plain(units) => match units.next_batch().await? {
                 None => Ok(None),
                 Some((rows, kind)) => {
-                    let types = vec![kind.change_type(); rows.num_rows()];
+                    let name = match kind {
+                        RowChange::Insert => change_type::INSERT,
+                        RowChange::Delete => change_type::DELETE,
+                    };
+                    let types = vec![name; rows.num_rows()];
                     self.stamp.rows(reader, &rows, types).map(Some)
                 }
             },
             Source::Paired(pairing) => pairing.next_batch(reader, self.stamp).await,
-        }
-    }
-}
-
-impl Units {
-    pub(super) fn new(units: impl IntoIterator<Item = Unit>) -> Self {
-        Self {
-            rest: units.into_iter().collect(),
-            open: None,
-        }
-    }
-
-    /// The next rows of the table's columns, with what they met.
-    pub(super) async fn next(
-        &mut self,
-        reader: &FeedReader,
-    ) -> Result<Option<(RecordBatch, UnitKind)>> {
-        loop {
-            if let Some((stream, kind)) = &mut self.open {
-                if let Some(batch) = stream.next_batch().await? {
-                    return Ok(Some((batch.rows, *kind)));
-                }
-                self.open = None;
-            }
-            let Some(unit) = self.rest.pop_front() else {
-                return Ok(None);
-            };
-            let kind = unit.kind;
-            self.open = Some((open_unit(reader, unit).await?, kind));
-        }
-    }
-}
-
-impl UnitKind {
-    pub(super) fn change_type(self) -> &'static str {
-        match self {
-            Self::Insert => change_type::INSERT,
-            Self::Delete => change_type::DELETE,
         }
     }
 }
@@ -210,40 +154,19 @@ impl Stamp {
     }
 }
 
-async fn open_unit(reader: &FeedReader, unit: Unit) -> Result<FileStream> {
-    let mut options = ReadOptions::live(Arc::clone(reader.schema.arrow()));
-    let schema = match unit.kind {
-        UnitKind::Insert => &reader.schema,
-        UnitKind::Delete => &reader.removed_schema,
-    };
-    match unit.positions {
-        None => read_file(&reader.root, schema, &unit.file, &options).await,
-        Some(positions) => {
-            options.rows = RowSelection::Positions(positions);
-            options.apply_deletion_vector = false;
-            read_file(&reader.root, schema, &unit.file, &options).await
-        }
-    }
-}
-
-async fn open_change_file(reader: &FeedReader, file: &CdcFile) -> Result<FileStream> {
+fn read_change_files(reader: &FeedReader, files: Vec<CdcFile>) -> ChangeReader {
     let mut fields: Vec<Arc<Field>> = reader.schema.arrow().fields().iter().cloned().collect();
     fields.push(Arc::new(Field::new(CHANGE_TYPE, DataType::Utf8, true)));
-    let options = ReadOptions::live(Arc::new(Schema::new(fields)));
-    let add = AddFile {
-        path: file.path.clone(),
-        partition_values: file.partition_values.clone(),
-        size: file.size,
-        ..AddFile::default()
-    };
-    read_rest(
-        &reader.root,
-        &reader.schema,
-        &add,
-        &options,
-        &Arc::default(),
-    )
-    .await
+    let rows = files.into_iter().map(|file| {
+        let add = AddFile {
+            path: file.path,
+            partition_values: file.partition_values,
+            size: file.size,
+            ..AddFile::default()
+        };
+        ChangedRows::whole_file(Arc::new(add), RowChange::Insert)
+    });
+    reader.read_columns(Arc::new(Schema::new(fields)), rows.collect())
 }
 
 /// A file that is gone was removed by retention: its version can no longer be told (R-F6).

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tidegate_change::Error;
 use tidegate_change::variant::stored_schema;
-use tidegate_delta::data::{ReadOptions, read_file};
+use tidegate_delta::diff::{ChangeColumns, ChangeReader, RowChange};
 use tidegate_query::Rows;
 use tidegate_server::lineage::Lineage;
 
@@ -200,20 +200,17 @@ impl Evaluator {
         };
         let mut removed = self.collector(&scan.projected_schema);
         let mut added = self.collector(&scan.projected_schema);
-        for rows in log::changed_rows(&table, &columns, since, rows_max).await? {
-            let options = ReadOptions {
-                rows: rows.selection(),
-                ..ReadOptions::live(Arc::clone(&columns))
-            };
-            let mut batches =
-                read_file(&table.scan.root, snapshot.schema(), &rows.file, &options).await?;
-            let side = if rows.is_added {
-                &mut added
-            } else {
-                &mut removed
-            };
-            while let Some(batch) = batches.next_batch().await? {
-                side.push(&batch.rows)?;
+        let changed = log::changed_rows(&table, &columns, since, rows_max).await?;
+        let columns = ChangeColumns {
+            projection: columns,
+            inserted: snapshot.schema().clone(),
+            deleted: snapshot.schema().clone(),
+        };
+        let mut reader = ChangeReader::new(table.scan.root.clone(), columns, changed);
+        while let Some((rows, kind)) = reader.next_batch().await? {
+            match kind {
+                RowChange::Insert => added.push(&rows)?,
+                RowChange::Delete => removed.push(&rows)?,
             }
         }
         Change {

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
+use futures::TryStreamExt;
 use serde_json::Value;
 use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Result, TableVersion};
-use tidegate_delta::actions::{Action, AddFile};
-use tidegate_delta::data::RowSelection;
-use tidegate_delta::dv::{self, DeletionVector};
-use tidegate_delta::{DeltaLog, TableSnapshot};
+use tidegate_delta::actions::{Action, parse_commit};
+use tidegate_delta::diff::{self, ChangedRows, FileChange};
+use tidegate_delta::{DeltaLog, TableSnapshot, names};
 use tidegate_query::Scan;
 use tidegate_server::lineage::changes_rows;
 
@@ -23,32 +23,25 @@ use crate::sources::TableRows;
 /// Fewer changed rows than this are never a reason to recompute.
 const SMALL_CHANGE_ROWS: u64 = 20_000;
 
-/// Rows that were removed or added, as live rows of a file.
-pub(super) struct ChangedRows {
-    pub(super) file: Arc<AddFile>,
-    /// None for all live rows.
-    positions: Option<DeletionVector>,
-    pub(super) is_added: bool,
+/// The changes of files over several commits. Consecutive changes of a file are joined, so that it is read once.
+#[derive(Default)]
+struct NetChanges {
+    files: Vec<FileChange>,
+    /// The index of each path's latest change.
+    latest: BTreeMap<String, usize>,
 }
 
-impl ChangedRows {
-    pub(super) fn selection(&self) -> RowSelection {
-        match &self.positions {
-            Some(positions) => {
-                RowSelection::Positions(positions.iter().map(|position| position as u32).collect())
-            }
-            None => RowSelection::All,
-        }
-    }
-
-    pub(super) fn count(&self) -> u64 {
-        match &self.positions {
-            Some(positions) => positions.len(),
-            None => self
-                .file
-                .num_records()
-                .unwrap_or(0)
-                .saturating_sub(self.file.deleted_count()),
+impl NetChanges {
+    fn push(&mut self, path: String, change: FileChange) {
+        // The vectors differ if a commit in between only moved rows. Those rows must not count as removed.
+        if let Some(last) = self.latest.get(&path).map(|index| &mut self.files[*index])
+            && let (Some(end), Some(start)) = (&last.after, &change.before)
+            && end.deletion_vector == start.deletion_vector
+        {
+            last.after = change.after;
+        } else {
+            self.latest.insert(path, self.files.len());
+            self.files.push(change);
         }
     }
 }
@@ -71,7 +64,7 @@ pub(super) fn economical_rows(table: &Scan) -> u64 {
     SMALL_CHANGE_ROWS.max(live_rows(table) / 4)
 }
 
-/// What changed after version `since`. A row that was added and removed again is listed as both.
+/// What changed after version `since`. A row that was added and removed again may be listed as both.
 pub(super) async fn changed_rows(
     table: &TableRows,
     columns: &Schema,
@@ -80,16 +73,23 @@ pub(super) async fn changed_rows(
 ) -> Attempt<Vec<ChangedRows>> {
     let Scan { root, snapshot } = &table.scan;
     let log = DeltaLog::new(root.clone());
-    let mut changed = Vec::new();
+    let too_many_rows = || {
+        Stop::Recompute(format!(
+            "so much of {} changed that recomputing is cheaper",
+            table.name
+        ))
+    };
+    let mut changes = NetChanges::default();
     let mut count = 0;
     let first = Erasures::of(snapshot)?.resume_at(since + 1);
-    for version in first..=snapshot.version.0 {
-        let actions = log.read_commit(TableVersion(version)).await?.actions;
+    let mut commits = diff::commit_bytes(&log, first..=snapshot.version.0);
+    while let Some((version, bytes)) = commits.try_next().await? {
+        let actions = parse_commit(&names::commit(version), &bytes)?;
         if actions
             .iter()
             .any(|action| matches!(action, Action::Metadata(_)))
         {
-            let earlier = log.snapshot(Some(TableVersion(version - 1))).await?;
+            let earlier = log.snapshot(Some(TableVersion(version.0 - 1))).await?;
             if !has_same_columns(&earlier, snapshot, columns) {
                 return Err(Stop::Recompute(format!(
                     "a column of {} changed",
@@ -101,58 +101,41 @@ pub(super) async fn changed_rows(
         if !actions.iter().any(changes_rows) {
             continue;
         }
-        let mut files = BTreeMap::<String, [Option<Arc<AddFile>>; 2]>::new();
+        let mut files = BTreeMap::<String, FileChange>::new();
         for action in actions {
-            let (side, file) = match action {
-                Action::Remove(file) => (0, file.to_add()),
-                Action::Add(file) => (1, file),
-                _ => continue,
-            };
-            let versions = files.entry(file.path.clone()).or_default();
-            versions[side] = Some(Arc::new(file));
+            match action {
+                Action::Remove(file) => {
+                    let change = files.entry(file.path.clone()).or_default();
+                    change.before = Some(Arc::new(file.to_add()));
+                }
+                Action::Add(file) => {
+                    let change = files.entry(file.path.clone()).or_default();
+                    change.after = Some(Arc::new(file));
+                }
+                _ => {}
+            }
         }
         // An `add` without a `remove` can also replace the entry of a file that stays, to change its tags.
-        let may_replace = |[before, after]: &[Option<Arc<AddFile>>; 2]| {
+        let may_replace = |FileChange { before, after }: &FileChange| {
             before.is_none() && after.as_ref().is_some_and(|file| !file.data_change)
         };
         if files.values().any(may_replace) {
-            let earlier = log.snapshot(Some(TableVersion(version - 1))).await?;
-            for (path, [before, _]) in &mut files {
-                *before = earlier.files.get(path).cloned();
+            let earlier = log.snapshot(Some(TableVersion(version.0 - 1))).await?;
+            for (path, change) in &mut files {
+                change.before = earlier.files.get(path).cloned();
             }
         }
-        for [before, after] in files.into_values() {
-            let (removed, added) = match (&before, &after) {
-                (Some(before), Some(after)) => {
-                    let before = dv::of_file(root, before).await?;
-                    let after = dv::of_file(root, after).await?;
-                    (
-                        Some(after.difference(&before)),
-                        Some(before.difference(&after)),
-                    )
-                }
-                _ => (None, None),
-            };
-            for (file, positions, is_added) in [(before, removed, false), (after, added, true)] {
-                if let Some(file) =
-                    file.filter(|_| !positions.as_ref().is_some_and(DeletionVector::is_empty))
-                {
-                    let rows = ChangedRows {
-                        file,
-                        positions,
-                        is_added,
-                    };
-                    count += rows.count();
-                    changed.push(rows);
-                }
-            }
-            if count > rows_max {
-                return Err(Stop::Recompute(format!(
-                    "so much of {} changed that recomputing is cheaper",
-                    table.name
-                )));
-            }
+        for (path, change) in files {
+            count += change.rows_min();
+            changes.push(path, change);
         }
+        if count > rows_max {
+            return Err(too_many_rows());
+        }
+    }
+    let changed = diff::changed_rows(root, changes.files).await?;
+    if changed.iter().map(ChangedRows::count).sum::<u64>() > rows_max {
+        return Err(too_many_rows());
     }
     Ok(changed)
 }
@@ -172,4 +155,38 @@ fn has_same_columns(earlier: &TableSnapshot, current: &TableSnapshot, columns: &
     };
     earlier.metadata.partition_columns == current.metadata.partition_columns
         && entries(earlier).is_some_and(|earlier| Some(earlier) == entries(current))
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_delta::actions::{AddFile, DeletionVectorDescriptor};
+
+    use super::*;
+
+    fn file_with_deletes(cardinality: i64) -> Arc<AddFile> {
+        Arc::new(AddFile {
+            deletion_vector: Some(DeletionVectorDescriptor {
+                storage_type: "u".into(),
+                path_or_inline_dv: cardinality.to_string(),
+                offset: None,
+                size_in_bytes: 0,
+                cardinality,
+            }),
+            ..AddFile::default()
+        })
+    }
+
+    #[test]
+    fn changes_of_a_file_are_joined_unless_rows_moved_in_between() {
+        let mut changes = NetChanges::default();
+        for (before, after) in [(1, 2), (2, 4), (10, 11), (11, 15)] {
+            let change = FileChange {
+                before: Some(file_with_deletes(before)),
+                after: Some(file_with_deletes(after)),
+            };
+            changes.push("a".to_owned(), change);
+        }
+        let counts: Vec<u64> = changes.files.iter().map(FileChange::rows_min).collect();
+        assert_eq!(counts, [3, 5]);
+    }
 }
