@@ -5,7 +5,7 @@ from collections import Counter
 
 import boto3
 import pytest
-from recorded_s3 import recorded_s3
+from recorded_s3 import recorded_s3, round_trips
 
 SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'D'", "maintenance": "manual"}
 
@@ -72,3 +72,32 @@ def test_verify_reads_the_store_and_not_the_cache(store, serve):
     client.put_object(**where, Body=bytes(client.head_object(**where)["ContentLength"]))
     done = serve(data="data").run("verify", "t", "--index", code=None)
     assert done.returncode != 0 and "checksum" in done.stdout + done.stderr
+
+
+def test_views_and_feeds_read_files_concurrently_and_in_order(cli, tmp_path):
+    parts = range(10, 50)
+
+    def assert_concurrent(requests, files):
+        data = [request for request in requests if "/t/part" in request.path]
+        vectors = [request for request in requests if "/t/deletion_vector" in request.path]
+        assert files <= len(data) <= 2 * files
+        assert round_trips(data) < len(data) * 3 / 4
+        assert 1 <= len(vectors) <= 2
+
+    with recorded_s3(tmp_path, delay_seconds=0.03) as store:
+        cli.env |= store.env | {"TIDEGATE_LAKE": "s3://lake/changes", "TIDEGATE_STORES_CACHE_SIZE": "0"}
+        cli.create(SPEC | {"partition_by": ["part"]})
+        cli.apply("t", [{"id": part * 10 + n, "part": part, "seq": 0, "op": "U"} for part in parts for n in range(3)])
+        cli.run("sql", "CREATE MATERIALIZED VIEW v AS SELECT sum(id) AS total FROM t")
+        for n in range(2):
+            last = cli.apply("t", [{"id": part * 10 + n, "part": part, "seq": 1, "op": "D"} for part in parts])
+
+        store.take()
+        cli.run("sql", "REFRESH MATERIALIZED VIEW v")
+        assert_concurrent(store.take(), len(parts))
+        assert cli.json("sql", "SELECT total FROM v") == [{"total": sum(part * 10 + 2 for part in parts)}]
+
+        store.take()
+        changes = cli.json("changes", "t", "--from", str(last["version"]))
+        assert_concurrent(store.take(), len(parts))
+        assert [(row["_change_type"], row["id"]) for row in changes] == [("delete", part * 10 + 1) for part in parts]
