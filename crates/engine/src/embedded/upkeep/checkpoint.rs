@@ -1,6 +1,7 @@
 //! When the log is checkpointed: after enough commits or bytes of log, and less often the larger a checkpoint is.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 use tidegate_change::spec::CheckpointSpec;
@@ -18,6 +19,9 @@ const BYTES_PER_EARLY_COMMIT: u64 = 4 << 10;
 const EARLY_COMMITS_MIN: u64 = 10;
 /// Tables whose size is known; others are measured anew.
 const TABLES_MAX: usize = 10_000;
+/// A brief outage hardly delays a checkpoint, and a lasting failure costs one try an hour.
+const BACKOFF_NS_MIN: u64 = 1_000_000_000;
+const BACKOFF_NS_MAX: u64 = 3_600 * BACKOFF_NS_MIN;
 
 /// What lies behind the newest checkpoint of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -95,6 +99,36 @@ impl Backlogs {
     }
 }
 
+/// The pause after each table's failed checkpoint, by table id. Without it, every commit would start another try.
+#[derive(Debug, Default)]
+pub(super) struct CheckpointBackoff(Mutex<BTreeMap<String, Range<u64>>>);
+
+impl CheckpointBackoff {
+    pub(super) fn is_paused(&self, id: &str, now_ns: u64) -> bool {
+        self.lock().get(id).is_some_and(|pause| now_ns < pause.end)
+    }
+
+    /// Pauses for as long as the try took, and at least twice as long as before.
+    pub(super) fn record_failure(&self, id: &str, tried_ns: Range<u64>) {
+        let mut pauses = self.lock();
+        let previous_ns = pauses.remove(id).map_or(0, |pause| pause.end - pause.start);
+        let wanted_ns = (2 * previous_ns).max(tried_ns.end.saturating_sub(tried_ns.start));
+        let pause_ns = wanted_ns.clamp(BACKOFF_NS_MIN, BACKOFF_NS_MAX);
+        if pauses.len() >= TABLES_MAX {
+            pauses.pop_first();
+        }
+        pauses.insert(id.to_owned(), tried_ns.end..tried_ns.end + pause_ns);
+    }
+
+    pub(super) fn reset(&self, id: &str) {
+        self.lock().remove(id);
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Range<u64>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 async fn measured(
     log: &DeltaLog,
     known: Option<Backlog>,
@@ -126,6 +160,21 @@ async fn measured(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pauses_double_up_to_an_hour_until_a_checkpoint_succeeds() {
+        const SECOND: u64 = 1_000_000_000;
+        let backoff = CheckpointBackoff::default();
+        for (took, pause) in [(0, 1), (0, 2), (1_000, 1_000), (0, 2_000), (0, 3_600)] {
+            backoff.record_failure("a", 0..took * SECOND);
+            let end = (took + pause) * SECOND;
+            assert!(backoff.is_paused("a", end - 1));
+            assert!(!backoff.is_paused("a", end));
+        }
+        assert!(!backoff.is_paused("b", 0));
+        backoff.reset("a");
+        assert!(!backoff.is_paused("a", 0));
+    }
 
     #[test]
     fn small_checkpoints_come_sooner_unless_the_spec_has_an_interval() {

@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use crate::embedded::Embedded;
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
-use checkpoint::Backlogs;
+use checkpoint::{Backlogs, CheckpointBackoff};
 use iceberg::Publications;
 
 /// Looks at a table that is written meanwhile before what is found is believed.
@@ -44,6 +44,7 @@ const CONCURRENT_JOBS: usize = 2;
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
     backlogs: Backlogs,
+    checkpoint_backoff: CheckpointBackoff,
     /// Separate, because a vacuum of an old table takes minutes and checkpoints must not wait for it.
     checkpoints: Jobs,
     vacuums: Jobs,
@@ -147,12 +148,20 @@ impl Embedded {
         let head = self.coordinator.published_head(&id, &state);
         let log = DeltaLog::new(self.lake().open(&state.location)?);
         let backlogs = &self.upkeep.backlogs;
-        if !backlogs.is_due(&log, &snapshot, &spec, head).await? {
+        let backoff = &self.upkeep.checkpoint_backoff;
+        let clock = &self.options.clock;
+        if !backlogs.is_due(&log, &snapshot, &spec, head).await?
+            || backoff.is_paused(&snapshot.metadata.id, clock.monotonic_ns())
+        {
             return Ok(());
         }
         let _running = jobs.running.acquire().await;
-        let snapshot = self.coordinator.checkpoint(table).await?;
-        backlogs.begin_again(&snapshot);
+        let started_ns = clock.monotonic_ns();
+        let written = self.coordinator.checkpoint(table).await.inspect_err(|_| {
+            backoff.record_failure(&snapshot.metadata.id, started_ns..clock.monotonic_ns());
+        })?;
+        backoff.reset(&snapshot.metadata.id);
+        backlogs.begin_again(&written);
         Ok(())
     }
 
