@@ -2,12 +2,13 @@
 //!
 //! A checkpoint is staged, the table is confirmed to exist, and the staged files are moved into the log. A
 //! drop decided after the confirmation deletes the staged files first, so the move fails however long this
-//! node was paused.
+//! node was paused. A checkpoint that is too large for one move is uploaded, and withdrawn if it came too late.
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_change::Result;
+use tidegate_delta::log::CheckpointBudget;
 use tidegate_delta::{TableSnapshot, names};
 
 use super::Coordinator;
@@ -20,6 +21,16 @@ impl Coordinator {
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
     pub fn checkpoint<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<TableSnapshot>>> {
         Box::pin(async move { self.checkpoint_at(name, None).await })
+    }
+
+    /// A quarter of a rewrite's memory, so that two concurrent checkpoints fit in the reserve of the process.
+    fn checkpoint_budget(&self) -> CheckpointBudget {
+        let limits = &self.options.limits;
+        let share = usize::try_from(limits.memory_bytes / 4).unwrap_or(usize::MAX);
+        CheckpointBudget {
+            memory_bytes: share.max(CheckpointBudget::default().memory_bytes),
+            spill_directory: limits.spill_directory.clone(),
+        }
     }
 
     pub(super) async fn checkpoint_at(
@@ -44,12 +55,13 @@ impl Coordinator {
         let _open = self.background.open(attempt);
         let staged = log.staged_checkpoint(self.attempt_id(attempt));
         let written = async {
-            staged
-                .write(&snapshot, self.parts.clock.now_ms(), erased_ms)
+            let budget = self.checkpoint_budget();
+            let bytes = staged
+                .write(&snapshot, self.parts.clock.now_ms(), erased_ms, &budget)
                 .await?;
             let confirmed = self.table(&id).await?.require_active();
             confirmed.map_err(|refusal| refusal.into_error(name))?;
-            staged.publish(snapshot.version).await
+            staged.publish(snapshot.version, bytes).await
         }
         .await;
         self.propose(Entry::Abort(Abort {

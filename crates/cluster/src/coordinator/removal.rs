@@ -215,20 +215,16 @@ async fn named_files(log: &DeltaLog) -> BTreeSet<String> {
     if let Err(error) = Box::pin(latest).await {
         tracing::warn!(%error, "failed to read the latest version of a dropped table");
     }
-    let range = log.commit_range().await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to list the log of a dropped table");
-        None
-    });
-    let Some((first, last)) = range else {
-        return named;
+    let mut reads = match log.existing_commits(None).await {
+        Ok(reads) => reads,
+        Err(error) => {
+            tracing::warn!(%error, "failed to list the log of a dropped table");
+            return named;
+        }
     };
-    let reads = stream::iter(first.0..=last.0)
-        .map(|version| log.read_commit_if_there(TableVersion(version)));
-    let mut reads = reads.buffered(CONCURRENT_READS).boxed();
     while let Some(read) = reads.next().await {
         match read {
-            Ok(None) => {}
-            Ok(Some(commit)) => files_named_by(&commit.actions)
+            Ok(commit) => files_named_by(&commit.actions)
                 .iter()
                 .for_each(|path| note(path)),
             Err(error) => tracing::warn!(%error, "failed to read a commit of a dropped table"),

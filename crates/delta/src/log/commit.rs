@@ -1,9 +1,10 @@
 //! A commit as it was read.
 
 use bytes::Bytes;
-use tidegate_change::{Digest, TableVersion};
+use tidegate_change::{Digest, Result, TableVersion};
 
-use crate::actions::{Action, CommitInfo};
+use crate::actions::{Action, CommitInfo, parse_commit};
+use crate::names;
 
 /// A commit of the log.
 #[derive(Clone, Debug)]
@@ -17,6 +18,15 @@ pub struct TableCommit {
 }
 
 impl TableCommit {
+    pub(super) fn parse(version: TableVersion, bytes: Bytes) -> Result<Self> {
+        let actions = parse_commit(&names::commit(version), &bytes)?;
+        Ok(Self {
+            version,
+            bytes,
+            actions,
+        })
+    }
+
     /// The digest of the bytes.
     #[must_use]
     pub fn digest(&self) -> Digest {

@@ -215,6 +215,7 @@ fn plan(listing: Listing, kept: TableVersion, settled: TableVersion) -> LogClean
         mut commits,
         checkpoints,
         mut others,
+        ..
     } = listing;
     let below = |version: TableVersion| commits.partition_point(|commit| *commit <= version);
     let mut covered = checkpoints
@@ -267,6 +268,7 @@ mod tests {
             commits: commits.map(TableVersion).collect(),
             checkpoints: others.iter().map(checkpoint).collect(),
             others,
+            ..Listing::default()
         }
     }
 

@@ -1,6 +1,6 @@
 //! Snapshots over gaps, checkpoints, time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{Int32Type, Int64Type};
@@ -113,22 +113,25 @@ impl Fixture {
             .path()
             .join(names::checkpoint(TableVersion(version)));
         let mut reader =
-            ParquetRecordBatchReader::try_new(std::fs::File::open(path).unwrap(), 100).unwrap();
+            ParquetRecordBatchReader::try_new(std::fs::File::open(path).unwrap(), 100_000).unwrap();
         let batch = reader.next().unwrap().unwrap();
         let removes = batch["remove"].as_struct();
         let offsets = removes["deletionVector"].as_struct()["offset"].as_primitive::<Int32Type>();
         let rows = (0..removes.len()).filter(|row| removes.is_valid(*row));
-        rows.map(|row| {
-            assert_eq!(removes["partitionValues"].as_map().value(row).len(), 2);
-            (
-                removes["path"].as_string::<i32>().value(row).to_owned(),
-                offsets.is_valid(row).then(|| offsets.value(row)),
-                removes["deletionTimestamp"]
-                    .as_primitive::<Int64Type>()
-                    .value(row),
-            )
-        })
-        .collect()
+        let mut found: Vec<_> = rows
+            .map(|row| {
+                assert_eq!(removes["partitionValues"].as_map().value(row).len(), 2);
+                (
+                    removes["path"].as_string::<i32>().value(row).to_owned(),
+                    offsets.is_valid(row).then(|| offsets.value(row)),
+                    removes["deletionTimestamp"]
+                        .as_primitive::<Int64Type>()
+                        .value(row),
+                )
+            })
+            .collect();
+        found.sort();
+        found
     }
 
     async fn code(&self, version: Option<u64>) -> Code {
@@ -319,7 +322,7 @@ async fn a_checkpoint_reconciles_the_removes_of_the_previous_one_even_if_that_is
     fixture
         .commit(8, &[info(9000), Action::Add(add("f3"))])
         .await;
-    let expected = [("f4".into(), None, 6000), ("f2".into(), None, 8000)];
+    let expected = [("f2".into(), None, 8000), ("f4".into(), None, 6000)];
     let now_ms = 7 * 86_400_000 + 1;
     let snapshot = fixture.checkpoint(now_ms).await;
     assert_eq!(fixture.checkpointed_removes(8), expected);
@@ -472,4 +475,110 @@ async fn many_files_pass_through_a_checkpoint() {
         written.unwrap().len() < 2 << 20,
         "checkpoints are compressed"
     );
+}
+
+fn staged(log: &DeltaLog) -> StagedCheckpoint {
+    log.staged_checkpoint(names::parse_attempt("0000000a-1").unwrap())
+}
+
+/// The model is the protocol's rule: the latest action on a path and deletion vector wins.
+#[tokio::test]
+async fn every_budget_keeps_exactly_the_latest_unexpired_removes() {
+    let fixture = Fixture::new(1).await;
+    let mut model = BTreeMap::new();
+    for version in 1..=6_u32 {
+        let mut actions = vec![info(i64::from(version) + 1000)];
+        for number in (0..4_000_u32).filter(|number| (number >> version) & 1 == 1) {
+            let offset = (number % 2 == 1).then_some(1);
+            let file = AddFile {
+                deletion_vector: offset.map(vector),
+                ..add(&format!("f{}", number / 2))
+            };
+            // Time 0 has expired.
+            let time = i64::from((number + version) % 7);
+            if offset.is_none() && time == 1 {
+                model.remove(&(file.path.clone(), offset));
+                actions.push(Action::Add(file));
+            } else {
+                model.insert((file.path.clone(), offset), time);
+                actions.push(Action::Remove(file.to_remove(time, true)));
+            }
+        }
+        fixture.commit(version.into(), &actions).await;
+        if version == 2 {
+            fixture.checkpoint(0).await;
+        }
+    }
+    let retained = model.into_iter().filter(|(_, time)| *time > 0);
+    let expected: Vec<_> = retained
+        .map(|((path, offset), time)| (path, offset, time))
+        .collect();
+    let snapshot = fixture.log.snapshot(None).await.unwrap();
+    for memory_bytes in [0, 4 << 10, 64 << 20] {
+        let spill = fixture
+            .directory
+            .path()
+            .join(format!("spill-{memory_bytes}"));
+        let budget = CheckpointBudget {
+            memory_bytes,
+            spill_directory: Some(spill.clone()),
+        };
+        let staged = staged(&fixture.log);
+        let bytes = staged.write(&snapshot, 0, Some(0), &budget).await.unwrap();
+        staged.publish(snapshot.version, bytes).await.unwrap();
+        assert_eq!(fixture.checkpointed_removes(6), expected);
+        assert_eq!(spill.is_dir(), memory_bytes < 64 << 20);
+        fixture.remove("00000000000000000006.checkpoint.parquet");
+        fixture.remove("_last_checkpoint");
+    }
+}
+
+#[tokio::test]
+async fn a_large_checkpoint_is_uploaded_in_parts_unless_its_table_is_dropped() {
+    for is_dropped in [false, true] {
+        let fixture = Fixture::new(2).await;
+        let root = fixture.log.root();
+        let content = Bytes::from("abcdefg".repeat(1_300_000));
+        let path = |number: u8| format!("{}/0000000a-1-{number}.parquet", names::STAGED_DIRECTORY);
+        root.write(&path(0), content.clone()).await.unwrap();
+        root.write(&path(1), "{}").await.unwrap();
+        let staged = staged(&fixture.log);
+        let mut publishing = Box::pin(staged.publish(TableVersion(1), u64::MAX));
+        // It yields after the first part.
+        assert!(futures::poll!(&mut publishing).is_pending());
+        if is_dropped {
+            fixture.remove("00000000000000000001.json");
+        }
+        assert_eq!(publishing.await.is_err(), is_dropped);
+        let published = root
+            .read_if_there(&names::checkpoint(TableVersion(1)))
+            .await;
+        assert!(published.unwrap() == (!is_dropped).then_some(content));
+        assert_eq!(
+            root.exists(names::LAST_CHECKPOINT).await.unwrap(),
+            !is_dropped
+        );
+        assert_eq!(root.exists(&path(0)).await.unwrap(), is_dropped);
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_is_transferred_whole_or_not_at_all() {
+    let fixture = Fixture::new(1).await;
+    let mut actions = vec![info(2000)];
+    actions.extend((0..1_500).map(|number| Action::Add(add(&format!("f{number}")))));
+    fixture.commit(1, &actions).await;
+    let sent = fixture.log.snapshot(None).await.unwrap();
+    let receive = |chunks: usize| {
+        TableSnapshot::from_chunks(
+            sent.version,
+            stream::iter(sent.to_chunks().take(chunks)).boxed(),
+        )
+    };
+    let received = receive(2).await.unwrap();
+    assert!(received.files.iter().eq(sent.files.iter()));
+    assert_eq!(received.metadata, sent.metadata);
+    assert_eq!(received.domains, sent.domains);
+    assert_eq!(received.in_commit_timestamp_ms, Some(2000));
+    assert_eq!(receive(1).await.unwrap_err().code(), Code::Corrupt);
 }

@@ -17,13 +17,14 @@ mod segment;
 mod size;
 mod snapshot;
 mod time;
+mod transfer;
+mod windows;
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::{Code, Error, Result, TableVersion};
 
-pub use checkpoint::StagedCheckpoint;
+pub use checkpoint::{CheckpointBudget, StagedCheckpoint};
 pub use commit::TableCommit;
 pub use expiry::{LogCleanup, LogContents};
 pub use file_map::FileMap;
@@ -32,12 +33,9 @@ pub use size::LastCheckpoint;
 pub use snapshot::TableSnapshot;
 pub use time::HistoryEntry;
 
-use crate::actions::{CommitInfo, parse_commit};
+use crate::actions::CommitInfo;
 use crate::names;
 use crate::table::TableRoot;
-
-/// Commits that are requested concurrently: all between two checkpoints, at the default interval.
-const CONCURRENT_READS: usize = 100;
 
 /// What became of an attempt to write a commit. Nothing but [`Self::Created`] tells whose commit is there.
 #[derive(Debug)]
@@ -89,13 +87,8 @@ impl DeltaLog {
     /// # Errors
     /// `EXPIRED` when its file is gone or not there yet, `CORRUPT` when it holds no actions.
     pub async fn read_commit(&self, version: TableVersion) -> Result<TableCommit> {
-        match self.read_commit_if_there(version).await? {
-            Some(commit) => Ok(commit),
-            None => {
-                let message = format!("version {version}: its commit is not in the log");
-                Err(Error::new(Code::Expired, message))
-            }
-        }
+        let commit = self.read_commit_if_there(version).await?;
+        commit.ok_or_else(|| missing_commit(version))
     }
 
     /// Reads a commit; None when its file is not there.
@@ -103,16 +96,9 @@ impl DeltaLog {
     /// # Errors
     /// `CORRUPT` when it holds no actions, else what the store says.
     pub async fn read_commit_if_there(&self, version: TableVersion) -> Result<Option<TableCommit>> {
-        let name = names::commit(version);
-        let Some(bytes) = self.root.read_if_there(&name).await? else {
-            return Ok(None);
-        };
-        let actions = parse_commit(&name, &bytes)?;
-        Ok(Some(TableCommit {
-            version,
-            bytes,
-            actions,
-        }))
+        let slot = self.read_slot(version).await?;
+        slot.map(|bytes| TableCommit::parse(version, bytes))
+            .transpose()
     }
 
     /// The bytes in the slot of a version; None while it is empty.
@@ -151,7 +137,7 @@ impl DeltaLog {
             .as_ref()
             .map(|checkpoint| checkpoint.version);
         let mut builder = checkpointed.map(snapshot::Builder::at).unwrap_or_default();
-        let mut commits = self.read_commits(&segment.commits);
+        let mut commits = self.read_commits(&segment.commits, &segment.sizes);
         let checkpoint = Box::pin(async {
             for part in segment.parts() {
                 checkpoint::read_state(&self.root, part, &mut |action| builder.apply(action))
@@ -197,18 +183,10 @@ impl DeltaLog {
             snapshot,
             (now_ms, None),
             checkpoint::published_paths(snapshot.version),
+            &CheckpointBudget::default(),
         )
         .await
-    }
-
-    /// Reads commits concurrently and yields them in the given order.
-    fn read_commits<'a>(
-        &'a self,
-        versions: &'a [TableVersion],
-    ) -> BoxStream<'a, Result<TableCommit>> {
-        let reads =
-            stream::iter(versions.iter().copied()).map(move |version| self.read_commit(version));
-        reads.buffered(CONCURRENT_READS).boxed()
+        .map(drop)
     }
 
     /// What a commit was for; None when its file is gone.
@@ -216,6 +194,11 @@ impl DeltaLog {
         let commit = self.read_commit_if_there(version).await?;
         Ok(commit.and_then(|commit| commit.into_info()))
     }
+}
+
+fn missing_commit(version: TableVersion) -> Error {
+    let message = format!("version {version}: its commit is not in the log");
+    Error::new(Code::Expired, message)
 }
 
 /// Whether a version's commit must hold its time (Delta protocol: "In-Commit Timestamps").

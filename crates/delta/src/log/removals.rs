@@ -43,7 +43,7 @@ impl DeltaLog {
                 files.chain(vectors).for_each(|path| visit(&path));
             }
         }
-        let mut commits = self.read_commits(&segment.commits);
+        let mut commits = self.read_commits(&segment.commits, &segment.sizes);
         while let Some(commit) = commits.try_next().await? {
             for action in &commit.actions {
                 if let Action::Remove(remove) = action

@@ -8,6 +8,7 @@ use object_store::path::Path;
 use tidegate_change::{Code, Error, Result, TableVersion};
 
 use super::checkpoint;
+use super::windows::CommitSizes;
 use crate::error::storage;
 use crate::names;
 use crate::table::TableRoot;
@@ -16,6 +17,7 @@ use crate::table::TableRoot;
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) commits: Vec<TableVersion>,
+    pub(super) sizes: CommitSizes,
     /// Checkpoints whose parts are all there.
     pub(super) checkpoints: Vec<Checkpoint>,
     /// Paths of all files of a version other than its commit: checkpoint parts, checksums and compacted commits.
@@ -44,6 +46,7 @@ impl Listing {
 pub(super) struct Segment {
     pub(super) checkpoint: Option<Checkpoint>,
     pub(super) commits: Vec<TableVersion>,
+    pub(super) sizes: CommitSizes,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,7 +59,7 @@ enum LogFile {
     },
 }
 
-/// Lists the log from a version on. A commit costs eight bytes of memory.
+/// Lists the log from a version on. A small commit costs eight bytes of memory.
 pub(super) async fn list(root: &TableRoot, from: Option<TableVersion>) -> Result<Listing> {
     let prefix = root.location(names::LOG_DIRECTORY)?;
     let mut objects = match from {
@@ -76,6 +79,7 @@ pub(super) async fn list(root: &TableRoot, from: Option<TableVersion>) -> Result
         let file = parse(name);
         if let Some(LogFile::Commit(version)) = file {
             listing.commits.push(version);
+            listing.sizes.insert(version, object.size);
             continue;
         }
         let path = format!("{}/{name}", names::LOG_DIRECTORY);
@@ -167,6 +171,14 @@ impl Segment {
         Self::choose(root, list(root, None).await?, version)
     }
 
+    /// An upper bound for the size of the commits.
+    pub(super) fn tail_bytes(&self) -> u64 {
+        self.commits
+            .iter()
+            .map(|version| self.sizes.get(*version))
+            .sum()
+    }
+
     /// The paths of the checkpoint's parts.
     pub(super) fn parts(&self) -> &[String] {
         self.checkpoint
@@ -232,6 +244,7 @@ impl Segment {
         Ok(Self {
             checkpoint,
             commits,
+            sizes: listing.sizes,
         })
     }
 }

@@ -12,7 +12,7 @@
 
 use std::collections::HashSet;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::TryStreamExt;
 use tidegate_apply::progress::hidden_files;
 use tidegate_change::{Digest, Result, TableVersion, WriterId};
 use tidegate_delta::actions::Action;
@@ -20,7 +20,6 @@ use tidegate_delta::{DeltaLog, TableSnapshot, names, path};
 use tidegate_iceberg::Expiry;
 
 use crate::coordinator::references::files_of_version;
-use crate::coordinator::removal::CONCURRENT_READS;
 
 /// Decides for each file of a table. Its memory does not grow with the files that Tidegate removed.
 #[derive(Debug)]
@@ -172,12 +171,9 @@ async fn removed_by_others(log: &DeltaLog, own: Closed, last: TableVersion) -> R
         }
     };
     log.visit_removed_files(Some(last), None, &mut note).await?;
-    let first = log.commit_range().await?.map_or(last, |(first, _)| first);
-    let reads = stream::iter(first.0..=last.0)
-        .map(|version| log.read_commit_if_there(TableVersion(version)));
-    let mut reads = reads.buffered(CONCURRENT_READS).boxed();
+    let mut reads = log.existing_commits(Some(last)).await?;
     while let Some(commit) = reads.try_next().await? {
-        for action in commit.iter().flat_map(|commit| &commit.actions) {
+        for action in &commit.actions {
             match action {
                 Action::Remove(remove) => {
                     remove.to_add().named_files().for_each(|path| note(&path));

@@ -6,16 +6,20 @@
 //! Source: Delta protocol, "Checkpoints".
 
 mod read;
+mod reconcile;
 mod removes;
 mod schema;
+mod spool;
 mod staged;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::json::ReaderBuilder;
-use futures::TryStreamExt;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::{Compression, ZstdLevel};
@@ -24,14 +28,14 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, TableVersion};
 
 pub(in crate::log) use read::read_state;
-use removes::RecentChanges;
+use reconcile::Reconciler;
 pub(in crate::log) use removes::RemoveRows;
 use schema::checkpoint_schema;
 pub use staged::StagedCheckpoint;
 
 use super::segment::Segment;
 use super::{DeltaLog, TableSnapshot};
-use crate::actions::{ActionLine, DomainMetadata, RemoveFile};
+use crate::actions::{Action, ActionLine, DomainMetadata, RemoveFile};
 use crate::definition::properties;
 use crate::error;
 use crate::names;
@@ -44,6 +48,25 @@ const BATCH_ROWS: usize = 4096;
 const ROW_GROUP_ROWS: usize = 65_536;
 /// How long removed files stay where the table does not say.
 const RETENTION_DEFAULT_MS: i64 = 7 * 86_400_000;
+
+/// The resources for reconciling a checkpoint's `remove` actions, in addition to its fixed I/O buffers.
+#[derive(Clone, Debug)]
+pub struct CheckpointBudget {
+    /// The approximate memory limit.
+    pub memory_bytes: usize,
+    /// The directory for what exceeds the limit. Without one, that stays in memory.
+    pub spill_directory: Option<PathBuf>,
+}
+
+impl Default for CheckpointBudget {
+    /// Enough to reconcile a few million new actions quickly.
+    fn default() -> Self {
+        Self {
+            memory_bytes: 16 << 20,
+            spill_directory: None,
+        }
+    }
+}
 
 /// The content of `_last_checkpoint`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -71,29 +94,48 @@ pub(in crate::log) fn published_paths(version: TableVersion) -> [String; 2] {
     ]
 }
 
-/// Writes the checkpoint of a snapshot and the hint that points to it.
+/// Writes the checkpoint of a snapshot and the hint that points to it. Returns the checkpoint's size.
 pub(in crate::log) async fn write(
     log: &DeltaLog,
     snapshot: &TableSnapshot,
     (now_ms, forgotten_ms): (i64, Option<i64>),
     [path, hint_path]: [String; 2],
-) -> Result<()> {
+    budget: &CheckpointBudget,
+) -> Result<u64> {
     let root = log.root();
     let keep_after_ms = now_ms
         .saturating_sub(retention_ms(snapshot))
         .max(forgotten_ms.map_or(i64::MIN, |ms| ms + 1));
     let segment = Segment::find(root, Some(snapshot.version)).await?;
-    let hint = match Box::pin(write_rows(log, &path, snapshot, &segment, keep_after_ms)).await {
+    let hint = match Box::pin(write_rows(
+        log,
+        &path,
+        snapshot,
+        &segment,
+        keep_after_ms,
+        budget,
+    ))
+    .await
+    {
         // The new checkpoint replaces a damaged one, if the log before that is still there.
         Err(error) if error.code() == Code::Corrupt => {
             let earlier = segment.without_checkpoint(root).await?.ok_or(error)?;
-            Box::pin(write_rows(log, &path, snapshot, &earlier, keep_after_ms)).await?
+            Box::pin(write_rows(
+                log,
+                &path,
+                snapshot,
+                &earlier,
+                keep_after_ms,
+                budget,
+            ))
+            .await?
         }
         written => written?,
     };
-    let hint = serde_json::to_vec(&hint)
+    let json = serde_json::to_vec(&hint)
         .map_err(|e| Error::internal("_last_checkpoint has no JSON form").with_source(e))?;
-    root.write(&hint_path, hint).await
+    root.write(&hint_path, json).await?;
+    Ok(hint.size_in_bytes.unwrap_or_default())
 }
 
 /// Writes the removed files last, so that their row groups can be skipped.
@@ -103,25 +145,25 @@ async fn write_rows(
     snapshot: &TableSnapshot,
     segment: &Segment,
     keep_after_ms: i64,
+    budget: &CheckpointBudget,
 ) -> Result<Hint> {
-    let is_retained = |removed_ms: Option<i64>| removed_ms.is_none_or(|time| time > keep_after_ms);
-    let mut recent = RecentChanges::read(log, &segment.commits).await?;
+    let mut reconciler = Reconciler::new(snapshot, segment.tail_bytes(), keep_after_ms, budget)?;
     let mut writer = Writer::new(log.root(), path)?;
     writer.write_lines(state_rows(snapshot)).await?;
+    let mut chunks = committed_removes(log, segment);
+    while let Some(lines) = chunks.try_next().await? {
+        let batch = encode(path, &writer.schema, &lines)?;
+        let kept = reconciler.add_committed(&RemoveRows(Arc::clone(&batch["remove"])))?;
+        writer.write_removes(&kept).await?;
+    }
     for part in segment.parts() {
         let mut batches = RemoveRows::read(log.root(), part).await?;
         while let Some(rows) = batches.try_next().await? {
-            let kept = rows.select(&writer.schema, |row| {
-                is_retained(row.removed_ms) && !recent.replaces(row)
-            })?;
-            writer.write(&kept).await?;
+            let kept = reconciler.add_checkpointed(&rows)?;
+            writer.write_removes(&kept).await?;
         }
     }
-    let mut removes: Vec<_> = recent.into_removes().collect();
-    removes.retain(|remove| is_retained(remove.deletion_timestamp));
-    writer
-        .write_lines(removes.into_iter().map(remove_line))
-        .await?;
+    reconciler.finish(&mut writer).await?;
     Ok(Hint {
         version: snapshot.version.0,
         size: writer.rows,
@@ -130,11 +172,36 @@ async fn write_rows(
     })
 }
 
-fn remove_line(remove: RemoveFile) -> ActionLine {
-    ActionLine {
-        remove: Some(remove),
+/// The `remove` actions of a segment's commits in batches, latest commit first.
+fn committed_removes<'a>(
+    log: &'a DeltaLog,
+    segment: &Segment,
+) -> BoxStream<'a, Result<Vec<ActionLine>>> {
+    let versions: Vec<_> = segment.commits.iter().rev().copied().collect();
+    log.read_commits(&versions, &segment.sizes)
+        .map_ok(|commit| {
+            let lines = commit.actions.into_iter().filter_map(remove_line);
+            stream::iter(lines.map(Ok::<_, Error>))
+        })
+        .try_flatten()
+        .try_chunks(BATCH_ROWS)
+        .map_err(|failure| failure.1)
+        .boxed()
+}
+
+fn remove_line(action: Action) -> Option<ActionLine> {
+    let Action::Remove(remove) = action else {
+        return None;
+    };
+    Some(ActionLine {
+        remove: Some(RemoveFile {
+            data_change: false,
+            stats: None,
+            tags: None,
+            ..remove
+        }),
         ..ActionLine::default()
-    }
+    })
 }
 
 /// A checkpoint file. Memory holds one row group and one part of the upload.
@@ -176,6 +243,11 @@ impl<'a> Writer<'a> {
             let batch = encode(self.path, &self.schema, &chunk)?;
             self.write(&batch).await?;
         }
+    }
+
+    async fn write_removes(&mut self, rows: &RemoveRows) -> Result<()> {
+        let batch = rows.to_batch(&self.schema)?;
+        self.write(&batch).await
     }
 
     async fn write(&mut self, batch: &RecordBatch) -> Result<()> {

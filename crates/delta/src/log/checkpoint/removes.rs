@@ -1,29 +1,25 @@
 //! The `remove` actions of a checkpoint, which protect the files of earlier versions from other engines' VACUUM.
-//!
-//! A new checkpoint copies those of the previous one, a batch at a time, and adds those of the commits in between.
-//! Source: Delta protocol, "Action Reconciliation".
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, RecordBatch, StructArray, new_null_array,
 };
-use arrow::compute::filter;
+use arrow::compute::{filter, not};
 use arrow::datatypes::{Int32Type, Int64Type, SchemaRef};
+use arrow::error::ArrowError;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use tidegate_change::{Result, TableVersion};
+use tidegate_change::{Error, Result};
 
 use super::read::{self, Columns};
-use crate::actions::{Action, DeletionVectorDescriptor, RemoveFile};
+use crate::actions::DeletionVectorDescriptor;
 use crate::error;
-use crate::log::DeltaLog;
 use crate::table::TableRoot;
 
 /// The `remove` column of some rows of a checkpoint.
 #[derive(Debug)]
-pub(in crate::log) struct RemoveRows(ArrayRef);
+pub(in crate::log) struct RemoveRows(pub(super) ArrayRef);
 
 /// What identifies and dates a `remove` action.
 #[derive(Clone, Copy, Debug)]
@@ -39,11 +35,18 @@ pub(in crate::log) struct RemoveRow<'a> {
 pub(in crate::log) struct VectorId<'a> {
     pub(in crate::log) storage: &'a str,
     pub(in crate::log) place: &'a str,
-    offset: Option<i32>,
+    pub(super) offset: Option<i32>,
 }
 
-/// A file's path, then the storage type, place and offset of its deletion vector.
-type FileId = (String, Option<(String, String, Option<i32>)>);
+impl<'a> From<&'a DeletionVectorDescriptor> for VectorId<'a> {
+    fn from(vector: &'a DeletionVectorDescriptor) -> Self {
+        Self {
+            storage: &vector.storage_type,
+            place: &vector.path_or_inline_dv,
+            offset: vector.offset,
+        }
+    }
+}
 
 impl RemoveRows {
     /// Reads a part of a checkpoint.
@@ -96,110 +99,48 @@ impl RemoveRows {
             })
     }
 
-    /// The chosen actions as rows of a checkpoint.
-    pub(super) fn select(
+    /// The actions that pass a test.
+    pub(super) fn select(&self, test: impl FnMut(RemoveRow<'_>) -> bool) -> Result<Self> {
+        self.filter(&self.mask(test))
+    }
+
+    /// The actions that pass a test, and all other rows.
+    pub(super) fn partition(
         &self,
-        schema: &SchemaRef,
-        mut keep: impl FnMut(RemoveRow<'_>) -> bool,
-    ) -> Result<RecordBatch> {
-        let failed =
-            |e| error::arrow_internal("failed to copy the removed files of a checkpoint", e);
+        test: impl FnMut(RemoveRow<'_>) -> bool,
+    ) -> Result<(Self, Self)> {
+        let mask = self.mask(test);
+        let others = not(&mask).map_err(failed)?;
+        Ok((self.filter(&mask)?, self.filter(&others)?))
+    }
+
+    fn mask(&self, mut test: impl FnMut(RemoveRow<'_>) -> bool) -> BooleanArray {
         let mut chosen = vec![false; self.0.len()];
         for row in self.iter() {
             if let Some(chosen) = chosen.get_mut(row.position) {
-                *chosen = keep(row);
+                *chosen = test(row);
             }
         }
-        let removes = filter(&self.0, &BooleanArray::from(chosen)).map_err(failed)?;
+        BooleanArray::from(chosen)
+    }
+
+    fn filter(&self, mask: &BooleanArray) -> Result<Self> {
+        filter(&self.0, mask).map(Self).map_err(failed)
+    }
+
+    /// The actions as rows of a checkpoint.
+    pub(super) fn to_batch(&self, schema: &SchemaRef) -> Result<RecordBatch> {
         let columns = schema
             .fields()
             .iter()
             .map(|field| match field.name().as_str() {
-                "remove" => Arc::clone(&removes),
-                _ => new_null_array(field.data_type(), removes.len()),
+                "remove" => Arc::clone(&self.0),
+                _ => new_null_array(field.data_type(), self.0.len()),
             });
         RecordBatch::try_new(Arc::clone(schema), columns.collect()).map_err(failed)
     }
 }
 
-/// What the commits after a checkpoint did to files.
-#[derive(Debug, Default)]
-pub(super) struct RecentChanges {
-    /// `remove` actions in commit order, which compresses best; None if a later action replaced one.
-    removes: Vec<Option<RemoveFile>>,
-    /// Every file that was added or removed, with the position of its `remove` if that came last.
-    latest: HashMap<FileId, Option<usize>>,
-    /// Reused for lookups.
-    probe: FileId,
-}
-
-impl RecentChanges {
-    pub(super) async fn read(log: &DeltaLog, versions: &[TableVersion]) -> Result<Self> {
-        let mut changes = Self::default();
-        let mut commits = log.read_commits(versions);
-        while let Some(commit) = commits.try_next().await? {
-            commit
-                .actions
-                .into_iter()
-                .for_each(|action| changes.apply(action));
-        }
-        Ok(changes)
-    }
-
-    fn apply(&mut self, action: Action) {
-        let id = |path: &str, vector: Option<&DeletionVectorDescriptor>| {
-            let vector = vector.map(|own| {
-                (
-                    own.storage_type.clone(),
-                    own.path_or_inline_dv.clone(),
-                    own.offset,
-                )
-            });
-            (path.to_owned(), vector)
-        };
-        let replaced = match action {
-            Action::Add(add) => self
-                .latest
-                .insert(id(&add.path, add.deletion_vector.as_ref()), None),
-            Action::Remove(remove) => {
-                let (id, position) = (
-                    id(&remove.path, remove.deletion_vector.as_ref()),
-                    self.removes.len(),
-                );
-                self.removes.push(Some(RemoveFile {
-                    data_change: false,
-                    stats: None,
-                    tags: None,
-                    ..remove
-                }));
-                self.latest.insert(id, Some(position))
-            }
-            _ => None,
-        };
-        if let Some(remove) = replaced
-            .flatten()
-            .and_then(|position| self.removes.get_mut(position))
-        {
-            *remove = None;
-        }
-    }
-
-    /// Whether the commits added or removed the file of an earlier `remove` again.
-    pub(super) fn replaces(&mut self, row: RemoveRow<'_>) -> bool {
-        row.path.clone_into(&mut self.probe.0);
-        match row.vector {
-            None => self.probe.1 = None,
-            Some(vector) => {
-                let (storage, place, offset) = self.probe.1.get_or_insert_default();
-                vector.storage.clone_into(storage);
-                vector.place.clone_into(place);
-                *offset = vector.offset;
-            }
-        }
-        self.latest.contains_key(&self.probe)
-    }
-
-    pub(super) fn into_removes(self) -> impl Iterator<Item = RemoveFile> {
-        self.removes.into_iter().flatten()
-    }
+fn failed(error: ArrowError) -> Error {
+    error::arrow_internal("failed to copy the removed files of a checkpoint", error)
 }
