@@ -45,7 +45,7 @@ pub enum Moment {
     FetchEvents,
     /// The rows of a result are fetched by the coordinator.
     FetchOutput,
-    /// Source bytes are fetched from the coordinator.
+    /// Source bytes or a snapshot are fetched from the coordinator.
     FetchSource,
     /// What is held for a job is to stay.
     Keep,
@@ -425,7 +425,7 @@ impl WorkerLink for HookedLink {
         let moment = match &fetch.what {
             Fetched::Events(_) | Fetched::Digests(..) => Moment::FetchEvents,
             Fetched::Output(..) => Moment::FetchOutput,
-            Fetched::Source(..) => Moment::FetchSource,
+            Fetched::Source(..) | Fetched::Snapshot => Moment::FetchSource,
         };
         let rows = self.around(moment, self.inner.fetch(fetch)).await?;
         let (hook, call) = (Arc::clone(&self.hook), self.call(moment));

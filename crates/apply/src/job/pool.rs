@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
+use tidegate_delta::TableSnapshot;
 
 use super::task::{Fetched, Order, Reply};
 use crate::resources::observer::BatchObserver;
@@ -104,6 +105,11 @@ pub trait Pool: Debug + Send + Sync {
 
     /// Lets workers fetch these sources from this node, which is returned.
     fn serve(&self, sources: &[SourceFile]) -> Peer;
+
+    /// Lets workers fetch the job's snapshot too, after [`Self::serve`]. Returns whether they can.
+    fn serve_snapshot(&self, _snapshot: &Arc<TableSnapshot>) -> bool {
+        false
+    }
 
     /// Runs a task.
     async fn run(&self, worker: &Peer, order: &Order, watcher: Watcher) -> Called<Reply>;

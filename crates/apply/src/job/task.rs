@@ -66,6 +66,9 @@ pub struct TableAt {
     pub location: String,
     /// The committed version that the job builds on.
     pub version: TableVersion,
+    /// The node that serves this version as [`Fetched::Snapshot`]. An older worker ignores it, and replays the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub served_by: Option<Peer>,
     /// Actions that the job has yet to commit and its tasks must see, as the text of a commit.
     pub(crate) pending: Option<String>,
     pub(crate) resolved: ResolvedSpec,
@@ -75,11 +78,12 @@ pub struct TableAt {
 }
 
 impl TableAt {
-    pub(crate) fn of(table: &JobTable) -> Self {
+    pub(crate) fn of(table: &JobTable, served_by: Option<Peer>) -> Self {
         Self {
             id: table.snapshot.metadata.id.clone(),
             location: table.location.clone(),
             version: table.snapshot.version,
+            served_by,
             pending: None,
             resolved: table.resolved.clone(),
             attempt: table.attempt,
@@ -521,6 +525,8 @@ pub enum Fetched {
     Output(u32, RowKind),
     /// Bytes of the source with this number, from the job's coordinator.
     Source(u32, Range<u64>),
+    /// The chunks of the job's [`TableSnapshot`], from its coordinator.
+    Snapshot,
 }
 
 /// Some events of some read tasks.

@@ -171,6 +171,18 @@ impl SnapshotCache {
         log: &DeltaLog,
         (version, digest): (TableVersion, Option<Digest>),
     ) -> Result<Arc<TableSnapshot>> {
+        let load = Box::pin(log.snapshot(Some(version)));
+        self.at_or_load(id, log, (version, digest), load).await
+    }
+
+    /// Like [`Self::at`], but awaits `load` if no cached snapshot is close to the version.
+    pub(crate) async fn at_or_load(
+        &self,
+        id: &TableId,
+        log: &DeltaLog,
+        (version, digest): (TableVersion, Option<Digest>),
+        load: BoxFuture<'_, Result<TableSnapshot>>,
+    ) -> Result<Arc<TableSnapshot>> {
         let known = || self.cached(id, version, digest?);
         if let Some(cached) = known() {
             return Ok(cached);
@@ -194,8 +206,7 @@ impl SnapshotCache {
         let (snapshot, found) = match advanced {
             Some(advanced) => advanced,
             None => {
-                let (found, snapshot) =
-                    futures::join!(digest_at(log, version), log.snapshot(Some(version)));
+                let (found, snapshot) = futures::join!(digest_at(log, version), load);
                 let found = found?;
                 require(version, found, digest)?;
                 (Arc::new(snapshot?), found)

@@ -13,6 +13,7 @@ use tidegate_apply::job::{
     Activity, CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Watcher,
 };
 use tidegate_change::{Code, Error, Result};
+use tidegate_delta::TableSnapshot;
 use tokio::runtime::Handle;
 
 use super::backoff::Backoff;
@@ -354,6 +355,11 @@ impl Pool for JobPool {
             incarnation: parts.local.incarnation(),
             endpoint: placed.map_or_else(|| parts.endpoint.clone(), |own| own.endpoint),
         }
+    }
+
+    fn serve_snapshot(&self, snapshot: &Arc<TableSnapshot>) -> bool {
+        let local = &self.cluster.parts.local;
+        local.serve_snapshot(self.secret, snapshot)
     }
 
     /// A task that is rejected for its epoch is sent again with the latest.

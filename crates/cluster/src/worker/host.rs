@@ -14,7 +14,6 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
 
 use super::{Fetch, Worker};
-use crate::placement::Seat;
 
 /// Resolves a file that another node names, or rejects it: a worker opens only what its node is configured for.
 pub type SourceGate = Arc<dyn Fn(&Path) -> Result<PathBuf> + Send + Sync>;
@@ -87,18 +86,8 @@ impl Host for JobHost {
             .worker
             .upgrade()
             .ok_or_else(|| CallError::not_held("the job"))?;
-        let (seat, secret) = (Seat::from(from), self.secret);
-        match worker.is_at(&seat) {
-            true => worker.rows(Fetch { secret, what }),
-            false => {
-                worker
-                    .parts
-                    .links
-                    .link(&seat)?
-                    .fetch(Fetch { secret, what })
-                    .await
-            }
-        }
+        let secret = self.secret;
+        worker.fetch_from(from, Fetch { secret, what }).await
     }
 
     fn held_budget(&self) -> &HeldBudget {

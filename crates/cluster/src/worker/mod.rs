@@ -11,6 +11,7 @@ mod host;
 mod jobs;
 mod link;
 mod slots;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +24,8 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use tidegate_apply::job::{
-    CallError, Called, Capacity, Fetched, HeldBudget, Order, Reply, Rows, Runner, TableAt, Watcher,
+    CallError, Called, Capacity, Fetched, HeldBudget, Order, Peer, Reply, Rows, Runner, TableAt,
+    Watcher,
 };
 use tidegate_apply::work::PhaseMeans;
 use tidegate_apply::{JobTable, Limits, OpenIndexes, SourceFile};
@@ -192,21 +194,33 @@ impl Worker {
 
     fn table<'a>(
         &'a self,
+        secret: u64,
         runner: &'a Runner,
         table: &'a TableAt,
     ) -> BoxFuture<'a, Result<JobTable>> {
         Box::pin(async move {
             let root = self.parts.stores.open(&table.location)?;
             let (id, log) = (TableId(table.id.clone()), DeltaLog::new(root.clone()));
-            let load = self.snapshots.at(&id, &log, (table.version, None));
+            let uncached = Box::pin(self.load_snapshot(secret, table, &log));
+            let load = self
+                .snapshots
+                .at_or_load(&id, &log, (table.version, None), uncached);
             let snapshot = runner.snapshot(load).await?;
             table.open(root, snapshot, self.indexes.clone())
         })
     }
 
+    async fn fetch_from(&self, from: &Peer, fetch: Fetch) -> Called<Rows> {
+        let seat = Seat::from(from);
+        if self.is_at(&seat) {
+            return self.rows(fetch);
+        }
+        self.parts.links.link(&seat)?.fetch(fetch).await
+    }
+
     fn rows(&self, Fetch { secret, what }: Fetch) -> Called<Rows> {
         let runner = match what {
-            Fetched::Source(..) => {
+            Fetched::Source(..) | Fetched::Snapshot => {
                 let served = self.served().get(&secret).cloned();
                 served.ok_or_else(|| CallError::not_held("the sources of the job"))?
             }
@@ -235,7 +249,7 @@ impl WorkerLink for Worker {
         };
         let slot = self.slots.take(priority).await?;
         let table = match &order.table {
-            Some(table) => Some(self.table(&runner, table).await?),
+            Some(table) => Some(self.table(token.secret, &runner, table).await?),
             None => None,
         };
         let limits = Limits {

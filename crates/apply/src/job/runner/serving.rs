@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::{Error, Result};
+use tidegate_delta::TableSnapshot;
 use tidegate_merge::EventKind;
 
 use super::sources::bytes_of;
@@ -41,6 +42,11 @@ struct Selected {
 }
 
 impl Runner {
+    /// Sets the result of [`Fetched::Snapshot`]. Returns false if the job already has a snapshot.
+    pub fn serve_snapshot(&self, snapshot: &Arc<TableSnapshot>) -> bool {
+        self.snapshot.set(Arc::clone(snapshot)).is_ok()
+    }
+
     /// The rows that another task or the coordinator asks for.
     ///
     /// # Errors
@@ -59,6 +65,12 @@ impl Runner {
                     .filter(|own| own.kinds().contains(&kind));
                 let stage = stage.ok_or_else(|| CallError::not_held(format!("result {number}")))?;
                 stream::iter(stage.take(kind)).err_into().boxed()
+            }
+            Fetched::Snapshot => {
+                let snapshot = self.snapshot.get();
+                let snapshot = snapshot.ok_or_else(|| CallError::not_held("the snapshot"))?;
+                let chunks = snapshot.to_chunks().map(|chunk| chunk.and_then(binary));
+                stream::iter(chunks).err_into().boxed()
             }
             Fetched::Source(number, range) => {
                 let source = self.sources.get(number as usize);

@@ -119,7 +119,11 @@ impl Job {
 
     /// The same job on a committed version of a table.
     pub(super) fn on(mut self, table: &JobTable) -> Self {
-        self.table_at = self.pool.as_ref().map(|_| Arc::new(TableAt::of(table)));
+        if let Some(pool) = &self.pool {
+            let is_served = pool.serve_snapshot(&table.snapshot);
+            let served_by = self.here.clone().filter(|_| is_served);
+            self.table_at = Some(Arc::new(TableAt::of(table, served_by)));
+        }
         self.table = Some(table.clone());
         self
     }
