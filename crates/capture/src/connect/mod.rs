@@ -4,6 +4,7 @@ pub(crate) mod address;
 mod defaults;
 pub(crate) mod input;
 mod known_hosts;
+mod paced;
 pub(crate) mod socket;
 pub(crate) mod tls;
 mod tunnel;

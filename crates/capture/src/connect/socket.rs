@@ -6,6 +6,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tidegate_change::Result;
 use tokio::net::{TcpStream, UnixStream};
 
+use super::paced::PacedSocket;
 use super::{Socket, tunnel};
 use crate::{Address, Dialect, Host};
 
@@ -19,13 +20,17 @@ pub async fn open_socket(address: &Address, host: &Host) -> Result<Box<dyn Socke
         _ => host.target.clone(),
     };
     Ok(match address.get("ssh") {
-        Some(server) => Box::new(tunnel::open(address, server, (place, host.port)).await?),
-        None if host.is_local() => Box::new(
+        Some(server) => Box::new(PacedSocket::new(
+            tunnel::open(address, server, (place, host.port)).await?,
+        )),
+        None if host.is_local() => Box::new(PacedSocket::new(
             UnixStream::connect(place)
                 .await
                 .map_err(|e| address.dialect.broken(e))?,
-        ),
-        None => Box::new(open_tcp(address, &place, host.port).await?),
+        )),
+        None => Box::new(PacedSocket::new(
+            open_tcp(address, &place, host.port).await?,
+        )),
     })
 }
 

@@ -16,11 +16,15 @@ use openssl::x509::store::X509Lookup;
 use openssl::x509::verify::X509VerifyFlags;
 use openssl::x509::{X509, X509VerifyResult};
 use tidegate_change::{Code, Error, Result};
+use tokio::io::BufReader;
 use tokio_openssl::SslStream;
 
 use super::Socket;
 use super::url::invalid;
 use crate::{Address, Dialect, Host};
+
+/// OpenSSL reads twice for each record, which may hold a single change. This buffer holds four of the largest records.
+const READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// How much of TLS is required, in rising order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -299,6 +303,7 @@ pub async fn start_tls(
     host: &Host,
     socket: Box<dyn Socket>,
 ) -> Result<Encrypted> {
+    let socket = BufReader::with_capacity(READ_AHEAD_BYTES, socket);
     let mut stream = SslStream::new(session(address, host)?, socket).map_err(unusable("TLS"))?;
     if let Err(error) = Pin::new(&mut stream).connect().await {
         let (result, verifies) = (

@@ -180,7 +180,6 @@ impl Connection {
             output.extend(packet);
             self.sequence = self.sequence.wrapping_add(1);
         }
-        self.input.expect_response();
         self.socket.write_all(&output).await.map_err(broken)?;
         self.socket.flush().await.map_err(broken)
     }

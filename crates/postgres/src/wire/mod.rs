@@ -143,7 +143,6 @@ impl Connection {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.input.expect_response();
         self.socket.write_all(bytes).await.map_err(broken)?;
         self.socket.flush().await.map_err(broken)
     }
