@@ -13,6 +13,7 @@
 //!
 //! Only [`temp_rows`] does I/O. Sources: the rules R-… are those of the project's semantics, quoted by id.
 
+pub mod by_name;
 pub mod cache_budget;
 pub mod capture;
 pub mod clock;

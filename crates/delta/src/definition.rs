@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, Schema, TimeUnit};
 use serde_json::json;
+use tidegate_change::by_name::field_positions;
 use tidegate_change::spec::{FeedMode, ResolvedSpec, Retention};
 use tidegate_change::{Code, Error, Result};
 
@@ -151,11 +152,13 @@ impl TableDefinition {
         refuse_mapped_partitions(spec, &arrow, mapping)?;
         let previous = renamed_columns(previous, spec, from, (&arrow, mapping.is_some()))?;
         let mut previous = typed_columns(previous, spec, from)?;
+        let declared = spec.spec.declared_names();
+        let positions = field_positions(arrow.fields());
         for column in &mut previous {
-            if !spec.spec.declares(&column.name)
-                && let Ok(field) = arrow.field_with_name(&column.name)
+            if !declared.contains(column.name.as_str())
+                && let Some(&position) = positions.get(column.name.as_str())
             {
-                convert_to_doubles(column, field.data_type());
+                convert_to_doubles(column, arrow.field(position).data_type());
             }
         }
         let mut assigned = assign_all(spec, (&previous, &arrow), table_id, mapping, from)
@@ -251,10 +254,11 @@ fn typed_columns(
 ) -> Result<Vec<Column>> {
     if spec.sequence_type.is_some() && from.is_some_and(|from| from.files.iter().next().is_none()) {
         let schema = visible_schema(spec)?;
+        let positions = field_positions(schema.fields());
         columns.retain(|column| {
-            let is_nested = schema
-                .field_with_name(&column.name)
-                .is_ok_and(|field| field.data_type().is_nested());
+            let is_nested = positions
+                .get(column.name.as_str())
+                .is_some_and(|position| schema.field(*position).data_type().is_nested());
             !(is_nested && column.data_type.arrow(false) == DataType::Int64)
         });
     }

@@ -3,6 +3,8 @@
 //! A payload column is one leaf, except a struct under `ignore_null_updates`, whose fields are leaves of
 //! their own, recursively; a struct with only NULL leaves reads NULL.
 
+use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, StructArray, new_null_array};
@@ -35,7 +37,11 @@ pub(crate) struct Leaf {
 
 /// The leaves of a table, column by column in table order.
 #[derive(Clone, Debug)]
-pub(crate) struct Leaves(Vec<Leaf>);
+pub(crate) struct Leaves {
+    leaves: Vec<Leaf>,
+    /// The position of each leaf, by its path.
+    positions: HashMap<String, usize>,
+}
 
 impl Leaves {
     pub(crate) fn new(payload: &[TableColumn], schema_number: u32) -> Self {
@@ -56,28 +62,37 @@ impl Leaves {
             };
             push_leaves(leaf, &mut leaves);
         }
-        Self(leaves)
+        let paths = leaves.iter().map(|leaf| leaf.path.clone());
+        let positions = paths.zip(0..).collect();
+        Self { leaves, positions }
+    }
+
+    /// The positions of the leaves of a payload column.
+    fn column_range(&self, column: usize) -> Range<usize> {
+        let start = self.leaves.partition_point(|leaf| leaf.column < column);
+        start..self.leaves.partition_point(|leaf| leaf.column <= column)
     }
 
     /// Gives the leaves of a payload column their parts of its default.
     pub(crate) fn set_default(&mut self, column: usize, value: &ArrayRef) -> Result<()> {
-        for leaf in self.0.iter_mut().filter(|leaf| leaf.column == column) {
+        let range = self.column_range(column);
+        for leaf in &mut self.leaves[range] {
             leaf.default = Some(leaf.values(value)?);
         }
         Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.leaves.len()
     }
 
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, Leaf> {
-        self.0.iter()
+        self.leaves.iter()
     }
 
     /// First schema number that has all of them.
     pub(crate) fn newest(&self) -> u32 {
-        self.0
+        self.leaves
             .iter()
             .map(|leaf| {
                 if leaf.is_open_if_null {
@@ -92,7 +107,7 @@ impl Leaves {
 
     /// Position of the leaf with that path.
     pub(crate) fn position(&self, path: &str) -> Option<usize> {
-        self.0.iter().position(|leaf| leaf.path == path)
+        self.positions.get(path).copied()
     }
 
     /// Puts the leaves of one payload column together again; `parts` yields them in order.
@@ -102,11 +117,9 @@ impl Leaves {
         data_type: &DataType,
         parts: &[ArrayRef],
     ) -> Result<ArrayRef> {
-        let own = self
-            .0
-            .iter()
-            .zip(parts)
-            .filter(|(leaf, _)| leaf.column == column);
+        let range = self.column_range(column);
+        let parts = parts.get(range.clone()).unwrap_or_default();
+        let own = self.leaves[range].iter().zip(parts);
         let mut own: Vec<(&[usize], &ArrayRef)> = own
             .map(|(leaf, part)| (leaf.steps.as_slice(), part))
             .collect();

@@ -3,6 +3,7 @@
 use arrow::array::{AsArray, RecordBatch, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
+use tidegate_change::by_name::columns_by_name;
 use tidegate_change::history::is_current;
 use tidegate_change::spec::TableLayout;
 
@@ -56,8 +57,9 @@ pub fn unchanged(
     });
     let mut same = &present(&rules.layout, rows)? & &upserts;
     let places = UInt32Array::from_iter_values(matches.iter().map(|own| events.payload_row(*own)));
+    let columns = columns_by_name(rows);
     for (at, (column, payload)) in rules.payload.iter().zip(&events.payload).enumerate() {
-        let (Some(values), Some(stored)) = (&payload.values, rows.column_by_name(&column.name))
+        let (Some(values), Some(&stored)) = (&payload.values, columns.get(column.name.as_str()))
         else {
             continue;
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StructArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, TimestampMicrosecondType};
+use tidegate_change::by_name::field_positions;
 use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, Result, SourceBatch};
 use tidegate_decode::HAS_UNAVAILABLE;
@@ -31,10 +32,15 @@ impl EventPart {
     /// `INTERNAL` if the events do not match the layout.
     pub(crate) fn with_clues(mut self, batch: &SourceBatch, layout: &TableLayout) -> Result<Self> {
         let mut incomplete: Option<BooleanBuffer> = None;
+        let schema = batch.columns.schema_ref();
+        let positions = field_positions(schema.fields());
         for (column, payload) in layout.payload_columns().zip(&self.payload) {
-            let field = batch.columns.schema_ref().field_with_name(&column.name);
             if let Some(authored) = &payload.authored
-                && field.is_ok_and(|field| field.metadata().contains_key(HAS_UNAVAILABLE))
+                && let Some(&position) = positions.get(column.name.as_str())
+                && schema
+                    .field(position)
+                    .metadata()
+                    .contains_key(HAS_UNAVAILABLE)
             {
                 let unset = !authored;
                 incomplete = Some(incomplete.map_or_else(|| unset.clone(), |own| &own | &unset));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
+use tidegate_change::by_name::columns_by_name;
 use tidegate_change::row_digest::row_digests;
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Error, Result, hidden};
@@ -24,7 +25,8 @@ pub(crate) fn with_digests(table: &TableView, rows: &RecordBatch) -> Result<Reco
         .key_columns()
         .chain(layout.payload_columns())
         .map(|own| own.name.as_str());
-    let columns = names.filter_map(|name| Some((name, rows.column_by_name(name)?)));
+    let stored = columns_by_name(rows);
+    let columns = names.filter_map(|name| Some((name, *stored.get(name)?)));
     let digests = row_digests(
         columns,
         rows.num_rows(),

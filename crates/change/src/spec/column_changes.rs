@@ -1,5 +1,7 @@
 //! Renamed and dropped columns: their effect on a spec, and the record that maps earlier names to today's.
 
+use std::collections::HashSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::layout::ResolvedColumn;
@@ -141,6 +143,13 @@ impl TableSpec {
     #[must_use]
     pub fn declares(&self, name: &str) -> bool {
         self.schema.iter().flatten().any(|own| own.name == name)
+    }
+
+    /// The names of the declared columns, for callers that test many names.
+    #[must_use]
+    pub fn declared_names(&self) -> HashSet<&str> {
+        let columns = self.schema.iter().flatten();
+        columns.map(|column| column.name.as_str()).collect()
     }
 
     /// Rejects a spec that both removes and declares a name, since applying it twice would remove the new column.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use arrow::array::{Array, RecordBatch, RecordBatchOptions};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Schema};
+use tidegate_change::by_name::field_positions;
 use tidegate_change::json::Encoder;
 use tidegate_change::source::{InvalidEvent, Place, SourceOperation};
 use tidegate_change::spec::layout::ResolvedColumn;
@@ -259,14 +260,16 @@ impl Reader<'_> {
         let has_placeholders =
             source.format == SourceFormat::DebeziumFlat || source.unavailable_value.is_some();
         let (mut indices, mut authored, mut values) = (Vec::new(), Vec::new(), Vec::new());
-        let mut fields = batch.columns.schema_ref().fields().to_vec();
+        let schema = batch.columns.schema();
+        let carried = field_positions(schema.fields());
+        let mut fields = schema.fields().to_vec();
         for (position, column) in plan
             .columns
             .iter()
             .enumerate()
             .filter(|(_, own)| own.metadata.is_none())
         {
-            let Ok(index) = batch.columns.schema_ref().index_of(&column.name) else {
+            let Some(&index) = carried.get(column.name.as_str()) else {
                 continue;
             };
             let encoder = Encoder::new(batch.columns.column(index))?;

@@ -161,26 +161,28 @@ impl Column {
     /// # Errors
     /// `UNSUPPORTED` for a type that no Delta type stands for.
     pub(crate) fn new(data_type: &DataType, rules: TextRules) -> Result<Self> {
+        // By default, a builder reserves 1,024 values, so a few rows of a wide table would count as a large batch.
         let values = match data_type {
-            DataType::Boolean => Values::Boolean(BooleanBuilder::new()),
-            DataType::Int8 => Values::Byte(Int8Builder::new()),
-            DataType::Int16 => Values::Short(Int16Builder::new()),
-            DataType::Int32 => Values::Integer(Int32Builder::new()),
-            DataType::Int64 => Values::Long(Int64Builder::new()),
-            DataType::Float32 => Values::Float(Float32Builder::new()),
-            DataType::Float64 => Values::Double(Float64Builder::new()),
+            DataType::Boolean => Values::Boolean(BooleanBuilder::with_capacity(0)),
+            DataType::Int8 => Values::Byte(Int8Builder::with_capacity(0)),
+            DataType::Int16 => Values::Short(Int16Builder::with_capacity(0)),
+            DataType::Int32 => Values::Integer(Int32Builder::with_capacity(0)),
+            DataType::Int64 => Values::Long(Int64Builder::with_capacity(0)),
+            DataType::Float32 => Values::Float(Float32Builder::with_capacity(0)),
+            DataType::Float64 => Values::Double(Float64Builder::with_capacity(0)),
             DataType::Decimal128(precision, scale) => Values::Decimal {
-                values: Decimal128Builder::new().with_data_type(data_type.clone()),
+                values: Decimal128Builder::with_capacity(0).with_data_type(data_type.clone()),
                 precision: *precision,
                 scale: *scale,
             },
-            DataType::Date32 => Values::Date(Date32Builder::new()),
+            DataType::Date32 => Values::Date(Date32Builder::with_capacity(0)),
             DataType::Timestamp(TimeUnit::Microsecond, zone) => Values::Timestamp {
-                values: TimestampMicrosecondBuilder::new().with_data_type(data_type.clone()),
+                values: TimestampMicrosecondBuilder::with_capacity(0)
+                    .with_data_type(data_type.clone()),
                 zoned: zone.is_some(),
             },
-            DataType::Utf8 => Values::Text(StringBuilder::new()),
-            DataType::Binary => Values::Binary(BinaryBuilder::new()),
+            DataType::Utf8 => Values::Text(StringBuilder::with_capacity(0, 0)),
+            DataType::Binary => Values::Binary(BinaryBuilder::with_capacity(0, 0)),
             DataType::List(field) => Values::List {
                 field: Arc::clone(field),
                 slots: Slots::new(),

@@ -1,5 +1,7 @@
 //! Warnings about changes to the source's columns, with the commands that resolve them.
 
+use std::collections::HashSet;
+
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{
     ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, SourceFormat,
@@ -33,12 +35,12 @@ impl Findings {
         warnings.extend(changes.iter().map(followed));
         warnings.extend(self.text_warnings(before));
         let names = before.columns.iter().map(|own| own.column.name.as_str());
-        let known: Vec<&str> = names
+        let known: HashSet<&str> = names
             .filter_map(|name| ColumnChange::follow(changes, name))
             .collect();
         let (old, mut new): (Vec<_>, Vec<_>) = stored_columns(after)
             .into_iter()
-            .partition(|own| known.contains(&own.column.name.as_str()));
+            .partition(|own| known.contains(own.column.name.as_str()));
         if after.spec.source.format == SourceFormat::Postgres {
             // A mirror sends a new column together with all rows.
             new.clear();
@@ -87,7 +89,8 @@ impl Findings {
         let (mut later, vanished): (Vec<_>, Vec<_>) =
             lacking.partition(|name| first.contains(*name));
         // A declared column may never have appeared.
-        later.retain(|name| !spec.spec.declares(name));
+        let declared = spec.spec.declared_names();
+        later.retain(|name| !declared.contains(name.as_str()));
         let renames = vanished
             .iter()
             .flat_map(|from| later.iter().map(move |to| possible_rename(spec, from, to)));

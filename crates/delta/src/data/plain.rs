@@ -10,6 +10,7 @@ use parquet::file::properties::{
     DEFAULT_MAX_ROW_GROUP_ROW_COUNT, EnabledStatistics, WriterProperties,
 };
 use tidegate_change::Result;
+use tidegate_change::by_name::field_positions;
 
 use super::chunks::{FileWriter, Layout};
 use super::compression::{compression, zstd_level};
@@ -115,10 +116,13 @@ pub async fn read_rows(
     let file = OpenFile::open(root, relative, None, &rows).await?;
     let places = match columns {
         None => (0..file.schema().fields().len()).collect(),
-        Some(names) => names
-            .iter()
-            .filter_map(|name| file.schema().index_of(name).ok())
-            .collect(),
+        Some(names) => {
+            let stored = field_positions(file.schema().fields());
+            names
+                .iter()
+                .filter_map(|name| stored.get(*name).copied())
+                .collect()
+        }
     };
     Ok(RowsFile {
         scan: file.scan(places, rows, BATCH_ROWS)?,

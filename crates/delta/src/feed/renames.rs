@@ -1,5 +1,7 @@
 //! Reads the files of earlier versions under today's column names.
 
+use std::collections::HashMap;
+
 use tidegate_change::Result;
 use tidegate_change::spec::{ChangeKind, ColumnChange};
 
@@ -25,9 +27,14 @@ pub(super) fn located(
     changes: &[ColumnChange],
 ) -> Result<TableSchema> {
     let mut columns = latest.columns().to_vec();
+    let by_current_name: HashMap<_, _> = then
+        .columns()
+        .iter()
+        .rev()
+        .filter_map(|column| Some((current_name(changes, &column.name)?, column)))
+        .collect();
     for (position, column) in columns.iter_mut().enumerate() {
-        let mut earlier = then.columns().iter();
-        match earlier.find(|own| current_name(changes, &own.name) == Some(column.name.as_str())) {
+        match by_current_name.get(column.name.as_str()) {
             Some(earlier) => {
                 if earlier.data_type.arrow(false) == column.data_type.arrow(false) {
                     column.data_type = earlier.data_type.clone();

@@ -202,10 +202,7 @@ pub(crate) fn assign(
     let mut columns = of_arrow(schema.fields())?;
     check_names(&columns)?;
     // Unchanged columns are not checked again, so tables written before this check can still be updated.
-    let known: BTreeMap<&str, &Column> = previous
-        .iter()
-        .map(|column| (column.name.as_str(), column))
-        .collect();
+    let known = by_name(previous);
     for column in &columns {
         let before = known
             .get(column.name.as_str())
@@ -221,6 +218,13 @@ pub(crate) fn assign(
     }
     let max_id = mapping.map_or(0, |mapping| mapping.max_id);
     Ok(Assigned { columns, max_id })
+}
+
+pub(super) fn by_name(columns: &[Column]) -> BTreeMap<&str, &Column> {
+    columns
+        .iter()
+        .map(|column| (column.name.as_str(), column))
+        .collect()
 }
 
 fn check_names(columns: &[Column]) -> Result<()> {
@@ -258,8 +262,9 @@ fn check_nested_names(data_type: &ColumnType) -> Result<()> {
 }
 
 fn inherit(columns: &mut [Column], previous: &[Column]) -> Result<()> {
+    let previous = by_name(previous);
     for column in columns {
-        let Some(before) = previous.iter().find(|before| before.name == column.name) else {
+        let Some(before) = previous.get(column.name.as_str()) else {
             continue;
         };
         column.metadata = before.metadata.clone();
@@ -333,8 +338,9 @@ fn inherit_type(
 }
 
 fn assign_ids(columns: &mut [Column], previous: &[Column], mapping: &mut Mapping<'_>) {
+    let previous = by_name(previous);
     for column in columns {
-        let before = previous.iter().find(|before| before.name == column.name);
+        let before = previous.get(column.name.as_str());
         if column.mapping_id().is_none() {
             let id = column.field_id().unwrap_or_else(|| {
                 mapping.max_id += 1;

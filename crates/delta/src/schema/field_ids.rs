@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use serde_json::Value;
+use tidegate_change::by_name::field_positions;
 use tidegate_change::{Code, Error, Result, types};
 
 use super::FIELD_ID;
 use super::column::{Column, ColumnType};
+use super::evolve::by_name;
 
 /// Key of the ids in a column's metadata.
 pub(crate) const FIELD_IDS: &str = "tidegate.fieldIds";
@@ -126,9 +128,10 @@ fn with_id(field: &Field, data_type: DataType, id: i64) -> Field {
 /// The schema of a file with the ids of `table`, and with new ids for its hidden columns.
 pub(super) fn identify_file(table: &Schema, file: &Schema) -> Schema {
     let mut next = HIDDEN_IDS_START;
-    let field = |field: &FieldRef| match table.field_with_name(field.name()) {
-        Ok(visible) => Arc::new(visible.clone()),
-        Err(_) => numbered(field, &mut next),
+    let visible = field_positions(table.fields());
+    let field = |field: &FieldRef| match visible.get(field.name().as_str()) {
+        Some(&position) => Arc::new(table.field(position).clone()),
+        None => numbered(field, &mut next),
     };
     Schema::new(file.fields().iter().map(field).collect::<Vec<_>>())
 }
@@ -158,8 +161,9 @@ fn numbered_type(data_type: &DataType, next: &mut i64) -> DataType {
 /// # Errors
 /// `INVALID_ALTER` for a widening that it lacks.
 pub(crate) fn check_promotions(columns: &[Column], previous: &[Column]) -> Result<()> {
+    let previous = by_name(previous);
     for column in columns {
-        let before = previous.iter().find(|own| own.name == column.name);
+        let before = previous.get(column.name.as_str());
         if let Some(before) = before.filter(|before| before.field_id().is_some()) {
             check_promotion(&before.data_type, &column.data_type)
                 .map_err(|e| e.context(format!("column {}", column.name)))?;

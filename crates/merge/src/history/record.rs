@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, RecordBatch, TimestampMicrosecondArray};
 use arrow::datatypes::{Fields, Int64Type, Schema, SchemaRef};
 use arrow::row::Rows;
+use tidegate_change::by_name::columns_by_name;
 use tidegate_change::hidden;
 use tidegate_change::history::{NEVER_PURGED, flags};
 use tidegate_change::sequence::SequenceBytes;
@@ -94,9 +95,11 @@ impl Record {
     /// # Errors
     /// `CORRUPT` if a hidden column is missing.
     pub fn decode(rules: &HistoryRules, rows: &RecordBatch) -> Result<Vec<Self>> {
-        let leaves = rules.leaves.iter();
-        let leaves =
-            leaves.map(|leaf| leaf.values(column(rows, &rules.merge.payload[leaf.column].name)?));
+        let columns = columns_by_name(rows);
+        let leaves = rules.leaves.iter().map(|leaf| {
+            let name = rules.merge.payload[leaf.column].name.as_str();
+            leaf.values(columns.get(name).ok_or_else(|| missing(name))?)
+        });
         let leaves: Vec<ArrayRef> = leaves.collect::<Result<_>>()?;
         let page = Page::new(leaves.clone());
         let common = OutlineColumns::new(rules, rows)?;

@@ -8,6 +8,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, Int64Array, ListArray, MapArray, RecordBatch, new_null_array,
 };
 use arrow::datatypes::{DataType, Int32Type, Int64Type};
+use tidegate_change::by_name::columns_by_name;
 use tidegate_change::{hidden, types};
 
 use crate::sequences::{NONE, Pool, handle, position};
@@ -242,8 +243,11 @@ impl Lists {
 
 impl Rows {
     fn new(rules: &MergeRules, rows: &RecordBatch, parts: &mut Parts<'_>) -> Result<Self> {
+        let columns = columns_by_name(rows);
         let column = |name: &str| {
-            rows.column_by_name(name)
+            columns
+                .get(name)
+                .copied()
                 .ok_or_else(|| Error::internal(format!("stored rows lack {name}")))
         };
         let sequence = parts.push(column(hidden::SEQUENCE)?)?;

@@ -11,6 +11,7 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::by_name::columns_by_name;
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata};
@@ -163,7 +164,8 @@ impl JournalFile {
         let corrupt = || Error::corrupt(format!("state file {}: unexpected rows", self.path));
         let mut parts = Vec::new();
         for rows in file.collect().await? {
-            let column = |field: &FieldRef| match rows.column_by_name(field.name()) {
+            let stored = columns_by_name(&rows);
+            let column = |field: &FieldRef| match stored.get(field.name().as_str()) {
                 Some(column) => conform(column, field.data_type()),
                 None => Ok(new_null_array(field.data_type(), rows.num_rows())),
             };

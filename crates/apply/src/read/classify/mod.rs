@@ -16,6 +16,7 @@ mod partitions;
 mod payload;
 mod sequence;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -24,6 +25,7 @@ use arrow::array::{
 };
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use tidegate_change::by_name::columns_by_name;
 use tidegate_change::sequence::normalize_floats;
 use tidegate_change::source::{InvalidEvent, SourceBatch};
 use tidegate_change::spec::layout::{SequenceSource, pseudo_column_type};
@@ -79,6 +81,8 @@ pub(crate) struct Classifier {
     sequence_type: DataType,
     /// All source columns, and behind them the pseudo-columns that the spec names.
     source_schema: SchemaRef,
+    /// The default and the type of each source column that has a default, by name.
+    defaults: HashMap<String, (serde_json::Value, DataType)>,
     /// Partition columns of text, with their places among the source columns.
     text_partitions: Vec<(String, usize)>,
     batch: batch_values::BatchValues,
@@ -115,7 +119,13 @@ impl Classifier {
             .chain(rules.iter().map(|rule| &rule.condition))
             .collect();
         let source_schema = Arc::new(named_columns(&nameable, layout, &conditions));
+        let columns = layout.source.iter().zip(&layout.source_types);
+        let defaults = columns.filter_map(|(source, data_type)| {
+            let default = source.column.default.clone()?;
+            Some((source.column.name.clone(), (default, data_type.clone())))
+        });
         Ok(Self {
+            defaults: defaults.collect(),
             batch: batch_values::BatchValues::default(),
             deletes,
             truncates,
@@ -214,12 +224,13 @@ impl Classifier {
 
     /// The columns of `source_schema`, NULL where the batch does not carry them.
     fn source_columns(&self, batch: &SourceBatch) -> Result<RecordBatch> {
+        let carried = columns_by_name(&batch.columns);
         let columns = self
             .source_schema
             .fields()
             .iter()
-            .map(|field| match batch.columns.column_by_name(field.name()) {
-                Some(column) => Ok(Arc::clone(column)),
+            .map(|field| match carried.get(field.name().as_str()) {
+                Some(&column) => Ok(Arc::clone(column)),
                 None => self.missing_column(batch, field),
             })
             .collect::<Result<Vec<_>>>()?;
@@ -256,15 +267,7 @@ impl Classifier {
     }
 
     fn default_of(&self, name: &str) -> Result<Option<ArrayRef>> {
-        let found = self
-            .layout
-            .source
-            .iter()
-            .zip(&self.layout.source_types)
-            .find(|(c, _)| c.column.name == name);
-        let Some((default, data_type)) =
-            found.and_then(|(c, data_type)| Some((c.column.default.as_ref()?, data_type)))
-        else {
+        let Some((default, data_type)) = self.defaults.get(name) else {
             return Ok(None);
         };
         let value = json::scalar(data_type, default).map_err(|e| {

@@ -6,6 +6,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Ar
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use tidegate_change::Result;
+use tidegate_change::by_name::field_positions;
 use tidegate_change::source::SourceBatch;
 use tidegate_merge::PayloadColumn;
 
@@ -20,13 +21,14 @@ impl Classifier {
         all: bool,
     ) -> Result<Vec<PayloadColumn>> {
         let listed = self.listed_columns(source);
+        let positions = field_positions(batch.columns.schema_ref().fields());
         self.layout
             .payload_columns()
             .map(|column| {
                 if column.name == tidegate_change::hidden::COMMIT_TIME {
                     return self.commit_time_column(batch, changes);
                 }
-                let carried = batch.columns.schema_ref().index_of(&column.name).ok();
+                let carried = positions.get(column.name.as_str()).copied();
                 if carried.is_none() && self.default_of(&column.name)?.is_none() {
                     return Ok(PayloadColumn {
                         values: None,

@@ -148,9 +148,10 @@ fn has_clear_defaults(resolved: &ResolvedSpec) -> Result<bool> {
     let mut learned = resolved.clone();
     if resolved.spec.source.format != SourceFormat::Postgres {
         learned.spec.schema = None;
+        let declared = resolved.spec.declared_names();
         learned
             .columns
-            .retain(|known| !resolved.spec.declares(&known.column.name));
+            .retain(|known| !declared.contains(known.column.name.as_str()));
     }
     Ok(Masks::hide_defaults(
         Masks::of(resolved)?.as_ref(),
