@@ -19,7 +19,7 @@ use tidegate_delta::data::MetadataCache;
 use tidegate_delta::store::{LocalStore, StepHook, probe};
 
 use crate::config::ObjectCache;
-use crate::stores::{Address, CachedStore, RemoteStores, metered};
+use crate::stores::{Address, CachedStore, RemoteStores, metered, metered_for_table};
 
 /// Name of the lake's directory.
 const LAKE_DIRECTORY: &str = "lake";
@@ -382,13 +382,17 @@ impl Stores for Lake {
         };
         let below = StorePath::parse(&confined).map_err(invalid)?;
         let root = match &self.place {
-            Place::Local { shared, .. } => TableRoot::new(Arc::clone(shared), below),
+            Place::Local { shared, .. } => {
+                TableRoot::new(metered_for_table(shared, &confined), below)
+            }
             Place::Remote { address, store, .. } => {
                 let mut path = address.path().clone();
                 path.extend(below.parts());
+                // Behind the cache, so that its hits are not counted.
+                let store = metered_for_table(store, &confined);
                 match &self.cache {
-                    Some(cache) => TableRoot::new(Arc::new(cache.clone()), path),
-                    None => TableRoot::new(Arc::clone(store), path),
+                    Some(cache) => TableRoot::new(Arc::new(cache.with_store(store)), path),
+                    None => TableRoot::new(store, path),
                 }
             }
         };

@@ -30,6 +30,8 @@ pub struct Metrics {
     rpcs: Family<Labels<2>, Counter>,
     store_requests: Family<FixedLabel, Counter>,
     store_errors: Counter,
+    table_requests: Family<Labels<2>, Counter>,
+    table_bytes: Family<Labels<2>, Counter>,
     job_retries: Family<FixedLabel, Counter>,
     reload_failed: Family<FixedLabel, Gauge>,
 }
@@ -48,6 +50,8 @@ impl Metrics {
             rpcs: Family::default(),
             store_requests: Family::default(),
             store_errors: Counter::default(),
+            table_requests: Family::default(),
+            table_bytes: Family::default(),
             job_retries: Family::default(),
             reload_failed: Family::default(),
         }
@@ -86,6 +90,16 @@ impl Metrics {
             "store_errors",
             "Store requests that failed after retries",
             self.store_errors.clone(),
+        );
+        registry.register(
+            "table_store_requests",
+            "Store requests for a table's files, including maintenance",
+            self.table_requests.clone(),
+        );
+        registry.register(
+            "table_written_bytes",
+            "Bytes sent to the store for a table, including maintenance",
+            self.table_bytes.clone(),
         );
         registry.register(
             "job_retries",
@@ -168,6 +182,19 @@ impl Metrics {
         self.store_requests
             .get_or_create(&[("operation", operation)])
             .inc();
+    }
+
+    pub(crate) fn count_table_request(&self, location: &str, operation: &str) {
+        let labels = [
+            ("location", location.to_owned()),
+            ("operation", operation.to_owned()),
+        ];
+        self.table_requests.get_or_create(&labels).inc();
+    }
+
+    pub(crate) fn count_table_bytes(&self, location: &str, kind: &str, bytes: usize) {
+        let labels = [("location", location.to_owned()), ("kind", kind.to_owned())];
+        self.table_bytes.get_or_create(&labels).inc_by(bytes as u64);
     }
 
     pub(crate) fn count_store_error(&self) {

@@ -1,4 +1,4 @@
-//! Counts the requests to a store.
+//! Counts the requests to a store, and the bytes that are written to each table.
 
 use std::fmt;
 use std::ops::Range;
@@ -12,34 +12,119 @@ use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
     ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
+    UploadPart,
 };
+use tidegate_delta::names;
 
 use crate::monitoring::metrics;
 
 /// The same store, with its requests and failures counted.
-pub(crate) fn metered(store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
-    Arc::new(MeteredStore(store))
+pub(crate) fn metered(inner: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+    let meter = Meter::Process;
+    Arc::new(MeteredStore { inner, meter })
+}
+
+/// The same store, with its requests and written bytes counted for the table at a location.
+pub(crate) fn metered_for_table(
+    inner: &Arc<dyn ObjectStore>,
+    location: &str,
+) -> Arc<dyn ObjectStore> {
+    Arc::new(MeteredStore {
+        inner: Arc::clone(inner),
+        meter: Meter::Table(location.into()),
+    })
 }
 
 #[derive(Debug)]
-struct MeteredStore(Arc<dyn ObjectStore>);
+struct MeteredStore {
+    inner: Arc<dyn ObjectStore>,
+    meter: Meter,
+}
 
 impl fmt::Display for MeteredStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
+        fmt::Display::fmt(&self.inner, f)
     }
 }
 
-fn counted<T>(operation: &'static str, result: Result<T>) -> Result<T> {
-    metrics().count_store_request(operation);
-    result.inspect_err(count_failure)
+/// The metrics that a request counts toward.
+#[derive(Clone, Debug)]
+enum Meter {
+    Process,
+    /// Workers know a table only by its location.
+    Table(Arc<str>),
 }
 
-fn counted_listing(
-    objects: BoxStream<'static, Result<ObjectMeta>>,
-) -> BoxStream<'static, Result<ObjectMeta>> {
-    metrics().count_store_request("list");
-    objects.inspect_err(count_failure).boxed()
+impl Meter {
+    fn count<T>(&self, operation: &'static str, result: Result<T>) -> Result<T> {
+        match self {
+            Self::Process => {
+                metrics().count_store_request(operation);
+                result.inspect_err(count_failure)
+            }
+            Self::Table(location) => {
+                metrics().count_table_request(location, operation);
+                result
+            }
+        }
+    }
+
+    fn count_listing(
+        &self,
+        objects: BoxStream<'static, Result<ObjectMeta>>,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        match self {
+            Self::Process => {
+                metrics().count_store_request("list");
+                objects.inspect_err(count_failure).boxed()
+            }
+            Self::Table(location) => {
+                metrics().count_table_request(location, "list");
+                objects
+            }
+        }
+    }
+}
+
+/// The label `kind` of a table's file.
+fn file_kind(path: &Path) -> &'static str {
+    let name = path.filename().unwrap_or_default();
+    let is_in = |directory: &str| path.as_ref().contains(&format!("/{directory}/"));
+    if is_in(names::LOG_DIRECTORY) || is_in(names::STAGED_DIRECTORY) {
+        "log"
+    } else if name.starts_with("deletion_vector_") {
+        "deletion_vectors"
+    } else if path.extension() == Some("run") {
+        "index"
+    } else if names::FileLevel::of(name).is_some() {
+        "data"
+    } else {
+        "other"
+    }
+}
+
+#[derive(Debug)]
+struct MeteredUpload {
+    inner: Box<dyn MultipartUpload>,
+    location: Arc<str>,
+    kind: &'static str,
+}
+
+#[async_trait]
+impl MultipartUpload for MeteredUpload {
+    fn put_part(&mut self, part: PutPayload) -> UploadPart {
+        metrics().count_table_request(&self.location, "part");
+        metrics().count_table_bytes(&self.location, self.kind, part.content_length());
+        self.inner.put_part(part)
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        self.inner.complete().await
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        self.inner.abort().await
+    }
 }
 
 /// Missing objects and lost conditional writes are part of the commit protocol, not failures.
@@ -60,7 +145,11 @@ impl ObjectStore for MeteredStore {
         payload: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        counted("put", self.0.put_opts(location, payload, options).await)
+        if let Meter::Table(table) = &self.meter {
+            metrics().count_table_bytes(table, file_kind(location), payload.content_length());
+        }
+        self.meter
+            .count("put", self.inner.put_opts(location, payload, options).await)
     }
 
     async fn put_multipart_opts(
@@ -68,33 +157,42 @@ impl ObjectStore for MeteredStore {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        counted(
-            "multipart",
-            self.0.put_multipart_opts(location, options).await,
-        )
+        let started = self.inner.put_multipart_opts(location, options).await;
+        let inner = self.meter.count("multipart", started)?;
+        let Meter::Table(table) = &self.meter else {
+            return Ok(inner);
+        };
+        Ok(Box::new(MeteredUpload {
+            inner,
+            location: Arc::clone(table),
+            kind: file_kind(location),
+        }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let operation = if options.head { "head" } else { "get" };
-        counted(operation, self.0.get_opts(location, options).await)
+        self.meter
+            .count(operation, self.inner.get_opts(location, options).await)
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        counted("get", self.0.get_ranges(location, ranges).await)
+        self.meter
+            .count("get", self.inner.get_ranges(location, ranges).await)
     }
 
     fn delete_stream(
         &self,
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        self.0
+        let meter = self.meter.clone();
+        self.inner
             .delete_stream(locations)
-            .map(|deleted| counted("delete", deleted))
+            .map(move |deleted| meter.count("delete", deleted))
             .boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        counted_listing(self.0.list(prefix))
+        self.meter.count_listing(self.inner.list(prefix))
     }
 
     fn list_with_offset(
@@ -102,18 +200,22 @@ impl ObjectStore for MeteredStore {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        counted_listing(self.0.list_with_offset(prefix, offset))
+        self.meter
+            .count_listing(self.inner.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        counted("list", self.0.list_with_delimiter(prefix).await)
+        self.meter
+            .count("list", self.inner.list_with_delimiter(prefix).await)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        counted("copy", self.0.copy_opts(from, to, options).await)
+        self.meter
+            .count("copy", self.inner.copy_opts(from, to, options).await)
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
-        counted("rename", self.0.rename_opts(from, to, options).await)
+        self.meter
+            .count("rename", self.inner.rename_opts(from, to, options).await)
     }
 }

@@ -21,7 +21,7 @@ mod single_deletes;
 
 pub use address::Address;
 pub(crate) use cache::CachedStore;
-pub(crate) use metered::metered;
+pub(crate) use metered::{metered, metered_for_table};
 pub use objects::ListedObject;
 pub(crate) use objects::objects_at;
 pub use remote::RemoteStores;

@@ -203,6 +203,8 @@ impl Scrape {
             let Some(version) = table.head else { continue };
             metrics().declare_table(&table.name);
             let labels = &[("table", table.name.as_str())];
+            let location = ("location", table.location.as_str());
+            self.gauge("table_info", "Always 1", &[labels[0], location], 1);
             self.gauge("table_version", "Latest version", labels, version.0 as f64);
             let quarantined = matches!(table.status, TableStatus::Quarantined { .. });
             self.gauge(

@@ -81,6 +81,14 @@ impl CachedStore {
         }
     }
 
+    /// The same cache in front of another handle of its store.
+    pub(crate) fn with_store(&self, inner: Arc<dyn ObjectStore>) -> Self {
+        Self {
+            inner,
+            ..self.clone()
+        }
+    }
+
     /// Deletes all entries, also those in use.
     pub(crate) fn clear(&self) -> io::Result<()> {
         self.disk.clear()
