@@ -31,4 +31,4 @@ pub use rows::source_types::{
 };
 pub use rows::staged::{RemoteFile, Staged, StagedWriter, StagingMemory};
 pub use rows::values::{Cell, Values, array_elements, json_value, uuid_text, write_uuid};
-pub use spool::{SpoolFile, SpoolMark};
+pub use spool::{SpoolFile, SpoolLimits, SpoolMark};

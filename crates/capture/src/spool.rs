@@ -8,6 +8,46 @@ use tidegate_change::{Error, Result};
 
 const BUFFER_BYTES: usize = 256 << 10;
 const BYTES_MAX: u64 = 256 << 20;
+/// The spool of a paced mirror is this many times as large.
+pub(crate) const PACED_FACTOR: u64 = 4;
+/// Unlike its changes, each transaction takes memory, so pacing does not lift this limit.
+const PACED_TRANSACTIONS_MAX: u64 = 1_000_000;
+
+/// The size at which a spool is full.
+#[derive(Clone, Copy, Debug)]
+pub struct SpoolLimits {
+    events: usize,
+    bytes: u64,
+    transactions: u64,
+}
+
+impl SpoolLimits {
+    /// A number of events, or 256 MiB.
+    #[must_use]
+    pub fn new(events: usize) -> Self {
+        Self {
+            events,
+            bytes: BYTES_MAX,
+            transactions: u64::MAX,
+        }
+    }
+
+    /// The limits of a mirror whose commits are paced.
+    #[must_use]
+    pub fn paced(events: usize) -> Self {
+        Self {
+            events,
+            bytes: PACED_FACTOR * BYTES_MAX,
+            transactions: PACED_TRANSACTIONS_MAX,
+        }
+    }
+
+    /// Whether a file with so many events and transactions has enough for one batch.
+    #[must_use]
+    pub fn are_reached(&self, file: &SpoolFile, events: usize, transactions: u64) -> bool {
+        events >= self.events || file.bytes >= self.bytes || transactions >= self.transactions
+    }
+}
 
 /// Messages in a temporary file, which is created for the first one.
 #[derive(Debug, Default)]
@@ -29,12 +69,6 @@ fn failed(error: std::io::Error) -> Error {
 }
 
 impl SpoolFile {
-    /// Whether it has enough for one batch.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.bytes >= BYTES_MAX
-    }
-
     /// Appends a message.
     ///
     /// # Errors

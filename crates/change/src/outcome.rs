@@ -236,6 +236,34 @@ pub struct BatchResult {
     /// Warnings, which the command line also prints on stderr.
     #[schemars(with = "Vec<Value>")]
     pub warnings: Vec<Warning>,
+    /// Known only to the process that wrote the commit, and zero elsewhere.
+    #[serde(skip)]
+    pub overhead: CommitOverhead,
+}
+
+/// The part of a commit's cost that fewer, larger commits would save.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct CommitOverhead {
+    /// The size of its deletion vectors and its log entry.
+    pub bytes: u64,
+    /// The objects that it wrote.
+    pub objects: u64,
+}
+
+impl CommitOverhead {
+    /// The overhead of a commit with these measurements.
+    #[must_use]
+    pub fn new(bytes: u64, objects: u64) -> Self {
+        Self { bytes, objects }
+    }
+}
+
+/// Comparisons ignore it, so that a result equals its stored copy.
+impl PartialEq for CommitOverhead {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// The members of a stored result that stand beside its counters.
@@ -279,6 +307,7 @@ impl BatchResult {
             expectations: stored.expectations,
             seconds: stored.seconds,
             warnings: stored.warnings,
+            overhead: CommitOverhead::default(),
         })
     }
 }
@@ -311,6 +340,7 @@ mod tests {
             )]
             .into(),
             seconds: 0.25,
+            overhead: CommitOverhead::new(900, 4),
             warnings: vec![Warning::new(WarningCode::Ties, "text").at("a.csv line 2")],
         };
         let text = serde_json::to_string(&result).unwrap();

@@ -276,6 +276,12 @@ impl Feature {
         protocol: 10,
     };
 
+    /// An older node cannot parse a pipeline file with this field.
+    pub const PACED_COMMITS: Self = Self {
+        name: "trigger.max_interval",
+        protocol: 10,
+    };
+
     /// An older node would drop these columns.
     pub const GENERATED_COLUMNS: Self = Self {
         name: "mirrors of generated columns",

@@ -1,7 +1,7 @@
 //! Tables, events and random numbers for tests.
 
 use serde_json::Value;
-use tidegate_capture::Lsn;
+use tidegate_capture::{Lsn, SpoolLimits};
 use tidegate_change::{Result, json};
 
 use crate::binlog::events;
@@ -95,7 +95,7 @@ pub(crate) fn insert(id: i32) -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn spool(start: Bookmark, events: &[Vec<u8>]) -> Result<Spool> {
-    let mut spooler = Spooler::new(start, std::env::temp_dir(), usize::MAX);
+    let mut spooler = Spooler::new(start, std::env::temp_dir(), SpoolLimits::new(usize::MAX));
     events.iter().try_for_each(|event| spooler.accept(event))?;
     Ok(spooler.cut())
 }

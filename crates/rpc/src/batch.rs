@@ -142,6 +142,7 @@ pub fn result_from(table: &str, batch_id: &str, message: v1::BatchResult) -> Res
             .collect(),
         warnings: message.warnings.into_iter().map(warning_from).collect(),
         seconds: message.elapsed.as_ref().map_or(0.0, time::seconds),
+        overhead: Default::default(),
     })
 }
 
@@ -226,6 +227,7 @@ mod tests {
             table: "t".into(),
             batch_id: BatchId("b".into()),
             version: TableVersion(7),
+            overhead: Default::default(),
             watermark: serde_json::from_str("{\"lsn\":18446744073709551615,\"rank\":2}").unwrap(),
             offsets: BTreeMap::from([("topic/0".to_owned(), 12)]),
             expectations: [(

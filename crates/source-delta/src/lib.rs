@@ -166,7 +166,7 @@ async fn inventory(host: &Host, source: &str) -> Result<Inventory> {
 async fn run(session: &mut Session, source: &str) -> Result<()> {
     let mut earlier = None;
     loop {
-        let next = session.host.elapsed() + session.spec.trigger.interval;
+        let began = session.host.elapsed();
         let origin = Origin::open(&session.host, source, earlier)
             .await
             .map_err(|e| e.context(format!("source {source}")))?;
@@ -175,6 +175,7 @@ async fn run(session: &mut Session, source: &str) -> Result<()> {
             return Ok(());
         }
         earlier = Some(origin);
+        let next = began + session.interval();
         session
             .wait(next.saturating_sub(session.host.elapsed()))
             .await?;

@@ -100,11 +100,11 @@ async fn load_scanned(session: &Session) -> Result<Ledger> {
 
 pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
     let (host, once) = (session.host.clone(), session.options.once);
-    let (interval, settle) = (session.spec.trigger.interval, session.spec.reading.settle);
+    let settle = session.spec.reading.settle;
     let mut source = FileReader::new(session).await?;
     let mut may_wait = once;
     loop {
-        let next = host.elapsed() + interval;
+        let began = host.elapsed();
         source.refresh().await?;
         Box::pin(source.survey(paths)).await?;
         let unsettled = source
@@ -121,7 +121,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
         let ready = source.ready().await;
         while source.apply_exports(&ready).await? | source.apply_batch(&ready).await? {
             source.save_progress().await?;
-            if !once && host.elapsed() >= next {
+            if !once && host.elapsed() >= began + source.session.interval() {
                 break;
             }
         }
@@ -129,6 +129,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
         if once {
             return Ok(());
         }
+        let next = began + source.session.interval();
         source
             .session
             .wait(next.saturating_sub(host.elapsed()))

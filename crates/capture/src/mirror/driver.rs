@@ -17,6 +17,7 @@ use super::source::{Connector, Database, Span};
 use super::state::{Capture, Mirror};
 use super::target::{Checkpoint, News, Refreshed, Routing, Status, Target};
 use crate::Lsn;
+use crate::spool::PACED_FACTOR;
 
 /// How often the catalog is read, and an idle position is confirmed.
 const CATALOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -365,8 +366,15 @@ impl<'a, D: Database> Driver<'a, D> {
 
     fn release_positions(&mut self) {
         let read = self.database.position();
+        // Larger batches must not leave a failing table fewer retries.
+        let factor = if self.target.options().is_paced {
+            PACED_FACTOR
+        } else {
+            1
+        };
+        let held_max = D::DISTANCES.held_max.saturating_mul(factor);
         let held = self.mirrors().iter().filter(|(table, mirror)| {
-            D::distance(mirror.next, read) > D::DISTANCES.held_max && self.is_stuck(table, mirror)
+            D::distance(mirror.next, read) > held_max && self.is_stuck(table, mirror)
         });
         for table in Vec::from_iter(held.map(|(name, _)| name.clone())) {
             let distance = D::DISTANCES.held_text;

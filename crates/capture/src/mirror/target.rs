@@ -17,8 +17,10 @@ use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, RowIds, Staged, StagingMe
 pub struct Options {
     /// Whether it ends when it has caught up.
     pub once: bool,
-    /// The time between two batches.
+    /// The current time between two batches.
     pub interval: Duration,
+    /// Whether the interval and the spools may grow with the cost of commits.
+    pub is_paced: bool,
     /// Most tables that are read at once, each on its own connection.
     pub reads_max: usize,
     /// Most rows in a chunk.

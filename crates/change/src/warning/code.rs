@@ -48,6 +48,10 @@ crate::codes::documented_codes! {
     CompactedDeletes = "COMPACTED_DELETES";
     /// An SCD 2 table reads a compacted topic, so versions are missing or end too early.
     CompactedHistory = "COMPACTED_HISTORY";
+    /// A pipeline commits so often to a large table that deletion vectors and the Delta log are expensive to store. Set
+    /// `trigger.max_interval`, which ends the warning. To keep the latency and accept the cost, set it to
+    /// `trigger.interval`.
+    CostlyCommits = "COSTLY_COMMITS";
     /// The source renamed, dropped or filled a column, and the table did not follow. Run the command in the message.
     DdlNotApplied = "DDL_NOT_APPLIED";
     /// `scale` read a column as base64, but all its values look like decimal text.

@@ -85,6 +85,7 @@ pub(super) async fn stored_answer(
         other: Default::default(),
         expectations: Default::default(),
         seconds: 0.0,
+        overhead: Default::default(),
         warnings: Vec::new(),
     }))
 }

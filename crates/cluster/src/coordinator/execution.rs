@@ -6,7 +6,9 @@ use std::sync::Arc;
 use serde_json::Value;
 use tidegate_apply::{BatchPhase, BatchProgress, BatchRole, Manifest, Work};
 use tidegate_change::mutants::{Mutant, is_on};
+use tidegate_change::outcome::CommitOverhead;
 use tidegate_change::{BatchResult, Code, Error, ExpectationCounts, Result};
+use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::Coordinator;
@@ -65,8 +67,21 @@ impl Submitted<'_> {
             expectations,
             warnings: self.with_column_warnings(&manifest.warnings),
             seconds,
+            overhead: CommitOverhead::default(),
         }
     }
+}
+
+/// Measures a commit whose attempt wrote a number of files before its log entry.
+fn commit_overhead(draft: &CommitDraft, files: usize) -> CommitOverhead {
+    let vectors = draft.actions.iter().filter_map(|action| match action {
+        Action::Add(file) => file.deletion_vector.as_ref(),
+        _ => None,
+    });
+    let vector_bytes: u64 = vectors
+        .map(|vector| u64::from(vector.size_in_bytes.unsigned_abs()))
+        .sum();
+    CommitOverhead::new(vector_bytes + draft.bytes.len() as u64, files as u64 + 1)
 }
 
 impl Coordinator {
@@ -189,7 +204,7 @@ impl Coordinator {
         super::watermark::check(&table.name, &snapshot, &manifest.actions)?;
         let elapsed = seconds(self.parts.clock.monotonic_ns().saturating_sub(started_ns));
         manifest.warnings.extend(request.view_counts.warnings());
-        let result = batch.result(table, &manifest, elapsed);
+        let mut result = batch.result(table, &manifest, elapsed);
         if request.dry_run {
             return Ok(Executed::Ended(Try::Answered(Box::new(result))));
         }
@@ -217,6 +232,7 @@ impl Coordinator {
             time_ms,
         }
         .build()?;
+        result.overhead = commit_overhead(&draft, manifest.written.len());
         let progress = Progress {
             offsets: ranges(&offsets, &request.offsets),
             watermark: watermark(&manifest.watermark),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
-use tidegate_capture::{Lsn, SpoolFile, SpoolMark, Stamp};
+use tidegate_capture::{Lsn, SpoolFile, SpoolLimits, SpoolMark, Stamp};
 use tidegate_change::{Code, Error, Result};
 
 use super::bookmark::{Bookmark, diverged};
@@ -131,12 +131,11 @@ pub(crate) struct Spooler {
     held: HashMap<Vec<u8>, Held>,
     has_checksums: bool,
     events: usize,
-    events_max: usize,
+    limits: SpoolLimits,
 }
 
 impl Spooler {
-    /// A spool is full at `events_max` events of rows.
-    pub(crate) fn new(start: Bookmark, directory: PathBuf, events_max: usize) -> Self {
+    pub(crate) fn new(start: Bookmark, directory: PathBuf, limits: SpoolLimits) -> Self {
         Self {
             directory,
             position: start.position(),
@@ -152,7 +151,7 @@ impl Spooler {
             held: HashMap::new(),
             has_checksums: false,
             events: 0,
-            events_max,
+            limits,
         }
     }
 
@@ -471,8 +470,9 @@ impl Spooler {
         }
         spool.transactions += 1;
         spool.times_ms = Some((spool.times_ms.map_or(time_ms, |own| own.0), time_ms));
-        spool.is_full = self.events >= self.events_max
-            || spool.file.is_full()
+        spool.is_full = self
+            .limits
+            .are_reached(&spool.file, self.events, spool.transactions)
             || spool.effects.len().max(spool.renamings.len()) >= EFFECTS_MAX;
         self.last = Some((transaction.gtid, transaction.time_micros));
         Ok(())

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidegate_capture::{Address, Dialect, Lsn};
+use tidegate_capture::{Address, Dialect, Lsn, SpoolLimits};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -32,8 +32,8 @@ fn ended() -> Error {
 }
 
 impl Stream {
-    /// Starts after a bookmark. The server ends any other stream with the same `server_id`. A spool is full at
-    /// `events_max` events of rows.
+    /// Starts after a bookmark. The server ends any other stream with the same `server_id`. The limits count
+    /// events of rows.
     ///
     /// # Errors
     /// Those of the connection.
@@ -42,7 +42,7 @@ impl Stream {
         server_id: u32,
         (history, start): (&History, Bookmark),
         directory: PathBuf,
-        events_max: usize,
+        limits: SpoolLimits,
     ) -> Result<Self> {
         let replica = Replica {
             address: address.clone(),
@@ -58,7 +58,7 @@ impl Stream {
             Some((file, offset)) => replica.request_file(file, *offset).await?,
             None => replica.request_gtids(&skipped).await?,
         };
-        let mut spooler = Spooler::new(start, directory, events_max);
+        let mut spooler = Spooler::new(start, directory, limits);
         spooler.is_unconfirmed = in_file.is_some() && first < position;
         let ((cuts, inbox), (publisher, progress)) = (
             mpsc::unbounded_channel(),

@@ -81,6 +81,9 @@ fn check_protocol(spec: &StreamSpec, protocol: u32) -> Result<()> {
     if file["verify"].get("max_bytes_per_day").is_some() || file["notify"].get("format").is_some() {
         Feature::TRANSFER_AND_ALERT_SETTINGS.require(protocol)?;
     }
+    if spec.trigger.max_interval.is_some() {
+        Feature::PACED_COMMITS.require(protocol)?;
+    }
     if file.get("views").is_some() {
         Feature::TRIGGERED_VIEWS.require(protocol)?;
     }

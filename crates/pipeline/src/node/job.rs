@@ -53,7 +53,8 @@ impl Job {
         };
         let spec = PipelineSpec::from_yaml(record.definition.as_deref().unwrap_or_default());
         let running = spec.as_ref().ok().filter(|_| !record.is_paused);
-        let vitals = running.map(|spec| Vitals::new(spec.trigger.interval, host.elapsed()));
+        let vitals =
+            running.map(|spec| Vitals::new(spec.trigger.longest_interval(), host.elapsed()));
         let task = Task {
             host: host.clone(),
             name: name.to_owned(),

@@ -94,6 +94,7 @@ fn file_of(request: &MirrorRequest) -> Result<MirrorFile> {
         repair: request.repair,
         iceberg: request.iceberg,
         iceberg_location: None,
+        max_interval: None,
     };
     let file = MirrorFile::new(url, name.as_deref(), publication.as_deref(), &patterns)?
         .with_options(&options)?;

@@ -30,6 +30,8 @@ pub struct MirrorOptions {
     pub iceberg: bool,
     /// The directory of the lake for the metadata that Iceberg catalogs refer to.
     pub iceberg_location: Option<String>,
+    /// The longest interval between expensive commits, such as `5m`.
+    pub max_interval: Option<String>,
 }
 
 /// How the patterns of `--tables` and `--exclude` become those of a pipeline file.
@@ -291,6 +293,9 @@ impl MirrorFile {
         }
         if let Some(numeric) = &options.numeric {
             file["source"][self.dialect.word()]["numeric"]["*"] = json!(numeric);
+        }
+        if let Some(interval) = &options.max_interval {
+            file["trigger"]["max_interval"] = json!(interval);
         }
         if options.repair {
             file["verify"] =

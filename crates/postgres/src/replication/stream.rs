@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BufMut;
-use tidegate_capture::{Address, Lsn, PROMPT_SILENCE_MAX, SpoolFile, sleep};
+use tidegate_capture::{Address, Lsn, PROMPT_SILENCE_MAX, SpoolFile, SpoolLimits, sleep};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -85,7 +85,7 @@ impl Stream {
         Ok(connection)
     }
 
-    /// Starts at `position`, on a connection from [`Self::connect`]. A spool is full at `changes_max` changes.
+    /// Starts at `position`, on a connection from [`Self::connect`].
     ///
     /// # Errors
     /// `UNAVAILABLE` if another session keeps the slot, or an error of the connection.
@@ -94,7 +94,7 @@ impl Stream {
         slot: &Slot,
         position: Lsn,
         directory: PathBuf,
-        changes_max: usize,
+        limits: SpoolLimits,
     ) -> Result<Self> {
         let name = &slot.name;
         // The session of a process that has just ended may still hold the slot.
@@ -138,8 +138,8 @@ impl Stream {
             connection,
             directory,
             spool: Spool::at(position),
-            changes_left: changes_max,
-            changes_max,
+            changes: 0,
+            limits,
             is_in_transaction: false,
             cut: None,
         };
@@ -223,8 +223,8 @@ struct Receiver {
     connection: Connection,
     directory: PathBuf,
     spool: Spool,
-    changes_left: usize,
-    changes_max: usize,
+    changes: usize,
+    limits: SpoolLimits,
     is_in_transaction: bool,
     cut: Option<oneshot::Sender<Spool>>,
 }
@@ -268,7 +268,7 @@ impl Receiver {
         loop {
             if let Some(reply) = self.cut.take_if(|_| !self.is_in_transaction) {
                 let next = Spool::at(self.spool.end);
-                self.changes_left = self.changes_max;
+                self.changes = 0;
                 progress.send_replace((next.end, false));
                 // A caller that gave up is about to drop the stream.
                 let _ = reply.send(std::mem::replace(&mut self.spool, next));
@@ -311,7 +311,7 @@ impl Receiver {
             (tag, true) => {
                 spool.has_relations |= tag == Some(&b'R');
                 pgoutput::add_tables(fields.0, &mut spool.tables)?;
-                self.changes_left = self.changes_left.saturating_sub(1);
+                self.changes += 1;
                 let converted = self
                     .connection
                     .transcoder
@@ -333,7 +333,10 @@ impl Receiver {
             }
             Message::Commit(end) => {
                 spool.end = spool.end.max(end);
-                spool.is_full = self.changes_left == 0 || spool.file.is_full();
+                let transactions = spool.transactions.len() as u64;
+                spool.is_full = self
+                    .limits
+                    .are_reached(&spool.file, self.changes, transactions);
             }
             _ => return Err(malformed("transaction")),
         }

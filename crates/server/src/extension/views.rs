@@ -223,6 +223,8 @@ pub struct PipelineView {
     pub retained_wal_bytes: Option<u64>,
     /// The bytes that the database may write before it invalidates the slot, if it has a limit.
     pub safe_wal_bytes: Option<u64>,
+    /// The interval of a paced pipeline. This much lag is expected.
+    pub paced_interval_seconds: Option<f64>,
     /// Its target tables.
     pub tables: Vec<PipelineTableView>,
     /// For a mirror: the state of each source table, once for each of its targets.

@@ -130,8 +130,9 @@ pub(super) fn of_target(
             ..Problem::new(Condition::Different, message)
         });
     }
+    let lag_max = LAGGING_SECONDS + pipeline.paced_interval_seconds.unwrap_or(0.0);
     // A stopped table lags too, but the stop is the cause.
-    if problems.is_empty() && table.lag_seconds.is_some_and(|lag| lag > LAGGING_SECONDS) {
+    if problems.is_empty() && table.lag_seconds.is_some_and(|lag| lag > lag_max) {
         let message = "The oldest uncommitted input is more than a minute old.";
         let hint = "if the lag keeps growing, see which batch phase is slow, and whether batches wait for memory";
         problems.push(Problem {
@@ -218,6 +219,21 @@ mod tests {
             };
             let problems = of_target(&pipeline(state, own_error), &table, true);
             assert_eq!(worst(&problems), expected, "{state} {table:?}");
+        }
+    }
+
+    #[test]
+    fn a_paced_interval_is_not_reported_as_lag() {
+        let paced = PipelineView {
+            paced_interval_seconds: Some(300.0),
+            ..pipeline("running", None)
+        };
+        for (lag, expected) in [(359.0, Condition::Active), (361.0, Condition::Lagging)] {
+            let table = PipelineTableView {
+                lag_seconds: Some(lag),
+                ..PipelineTableView::default()
+            };
+            assert_eq!(worst(&of_target(&paced, &table, true)), expected);
         }
     }
 

@@ -389,6 +389,15 @@ impl Scrape {
     }
 
     fn pipeline_lag(&mut self, view: &PipelineView) {
+        if let Some(seconds) = view.paced_interval_seconds {
+            let help = "Interval that the cost of the latest commits gave a paced pipeline";
+            self.gauge(
+                "pipeline_paced_interval_seconds",
+                help,
+                &[("pipeline", &view.name)],
+                seconds,
+            );
+        }
         let slot = [
             (
                 "pipeline_retained_wal_bytes",

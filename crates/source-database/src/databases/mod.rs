@@ -12,6 +12,7 @@ pub(crate) mod mysql;
 pub(crate) mod postgres;
 pub(crate) mod recovery;
 
+use tidegate_capture::SpoolLimits;
 use tidegate_capture::mirror::{Database, SourceTable};
 use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_stream::checkpoint::parts;
@@ -25,6 +26,15 @@ const PROGRESS_BYTES: usize = 550;
 pub(crate) fn no_match() -> Error {
     invalid("no entry in `tables` matches a table of the database")
         .with_hint("`match` applies to schema.table, as in public.orders or public.*; in MySQL, to database.table")
+}
+
+fn spool_limits(spec: &StreamSpec) -> SpoolLimits {
+    let events = spec.trigger.max_events.get();
+    if spec.trigger.is_paced() {
+        SpoolLimits::paced(events)
+    } else {
+        SpoolLimits::new(events)
+    }
 }
 
 /// Raises the pipeline's warning about a setting, or withdraws it if there is none.

@@ -108,7 +108,8 @@ impl Target for MirrorSession {
         let (trigger, compare) = (self.spec.trigger, self.spec.compare());
         Options {
             once: self.options.once,
-            interval: trigger.interval,
+            interval: self.session.interval(),
+            is_paced: trigger.is_paced(),
             reads_max: self.spec.copy_connections(),
             rows_max: self.spec.chunk_rows_max,
             compare_interval: compare.interval,

@@ -424,7 +424,7 @@ impl Comparer<'_> {
 
     pub(super) async fn catch_up(&self, table: &str, source: &str, goal: i64) -> Result<()> {
         self.mirrored.run_if_stopped().await?;
-        let limit = CATCH_UP_TIMEOUT + 2 * self.spec.trigger.interval;
+        let limit = CATCH_UP_TIMEOUT + 2 * self.spec.trigger.longest_interval();
         for _ in 0..limit.as_millis() / STATUS_INTERVAL.as_millis() {
             if self.mirrored.position(table, source).await? >= Some(goal) {
                 return Ok(());

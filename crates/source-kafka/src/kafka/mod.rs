@@ -7,6 +7,7 @@ mod native;
 mod reader;
 mod records;
 mod registry;
+mod spool;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +41,9 @@ pub(crate) async fn inventory(
     spec: &StreamSpec,
     kafka: &KafkaSpec,
 ) -> Result<Inventory> {
-    let kafka = Kafka::connect(host, spec, kafka)?;
+    let mut kafka = Kafka::connect(host, spec, kafka)?;
+    // Counting needs no spool.
+    kafka.pipeline.trigger.max_interval = None;
     let whole = |(partition, range)| {
         let assignment = Assignment {
             range,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
@@ -19,8 +18,9 @@ use tidegate_stream::spec::StreamSpec;
 use super::broker::partition_list;
 use super::client::{Client, Settings, topic_error};
 use super::events::{self, Polled};
-use super::records::{Encoder, PartitionBuffer, Records, are_null};
-use crate::log::{Assignments, Batch, Events, Partition, PartitionBatch, Reader, Reading};
+use super::records::{Encoder, PartitionBuffer};
+use super::spool::{self, PartitionSpool};
+use crate::log::{Assignments, Batch, Partition, PartitionBatch, Reader, Reading};
 use crate::progress::Anchor;
 use crate::spec::KafkaSpec;
 
@@ -29,11 +29,14 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Records between two checks of the clock.
 const RECORDS_PER_CHECK: usize = 256;
+/// A paced batch ends at this size, as a batch of files does.
+const SPOOL_BYTES_MAX: usize = 1 << 30;
 
 struct Assigned {
     next: i64,
     end: i64,
     buffer: PartitionBuffer,
+    spool: PartitionSpool,
     anchor: Option<Anchor>,
     /// Whether the assigned anchor has yet to be read again.
     is_checking: bool,
@@ -47,6 +50,9 @@ pub(super) struct KafkaReader {
     host: Host,
     encoder: Encoder,
     max_events: usize,
+    format: SourceFormat,
+    /// Whether a full read buffer is spooled, instead of ending the batch.
+    is_paced: bool,
     assigned: BTreeMap<String, BTreeMap<i32, Assigned>>,
     /// Covers what the client has fetched ahead.
     _prefetch: ReadBuffer,
@@ -91,33 +97,10 @@ impl Assigned {
         for (source, records) in self.buffer.take() {
             batch.sources.insert(source, Box::new(records));
         }
+        for (source, records) in std::mem::take(&mut self.spool) {
+            batch.sources.insert(source, Box::new(records));
+        }
         batch
-    }
-}
-
-impl Events for Records {
-    fn starting_at(&self, offset: i64) -> Option<(i64, Bytes)> {
-        self.starting_at(offset)
-    }
-
-    fn count(&self) -> usize {
-        self.len()
-    }
-
-    fn first_ms(&self) -> Option<i64> {
-        self.first_ms
-    }
-
-    fn keys(&self, format: SourceFormat) -> Vec<String> {
-        self.keys(format)
-    }
-
-    fn are_null(&self, lines: &[u8]) -> bool {
-        are_null(lines)
-    }
-
-    fn problem(&self) -> Option<String> {
-        self.problem()
     }
 }
 
@@ -138,6 +121,7 @@ impl Reader for KafkaReader {
                     next: range.start,
                     end: range.end,
                     buffer: PartitionBuffer::new(partition, assignment.sources.clone()),
+                    spool: PartitionSpool::new(),
                     anchor,
                     is_checking: anchor.is_some(),
                     has_diverged: false,
@@ -189,6 +173,8 @@ impl KafkaReader {
             host: host.clone(),
             encoder: Encoder::new(spec.format, kafka)?,
             max_events: spec.trigger.max_events.get(),
+            format: spec.format,
+            is_paced: spec.trigger.is_paced(),
             assigned: BTreeMap::new(),
         })
     }
@@ -197,7 +183,21 @@ impl KafkaReader {
         let (mut events, mut bytes, mut polls) = (0, 0, 0);
         let mut buffer = self.host.read_buffer();
         let mut progress = (0, self.host.elapsed());
-        while events < self.max_events && buffer.grow_to(bytes) {
+        let mut spooled_bytes = 0;
+        while events < self.max_events {
+            if !buffer.grow_to(bytes) {
+                if !self.is_paced {
+                    break;
+                }
+                let remaining = self.spill()?;
+                spooled_bytes += bytes - remaining;
+                // Records that must stay in memory would make the spills ever smaller.
+                if spooled_bytes >= SPOOL_BYTES_MAX || remaining > bytes / 2 {
+                    break;
+                }
+                bytes = remaining;
+                buffer.shrink_to(bytes);
+            }
             // Only a check of the clock may precede a wait, so a trickle of records cannot postpone the deadline.
             let timeout = if polls == 0 {
                 POLL_TIMEOUT
@@ -224,6 +224,10 @@ impl KafkaReader {
                 self.stop_stalled();
             }
         }
+        if spooled_bytes > 0 {
+            // A source table's records are either all in memory or all on disk.
+            buffer.shrink_to(self.spill()?);
+        }
         let is_last = self.update_positions()?;
         let mut partitions = BTreeMap::new();
         for (topic, numbers) in &mut self.assigned {
@@ -240,6 +244,21 @@ impl KafkaReader {
             is_last,
             _buffer: buffer,
         })
+    }
+
+    /// Moves the buffered changes to disk, and returns the bytes that remain in memory.
+    fn spill(&mut self) -> Result<usize> {
+        let mut remaining = 0;
+        for assigned in self.assigned.values_mut().flat_map(BTreeMap::values_mut) {
+            spool::spill(
+                &mut assigned.buffer,
+                &mut assigned.spool,
+                &self.host,
+                self.format,
+            )?;
+            remaining += assigned.buffer.bytes();
+        }
+        Ok(remaining)
     }
 
     /// Buffers the next record and returns its size.

@@ -5,7 +5,9 @@ use std::ffi::CStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::de::IgnoredAny;
+use tidegate_apply::SourceInput;
 use tidegate_change::json::write_string;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
@@ -17,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::broker::Partition;
 use super::events::Record;
 use super::registry::{Converted, Part, Registry, convert};
+use crate::log::{Events, SelectedLines};
 use crate::spec::KafkaSpec;
 
 /// The only header that decoding uses.
@@ -30,28 +33,63 @@ const UNKNOWN_KEY: &[u8] = b"{}";
 /// The records of one source table in one partition.
 #[derive(Debug, Default)]
 pub(super) struct Records<Lines = Bytes> {
-    lines: Lines,
+    pub(super) lines: Lines,
     /// Each record's offset, and where its line begins.
     index: Vec<(i64, usize)>,
     /// When the first record was produced.
-    pub(super) first_ms: Option<i64>,
+    first_ms: Option<i64>,
+}
+
+impl From<Records<Vec<u8>>> for Records {
+    fn from(records: Records<Vec<u8>>) -> Self {
+        Self {
+            lines: records.lines.into(),
+            index: records.index,
+            first_ms: records.first_ms,
+        }
+    }
 }
 
 impl Records {
-    pub(super) fn len(&self) -> usize {
+    /// Each record's offset and line, from the last to the first.
+    pub(super) fn backwards(&self) -> impl Iterator<Item = (i64, &[u8])> {
+        let mut end = self.lines.len();
+        self.index.iter().rev().map(move |&(offset, start)| {
+            let line = &self.lines[start..end];
+            end = start;
+            (offset, line)
+        })
+    }
+}
+
+impl Events for Records {
+    fn first_offset(&self) -> Option<i64> {
+        self.index.first().map(|(offset, _)| *offset)
+    }
+
+    fn starting_at(&self, offset: i64) -> BoxFuture<'_, Result<Option<SelectedLines>>> {
+        let skipped = self.index.partition_point(|(other, _)| *other < offset);
+        let selected = self
+            .index
+            .get(skipped)
+            .map(|&(first_offset, start)| SelectedLines {
+                first_offset,
+                input: SourceInput::Bytes(self.lines.slice(start..)),
+                are_null: are_null(&self.lines[start..]),
+            });
+        Box::pin(std::future::ready(Ok(selected)))
+    }
+
+    fn count(&self) -> usize {
         self.index.len()
     }
 
-    /// The first offset at or after `offset`, and the lines from there on.
-    pub(super) fn starting_at(&self, offset: i64) -> Option<(i64, Bytes)> {
-        let (first, at) = self
-            .index
-            .get(self.index.partition_point(|(own, _)| *own < offset))?;
-        Some((*first, self.lines.slice(*at..)))
+    fn first_ms(&self) -> Option<i64> {
+        self.first_ms
     }
 
     /// The key columns. Truncates have no key, so several records are tried.
-    pub(super) fn keys(&self, format: SourceFormat) -> Vec<String> {
+    fn keys(&self, format: SourceFormat) -> Vec<String> {
         let mut lines = self.lines.split(|byte| *byte == b'\n').take(100);
         lines
             .find_map(|line| key_columns(format, line).filter(|keys| !keys.is_empty()))
@@ -59,7 +97,7 @@ impl Records {
     }
 
     /// Why the first record could not be converted to JSON.
-    pub(super) fn problem(&self) -> Option<String> {
+    fn problem(&self) -> Option<String> {
         let line = self.lines.split(|byte| *byte == b'\n').next()?;
         let record: serde_json::Value = serde_json::from_slice(line).ok()?;
         Some(record.get("unreadable")?.as_str()?.to_owned())
@@ -71,6 +109,14 @@ pub(super) fn are_null(lines: &[u8]) -> bool {
     lines
         .split_inclusive(|byte| *byte == b'\n')
         .all(|line| line.ends_with(b",\"value\":null}\n"))
+}
+
+/// The offset in a record's line. Only the topic's name, which has no quotes, and the partition precede it.
+pub(super) fn offset_of(line: &[u8]) -> Option<i64> {
+    const FIELD: &[u8] = b",\"offset\":";
+    let rest = &line[memchr::memmem::find(line, FIELD)? + FIELD.len()..];
+    let digits = &rest[..memchr::memchr(b',', rest)?];
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// The records of one partition since the last batch.
@@ -111,19 +157,28 @@ impl PartitionBuffer {
     }
 
     pub(super) fn take(&mut self) -> BTreeMap<String, Records> {
-        let freeze = |Records {
-                          lines,
-                          index,
-                          first_ms,
-                      }: Records<Vec<u8>>| Records {
-            lines: lines.into(),
-            index,
-            first_ms,
-        };
         let sources = std::mem::take(&mut self.sources).into_iter();
         sources
-            .map(|(source, records)| (source, freeze(records)))
+            .map(|(source, records)| (source, records.into()))
             .collect()
+    }
+
+    /// Takes all records except schema changes and invalid ones, which the driver reads itself.
+    pub(super) fn take_changes(&mut self) -> Vec<(String, Records)> {
+        let changes = self.sources.extract_if(.., |source, _| {
+            !source.is_empty() && altered_table(source).is_none()
+        });
+        changes
+            .map(|(source, records)| (source, records.into()))
+            .collect()
+    }
+
+    /// The memory that its records take.
+    pub(super) fn bytes(&self) -> usize {
+        let sources = self.sources.values();
+        sources
+            .map(|records| records.lines.len() + size_of_val(records.index.as_slice()))
+            .sum()
     }
 
     /// Adds a line to the records of a source table, and returns the bytes that it takes.

@@ -20,7 +20,7 @@ impl Driver<'_> {
 
     /// Serves the tables that are behind: for one trigger interval or, in a single run, until they are done.
     pub(super) async fn catch_up(&mut self) -> Result<()> {
-        let deadline = self.session.host.elapsed() + self.session.spec.trigger.interval;
+        let deadline = self.session.host.elapsed() + self.session.interval();
         while !self.due().is_empty() && !self.is_reader_stale {
             Box::pin(self.catch_up_batch()).await?;
             self.publish().await?;

@@ -10,7 +10,7 @@ use tidegate_stream::session::{Delivery, Session};
 use tidegate_stream::staging::source_file;
 
 use super::driver::Driver;
-use super::{Batch, Events, Offsets, Partition, PartitionBatch, positions};
+use super::{Batch, Events, Offsets, Partition, PartitionBatch, SelectedLines, positions};
 use crate::progress::{HasLog, HasLogTable};
 
 /// Most pairs of a source table and a partition for which a topic's checkpoint keeps spans.
@@ -49,13 +49,14 @@ impl Driver<'_> {
             self.note_waiting(partition, read);
             for (source, events) in &read.sources {
                 if self.session.is_early_ddl(source)
-                    && let Some((_, lines)) = events.starting_at(0)
+                    && let Some(selected) = events.starting_at(0).await?
+                    && let SourceInput::Bytes(lines) = selected.input
                 {
                     self.session.hold_ddl(source, &lines).await?;
                 }
             }
         }
-        let mut plan = Plan::of(self.session, batch, |_, _, _| Some(0));
+        let mut plan = Plan::of(self.session, batch, |_, _, _| Some(0)).await?;
         plan.deliveries
             .retain(|table, _| self.session.progress(table).log().behind.is_empty());
         for partition in batch.partitions.keys() {
@@ -93,7 +94,8 @@ impl Driver<'_> {
         let plan = Plan::of(self.session, batch, |session, table, partition| {
             let progress = session.checkpoint.tables.get(tables.get(table)?)?;
             progress.log().behind.get(&partition.to_string()).copied()
-        });
+        })
+        .await?;
         let mut done = self.commit(plan.deliveries).await?;
         for table in tables {
             match plan.beginnings.get(table) {
@@ -133,7 +135,7 @@ impl Driver<'_> {
             if topic.sources.len() * topic.partitions.len() > SPANS_MAX {
                 topic.spans = None;
             }
-            if let Some((first, _)) = events.starting_at(0) {
+            if let Some(first) = events.first_offset() {
                 self.extend_span(partition, source, first, read.next);
             }
             if is_new {
@@ -177,7 +179,7 @@ impl Driver<'_> {
         let Some(events) = read.sources.get("") else {
             return;
         };
-        let first = events.starting_at(0).map_or(read.next, |(first, _)| first);
+        let first = events.first_offset().unwrap_or(read.next);
         let sources = self.topic_mut(&partition.topic).sources.clone();
         for source in &sources {
             self.extend_span(partition, source, first, read.next);
@@ -243,11 +245,11 @@ impl Driver<'_> {
 
 impl Plan {
     /// `wanted` gives the offset from which a table takes a partition's records, if it takes any.
-    fn of(
+    async fn of(
         session: &mut Session,
         batch: &Batch,
-        wanted: impl Fn(&Session, &str, &Partition) -> Option<i64>,
-    ) -> Self {
+        wanted: impl Fn(&Session, &str, &Partition) -> Option<i64> + Send,
+    ) -> Result<Self> {
         let mut plan = Self::default();
         for (partition, read) in &batch.partitions {
             for (source, events) in &read.sources {
@@ -257,16 +259,18 @@ impl Plan {
                     };
                     let own = positions::offset(session, &table, partition, source);
                     let from = from.max(own.unwrap_or(0));
-                    if let Some(delivery) = plan.add(session, &table, partition, &**events, from) {
-                        let value = read.next + positions::base(session, &table, partition);
-                        let name = positions::offset_name(partition, source);
-                        delivery.positions.insert(name, value);
-                        delivery.offsets.insert(partition.to_string(), read.next);
-                    }
+                    let Some(lines) = events.starting_at(from).await? else {
+                        continue;
+                    };
+                    let delivery = plan.add(session, &table, partition, &**events, lines);
+                    let value = read.next + positions::base(session, &table, partition);
+                    let name = positions::offset_name(partition, source);
+                    delivery.positions.insert(name, value);
+                    delivery.offsets.insert(partition.to_string(), read.next);
                 }
             }
         }
-        plan
+        Ok(plan)
     }
 
     fn add(
@@ -275,19 +279,19 @@ impl Plan {
         table: &str,
         partition: &Partition,
         events: &dyn Events,
-        from: i64,
-    ) -> Option<&mut Delivery> {
-        let (first, lines) = events.starting_at(from)?;
+        lines: SelectedLines,
+    ) -> &mut Delivery {
+        let first = lines.first_offset;
         let beginning = self.beginnings.entry(table.to_owned()).or_default();
         let offset = beginning.offsets.entry(partition.clone()).or_insert(first);
         *offset = first.min(*offset);
         beginning.time_ms = beginning.time_ms.into_iter().chain(events.first_ms()).min();
         let delivery = self.deliveries.entry(table.to_owned()).or_default();
         delivery.is_all_null =
-            (delivery.is_all_null || delivery.files.is_empty()) && events.are_null(&lines);
+            (delivery.is_all_null || delivery.files.is_empty()) && lines.are_null;
         delivery.files.push(source_file(
             &format!("{partition}@{first}"),
-            SourceInput::Bytes(lines),
+            lines.input,
             Some(FileFormat::Records),
         ));
         let topic = session.checkpoint.log().topics.get(&partition.topic);
@@ -298,7 +302,7 @@ impl Plan {
         if delivery.keys.is_empty() && session.stored(table).is_none() {
             delivery.keys = events.keys(session.spec.format);
         }
-        Some(delivery)
+        delivery
     }
 }
 

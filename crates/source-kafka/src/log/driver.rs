@@ -218,7 +218,7 @@ impl<'a> Driver<'a> {
     }
 
     fn read(&self, reader: Box<dyn Reader>) -> Reading {
-        let deadline = self.session.host.elapsed() + self.session.spec.trigger.interval;
+        let deadline = self.session.host.elapsed() + self.session.interval();
         reader.read((!self.session.options.once).then_some(deadline))
     }
 

@@ -26,8 +26,8 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
+use tidegate_apply::SourceInput;
 use tidegate_change::Result;
 use tidegate_change::spec::SourceFormat;
 use tidegate_engine::memory::ReadBuffer;
@@ -147,8 +147,10 @@ pub(crate) trait Reader: Send {
 
 /// The records of one source table in one partition, as JSON lines.
 pub(crate) trait Events: Send + Sync {
-    /// The first offset at or after `offset`, and the lines from there on.
-    fn starting_at(&self, offset: i64) -> Option<(i64, Bytes)>;
+    fn first_offset(&self) -> Option<i64>;
+
+    /// The records at or after `offset`, if there are any.
+    fn starting_at(&self, offset: i64) -> BoxFuture<'_, Result<Option<SelectedLines>>>;
 
     /// The number of records.
     fn count(&self) -> usize;
@@ -159,11 +161,16 @@ pub(crate) trait Events: Send + Sync {
     /// The key columns.
     fn keys(&self, format: SourceFormat) -> Vec<String>;
 
-    /// Whether some of its lines hold only records without a value.
-    fn are_null(&self, lines: &[u8]) -> bool;
-
     /// Why the records name no table, and how to fix it.
     fn problem(&self) -> Option<String>;
+}
+
+/// The last lines of some [`Events`]. A file exists for as long as they do, and schema changes are always in memory.
+pub(crate) struct SelectedLines {
+    pub(crate) first_offset: i64,
+    pub(crate) input: SourceInput,
+    /// Whether no record has a value.
+    pub(crate) are_null: bool,
 }
 
 /// What was read from one partition.

@@ -62,6 +62,9 @@ pub struct Checkpoint {
     /// The number of its latest backup in the lake. A higher one there shows that the metadata is stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<u64>,
+    /// The interval of a paced pipeline, as of its latest commit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paced_interval_ms: Option<u64>,
     /// An error that belongs to no single table.
     pub error: Option<Failure>,
     #[serde(skip)]

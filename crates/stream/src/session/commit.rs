@@ -110,6 +110,7 @@ impl Session {
         self.release_ddl();
         if !results.is_empty() {
             self.notify(Event::Committed(&results));
+            self.pace(&results);
         }
         for result in results {
             let earlier = self.reports.remove(&result.table);

@@ -10,6 +10,7 @@ mod erasures;
 mod hiding;
 mod history;
 mod milestones;
+mod pacing;
 mod producer;
 mod recovery;
 mod saving;
@@ -35,6 +36,7 @@ pub use recovery::BackupFilter;
 
 use self::completion::Basis;
 use self::history::{Journal, claim_event};
+use self::pacing::Pacer;
 use self::recovery::Recovery;
 use self::saving::Saving;
 use self::settings::PendingSettings;
@@ -103,6 +105,7 @@ pub struct Session {
     /// The tables of other pipelines that may read the same source; none until a target is new.
     related_targets: Option<Vec<SourcedTable>>,
     journal: Journal,
+    pacer: Pacer,
     saving: Saving,
     recovery: Recovery,
     basis: Basis,
@@ -181,6 +184,7 @@ impl Session {
             journal: Journal::of(record, &saved),
             saving: Saving::of(record, &saved),
             recovery: Recovery::default(),
+            pacer: Pacer::default(),
             basis: Basis::new(&empty),
             observations: Observations::default(),
             pending_settings: PendingSettings::default(),
@@ -224,6 +228,7 @@ impl Session {
             ..self.saved.clone()
         };
         (self.matched_sources, self.basis) = (None, Basis::new(&self.empty));
+        self.clear_obsolete_pacing();
         self.routes.clear();
         self.targets.clear();
         self.observations = Observations::default();

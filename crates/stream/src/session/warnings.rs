@@ -43,7 +43,7 @@ impl Session {
         Ok(())
     }
 
-    fn record(&mut self, warning: &Warning) {
+    pub(super) fn record(&mut self, warning: &Warning) {
         if self.checkpoint.warnings.record(warning, self.host.now_ms()) {
             let text = format!("pipeline {}: {warning}", self.spec.name());
             self.notify(Event::Warned(&text));

@@ -46,6 +46,8 @@ use rules::{Fields, Rule, SourcePattern};
 
 const FILE_BYTES_MAX: usize = 256 << 10;
 const NAME_BYTES_MAX: usize = 200;
+/// Each file of a batch takes memory, so their number stays limited.
+const PACED_FILES_MAX: usize = 10_000;
 
 /// A validated pipeline file, as the core and the sources see it.
 #[derive(Clone, Debug)]
@@ -79,6 +81,14 @@ pub struct Trigger {
     #[serde(with = "duration")]
     #[schemars(with = "String")]
     pub interval: Duration,
+    /// Lets the interval grow up to this duration while commits are expensive, as they are on large tables. A batch can
+    /// then spool 1 GiB to disk, `max_events` is unlimited by default, and `max_files` defaults to 10,000.
+    #[serde(
+        deserialize_with = "duration::optional",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(with = "String")]
+    pub max_interval: Option<Duration>,
     /// Most Kafka records in a batch, which also ends when its read buffer is full. A database's batch ends at the first
     /// commit after this many changes, or after 256 MiB. If it is set, it also limits the rows in a chunk of a copy.
     pub max_events: NonZeroUsize,
@@ -86,11 +96,37 @@ pub struct Trigger {
     pub max_files: NonZeroUsize,
 }
 
+impl Trigger {
+    /// The longest time between two triggers.
+    #[must_use]
+    pub fn longest_interval(&self) -> Duration {
+        self.max_interval.unwrap_or(self.interval)
+    }
+
+    /// Whether the interval may grow.
+    #[must_use]
+    pub fn is_paced(&self) -> bool {
+        self.longest_interval() > self.interval
+    }
+
+    /// Raises the limits that the file's section omits, because they would end a paced batch early.
+    fn with_paced_defaults(mut self, section: &serde_json::Value) -> Self {
+        if self.is_paced() && section.get("max_events").is_none() {
+            self.max_events = NonZeroUsize::MAX;
+        }
+        if self.is_paced() && section.get("max_files").is_none() {
+            self.max_files = NonZeroUsize::new(PACED_FILES_MAX).unwrap_or(self.max_files);
+        }
+        self
+    }
+}
+
 impl Default for Trigger {
     fn default() -> Self {
         let count = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
         Self {
             interval: Duration::from_secs(1),
+            max_interval: None,
             max_events: count(1_000_000),
             max_files: count(1_000),
         }
@@ -151,7 +187,7 @@ impl StreamSpec {
             source: choice.section,
             format: choice.format,
             reading: choice.reading,
-            trigger: document.trigger,
+            trigger: document.trigger.with_paced_defaults(&json["trigger"]),
             chunk_rows_max: json
                 .pointer("/trigger/max_events")
                 .map_or(usize::MAX, |_| document.trigger.max_events.get()),
@@ -207,6 +243,12 @@ impl StreamSpec {
         }
         if self.trigger.interval < Duration::from_millis(10) {
             return Err(invalid("trigger.interval: expected at least 10ms"));
+        }
+        if self.trigger.longest_interval() < self.trigger.interval {
+            let interval = humantime::format_duration(self.trigger.interval);
+            return Err(invalid(format!(
+                "trigger.max_interval: expected at least trigger.interval, which is {interval}"
+            )));
         }
         if self.verify.is_some() && !self.reads_database() {
             return Err(invalid("verify requires source.postgres or source.mysql"));

@@ -82,7 +82,7 @@ pub struct VerifySpec {
     /// `false` turns verification in the background off.
     pub enabled: Option<bool>,
     /// The time between two comparisons of a table. By default, it grows with the number of rows and tables, from 30s to 24h.
-    #[serde(default, deserialize_with = "interval")]
+    #[serde(default, deserialize_with = "duration::optional")]
     #[schemars(with = "Option<String>")]
     pub interval: Option<Duration>,
     /// The fraction of the time that verification may spend in the database: 0.01 by default, or 1 if `interval` is set.
@@ -98,10 +98,6 @@ pub struct VerifySpec {
     /// The largest fraction of a source table's mirrored rows that a repair may delete. Unlimited by default.
     #[serde(default, deserialize_with = "delete_fraction")]
     pub max_delete_fraction: Option<f64>,
-}
-
-fn interval<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
-    duration::deserialize(deserializer).map(Some)
 }
 
 fn budget<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<f64>, D::Error> {

@@ -259,6 +259,7 @@ impl Target for Tables {
         Options {
             once: self.once,
             interval,
+            is_paced: false,
             reads_max: 4,
             rows_max: 4,
             compare_interval,

@@ -3,6 +3,7 @@
 //! The message of an error may quote a row, so an alert has only names, codes and counts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::WarningCode;
@@ -142,10 +143,12 @@ fn of_status(status: &v1::Pipeline, spec: &NotifySpec) -> Vec<Alert> {
         );
         alerts.push(Alert::new(Kind::WalRetained, None, summary));
     }
+    let paced_seconds = status.paced_interval_seconds.unwrap_or(0.0).ceil();
+    let max_lag = spec.max_lag + Duration::from_secs(paced_seconds as u64);
     if let Some((seconds, table)) =
-        highest_lag(status).filter(|(seconds, _)| *seconds > spec.max_lag.as_secs_f64())
+        highest_lag(status).filter(|(seconds, _)| *seconds > max_lag.as_secs_f64())
     {
-        let limit = humantime::format_duration(spec.max_lag);
+        let limit = humantime::format_duration(max_lag);
         let summary = format!("the highest lag is {seconds:.0}s, in {table}; the limit is {limit}");
         alerts.push(Alert::new(Kind::Lag, None, summary));
     }
@@ -324,6 +327,19 @@ mod tests {
             observe(&mut tracker, with_lag(Some(0.0))),
             [vec![], vec![Kind::Lag]]
         );
+    }
+
+    #[test]
+    fn a_paced_interval_is_added_to_the_lag_limit() {
+        let spec = serde_json::from_str(r#"{"url": "env:HOOK", "max_lag": "1m"}"#).unwrap();
+        for (lag, expected) in [(359.0, 0), (361.0, 1)] {
+            let status = v1::Pipeline {
+                paced_interval_seconds: Some(300.0),
+                tables: vec![with_lag(Some(lag))],
+                ..v1::Pipeline::default()
+            };
+            assert_eq!(of_status(&status, &spec).len(), expected);
+        }
     }
 
     #[test]

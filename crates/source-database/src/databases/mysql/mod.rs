@@ -113,13 +113,13 @@ async fn open_stream(
     }
     // Replicas usually have small ids.
     let server_id = session.host.sink.options().random.next_u64() as u32 | 1 << 31;
-    let events_max = session.spec.trigger.max_events.get();
+    let limits = super::spool_limits(&session.spec);
     Stream::start(
         address,
         server_id,
         (&history, start),
         directory.to_owned(),
-        events_max,
+        limits,
     )
     .await
 }

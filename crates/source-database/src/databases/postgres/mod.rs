@@ -176,13 +176,13 @@ async fn open_stream(
     let read = capture.position.unwrap_or_default();
     let replication = Stream::connect(address, &mut capture.log.slot, read).await?;
     capture.log.retention = Some(capture.log.slot.check(connection, capture.needed()).await?);
-    let (directory, limit) = (directory.to_owned(), session.spec.trigger.max_events);
+    let limits = super::spool_limits(&session.spec);
     Stream::start(
         replication,
         &capture.log.slot,
         position,
-        directory,
-        limit.get(),
+        directory.to_owned(),
+        limits,
     )
     .await
 }

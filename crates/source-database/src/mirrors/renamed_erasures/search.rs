@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, Int64Array};
 use tidegate_apply::InheritedKeys;
-use tidegate_capture::{Dialect, Lsn};
+use tidegate_capture::{Dialect, Lsn, SpoolLimits};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::embedded::origin::SourceAnchor;
@@ -86,7 +86,7 @@ impl MirrorSession {
             server_id,
             (&history, start),
             directory,
-            EVENTS_PER_SPOOL,
+            SpoolLimits::new(EVENTS_PER_SPOOL),
         )
         .await?;
         while stream.position < history.end() {

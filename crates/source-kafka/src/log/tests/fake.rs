@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::json;
+use tidegate_apply::SourceInput;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::memory::ReadBuffer;
@@ -15,7 +16,7 @@ use tidegate_stream::run::Failure;
 
 use crate::log::{
     Assignment, Assignments, Batch, Events, Extent, Log, Offsets, Partition, PartitionBatch,
-    Reader, Reading,
+    Reader, Reading, SelectedLines,
 };
 use crate::progress::Anchor;
 use crate::spec::Start;
@@ -252,10 +253,26 @@ fn read(state: &State, partition: &Partition, assigned: &mut Assignment) -> Part
 struct Lines(BTreeMap<i64, String>);
 
 impl Events for Lines {
-    fn starting_at(&self, offset: i64) -> Option<(i64, Bytes)> {
-        let (first, _) = self.0.range(offset..).next()?;
-        let lines = self.0.range(offset..).map(|(_, line)| line.as_str());
-        Some((*first, lines.collect::<String>().into()))
+    fn first_offset(&self) -> Option<i64> {
+        self.0.keys().next().copied()
+    }
+
+    fn starting_at(&self, offset: i64) -> BoxFuture<'_, Result<Option<SelectedLines>>> {
+        let lines: String = self
+            .0
+            .range(offset..)
+            .map(|(_, line)| line.as_str())
+            .collect();
+        let selected = self
+            .0
+            .range(offset..)
+            .next()
+            .map(|(first, _)| SelectedLines {
+                first_offset: *first,
+                input: SourceInput::Bytes(Bytes::from(lines)),
+                are_null: false,
+            });
+        futures::future::ready(Ok(selected)).boxed()
     }
 
     fn count(&self) -> usize {
@@ -268,10 +285,6 @@ impl Events for Lines {
 
     fn keys(&self, _: SourceFormat) -> Vec<String> {
         vec!["id".to_owned()]
-    }
-
-    fn are_null(&self, _: &[u8]) -> bool {
-        false
     }
 
     fn problem(&self) -> Option<String> {
