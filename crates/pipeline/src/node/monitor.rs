@@ -143,6 +143,7 @@ fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
         retains_wal: pipeline.retains_log,
         retained_wal_bytes: status.retention().map(|own| own.retained_bytes),
         safe_wal_bytes: status.retention().and_then(|own| own.safe_bytes),
+        paced_interval_seconds: pipeline.paced_interval_seconds,
         warnings: convert_warnings(pipeline.warnings),
         tables: pipeline.tables.into_iter().map(table).collect(),
         source_tables: pipeline

@@ -146,6 +146,7 @@ impl<'a> Status<'a> {
             retains_log: self.last_retention().is_some(),
             retained_log_bytes: self.retention().map(|log| log.retained_bytes),
             safe_log_bytes: self.retention().and_then(|log| log.safe_bytes),
+            paced_interval_seconds: self.checkpoint.paced_interval_ms.map(|ms| ms as f64 / 1e3),
         }
     }
 

@@ -50,6 +50,10 @@ pub(crate) struct Mirror {
     /// keep this setting.
     #[arg(long, value_name = "DIRECTORY")]
     iceberg_location: Option<String>,
+    /// Wait up to this long between expensive commits, such as 5m, which saves storage on large tables. Later runs keep
+    /// this setting.
+    #[arg(long, value_name = "DURATION")]
+    max_interval: Option<String>,
     #[command(flatten)]
     pub(crate) mode: RunMode,
     /// Print the pipeline file instead of running it.
@@ -93,6 +97,7 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
         repair: arguments.repair,
         iceberg: arguments.iceberg,
         iceberg_location: arguments.iceberg_location.clone(),
+        max_interval: arguments.max_interval.clone(),
     })?;
     if arguments.mode.http.is_some() {
         context.require_local("--http")?;
