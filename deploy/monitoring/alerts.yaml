@@ -157,7 +157,13 @@ groups:
           description: Check the connector or job that writes its source.
 
       - alert: TidegatePipelineLagging
-        expr: max by (job, pipeline, table) (max_over_time(tidegate_pipeline_lag_seconds[1m])) > 600
+        expr: >-
+          (
+          max by (job, pipeline, table) (max_over_time(tidegate_pipeline_lag_seconds[1m]))
+          - on (job, pipeline) group_left
+          max by (job, pipeline) (max_over_time(tidegate_pipeline_paced_interval_seconds[1m]))
+          or max by (job, pipeline, table) (max_over_time(tidegate_pipeline_lag_seconds[1m]))
+          ) > 600
         for: 10m
         labels: {severity: warning}
         annotations:
