@@ -131,7 +131,7 @@ class MirroredTable:
         return {
             "name": "shop",
             "source": {"postgres": {"url": self.server.url("shop")}},
-            "trigger": {"interval": "500ms"},
+            "trigger": {"interval": "500ms", "max_interval": "2s"},
             "defaults": {"log_retention": f"{self.log_retention_days}d"},
             "tables": [
                 {"match": "public.*", "name": "shop.{table}"},
