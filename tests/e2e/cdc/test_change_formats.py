@@ -31,6 +31,7 @@ def parquet(rows):
 
 
 @pytest.mark.parametrize("name", [*FORMATS, "avro", "airbyte", "fivetran"])
+@pytest.mark.core
 def test_a_sample_gives_its_table_and_can_be_redelivered(cli, name):
     cli.run("table", "create", "-f", SAMPLES / name / "spec.yaml")
     assert warnings(cli.apply("customers", sample(name))) == []
@@ -40,7 +41,6 @@ def test_a_sample_gives_its_table_and_can_be_redelivered(cli, name):
 
 
 @pytest.mark.parametrize("table", ["debezium", "flat"])
-@pytest.mark.core
 def test_a_file_of_another_format_is_named(cli, table):
     cli.run("table", "create", "-f", SAMPLES / table / "spec.yaml")
     for name in set(FORMATS) - {table}:
@@ -179,6 +179,7 @@ def avro(codec):
 
 
 @pytest.mark.parametrize("codec", ["null", "deflate"])
+@pytest.mark.core
 def test_avro_rows_bring_their_types(any_cli, codec):
     any_cli.create(dict(name="t", mode="append"))
     any_cli.apply("t", any_cli.write("rows", avro(codec)))

@@ -129,6 +129,7 @@ def test_a_redelivered_record_is_appended_once_across_a_rename(cli):
     assert sorted(column(cli, "z")) == ["x", "y"]
 
 
+@pytest.mark.core
 def test_a_dropped_name_returns_without_its_values(cli):
     cli.create(DEBEZIUM)
     before = cli.apply("t", [change(1, id=1, phone="555", v="a"), change(2, id=2, phone="556", v="b")])["version"]

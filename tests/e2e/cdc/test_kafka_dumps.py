@@ -32,6 +32,7 @@ CONNECTORS = [postgres, long_transaction, sqlserver, lambda op, key, v, n: mysql
 
 
 @pytest.mark.parametrize("change", CONNECTORS)
+@pytest.mark.core
 def test_a_tombstone_deletes_and_survives_replays(cli, change):
     cli.create(spec())
     first = [record(0, 2, change("c", 2, "b", 1)), record(1, 1, change("c", 1, "a", 2))]
@@ -45,7 +46,6 @@ def test_a_tombstone_deletes_and_survives_replays(cli, change):
     assert values(cli) == {1: "again", 2: "b"}
 
 
-@pytest.mark.core
 def test_a_tombstone_after_its_delete_is_not_an_event(cli):
     cli.create(spec(stored_as_scd_type=2))
     cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1)), record(1, 1, postgres("d", 1, None, 2))])

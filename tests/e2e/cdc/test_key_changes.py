@@ -159,6 +159,7 @@ def test_the_halves_meet_across_compaction_vacuum_and_a_rename(cli, has_headers,
 
 
 @headers
+@pytest.mark.core
 def test_an_insert_may_be_the_first_event_of_a_table_without_a_schema(cli, has_headers):
     cli.create(spec(columns=dict(id="long")))
     delete, insert = move(2, 1, 2, has_headers)

@@ -162,6 +162,7 @@ def test_a_second_snapshot_needs_a_policy(cli):
     assert values(cli) == {1: "a", 2: "b", 3: "c"}
 
 
+@pytest.mark.core
 def test_sync_deletes_once_the_snapshot_is_complete(cli):
     cli.create(spec(source=dict(on_resnapshot="sync"), on_truncate="ignore"))
     cli.apply("t", FIRST)

@@ -27,7 +27,6 @@ def test_generated_spec_applies_the_sample(cli, sample):
     assert [(row["id"], row["name"]) for row in found] == [(str(row["id"]), row["name"]) for row in expected]
 
 
-@pytest.mark.core
 def test_missing_flags_are_named(cli):
     source = cli.write("day-1.csv", "Order ID,at,op\n1,1,I\n2,1,I\n1,2,D\n")
     assert "--keys" in cli.fails("init", source, code=2)
@@ -37,6 +36,7 @@ def test_missing_flags_are_named(cli):
     assert [row["Order ID"] for row in cli.rows("day_1")] == [2]
 
 
+@pytest.mark.core
 def test_keys_come_from_the_chosen_table_of_a_capture(cli, repo):
     capture = repo / "tests/captures/small-pg/pg_default/events.sch.jsonl.zst"
     assert "--table" in cli.fails("init", capture, code=2)
@@ -46,6 +46,7 @@ def test_keys_come_from_the_chosen_table_of_a_capture(cli, repo):
     assert cli.apply("orders", capture)["inserted"] > 0
 
 
+@pytest.mark.core
 def test_iso_timestamps_are_ordered_as_instants(cli):
     source = cli.write("t.csv", "id,at,v\n1,2026-05-01T12:00:00+05:00,old\n1,2026-05-01T10:00:00Z,new\n")
     cli.create(cli.run("init", source, "--keys", "id", "--sequence-by", "at").stdout)

@@ -37,6 +37,7 @@ def test_the_compose_file(repo, tmp_path, cli, free_port, eventually):
     Rehearsal(machines, credentials, cli, free_port, eventually).check()
 
 
+@pytest.mark.core
 def test_the_systemd_unit(repo, tmp_path, cli, free_port, eventually):
     subprocess.run([repo / "deploy/credentials", credentials := tmp_path / "credentials", "node.test"], check=True)
     unit = configparser.ConfigParser()
@@ -65,6 +66,7 @@ def test_renewing_credentials_changes_only_the_certificate(repo, tmp_path):
     assert issue("a.test", code=2)["tls.crt"] == second["tls.crt"]
 
 
+@pytest.mark.core
 def test_templates_and_the_python_package_have_the_version_of_the_binary(repo, cli):
     version = cli.run("--version").stdout.split()[1]
     toolchain = re.search(r'channel = "(.*)"', (repo / "rust-toolchain.toml").read_text())[1]

@@ -115,6 +115,7 @@ def test_two_spellings_in_one_record_are_a_conflict(cli):
     assert cli.rows("s") == [{"id": 1, "seq": 1, "v": "b", "other": "a"}]
 
 
+@pytest.mark.core
 def test_partition_directories_fill_columns_and_markers_are_skipped(any_cli):
     any_cli.create(SPEC)
     any_cli.write("out/id=1/v=a%2Fb/part-0.csv", "seq\n1\n")

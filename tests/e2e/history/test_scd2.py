@@ -223,6 +223,7 @@ def test_chains_of_key_changes_carry_values_across_windows(cli, scd):
     assert current == [(key + 2, key) for key in range(200)]
 
 
+@pytest.mark.core
 def test_the_demo_shows_history_and_a_point_in_time(cli):
     history, rest = cli.run("demo").stdout.split("SCD type 2")[1].split("The customers as of")
     assert "Mumbai" in history and "Platinum" in history

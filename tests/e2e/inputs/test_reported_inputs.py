@@ -66,6 +66,7 @@ def batches_of(case):
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+@pytest.mark.core
 def test_input_gives_the_expected_table(case, cli, other_readers):
     expected = json.loads((case / "expected.json").read_text())
     expected = {"rows": expected} if isinstance(expected, list) else expected

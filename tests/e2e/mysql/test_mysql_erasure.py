@@ -11,11 +11,11 @@ STRICT = {"properties": {"hiddenColumns.strict": "true"}}
 RESHAPE = "ALTER TABLE people CHANGE email address blob, RENAME TO persons, ALGORITHM = COPY"
 
 
+@pytest.mark.core
 def test_changes_from_before_the_erasure_are_dropped(db):
     mirror_erasures.assert_backlog_is_dropped(db)
 
 
-@pytest.mark.core
 def test_rows_without_a_key_stay_erased(db):
     mirror_erasures.assert_rows_without_a_key_stay_erased(db)
 

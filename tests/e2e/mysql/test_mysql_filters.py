@@ -94,7 +94,6 @@ def test_derived_text_has_the_collation_that_the_database_gives_it(db):
     assert_text_conditions_match(db, conditions, DEFAULT_COLLATION)
 
 
-@pytest.mark.core
 def test_derived_text_that_only_the_dialect_can_compare_warns(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, name text, code varbinary(9))")
     filters = {"cut": "upper(CAST(name AS char(2))) = 'PA'", "searched": "strpos(CAST(code AS char), 'a') > 0"}
@@ -104,6 +103,7 @@ def test_derived_text_that_only_the_dialect_can_compare_warns(db):
     assert all("INEXACT_FILTER" in db.warnings(entry["name"]) for entry in entries)
 
 
+@pytest.mark.core
 def test_each_merged_source_compares_by_its_own_collation(db, cli):
     for number, collation in enumerate(["utf8mb4_bin", "utf8mb4_general_ci"]):
         db.sql(f"CREATE TABLE t_{number} (id int, state varchar(9) COLLATE {collation})")

@@ -15,7 +15,6 @@ def test_hiding_follows_tables(db, defaults):
     hiding.assert_hiding_follows_tables(db, defaults)
 
 
-@pytest.mark.core
 def test_row_ids_reveal_nothing(db):
     hiding.assert_row_ids_reveal_nothing(db)
 
@@ -30,6 +29,7 @@ def test_errors_quote_no_value(db):
     hiding.assert_errors_quote_no_value(db, failing)
 
 
+@pytest.mark.core
 def test_hiding_follows_an_online_schema_change(db):
     create_people(db)
     write_file(db, entry(db, "*"), entry(db, "people", **HIDING))

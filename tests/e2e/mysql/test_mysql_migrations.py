@@ -54,7 +54,6 @@ def test_a_burst_is_copied_only_if_it_changes_values(server, cli, batch_size):
     assert db.recopies().keys() == {f"shop.{table}" for table in RECOPIED}, db.recopies()
 
 
-@pytest.mark.core
 def test_a_definition_is_read_as_the_server_reads_it(server, cli):
     """The mirror is behind at the first statement, and the last compares what it has read with the catalog."""
     db = Database(server, "definitions", cli)
@@ -82,6 +81,7 @@ def test_a_running_mirror_follows_bursts_without_a_copy(server, cli, eventually)
     assert db.recopies() == {}
 
 
+@pytest.mark.core
 def test_tenants_that_are_behind_the_catalog_are_rewritten_in_place(server, cli):
     db = Database(server, "tenants", cli)
     tenants = ["tenants.t_1", "tenants.t_2"]

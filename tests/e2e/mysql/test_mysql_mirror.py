@@ -27,6 +27,7 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, mysql, monkeypatch):
     assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
 
 
+@pytest.mark.core
 def test_copied_and_logged_values_of_all_types_equal_the_database(db, request):
     if db.server.is_mariadb:
         # A label has an emoji, which would cause a new copy.

@@ -4,12 +4,11 @@ import pytest
 from mirror_recovery import assert_recovery_needs_no_copy, create_tables, lose_metadata
 
 
-@pytest.mark.parametrize("has_backup", [True, False])
+@pytest.mark.parametrize("has_backup", [True, pytest.param(False, marks=pytest.mark.core)])
 def test_recovery_needs_no_copy(db, has_backup):
     assert_recovery_needs_no_copy(db, has_backup)
 
 
-@pytest.mark.core
 def test_recovery_reports_a_purged_binlog(db, cli, eventually):
     create_tables(db, "t")
     db.sync()

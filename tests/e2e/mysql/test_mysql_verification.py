@@ -11,6 +11,7 @@ pytestmark = pytest.mark.background_work
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a'), (2, 'b'), (3, 'c')"
 
 
+@pytest.mark.core
 def test_an_unlogged_change_is_found_repaired_and_reported(db, eventually):
     db.sql(TABLE)
     configure(db, "verify: {repair: true}\nnotify: {url: 'env:HOOK'}")
@@ -27,7 +28,6 @@ def test_an_unlogged_change_is_found_repaired_and_reported(db, eventually):
     assert statuses(db) == {"t": "equal"}
 
 
-@pytest.mark.core
 def test_no_repair_follows_a_source_that_was_emptied(db, cli, eventually):
     db.sql(TABLE)
     settings = "verify: {{interval: {}, repair: true, max_delete_fraction: 0.5}}"

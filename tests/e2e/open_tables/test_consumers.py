@@ -25,6 +25,7 @@ def warnings(cli):
     return [own["code"] for own in cli.json("table", "describe", "t")["warnings"]]
 
 
+@pytest.mark.core
 def test_appends_have_every_row_once_and_compactions_are_replacements(cli):
     cli.create(spec(**APPEND))
     for key in range(18):
@@ -38,7 +39,6 @@ def test_appends_have_every_row_once_and_compactions_are_replacements(cli):
         assert set(pyarrow.parquet.read_metadata(path).row_group(0).column(0).encodings) == {"PLAIN", "RLE"}
 
 
-@pytest.mark.core
 def test_a_rename_without_column_mapping_keeps_the_field_id_and_warns(cli):
     cli.create(spec())
     load(cli)

@@ -19,6 +19,7 @@ def entries(aws, database="lake"):
     return aws.glue.get_tables(DatabaseName=database)["TableList"]
 
 
+@pytest.mark.core
 def test_an_entry_follows_its_table(cli, aws, free_port):
     cli.env["TIDEGATE_LAKE"] = "s3://lake/tables"
     cli.create(SPEC)
@@ -52,7 +53,6 @@ def test_an_entry_follows_its_table(cli, aws, free_port):
     assert entries(aws, "other") == [] and list(aws.bucket.objects.all()) == []
 
 
-@pytest.mark.core
 def test_an_entry_of_another_table_is_left_alone(cli, aws):
     cli.create(SPEC | {"name": "shop_orders"})
     before = entries(aws)

@@ -23,7 +23,6 @@ def lag_metric(node):
     return float(re.search(r'^tidegate_iceberg_lag_seconds{table="t"} (.*)', text, re.MULTILINE)[1])
 
 
-@pytest.mark.core
 def test_commits_are_coalesced_and_published_at_shutdown(cli, node):
     server = node(data="data")
     server.create(spec(iceberg_interval="1h"))
@@ -46,6 +45,7 @@ def test_a_restarted_node_publishes_what_a_killed_one_did_not(node, eventually):
     check(server)
 
 
+@pytest.mark.core
 def test_the_catalog_serves_readers_their_tables(cli, node, eventually):
     roles = {"admin": "admin", "shop": "reader:shop.*"}
     tokens = [{"name": n, "sha256": hashlib.sha256(n.encode()).hexdigest(), "roles": [r]} for n, r in roles.items()]

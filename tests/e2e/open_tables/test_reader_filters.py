@@ -92,7 +92,6 @@ def test_filters_return_the_rows_of_a_full_scan(cli: Any, table: str, seed: int,
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.core
 def test_min_and_max_are_values_and_not_rounded_or_truncated_bounds(cli: Any) -> None:
     columns = FIXED | {"note": "string", "naive": "timestamp_ntz"}
     cli.create(spec(columns=columns, iceberg=False))
@@ -108,6 +107,7 @@ def test_min_and_max_are_values_and_not_rounded_or_truncated_bounds(cli: Any) ->
 
 
 @pytest.mark.parametrize("properties", [{}, ALL_COLUMNS], ids=list(TABLES))
+@pytest.mark.core
 def test_bounds_follow_renamed_and_widened_columns(cli: Any, properties: dict[str, str]) -> None:
     def define(**columns: str) -> dict[str, Any]:
         fields = {"iceberg": False, "column_mapping": "name", "properties": properties}

@@ -135,6 +135,7 @@ def status_of(channel, path, message, token):
         call.cancel()
 
 
+@pytest.mark.core
 def test_every_rpc_admits_exactly_its_roles(rig, repo):
     [node] = rig.cluster(voters=1)
     trust, denials = grpc.ssl_channel_credentials(rig.authority.path.read_bytes()), 0

@@ -44,6 +44,7 @@ def test_tokens_are_created_and_revoked_without_a_restart(rig, cli, eventually):
     assert token not in node.log.read_text()
 
 
+@pytest.mark.core
 def test_the_audit_log_records_changes_and_denials(rig):
     node = rig.node(auth=rig.auth)
     node.create(spec("shop.orders"))
@@ -105,6 +106,7 @@ def test_the_audit_log_records_the_result_of_each_upload_and_statement(rig, even
     assert "planted" not in json.dumps(rig.audit())
 
 
+@pytest.mark.core
 def test_jwts_are_verified(rig, eventually):
     keys = {"RS256": rsa.generate_private_key(65537, 2048), "ES256": ec.generate_private_key(ec.SECP256R1())}
 
@@ -168,6 +170,7 @@ def presenting(pair):
     return {"TIDEGATE_TOKEN": "", "TIDEGATE_CLIENT_CERTIFICATE": str(pair), "TIDEGATE_CLIENT_KEY": str(pair)}
 
 
+@pytest.mark.core
 def test_client_certificates_have_roles(rig):
     clients = Authority(rig.directory, "client-ca")
     auth = rig.auth | {"certificates": [{"name": "etl.example.com", "roles": ["writer:shop.*"]}]}

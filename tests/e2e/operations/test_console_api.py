@@ -150,6 +150,7 @@ def test_jobs_are_listed_by_role_and_an_operator_cancels_one(rig, aws, s3, event
         assert cancel(held, "operator")[1]["state"] == lake.job(held).state == "cancelled"
 
 
+@pytest.mark.core
 def test_a_reader_sees_sample_rows(rig):
     node = rig.node(auth=rig.auth)
     node.create(spec("shop.orders"))

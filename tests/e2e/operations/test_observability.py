@@ -23,7 +23,6 @@ def grpc_health(rig, node):
         return channel.unary_unary("/grpc.health.v1.Health/Check")(b"")
 
 
-@pytest.mark.core
 def test_every_health_signal_reports_a_lost_quorum(rig, eventually):
     *voters, worker = rig.cluster(voters=2, workers=1)
     follower, leader = sorted(voters, key=lambda node: rig.metrics(node)["tidegate_raft_is_leader"])
@@ -76,6 +75,7 @@ def test_a_node_without_its_lake_is_not_ready(rig, eventually):
     eventually(lambda: rig.is_ready(node))
 
 
+@pytest.mark.core
 def test_each_commit_and_failure_is_counted_and_logged_once(rig):
     node = rig.node(env={"TIDEGATE_LOG_FORMAT": "json"})
     node.create(spec("orders", on_invalid="fail"))

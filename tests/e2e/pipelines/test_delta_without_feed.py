@@ -100,6 +100,7 @@ def test_equal_rows_are_counted(cli):
     check_audit(cli, cli.cwd / "old")
 
 
+@pytest.mark.core
 def test_a_rewrite_may_change_the_columns_and_the_feed_may_begin(cli):
     path = cli.cwd / "old"
     for columns in [{"id": [1, 2, 3]}, {"id": [1, 2], "a": [None, "x"]}, {"id": [2, 4], "b": [{"c": 1}, None]}]:

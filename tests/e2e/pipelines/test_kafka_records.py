@@ -84,7 +84,6 @@ def test_an_unreadable_value_is_an_invalid_event_of_its_topic(cli, kafka, db, re
     assert cause in reject["detail"]
 
 
-@pytest.mark.core
 def test_an_unreadable_flat_value_and_a_flat_tombstone_are_reported(cli, kafka):
     kafka.send("shop.a", [({"id": 1}, {"id": 1}), (None, prefix(7) + b"\x02"), ({"id": 1}, None)], 0)
     once(cli, pipeline(cli, kafka.source("flat"), [{"sequence_by": "_source_offset", "on_invalid": "quarantine"}]))
@@ -137,6 +136,7 @@ def test_json_schema_framing(cli, kafka, db, registry, has_registry):
     assert cli.rows("a") == db.rows("a")
 
 
+@pytest.mark.core
 def test_a_tombstone_without_its_delete_deletes_the_row(cli, kafka, db):
     file = pipeline(cli, kafka.source())
     for key in range(4):

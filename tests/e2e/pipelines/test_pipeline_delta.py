@@ -16,7 +16,6 @@ def create_bronze(cli):
     cli.apply("bronze", [{"id": 1, "v": 1}, {"id": 2, "v": 2}])
 
 
-@pytest.mark.core
 def test_apply_reads_the_snapshot_then_each_version_once(any_cli):
     cli = any_cli
     create_bronze(cli)
@@ -49,6 +48,7 @@ def test_an_audit_table_keeps_every_change_and_plain_flat_rejects_updates(cli):
     ]
 
 
+@pytest.mark.core
 def test_another_engines_table_is_migrated_and_followed(cli):
     path = cli.cwd / "old table"
     first = pyarrow.table({"id": [1, 2, 3], "part": ["a b", "c", None], "tags": [["x"], [], None]})

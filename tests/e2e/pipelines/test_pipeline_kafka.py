@@ -36,7 +36,6 @@ def test_one_mixed_topic_syncs_fifty_tables(cli, kafka, db):
     assert [(line["events"], line["version"]) for line in once(cli, file).values()] == [(0, 1)] * 50
 
 
-@pytest.mark.core
 def test_a_batch_of_only_null_records_moves_the_offsets(cli, kafka, db):
     file = pipeline(cli, kafka.source())
     kafka.send("shop.a", [db.change("a", 1, 1)], 0)
@@ -48,6 +47,7 @@ def test_a_batch_of_only_null_records_moves_the_offsets(cli, kafka, db):
     assert group_offset(kafka, "shop.a") == 3
 
 
+@pytest.mark.core
 def test_quiet_and_new_topics_are_flushed_and_sigterm_stops_cleanly(cli, kafka, db, background, eventually):
     kafka.send("shop.a", [db.change("a", 1, 1)])
     process = background(pipeline(cli, kafka.source()))
@@ -197,6 +197,7 @@ def registry():
         server.shutdown()
 
 
+@pytest.mark.core
 def test_confluent_avro_with_a_new_schema_and_a_truncated_record(cli, kafka, db, registry):
     url, encode = registry
 

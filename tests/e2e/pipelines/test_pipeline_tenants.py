@@ -37,7 +37,9 @@ WILDCARD = {"match": "t_*.a", "name": "a"}
 SCHEMA = [{"name": "id", "type": "long"}, {"name": "v", "type": "long"}]
 
 
-@pytest.mark.parametrize("entry", [WILDCARD, WILDCARD | {"schema": SCHEMA}, {"merge": True}])
+@pytest.mark.parametrize(
+    "entry", [pytest.param(WILDCARD, marks=pytest.mark.core), WILDCARD | {"schema": SCHEMA}, {"merge": True}]
+)
 def test_equal_keys_deletes_and_truncates_stay_with_their_tenant(cli, db, deliver, entry):
     deliver([db.change("a", key, 1, "t_1") for key in (1, 2)], entry)
     late = db.change("a", 3, 2, "t_2")
@@ -54,7 +56,6 @@ def test_equal_keys_deletes_and_truncates_stay_with_their_tenant(cli, db, delive
     cli.run("verify", "a")
 
 
-@pytest.mark.core
 def test_a_table_without_the_source_in_its_key_keeps_it_and_warns(cli, db, deliver):
     deliver([db.change("a", 1, 1, "east")], {"name": "a"})
     assert "SHARED_KEY" not in warnings(cli)

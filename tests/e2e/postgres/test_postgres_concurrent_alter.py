@@ -7,14 +7,13 @@ from slow_alter import behind_alter
 @pytest.mark.parametrize(
     ("migration", "row"),
     [
-        ("ADD w int DEFAULT 7", {"id": 1, "v": 1, "w": 7}),
+        pytest.param("ADD w int DEFAULT 7", {"id": 1, "v": 1, "w": 7}, marks=pytest.mark.core),
         ("RENAME v TO w", {"id": 1, "w": 1}),
         ("DROP v", {"id": 1}),
         ("ALTER v TYPE text", {"id": 1, "v": "1"}),
     ],
     ids=["add", "rename", "drop", "replace"],
 )
-@pytest.mark.core
 def test_a_migration_keeps_an_alter(db, aws, serve, eventually, migration, row):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1)")
     db.cli = node = serve("--lake", "s3://lake/tables")

@@ -143,7 +143,6 @@ def test_a_rotated_password_is_used_for_the_next_copy(db, cli, eventually):
         eventually(lambda: not db.differences("b"))
 
 
-@pytest.mark.core
 def test_the_query_of_a_killed_run_ends(db, eventually):
     db.sql("CREATE VIEW slow AS SELECT 1 AS id, count(*) FROM pg_sleep(600)")
     db.pipeline("[{match: public.slow, name: slow, keys: [id], poll: {}}]")
@@ -153,6 +152,7 @@ def test_the_query_of_a_killed_run_ends(db, eventually):
     eventually(lambda: db.admin(sleeping) == "0")
 
 
+@pytest.mark.core
 def test_an_iam_token_is_the_one_that_botocore_signs(cli):
     make_certificates(cli.cwd)
     context, received = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []

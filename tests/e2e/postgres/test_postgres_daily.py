@@ -128,6 +128,7 @@ def test_python_operates_a_mirror_on_a_node(db, serve, eventually):
         assert (lake.pipelines(), lake.tables(), db.slots()) == ([], ["shop.orders", "shop.taken"], [])
 
 
+@pytest.mark.core
 def test_a_history_table_of_the_form_is_masked_and_survives_clean(db, cli, eventually):
     create(db, "people", "audit")
     db.pipeline("[{match: audit, name: shop.audit}]")
@@ -157,7 +158,6 @@ def test_a_history_table_of_the_form_is_masked_and_survives_clean(db, cli, event
         assert {table for table in lake_tables(cli) if table.startswith("crm.")} == {"crm.people_history"}
 
 
-@pytest.mark.core
 def test_a_mirror_logs_its_progress_and_survives_a_new_password(db, cli, eventually):
     create(db, "orders")
     secret = cli.write("url", db.url)

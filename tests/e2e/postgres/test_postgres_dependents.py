@@ -12,6 +12,7 @@ VIEW = "CREATE MATERIALIZED VIEW silver.orders AS SELECT id, v FROM shop.orders;
 WARNING = "views that depend on shop.orders: silver.orders"
 
 
+@pytest.mark.core
 def test_clean_keeps_the_rows_that_only_the_lake_has(db, cli):
     db.sql(ORDERS + OTHER + "ALTER TABLE orders REPLICA IDENTITY FULL")
     kept = {"first": {"stored_as_scd_type": 0}, "inserted": {"mode": "insert_only"}, "all": {"on_truncate": "ignore"}}
@@ -44,7 +45,6 @@ def test_exclusions_and_cleanups_name_the_views(db, cli):
         assert WARNING in cli.run("pipeline", "clean", "shop", flag).stdout
 
 
-@pytest.mark.core
 def test_drops_name_views_and_flows_but_not_single_copies(db, cli, serve):
     db.sql(ORDERS + OTHER)
     db.sync()

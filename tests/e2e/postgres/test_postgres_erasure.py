@@ -4,6 +4,7 @@ import mirror_erasures
 import pytest
 
 
+@pytest.mark.core
 def test_changes_from_before_the_erasure_are_dropped(db):
     mirror_erasures.assert_backlog_is_dropped(db)
 
@@ -20,7 +21,6 @@ def test_other_targets_of_the_source_follow_an_erasure(db) -> None:
     mirror_erasures.assert_other_targets_follow(db)
 
 
-@pytest.mark.core
 def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
     def update(sql: str) -> None:
         db.admin(

@@ -16,6 +16,7 @@ def skipped(db, table):
     return {warning["column"] for warning in warnings if warning["code"] == "COLUMN_SKIPPED"}
 
 
+@pytest.mark.core
 def test_every_version_has_its_generated_values(db, cli, unlogged):
     columns = (
         "third numeric(9, 2) GENERATED ALWAYS AS (n / 3.0) {0}, n int, code char(3),"
@@ -47,7 +48,6 @@ def test_every_version_has_its_generated_values(db, cli, unlogged):
     cli.run("pipeline", "verify", "shop")
 
 
-@pytest.mark.core
 def test_values_are_read_if_they_cannot_be_computed(db, unlogged):
     db.sql(
         "CREATE TABLE t (id int PRIMARY KEY, n int, body text,"

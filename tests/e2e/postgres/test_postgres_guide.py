@@ -30,6 +30,7 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
         server.close()
 
 
+@pytest.mark.core
 def test_the_polling_page_works_as_written(repo, tmp_path, binary, monkeypatch):
     monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
     from transcript import follow

@@ -17,7 +17,6 @@ def test_hiding_follows_tables(db, defaults):
     hiding.assert_hiding_follows_tables(db, defaults)
 
 
-@pytest.mark.core
 def test_row_ids_reveal_nothing(db):
     hiding.assert_row_ids_reveal_nothing(db, "REPLICA IDENTITY FULL")
 
@@ -39,6 +38,7 @@ def test_a_retired_table_gets_no_shifted_columns(db):
     sync(db)
 
 
+@pytest.mark.core
 def test_a_detached_partition_keeps_the_masks_of_its_table(db, cli):
     cli.env["MASK"] = hiding.SECRET
     db.sql(f"""CREATE TABLE people (id int PRIMARY KEY, email text, ssn text) PARTITION BY LIST (id);

@@ -61,6 +61,7 @@ def test_single_runs_on_a_node_are_remembered_and_a_file_wins(db, cli, serve, ev
     eventually(lambda: set(states(node).values()) == {"following"})
 
 
+@pytest.mark.core
 def test_a_rerun_replaces_the_selection_unless_it_matches_nothing(db, cli):
     create(db, "orders", "items")
     cli.run(*MIRROR, "--once", "--tables", "orders")
@@ -85,7 +86,6 @@ def staging(db, cli):
     return other
 
 
-@pytest.mark.core
 def test_a_wrong_url_names_both_databases_and_can_be_corrected(db, staging, cli):
     slots = db.slots()
     error = staging.sync(code=1)

@@ -9,7 +9,6 @@ from postgres_server import PASSWORD, Server
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1)"
 
 
-@pytest.mark.core
 def test_the_sql_that_preflight_prints_fixes_every_problem(db, cli):
     db.sql(
         f"{TABLE}; ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; "
@@ -28,6 +27,7 @@ def test_the_sql_that_preflight_prints_fixes_every_problem(db, cli):
     db.assert_mirrored("t")
 
 
+@pytest.mark.core
 def test_mirror_keeps_the_password_to_itself_and_drop_removes_the_slot(db, cli):
     db.sql(TABLE)
     url = f"{db.url}?sslmode=disable"

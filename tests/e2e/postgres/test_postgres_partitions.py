@@ -42,6 +42,7 @@ def test_a_new_partition_is_read_only_if_the_log_may_lack_its_changes(db):
     assert sorted(db.recopies() | db.comparisons()) == sorted(f"shop.{table}" for table in RECOPIED)
 
 
+@pytest.mark.core
 def test_routine_work_reads_only_the_range_of_a_partition(db):
     bounds = {
         "by_time": ("timestamptz", "RANGE", ["FROM ('2024-01-0{n}') TO ('2024-01-0{m}')", "'2024-01-0{n} 12:00'"]),
@@ -74,7 +75,6 @@ def test_routine_work_reads_only_the_range_of_a_partition(db):
     assert {db.comparisons()[f"shop.{table}"] for table in ["by_time", "by_name"]} == {"a range of it"}
 
 
-@pytest.mark.core
 def test_an_append_table_keeps_the_rows_of_a_truncated_partition(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY) PARTITION BY RANGE (id)")
     db.sql("CREATE TABLE part PARTITION OF t FOR VALUES FROM (0) TO (9); INSERT INTO t VALUES (1)")

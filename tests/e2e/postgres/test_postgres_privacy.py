@@ -20,6 +20,7 @@ def statuses(db):
     return [row["status"] for row in db.cli.json("pipeline", "verify", "shop", code=None)]
 
 
+@pytest.mark.core
 def test_masks_apply_to_the_copy_the_log_and_comparisons(db):
     db.cli.env["MASK"] = SECRET
     db.sql(PEOPLE + "; CREATE TABLE heap (email text); INSERT INTO heap VALUES ('a'), ('b')")
@@ -34,7 +35,6 @@ def test_masks_apply_to_the_copy_the_log_and_comparisons(db):
     assert statuses(db) == ["equal", "equal"]
 
 
-@pytest.mark.core
 def test_an_erased_row_stays_out_although_the_source_has_it(db):
     db.sql(PEOPLE)
     db.sync()

@@ -84,6 +84,7 @@ def test_changes_that_the_publication_left_out_for_a_time_are_not_lost(db, cli):
     db.assert_mirrored("a")
 
 
+@pytest.mark.core
 def test_grants_on_the_published_columns_are_enough(db, cli):
     if db.server.version < 15:
         pytest.skip("publications have column lists from PostgreSQL 15")
@@ -115,7 +116,6 @@ def test_rows_that_were_loaded_outside_the_log_or_the_schema_are_not_lost(db, sc
     db.assert_mirrored("a", "b", "p")
 
 
-@pytest.mark.core
 def test_a_history_warns_of_a_large_value_that_only_the_source_had(db):
     if db.server.version < 15:
         pytest.skip("publications have row filters from PostgreSQL 15")

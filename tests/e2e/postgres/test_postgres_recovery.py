@@ -37,6 +37,7 @@ def test_recovery_reports_a_slot_that_another_client_advanced(mirrored, cli):
     assert mirrored.slots() == [slot]
 
 
+@pytest.mark.core
 def test_a_table_that_is_older_than_the_checkpoint_is_copied(mirrored, cli):
     location = cli.location("shop.a")
     shutil.copytree(location, cli.cwd / "old")
@@ -50,7 +51,6 @@ def test_a_table_that_is_older_than_the_checkpoint_is_copied(mirrored, cli):
     mirrored.assert_mirrored("a", "b")
 
 
-@pytest.mark.core
 def test_a_lake_without_a_checkpoint_gets_no_slot_before_recovery(mirrored, cli):
     slots = mirrored.slots()
     lose_metadata(mirrored)

@@ -42,7 +42,6 @@ def test_a_running_mirror_compares_when_the_counters_rise(db, eventually):
         eventually(lambda: not any(db.differences(table) for table in ["links", "heap", "readings"]))
 
 
-@pytest.mark.core
 def test_a_warning_returns_where_the_settings_rule_out_a_comparison(db, eventually):
     db.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (1), (2)")
     db.pipeline("[{name: shop.t, mode: append}]")
@@ -74,6 +73,7 @@ def test_readers_see_the_old_rows_until_a_new_copy_is_complete(db):
 
 
 @pytest.mark.background_work
+@pytest.mark.core
 def test_a_scheduled_verification_repairs_what_it_finds(db, eventually):
     db.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
     db.sync()

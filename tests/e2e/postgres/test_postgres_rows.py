@@ -4,6 +4,7 @@ import pytest
 from postgres_types import COLUMNS, TYPES, rows
 
 
+@pytest.mark.core
 def test_every_type_is_copied_and_streamed_whatever_the_role_settings(db, cli):
     settings = ["DateStyle = 'German'", "TimeZone = 'Asia/Kolkata'", "bytea_output = escape", "extra_float_digits = -3"]
     db.admin("".join(f"ALTER ROLE {db.name} SET {setting};" for setting in settings))
@@ -26,7 +27,6 @@ def found_by(db, error):
     return sorted(db.sql(error.rpartition("to find the row, run:")[2].partition(";")[0]).splitlines())
 
 
-@pytest.mark.core
 def test_the_error_for_an_invalid_key_leads_to_its_row(db):
     db.sql("""
         CREATE TABLE t (day date PRIMARY KEY, n numeric(3));
@@ -55,6 +55,7 @@ def test_values_that_delta_cannot_represent_follow_the_policy(db, cli):
     assert ([row["id"] for row in cli.rows("kept")], len(cli.json("rejects", "kept"))) == ([3], 2)
 
 
+@pytest.mark.core
 def test_large_values_key_changes_truncates_and_partitions(db):
     db.sql("""
         CREATE TABLE docs (id int PRIMARY KEY, n int, body text);

@@ -84,7 +84,6 @@ def test_a_replaced_table_is_stale_and_a_new_one_is_shown_until_their_sql_is_run
     db.assert_mirrored("a", "added")
 
 
-@pytest.mark.core
 def test_a_stopped_mirror_has_no_known_lag(db, cli):
     create(db, "a")
     db.sync()
@@ -113,6 +112,7 @@ def test_an_edit_is_applied_or_rejected_without_a_change_of_rows(db, cli, defaul
     assert (spec["iceberg"], spec["max_rejects"]) == (True, 3)
 
 
+@pytest.mark.core
 def test_the_plan_lists_what_the_next_run_does(db, cli):
     create(db, "a", "b", "c", "d")
     write_file(db, entry("d", iceberg=True))

@@ -44,6 +44,7 @@ def test_a_new_column_arrives_with_its_values_and_without_a_copy(db):
     assert db.recopies() == {}
 
 
+@pytest.mark.core
 def test_rewritten_rows_keep_their_hashes_and_metadata_and_hide_new_values(db):
     masks = "mask: {v: hash, w: hash}, mask_secret: 'env:MASK_SECRET'"
     start(db, f"{masks}, {METADATA}")
@@ -101,7 +102,6 @@ def test_every_tenant_stays_current_while_a_new_key_is_rolled_out(db, settings):
     assert "_row_id" not in db.read("t").column_names
 
 
-@pytest.mark.core
 def test_a_row_id_reveals_no_masked_value(db):
     start(db, HASHED)
     db.sql("ALTER TABLE t_1 DROP CONSTRAINT t_1_pkey, ADD PRIMARY KEY (id, v)")

@@ -12,6 +12,7 @@ def test_migrations_may_be_staggered(db):
     db.assert_migrations_may_be_staggered(steps)
 
 
+@pytest.mark.core
 def test_tenants_without_a_key_keep_their_equal_rows(db):
     create = "CREATE SCHEMA {s}; CREATE TABLE {s}.t (v int); ALTER TABLE {s}.t REPLICA IDENTITY FULL;"
     db.sql("".join((create + "INSERT INTO {s}.t VALUES (1), (1), (2);").format(s=s) for s in ("t_1", "t_2")))
@@ -25,7 +26,6 @@ def test_tenants_without_a_key_keep_their_equal_rows(db):
     db.assert_merged("t", "t_1.t", "t_2.t")
 
 
-@pytest.mark.core
 def test_an_unrelated_table_with_another_key_fails_alone(db):
     two_tenants(db)
     db.sql("CREATE TABLE t_log (name text PRIMARY KEY); INSERT INTO t_2 VALUES (2, 'b')")

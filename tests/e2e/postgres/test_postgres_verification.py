@@ -20,6 +20,7 @@ def create(db, table, key="n", rows=10):
     db.sql(f"ALTER TABLE {table} ADD PRIMARY KEY (id)")
 
 
+@pytest.mark.core
 def test_a_new_mirror_verifies_quietly_unless_that_is_turned_off(db, eventually):
     create(db, "t")
     db.sync()
@@ -171,7 +172,6 @@ def test_the_state_of_a_table_decides_the_exit_code(db, cli):
     assert "ALTER PUBLICATION" in stale["remedy"]
 
 
-@pytest.mark.core
 def test_excluding_a_stale_table_resolves_its_alert(db, cli):
     for table in ["kept", "stale"]:
         create(db, table)

@@ -93,7 +93,6 @@ def test_a_failing_table_holds_only_the_views_that_read_it(db, cli):
     assert warnings(cli, "total") == {}
 
 
-@pytest.mark.core
 def test_a_polled_input_makes_a_view_inexact(db, cli):
     db.sql(ACCOUNTS)
     list_views(db, "[{match: public.a, name: shop.a}, {match: public.b, name: shop.b, poll: {}}]", pairs=PAIRS)
@@ -170,6 +169,7 @@ def test_a_transform_records_its_lookups(db, cli):
     assert [table["table"] for table in cli.json("erase", "owners", "--key", 1)["downstream"]] == ["shop.a"]
 
 
+@pytest.mark.core
 def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
     monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
     from transcript import follow

@@ -70,7 +70,6 @@ def test_a_cascade_reaches_flows_lookups_and_views_of_views(any_cli):
     assert (names(cli, "sales"), names(cli, "latest")) == (["bob", "dee"], ["dee"])
 
 
-@pytest.mark.core
 def test_a_mistyped_or_repeated_cascade_keeps_all_versions(cli):
     load(cli, VIEWS + "CREATE TABLE copy AS SELECT * FROM people")
     cli.run("erase", "people", "--key", 1)
@@ -83,6 +82,7 @@ def test_a_mistyped_or_repeated_cascade_keeps_all_versions(cli):
     assert versions(cli) == before
 
 
+@pytest.mark.core
 def test_a_cascade_follows_statements_renames_and_earlier_definitions(cli):
     load(
         cli,

@@ -79,6 +79,7 @@ def test_a_condition_selects_keys_and_the_deleted_rows_of_other_keys(cli):
     assert (ids(cli), holders(["owner-1"], files_below(cli.cwd / "data"))) == ([0, 1, 2], [])
 
 
+@pytest.mark.core
 def test_only_files_with_the_key_are_rewritten_and_a_repetition_changes_nothing(cli):
     plain(cli, maintenance="manual")
     cli.apply("t", [{"id": 9, "seq": 1}])

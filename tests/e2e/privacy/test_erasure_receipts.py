@@ -26,7 +26,6 @@ def stored(cli, *markers):
     return holders(markers, files_below(cli.cwd / "data"))
 
 
-@pytest.mark.core
 def test_a_request_without_a_match_keeps_every_version_and_records_its_keys(any_cli):
     cli = any_cli
     people(cli, iceberg=True)
@@ -50,6 +49,7 @@ def test_a_request_without_a_match_keeps_every_version_and_records_its_keys(any_
 
 
 @pytest.mark.parametrize("selection", [["--key", "ann-key"], ["--where", "mail = 'ann@old'"]])
+@pytest.mark.core
 def test_a_row_that_only_an_earlier_version_has_is_a_match(cli, selection):
     people(cli, apply_as_truncates="n = -2")
     cli.apply("t", [{"id": "all", "seq": 6, "n": -2}])

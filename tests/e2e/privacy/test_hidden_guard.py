@@ -101,6 +101,7 @@ def test_a_new_column_arrives_and_stops_the_table_when_it_is_filled_with_a_hidde
     assert cli.rows("t")[-1] == stored(copied[0])
 
 
+@pytest.mark.core
 def test_a_copy_within_the_first_batch_is_stopped_and_can_be_masked(cli) -> None:
     cli.create(DEBEZIUM)
     events = [debezium(person(1)), debezium(person(2, copy=f"{MARKER}@2"), 2)]

@@ -9,6 +9,7 @@ import zstandard
 from privacy.marker_rig import HIDDEN, ROUNDS, DebeziumScenario, scan
 
 
+@pytest.mark.core
 def test_the_scanner_finds_a_planted_marker(cli):
     text = f"{list(range(400))} {HIDDEN} {list(range(400, 800))}".encode()
     parquet = io.BytesIO()

@@ -65,6 +65,7 @@ def test_every_kind_of_data_gives_the_same_table_once(lake, cli):
     assert lake.tables() == sorted([*kinds, "t"])
 
 
+@pytest.mark.core
 def test_types_survive_a_round_trip(lake):
     at = datetime(2026, 5, 1, 10, tzinfo=timezone.utc)
     row = {"id": 2**62 + 1, "at": at, "on": date(2026, 5, 1), "sum": Decimal("0.10"), "tags": ["a"], "s": {"b": b"\0"}}

@@ -70,6 +70,7 @@ def test_each_argument_takes_effect_and_a_rerun_changes_nothing(dp, source):
         dp.create_auto_cdc_flow("plain", source, **FLOW | {"keys": ["city"]})
 
 
+@pytest.mark.core
 def test_a_flow_from_a_directory_picks_up_new_files(dp, cli):
     landing = cli.write("it's here/1.jsonl", EVENTS[:1]).parent
     dp.create_streaming_table("shop.users", comment="the shop's users", partition_cols=["city"])

@@ -85,7 +85,6 @@ def raw():
 """
 
 
-@pytest.mark.core
 def test_settings_hold_for_the_pipeline_or_for_one_dataset(cli, pipeline):
     cli.write("p.py", SETTINGS)
     cli.write("in/1.csv", "ID,Full Name\n1,12.7\n")
@@ -127,6 +126,7 @@ def bronze():
 """
 
 
+@pytest.mark.core
 def test_a_pipeline_in_several_files_runs_incrementally(cli, pipeline):
     def change(id, seq, town, op="U"):
         return dict(id=id, seq=seq, town=town, op=op)

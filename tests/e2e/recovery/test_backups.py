@@ -29,7 +29,6 @@ def statuses(report):
 
 
 @pytest.mark.parametrize("log_expires", [False, True])
-@pytest.mark.core
 def test_a_restored_backup_catches_up(cli, log_expires):
     short = {"deleted_file_retention": "0s", "log_retention": "0s", "checkpoint": {"commits": 1}}
     cli.create(spec(**(short if log_expires else {})))
@@ -85,6 +84,7 @@ def test_stale_metadata_does_not_drop_a_recreated_table(cli):
 
 
 @pytest.mark.parametrize("is_served", [False, True])
+@pytest.mark.core
 def test_one_command_recovers_a_lake(cli, serve, is_served):
     for table in [spec("t"), spec("nested", location="sales/eu/nested"), spec("broken")]:
         cli.create(table)

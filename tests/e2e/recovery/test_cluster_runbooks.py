@@ -50,6 +50,7 @@ def test_restarting_all_nodes_and_restoring_backups(cluster, tmp_path):
     nodes[2].run("verify", "t", "--index")
 
 
+@pytest.mark.core
 def test_replacing_a_node(cluster, tmp_path):
     nodes, ids = cluster.nodes, [node_id(cluster, n) for n in range(3)]
     logs = "".join(node.log.read_text() for node in nodes)
@@ -92,7 +93,6 @@ def test_nodes_with_another_lake_or_protocol_do_not_join(cluster, tmp_path, free
     assert len(cluster.status()["nodes"]) == 3
 
 
-@pytest.mark.core
 def test_every_node_reports_a_failed_batch(cluster):
     first = cluster.nodes[0]
     first.fails("apply", "t", first.write("bad.jsonl", [up(None, 1, "a")]), "--batch-id", "bad")

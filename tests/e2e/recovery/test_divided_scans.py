@@ -83,6 +83,7 @@ def test_workers_delete_what_a_snapshot_lacks_or_a_truncate_reaches(start):
     assert "comparing every key" not in node.log.read_text()
 
 
+@pytest.mark.core
 def test_workers_verify_rows_and_tombstones(start):
     node = start({}, {}, {}).nodes[0]
     node.create(spec(maintenance="manual"))
@@ -102,7 +103,6 @@ def test_workers_verify_rows_and_tombstones(start):
 
 
 @pytest.mark.parametrize("event", [up(1, 2, "b"), up(3, 2, "b"), delete(1, 2), delete(2, 2), delete(3, 2)])
-@pytest.mark.core
 def test_an_index_that_lacks_one_change_is_reported(cli, event):
     cli.create(spec(maintenance="manual"))
     cli.apply("t", [up(0, 1, "a"), up(1, 1, "a"), delete(2, 1)])

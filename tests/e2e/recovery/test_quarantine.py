@@ -29,7 +29,6 @@ def continues(cli, expected):
     cli.run("verify", "t", "--index")
 
 
-@pytest.mark.core
 def test_comments_and_properties_survive(cli, log):
     metadata, protocol = log.definition()
     properties = {"owner": "finance", "delta.logRetentionDuration": "90 days", "delta.dataSkippingStatsColumns": "id,v"}
@@ -53,6 +52,7 @@ def test_comments_and_properties_survive(cli, log):
 
 
 @pytest.mark.parametrize("parameters", [{"version": 1}, {"version": None, "timestamp": "2026-01-01"}])
+@pytest.mark.core
 def test_another_engines_restore_rewinds_hidden_state(cli, log, parameters):
     undone = cli.write("undone.jsonl", [up(1, 50, "x"), delete(2, 50)])
     cli.apply("t", undone)

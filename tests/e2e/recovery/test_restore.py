@@ -71,6 +71,7 @@ def test_vacuum_keeps_restored_files_and_expired_versions_are_rejected(cli):
     cli.run("verify", "t", "--index")
 
 
+@pytest.mark.core
 def test_history_is_rewound(cli):
     for name in ("t", "expected"):
         cli.create(spec(name, stored_as_scd_type=2, change_data_feed=True))

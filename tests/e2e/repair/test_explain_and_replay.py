@@ -78,6 +78,7 @@ def test_too_many_rejects_fail_the_batch(cli, limit):
     assert cli.apply("t", events[:2])["quarantined"] == 1
 
 
+@pytest.mark.core
 def test_explain_skips_a_batch_that_was_undone(cli):
     cli.create(spec())
     for seq in (1, 2, 3):

@@ -15,6 +15,7 @@ from spark_cases import EXPRESSIONS, NO_ANSI, QUERIES, RECORDED, TABLE, differen
     ],
     ids=["ansi", "no-ansi"],
 )
+@pytest.mark.core
 def test_answers_are_those_of_spark(cli, setting, recorded, cases):
     def run(sql):
         done = cli.run("sql", "-o", "jsonl", stdin=setting + sql, code=None)

@@ -53,7 +53,6 @@ def test_repeated_values_are_processed_in_small_batches(cli, name):
 
 
 @pytest.mark.parametrize("name", WINDOWS)
-@pytest.mark.core
 def test_a_window_that_does_not_fit_fails(cli, name):
     assert "a window function holds more than 128 MiB" in run(cli, WINDOWS[name])
 
@@ -66,6 +65,7 @@ def test_a_statement_that_cannot_start_again_fails(cli):
     assert "the statement repeats large values" in run(cli, query)
 
 
+@pytest.mark.core
 def test_a_few_large_values_among_many_rows_are_no_error(cli):
     values = f"(SELECT id, if(id % 10000 = 0, space({MB}), 'x') AS v FROM range(20000))"
     query = (

@@ -41,6 +41,7 @@ def connect(node):
 
 @pytest.mark.parametrize("key", ["", ", PRIMARY KEY (id)"], ids=["keyless", "keyed"])
 @pytest.mark.sampled(2)
+@pytest.mark.core
 def test_merge_agrees_with_delta_for_spark(serve, key):
     sql, recorded = connect(serve()), json.loads(RECORDED.read_text())
     assert recorded.keys() == CASES.keys()
@@ -72,7 +73,6 @@ def test_merge_agrees_with_delta_for_spark(serve, key):
         assert replayed == Counter(map(tuple, expected["rows"])), name
 
 
-@pytest.mark.core
 def test_a_violated_constraint_changes_nothing(cli, other_readers):
     cli.run("sql", "CREATE TABLE t (id INT PRIMARY KEY, v STRING NOT NULL); INSERT INTO t VALUES (1, 'a'), (2, 'b')")
     for statement, code in [

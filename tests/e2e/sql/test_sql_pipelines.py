@@ -83,6 +83,7 @@ def test_the_counts_of_a_view_reach_the_metrics_of_its_reader(serve, free_port):
         assert 'expectation_rows_total{table="t",rule="v.big",outcome="failed"} 2' in response.read().decode()
 
 
+@pytest.mark.core
 def test_a_directory_of_scripts_is_one_pipeline(any_cli):
     any_cli.write("etl/a_gold.sql", "USE gold; CREATE MATERIALIZED VIEW total AS SELECT sum(id) n FROM ${schema}.ids")
     any_cli.write("etl/b/silver.sql", "CREATE LIVE TABLE ${schema}.ids AS SELECT * FROM range(4)")

@@ -32,12 +32,12 @@ TOO_LARGE = {
 
 
 @pytest.mark.parametrize("name", TOO_LARGE)
-@pytest.mark.core
 def test_a_plan_that_is_too_large_is_rejected(cli, name):
     statement, limit = TOO_LARGE[name]
     assert limit in cli.fails("sql", statement, code=2)
 
 
+@pytest.mark.core
 def test_moderate_reuse_is_planned(cli):
     assert cli.json("sql", chain(ONE, TWICE, 5)) == [{"n": 32}]
     assert cli.json("sql", chain(ONE, "SELECT a + a AS a FROM {0}", 30, "SELECT a FROM {}")) == [{"a": 1 << 30}]

@@ -7,7 +7,6 @@ import pyarrow.parquet
 import pytest
 
 
-@pytest.mark.core
 def test_complex_statements_run_or_fail_cleanly(cli):
     chain = " OR ".join(f"id = {n}" for n in range(400))
     assert cli.json("sql", f"SELECT count(*) n FROM range(999) WHERE {chain}") == [{"n": 400}]
@@ -17,6 +16,7 @@ def test_complex_statements_run_or_fail_cleanly(cli):
     assert "recursive" in cli.fails("sql", cycle, code=2)
 
 
+@pytest.mark.core
 def test_time_travel_and_changes_by_timestamp(cli):
     for day, statement in enumerate(["CREATE TABLE t (n INT)", "INSERT INTO t VALUES (1)", "UPDATE t SET n = 2"]):
         cli.run("sql", statement, env={"TIDEGATE_CLOCK": str(1735689600 + day * 86400)})
@@ -30,6 +30,7 @@ def test_time_travel_and_changes_by_timestamp(cli):
     assert cli.json("sql", "DESCRIBE DETAIL t")[0]["numFiles"] == 1
 
 
+@pytest.mark.core
 def test_read_files(cli):
     cli.write("in/a.jsonl", [{"id": 1, "Name": "a"}])
     cli.write("in/b.csv", "id,extra\n2,x\n")

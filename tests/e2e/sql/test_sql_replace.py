@@ -14,7 +14,6 @@ def history(cli, table):
     return rows(cli, f"SELECT version, operation FROM (DESCRIBE HISTORY {table}) ORDER BY version")
 
 
-@pytest.mark.core
 def test_version_0_has_the_rows(any_cli):
     any_cli.run("sql", "CREATE TABLE t AS SELECT 1 AS id; INSERT INTO t VALUES (1)")
     assert history(any_cli, "t") == [(0, "CREATE TABLE AS SELECT"), (1, "WRITE")]
@@ -41,6 +40,7 @@ def test_a_killed_statement_leaves_the_name_free(cli, eventually):
     assert rows(cli, "CREATE TABLE t AS SELECT 1 AS id; SELECT * FROM t") == [(1,)]
 
 
+@pytest.mark.core
 def test_a_replacement_is_the_next_version(cli, other_readers):
     cli.run("sql", "CREATE TABLE t (id INT PRIMARY KEY, v STRING) AS SELECT * FROM VALUES (1, '7'), (2, '7')")
     replace = "CREATE OR REPLACE TABLE t (v INT PRIMARY KEY, n BIGINT) AS SELECT int(v), {} FROM t {}"

@@ -27,6 +27,7 @@ def test_the_manual(repo, page):
     subprocess.run([sys.executable, repo / "tests/e2e/docs/transcript.py", repo / "docs" / page], check=True)
 
 
+@pytest.mark.core
 def test_only_rows_go_to_stdout_in_every_format(any_cli):
     done = any_cli.run("sql", "-o", "jsonl", stdin="CREATE TABLE t AS SELECT 7 AS n; SELECT * FROM t")
     assert (done.stdout, done.stderr) == ('{"n":7}\n', "t version 0: 1 inserted, 0 updated, 0 deleted\n")

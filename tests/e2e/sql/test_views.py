@@ -56,7 +56,6 @@ def test_what_makes_an_incremental_view_recompute(cli):
         assert len(state_logs(cli)) == 1
 
 
-@pytest.mark.core
 def test_a_failed_definition_and_an_unused_variable_change_nothing(cli):
     sql(cli, TABLE + TOTALS)
     cli.fails("sql", "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT owner, bigint(owner) AS n FROM t")
@@ -99,6 +98,7 @@ def test_lookups_by_a_key_prefix_and_changes_beyond_memory(cli):
         assert rows(cli) == Counter(oracle.execute(change + query).fetchall())
 
 
+@pytest.mark.core
 def test_lineage_names_versions_and_the_columns_that_carry_keys(cli):
     sql(cli, f"{TABLE} CREATE TABLE notes AS SELECT 1 AS author, 't' AS text; CREATE VIEW p AS SELECT * FROM t")
     sql(cli, "CREATE MATERIALIZED VIEW v AS SELECT author, id + 1 AS id FROM notes JOIN p ON author = p.id")
@@ -138,6 +138,7 @@ def test_concurrent_refreshes_on_two_nodes_count_each_change_once(start_cluster)
     assert not any("COMMIT_CONFLICT" in node.log.read_text() for node in nodes)
 
 
+@pytest.mark.core
 def test_a_view_without_lineage_keeps_its_rows_and_becomes_incremental(cli):
     """The archive has `TABLE` and `TOTALS`, from a build that recorded no lineage. Never regenerate it."""
     with tarfile.open(Path(__file__).parents[1] / "released/views/data.tar.xz") as archive:

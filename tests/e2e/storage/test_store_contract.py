@@ -32,7 +32,9 @@ def stub(cli):
     stub.server.shutdown()
 
 
-@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize(
+    "store", [name if name.startswith("s3") else pytest.param(name, marks=pytest.mark.core) for name in STORES]
+)
 def test_a_table_is_checkpointed_cleaned_erased_and_dropped(cli, stub, store):
     bucket, stub.lacks = STORES[store]
     cli.env["TIDEGATE_LAKE"], stub.throttled = f"{bucket}/root", 1
@@ -63,7 +65,6 @@ def test_a_table_is_checkpointed_cleaned_erased_and_dropped(cli, stub, store):
         ("ranges", "failed to read a range"),
     ],
 )
-@pytest.mark.core
 def test_the_probe_names_the_operation_that_a_store_lacks(cli, stub, lacking, message):
     cli.env["TIDEGATE_LAKE"], stub.lacks = "s3://lake/root", {lacking}
     assert message in cli.fails("table", "create", "-f", "-", stdin=json.dumps(SPEC), code=None)
