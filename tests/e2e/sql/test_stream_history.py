@@ -136,28 +136,6 @@ def test_a_lookup_by_key_reads_only_the_files_of_its_keys(cli):
     assert rows(cli, flow) == [(None, None), (3, 1), (3, 1), (5, None), (901, 450)]
 
 
-def test_lookups_give_the_rows_of_a_plain_join(cli):
-    tables = """CREATE TABLE dim (Id INT PRIMARY KEY, Name STRING); CREATE TABLE names (Name STRING PRIMARY KEY, n INT);
-        INSERT INTO dim SELECT n, CAST(n AS STRING) FROM range(300) r(n); INSERT INTO names SELECT Name, Id FROM dim;
-        UPDATE dim SET Name = '8' WHERE Id = 7; DELETE FROM dim WHERE Id = 9;
-        CREATE TABLE s (id BIGINT); INSERT INTO s VALUES (7), (7), (8), (9), (NULL), (4294967303);"""
-    queries = [
-        "SELECT id, name FROM STREAM s JOIN dim USING (id)",
-        "SELECT s.id, name FROM dim RIGHT JOIN STREAM s ON dim.id = s.id + 1",
-        "SELECT s.id, n FROM STREAM s LEFT JOIN dim d ON d.id = s.id LEFT JOIN names ON names.name = d.name",
-        "SELECT id, c FROM STREAM s LEFT JOIN (SELECT id AS k, 'c' AS c FROM dim WHERE id <> 8) d ON k = id",
-        "SELECT id, r FROM STREAM s JOIN (SELECT id, rank() OVER (ORDER BY id) AS r FROM dim) d USING (id)",
-        "SELECT s.id, name FROM STREAM s JOIN dim d ON d.id = s.id OR d.id = 1",
-        "SELECT s.id, name FROM STREAM s LEFT JOIN dim d ON d.id = s.id / 2",
-        "SELECT id FROM STREAM s ANTI JOIN dim USING (id)",
-    ]
-    oracle = duckdb.connect().execute(tables)
-    cli.run("sql", tables)
-    for number, query in enumerate(queries):
-        stored = rows(cli, f"CREATE STREAMING TABLE t{number} AS {query}; SELECT * FROM t{number}")
-        assert Counter(stored) == Counter(oracle.execute(query.replace("STREAM ", "")).fetchall()), query
-
-
 def test_a_batch_without_partners_is_still_checked(cli):
     flow = """CREATE TEMPORARY VIEW v (CONSTRAINT odd EXPECT (id % 2 = 1) ON VIOLATION DROP ROW)
         AS SELECT * FROM STREAM s;

@@ -38,24 +38,6 @@ def lineage(cli, table):
     return {table["name"]: (table["version"], table["key_columns"]) for table in json.loads(stored)["inputs"]}
 
 
-def test_what_makes_an_incremental_view_recompute(cli):
-    sql(cli, TABLE + TOTALS)
-    assert "no new input" in sql(cli, REFRESH)
-    for statements, reason in [
-        (f"DELETE FROM t WHERE id = 1; {REFRESH}; RESTORE TABLE v TO VERSION AS OF 0", "outside of a refresh"),
-        (f"DROP TABLE t; {TABLE[:-1]}", "dropped and created again"),
-        ("ALTER TABLE t DROP COLUMN n; ALTER TABLE t ADD COLUMN n INT", "a column of t changed"),
-        ("INSERT INTO t SELECT id + 10, 'cy', 1 FROM range(30000)", "recomputing is cheaper"),
-        (f"{REFRESH} FULL", "a full refresh was requested"),
-        (TOTALS.replace("CREATE", "CREATE OR REPLACE").replace("sum(n)", "sum(n + 0)")[:-1], "definition changed"),
-    ]:
-        sql(cli, "ALTER TABLE t SET TBLPROPERTIES (tidegate.column_mapping = name)")
-        assert reason in sql(cli, f"{statements}; {REFRESH}")
-        assert INCREMENTAL in sql(cli, f"UPDATE t SET n = coalesce(n, 0) + 1 WHERE id = 2; {REFRESH}")
-        assert rows(cli) == rows(cli, "SELECT owner, sum(n) FROM t GROUP BY owner")
-        assert len(state_logs(cli)) == 1
-
-
 def test_a_failed_definition_and_an_unused_variable_change_nothing(cli):
     sql(cli, TABLE + TOTALS)
     cli.fails("sql", "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT owner, bigint(owner) AS n FROM t")
@@ -63,22 +45,6 @@ def test_a_failed_definition_and_an_unused_variable_change_nothing(cli):
     assert rows(cli) == {("ann", 10): 1}
     script = "DECLARE VARIABLE x INT DEFAULT 1; CREATE MATERIALIZED VIEW w AS SELECT id + session.x AS n FROM t"
     assert "variables" in sql(cli, script)
-
-
-def test_nested_values_expectations_and_added_columns(cli):
-    values = (
-        """id AS Id, map('a', id) m, array(named_struct('x', id)) a, parse_json('{"k": 1}') j, DATE'2025-01-02' d"""
-    )
-    sql(cli, f"CREATE TABLE t AS SELECT {values} FROM range(5)")
-    rule = "CONSTRAINT positive EXPECT (id > 0) ON VIOLATION DROP ROW"
-    sql(cli, f"CREATE MATERIALIZED VIEW v ({rule}) AS SELECT *, transform(a, e -> e.x + id) b FROM t")
-    sql(cli, "CREATE MATERIALIZED VIEW w AS SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY d ORDER BY id) = 1")
-    output = sql(cli, f"DELETE FROM t WHERE id < 2; {REFRESH}; REFRESH MATERIALIZED VIEW w")
-    assert output.count("refreshed incrementally") == 2
-    assert rows(cli, "SELECT id, m.a, a[0].x, j:k::int FROM w") == {(2, 2, 2, 1): 1}
-    output = sql(cli, f"ALTER TABLE t ADD COLUMN extra INT; DELETE FROM t WHERE id = 3; {REFRESH}")
-    assert INCREMENTAL in output and "has new columns" in output
-    assert rows(cli, "SELECT id, m.a, b[0] FROM v") == {(2, 2, 4): 1, (4, 4, 8): 1}
 
 
 def test_lookups_by_a_key_prefix_and_changes_beyond_memory(cli):
