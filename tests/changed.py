@@ -1,5 +1,6 @@
 """Prints the tests that depend on the files changed since a commit: Rust filters, and below them e2e paths."""
 
+import argparse
 import json
 import subprocess
 import sys
@@ -79,10 +80,16 @@ def selection(paths: list[str], dependencies: Dependencies) -> tuple[list[str], 
 
 
 def output(*command: str) -> str:
-    return subprocess.check_output(command, cwd=ROOT, text=True)
+    done = subprocess.run(command, cwd=ROOT, text=True, stdout=subprocess.PIPE, check=False)
+    if done.returncode:
+        sys.exit(f"tests/changed.py: `{' '.join(command)}` failed")
+    return done.stdout
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit", nargs="?", default="HEAD")
+    commit = parser.parse_args().commit
     packages = json.loads(output("cargo", "metadata", "--no-deps", "--format-version", "1"))["packages"]
     dependencies = {
         Path(package["manifest_path"]).parent.name: {
@@ -90,7 +97,7 @@ def main() -> None:
         }
         for package in packages
     }
-    paths = output("git", "diff", "--name-only", "--no-renames", sys.argv[1], "--").splitlines()
+    paths = output("git", "diff", "--name-only", "--no-renames", commit, "--").splitlines()
     paths += output("git", "ls-files", "--others", "--exclude-standard").splitlines()
     filters, directories = selection(paths, dependencies)
     print(*filters)

@@ -11,6 +11,7 @@ import resource
 from dataclasses import dataclass
 from pathlib import Path
 
+DEFAULT_LOGS = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).parents[1] / "target"), "test-logs")
 PR_SET_CHILD_SUBREAPER = 36
 TESTS_IN_REPORT = 20
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
@@ -80,9 +81,9 @@ def of_descendants() -> float:
 
 
 def report(stage: str, costs: list[Cost]) -> list[str]:
-    """Writes all costs to `test-logs/STAGE-cpu.tsv`. Returns lines with the totals and the most expensive tests."""
+    """Writes all costs to `STAGE-cpu.tsv` in the logs. Returns lines with the totals and the costliest tests."""
     costs = sorted(costs, key=lambda cost: -cost.cpu)
-    path = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).parents[1] / "target"), f"test-logs/{stage}-cpu.tsv")
+    path = Path(os.environ.get("TIDEGATE_TEST_LOGS", DEFAULT_LOGS), f"{stage}-cpu.tsv")
     path.parent.mkdir(parents=True, exist_ok=True)
     rows = (f"{cost.cpu:.2f}\t{cost.child_cpu:.2f}\t{cost.wall:.2f}\t{cost.group}\t{cost.test}\n" for cost in costs)
     path.write_text("cpu\tchild_cpu\twall\tgroup\ttest\n" + "".join(rows))

@@ -86,6 +86,17 @@ def list_tests(executable: str, directory: Path, *options: str) -> set[str]:
     return {line.removesuffix(": test") for line in lines if line.endswith(": test")}
 
 
+def stale_prefixes(tests: list[Test]) -> list[str]:
+    """Without this check, renaming an expensive test would silently move it into the default tier."""
+    lists = {"tests/tiers.py": [*tiers.RUST_OUTSIDE_CORE], "tests/runner.py": [PRIVILEGED, *SLOWEST]}
+    return [
+        f"{file}: no test starts with {prefix!r}; update or remove that entry"
+        for file, prefixes in lists.items()
+        for prefix in prefixes
+        if not any(test.label.startswith(prefix) for test in tests)
+    ]
+
+
 def stop(group: int) -> None:
     RUNNING.discard(group)
     with contextlib.suppress(ProcessLookupError):
@@ -124,13 +135,18 @@ def main() -> int:
     parser.add_argument("--timeout", type=int, default=600, help="seconds per test")
     options = parser.parse_args()
     seed = int(subprocess.check_output([Path(__file__).with_name("seed")]))
+    discovered = list(discover(options.package, options.ignored))
+    is_partial = options.package or options.ignored or options.filters
+    problems = [] if is_partial else stale_prefixes(discovered)
     tests = [
         test
-        for test in discover(options.package, options.ignored)
+        for test in discovered
         if any(text in test.label for text in options.filters or [""])
         and (PRIVILEGED in options.filters or not test.label.startswith(PRIVILEGED))
         and tiers.includes(tiers.current(), test.label, seed, is_core=test.is_core())
     ]
+    if not tests:
+        problems.append("no test matches the selection")
     tests.sort(key=Test.rank)
     cpu_time.adopt_orphans()
     with ThreadPoolExecutor(options.jobs) as pool:
@@ -142,8 +158,8 @@ def main() -> int:
                 stop(group)
             return 130
     print(*cpu_time.report("rust", [test.cost() for test in tests]), sep="\n")
-    print(f"{passed} passed, {len(tests) - passed} failed")
-    return 0 if tests and passed == len(tests) else 1
+    print(f"{passed} passed, {len(tests) - passed} failed", *problems, sep="\n")
+    return 0 if passed == len(tests) and not problems else 1
 
 
 if __name__ == "__main__":

@@ -5,30 +5,53 @@ both kinds. `full` also replaces samples with all their cases.
 """
 
 import os
+import sys
 import zlib
 
 TIERS = ("default", "third", "all", "full")
 # A Rust test is a core test unless its label starts with one of these. Unit tests always are.
 RUST_OUTSIDE_CORE = (
+    "cluster/model the_rules_hold_for_a_batch_over",
+    "cluster/model the_rules_hold_for_two",
     "cluster/model the_rules_hold_when_turns",
-    "simulation/main faults::crashes::a_second_kill",
-    "simulation/main faults::crashes::a_kill_of_a_batch",
     "simulation/main faults::compaction::",
+    "simulation/main faults::crashes::a_kill_of_a_batch",
+    "simulation/main faults::crashes::a_second_kill",
+    "simulation/main faults::disks::a_disk_that_refuses",
     "simulation/main faults::iceberg::interruptions::",
+    "simulation/main faults::iceberg::scenarios::files_and_metadata",
+    "simulation/main faults::vacuum::a_kill",
     "simulation/main histories::commits_survive::a_job",
     "simulation/main histories::commits_survive::nothing_is_lost",
     "simulation/main histories::every_point::",
+    "simulation/main histories::histories_are_dense::",
+    "simulation/main histories::mutants_are_found::every_deliberate_bug_of_the_commit_path",
     "simulation/main histories::product_agrees_with_the_model::family_",
+    "simulation/main histories::product_agrees_with_the_model::the_embedded_path_agrees_with_the_model_in",
     "simulation/main histories::scheduler::exactly",
     "simulation/main histories::vacuum_keeps",
+    "tests/main cluster::batches::a_batch_",
+    "tests/main cluster::batches::a_cancel",
     "tests/main cluster::cases::",
     "tests/main cluster::node_disks::",
+    "tests/main cluster::nodes::a_stream_of_batches",
     "tests/main cluster::workers::",
+    "tests/main product::append::a_history_equals",
+    "tests/main product::append::a_log_equals",
     "tests/main product::captures::pg_default",
+    "tests/main product::captures::pg_string_equals_its_source_in_any",
+    "tests/main product::captures::pg_string_is_unchanged",
+    "tests/main product::foreign::rewritten_rows",
+    "tests/main product::foreign::rows_that_others",
     "tests/main product::foreign_model::",
     "tests/main product::foreign_races::",
     "tests/main product::history_captures::",
+    "tests/main product::interop::iceberg_readers_see_the_rows_of_the_cases",
+    "tests/main product::memory::batches_beyond",
     "tests/main product::object_stores::a_lake",
+    "tests/main product::upkeep::large_index_runs",
+    "tests/main product::worker_faults::a_slow_owner",
+    "tests/main product::workers::buckets_double",
     "tests/main product::workers::histories",
     "tests/main product::workers::pg_default",
 )
@@ -37,7 +60,7 @@ RUST_OUTSIDE_CORE = (
 def current() -> str:
     tier = os.environ.get("TIDEGATE_TEST_TIER") or "all"
     if tier not in TIERS:
-        raise ValueError(f"TIDEGATE_TEST_TIER: expected one of {', '.join(TIERS)}, found {tier!r}")
+        sys.exit(f"TIDEGATE_TEST_TIER: expected one of {', '.join(TIERS)}, found {tier!r}")
     return tier
 
 
@@ -48,3 +71,7 @@ def includes(tier: str, group: str, seed: int, *, is_core: bool) -> bool:
     if tier == "third":
         return not is_core and zlib.crc32(group.encode()) % 3 == seed % 3
     return True
+
+
+if __name__ == "__main__":
+    print(current())

@@ -64,14 +64,26 @@ os.read(reader, 1)
 """
 
 
-@pytest.mark.core
-def test_the_runner_charges_a_test_for_a_child_that_it_leaves_running(cli, repo):
+def run_rust_tests(cli, repo, *filters):
     program = cli.write("crate/program", f"#!{sys.executable}{PROGRAM}")
     program.chmod(0o755)
     artifact = {"executable": str(program), "manifest_path": str(program), "profile": {"test": True}}
     artifacts = cli.write("artifacts.jsonl", json.dumps(artifact | {"target": {"kind": ["lib"]}}))
-    env = os.environ | {"TIDEGATE_TEST_ARTIFACTS": str(artifacts), "CARGO_TARGET_DIR": str(cli.cwd)}
-    subprocess.run([sys.executable, repo / "tests/runner.py"], env=env | {"TIDEGATE_TEST_TIER": "default"}, check=True)
+    env = os.environ | {"TIDEGATE_TEST_ARTIFACTS": str(artifacts), "TIDEGATE_TEST_LOGS": str(cli.cwd / "test-logs")}
+    command = [sys.executable, repo / "tests/runner.py", *filters]
+    return subprocess.run(command, env=env | {"TIDEGATE_TEST_TIER": "default"}, stdout=subprocess.PIPE, text=True)
+
+
+def test_a_prefix_without_a_test_fails_a_whole_run(cli, repo):
+    done = run_rust_tests(cli, repo)
+    assert done.returncode == 1
+    assert "1 passed, 0 failed" in done.stdout
+    assert f"tests/tiers.py: no test starts with {tiers.RUST_OUTSIDE_CORE[0]!r}" in done.stdout
+
+
+@pytest.mark.core
+def test_the_runner_charges_a_test_for_a_child_that_it_leaves_running(cli, repo):
+    assert run_rust_tests(cli, repo, "leaves_a_child").returncode == 0
     _, row = (cli.cwd / "test-logs/rust-cpu.tsv").read_text().splitlines()
     _, child_cpu, _, _, test = row.split("\t")
     assert (float(child_cpu) >= 0.25, test) == (True, "crate/lib leaves_a_child")
