@@ -53,8 +53,9 @@ def test_quiet_and_new_topics_are_flushed_and_sigterm_stops_cleanly(cli, kafka, 
     process = background(pipeline(cli, kafka.source()))
     eventually(lambda: rows(cli, "a") == db.rows("a"))
     kafka.send("shop.b", [db.change("b", 1, 1)])
+    eventually(lambda: rows(cli, "b") == db.rows("b"))
     eventually(lambda: [table["lag_events"] for table in status(cli)["tables"]] == [0, 0])
-    assert (status(cli)["state"], cli.rows("b")) == ("running", db.rows("b"))
+    assert status(cli)["state"] == "running"
     process.terminate()
     assert process.wait() == 0
     assert status(cli)["state"] == "stopped"

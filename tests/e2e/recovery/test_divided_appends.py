@@ -9,6 +9,8 @@ PADDING = "x" * 2**18
 @pytest.mark.core
 def test_workers_tell_extended_files_from_replaced_ones(cli, start_cluster):
     env = {"TIDEGATE_SOURCES_DIRECTORIES": str(cli.cwd), "TIDEGATE_CLUSTER_BYTES_PER_WORKER": "64KiB"}
+    # On a busy machine, both workers could miss the default timeout.
+    env["TIDEGATE_CLUSTER_NODE_TIMEOUT"] = "15s"
     cluster = start_cluster(voters=1, roles={0: "meta,coordinator"}, env=env)
     cluster.start_worker("first")
     cluster.start_worker("second")

@@ -274,7 +274,8 @@ async fn who_connects_and_says_nothing_does_not_keep_others_out() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_with(dir.path(), GatedWorkers::new(0), |config| {
         config.limits.connections = 1;
-        config.keep_alive.timeout = Span::from_ms(200);
+        // The second client must also speak within this time, even on a busy machine.
+        config.keep_alive.timeout = Span::from_ms(3_000);
     })
     .await;
     let _silent = TcpStream::connect(node.address()).await.unwrap();

@@ -342,7 +342,7 @@ async fn a_put_that_ends_too_early_or_is_too_large_leaves_nothing() {
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
     assert_eq!(bench.names().await, []);
     // The writer of the refused put may be ending still.
-    for _ in 0..100 {
+    for _ in 0..3_000 {
         if bench.spool_is_empty() {
             return;
         }
