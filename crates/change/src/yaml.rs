@@ -1,6 +1,7 @@
 //! What users write as YAML or JSON; an unknown field is refused with the nearest known name.
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::{Code, Error, Result};
@@ -55,6 +56,60 @@ pub fn read_value<T: DeserializeOwned>(what: &str, code: Code, value: &Value) ->
         let reason = located.and_then(|rest| Some(rest.split_once(": ")?.1));
         refused(what, code, reason.unwrap_or(&line))
     })
+}
+
+/// Reads a text again, with each boolean and number of its `inferred` value as the string that was written.
+///
+/// Returns none if the text has another shape, or gives one of them an explicit type.
+#[must_use]
+pub fn spelled(text: &str, inferred: &Value) -> Option<Value> {
+    serde_saphyr::with_deserializer_from_str(text, |deserializer| {
+        SpellingOf(inferred).deserialize(deserializer)
+    })
+    .ok()
+}
+
+/// The parser keeps a scalar's text only if it is asked for a string, so the shape must be known beforehand.
+struct SpellingOf<'a>(&'a Value);
+
+impl<'de> DeserializeSeed<'de> for SpellingOf<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        match self.0 {
+            Value::Object(fields) if !fields.is_empty() => deserializer.deserialize_map(self),
+            Value::Array(items) if !items.is_empty() => deserializer.deserialize_seq(self),
+            Value::Bool(_) | Value::Number(_) => {
+                String::deserialize(deserializer).map(Value::String)
+            }
+            _ => Value::deserialize(deserializer),
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for SpellingOf<'_> {
+    type Value = Value;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("a list or a mapping")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = list.next_element_seed(SpellingOf(&self.0[items.len()]))? {
+            items.push(item);
+        }
+        Ok(Value::Array(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut mapping: A) -> Result<Value, A::Error> {
+        let mut fields = serde_json::Map::new();
+        while let Some(name) = mapping.next_key::<String>()? {
+            let value = mapping.next_value_seed(SpellingOf(&self.0[name.as_str()]))?;
+            fields.insert(name, value);
+        }
+        Ok(Value::Object(fields))
+    }
 }
 
 /// A deserialization message without the names of Rust types and parser events.

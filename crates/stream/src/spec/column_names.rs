@@ -1,55 +1,127 @@
-//! Keeps column names such as `y` or `no` from becoming booleans.
+//! Keeps names such as `y`, `no` or `007` in table settings from becoming booleans and numbers.
 //!
 //! Table settings are overlaid as untyped values, for which YAML infers the type. An excluded column `y` would be stored.
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tidegate_change::{Code, yaml};
+use tidegate_change::yaml;
 
 use super::rules::Fields;
 
-/// The settings that list columns, as they are spelled.
-#[derive(Default, Deserialize, Serialize)]
-struct ColumnLists {
-    keys: Option<Vec<String>>,
-    column_list: Option<Vec<String>>,
-    except_column_list: Option<Vec<String>>,
-    track_history_column_list: Option<Vec<String>>,
-    track_history_except_column_list: Option<Vec<String>>,
-    partition_by: Option<Vec<String>>,
-    dropped_columns: Option<Vec<String>>,
-}
+/// The settings that hold a name or other literal text. `*` is any item of a list, or any field of a mapping.
+const TEXT_SETTINGS: &[&str] = &[
+    "column_list.*",
+    "columns_to_update",
+    "dropped_columns.*",
+    "event_time",
+    "except_column_list.*",
+    "expectations.*.name",
+    "history_columns.current",
+    "history_columns.end",
+    "history_columns.end_time",
+    "history_columns.start",
+    "history_columns.start_time",
+    "ignore_null_updates.*",
+    "ignore_null_updates.except.*",
+    "keys.*",
+    "match",
+    "name",
+    "partition_by.*",
+    "poll.column",
+    "renamed_columns.*",
+    "schema.*.name",
+    "scope_by.*",
+    "sequence_by",
+    "sequence_by.*",
+    "source.after_field",
+    "source.before_field",
+    "source.before_prefix",
+    "source.change_seq_column",
+    "source.columns.*",
+    "source.commit_time_column",
+    "source.metadata_columns.*",
+    "source.null_value",
+    "source.op_column",
+    "source.operation_field",
+    "source.table",
+    "source.table.*",
+    "source.timestamp_field",
+    "source.unavailable_value",
+    "track_history_column_list.*",
+    "track_history_except_column_list.*",
+];
 
-#[derive(Deserialize)]
-struct SpelledFile {
-    #[serde(default)]
-    defaults: ColumnLists,
-    tables: Vec<ColumnLists>,
-}
-
-/// Gives the column lists of `defaults` and of the entries their spelling in `text`. Returns whether any changed.
+/// Gives the names in `defaults` and in the entries their spelling in `text`. Returns whether any changed.
 pub(super) fn restore(text: &str, defaults: &mut Fields, entries: &mut [Fields]) -> bool {
-    // A list of another shape is rejected later, with the other table settings.
-    let Ok(spelled) = yaml::read::<SpelledFile>("the pipeline file", Code::InvalidSpec, text)
-    else {
+    let wanted = json!({
+        "defaults": text_settings(defaults),
+        "tables": Vec::from_iter(entries.iter().map(text_settings)),
+    });
+    let Some(spelled) = yaml::spelled(text, &wanted) else {
         return false;
     };
+    let mut has_changed = restore_fields(defaults, &spelled["defaults"]);
+    for (position, entry) in entries.iter_mut().enumerate() {
+        has_changed |= restore_fields(entry, &spelled["tables"][position]);
+    }
+    has_changed
+}
+
+/// The settings with null for every scalar outside [`TEXT_SETTINGS`].
+fn text_settings(fields: &Fields) -> Value {
+    select(&Value::Object(fields.clone()), TEXT_SETTINGS)
+}
+
+fn select(value: &Value, paths: &[&str]) -> Value {
+    let select_child = |name: &str, child: &Value| {
+        let below = Vec::from_iter(paths.iter().copied().filter_map(|path| {
+            let (step, rest) = path.split_once('.').unwrap_or((path, ""));
+            (step == "*" || step == name).then_some(rest)
+        }));
+        select(child, &below)
+    };
+    match value {
+        Value::Object(fields) => Value::Object(
+            fields
+                .iter()
+                .map(|(name, field)| (name.clone(), select_child(name, field)))
+                .collect(),
+        ),
+        Value::Array(items) => {
+            Value::Array(items.iter().map(|item| select_child("*", item)).collect())
+        }
+        _ if paths.contains(&"") => value.clone(),
+        _ => Value::Null,
+    }
+}
+
+fn restore_fields(fields: &mut Fields, spelled: &Value) -> bool {
     let mut has_changed = false;
-    for (fields, lists) in entries
-        .iter_mut()
-        .zip(spelled.tables)
-        .chain([(defaults, spelled.defaults)])
-    {
-        let lists = json!(lists);
-        for (name, value) in fields {
-            let items = value.as_array_mut().into_iter().flatten();
-            for (item, spelling) in items.zip(lists[name].as_array().into_iter().flatten()) {
-                if matches!(item, Value::Bool(_)) {
-                    item.clone_from(spelling);
-                    has_changed = true;
-                }
+    for (name, field) in fields {
+        has_changed |= restore_value(field, &spelled[name]);
+    }
+    has_changed
+}
+
+fn restore_value(value: &mut Value, spelled: &Value) -> bool {
+    let mut has_changed = false;
+    match value {
+        Value::Object(fields) => has_changed = restore_fields(fields, spelled),
+        Value::Array(items) => {
+            for (position, item) in items.iter_mut().enumerate() {
+                has_changed |= restore_value(item, &spelled[position]);
             }
         }
+        Value::Bool(_) | Value::Number(_) => {
+            // A name such as 2024 is read back correctly, and must still equal the file that is already stored.
+            let stored = value.to_string();
+            has_changed = spelled
+                .as_str()
+                .is_some_and(|text| value.is_boolean() || text != stored);
+            if has_changed {
+                value.clone_from(spelled);
+            }
+        }
+        Value::Null | Value::String(_) => {}
     }
     has_changed
 }
