@@ -23,10 +23,17 @@ BEGIN
       EXISTS (
         SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indisvalid AND indimmediate
       ) AS has_key,
-      -- An identity that you set yourself stays. The catalog does not show a repeated FULL.
+      -- An identity that you set yourself stays. The catalog does not show a repeated FULL, so this
+      -- searches the statements, unless a column list means that FULL would make updates fail.
       c.relreplident <> 'f' OR (
         c.oid IN (SELECT objid FROM pg_event_trigger_ddl_commands() WHERE classid = c.tableoid)
-        AND concat(current_query(), callers) ~* 'replica[[:space:]]+identity[[:space:]]+full'
+        AND EXISTS (
+          SELECT FROM regexp_split_to_table(concat(current_query(), ';', callers), ';') command
+          WHERE command ~* 'replica[[:space:]]+identity[[:space:]]+full'
+            AND strpos(lower(command), lower(c.relname::text COLLATE "default")) > 0)
+        AND NOT EXISTS (
+          SELECT FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid
+          WHERE prrelid = c.oid AND (pubupdate OR pubdelete) AND to_jsonb(r) ->> 'prattrs' IS NOT NULL)
       ) AS is_chosen,
       root.relreplident = 'f' AS has_full_root,
       d.description = mark || pg_current_xact_id() OR c.relispartition OR EXISTS (

@@ -165,7 +165,7 @@ impl Database {
         relation: &Relation,
         mut plan: CopyPlan,
     ) -> Result<Vec<Staged>> {
-        if !plan.is_exact && !has_fixed_order(relation) {
+        if !plan.is_exact {
             let before = self.count(relation, &plan).await?;
             let read = self.read(relation, plan.clone(), ReadExtent::All).await?;
             if read.rows >= before || read.rows >= self.count(relation, &plan).await? {
@@ -217,13 +217,4 @@ impl Database {
 enum ReadExtent {
     All,
     FirstChunk,
-}
-
-/// Whether no collation, extension or time zone can affect the order of the key.
-fn has_fixed_order(relation: &Relation) -> bool {
-    let layout = &relation.layout;
-    layout.key_positions.iter().all(|position| {
-        let field = &layout.fields[*position];
-        field.data_type().is_integer() || relation.is_uuid(field.name())
-    })
 }
