@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::{PIPELINE_PREFIX, State, TableId, TableState};
+use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId, TableState};
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::lineage::{Lineage, STATE_PREFIX};
 use tidegate_rpc::v1;
@@ -17,6 +18,7 @@ use tidegate_stream::host::Host;
 use tidegate_stream::spec::StreamSpec;
 
 use crate::saved::definition;
+use crate::spec::{self, empty_checkpoint};
 
 /// The property that holds the query of a view.
 const VIEW_DEFINITION: &str = "view.definition";
@@ -24,6 +26,11 @@ const VIEW_DEFINITION: &str = "view.definition";
 const VIEW_PREFIX: &str = "_views.";
 /// Most names in a warning, so that it fits a confirmation dialog.
 const NAMES_MAX: usize = 20;
+/// Reading a log mostly waits for the object store.
+const CONCURRENT_READS: usize = 16;
+
+/// The pipelines that may have a transform, each with its tables that are known to have none.
+type Transforming = BTreeMap<String, BTreeSet<String>>;
 
 /// A view, or a table with the pipeline that writes it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,36 +55,55 @@ impl Dependents {
     pub fn load(host: &Host) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
             let state = host.sink.state().await?;
-            let mut transforming = BTreeSet::new();
+            let mut transforming = Transforming::new();
             for (name, record) in &state.pipelines {
-                // Without the file, the table's lineage decides.
-                if definition::of_record(host, name, record)
-                    .map_or(true, |file| has_transform(&file))
-                {
-                    transforming.insert(name.as_str());
+                let plain = match definition::of_record(host, name, record) {
+                    Ok(file) if !has_transform(&file) => continue,
+                    file => file.and_then(|file| untransformed_tables(&file, record)),
+                };
+                // Without the file, each table's lineage decides.
+                transforming.insert(name.clone(), plain.unwrap_or_default());
+            }
+            let mut reads = Vec::new();
+            for table in state.tables.values() {
+                if table.head.is_some() && !table.name.starts_with(STATE_PREFIX) {
+                    reads.push(Self::load_table(host, &state, table, &transforming).boxed());
                 }
             }
+            let loaded: Vec<Self> = stream::iter(reads)
+                .buffered(CONCURRENT_READS)
+                .collect()
+                .await;
             let mut dependents = Self::default();
-            for table in Vec::from_iter(state.tables.values()) {
-                if table.head.is_none() || table.name.starts_with(STATE_PREFIX) {
-                    continue;
-                }
-                let added = if table.offsets.is_empty() {
-                    dependents.add_view(host, &table.name).await
-                } else {
-                    dependents
-                        .add_target(host, &state, table, &transforming)
-                        .await
-                };
-                if let Err(error) = added
-                    && error.code() != Code::TableNotFound
-                {
-                    tracing::info!(table = table.name, %error, "failed to read the inputs of a table");
-                    dependents.unreadable.insert(table.name.clone());
+            for table in loaded {
+                dependents.unreadable.extend(table.unreadable);
+                for (input, readers) in table.readers {
+                    dependents.readers.entry(input).or_default().extend(readers);
                 }
             }
             Ok(dependents)
         })
+    }
+
+    async fn load_table(
+        host: &Host,
+        state: &State,
+        table: &TableState,
+        transforming: &Transforming,
+    ) -> Self {
+        let mut dependents = Self::default();
+        let added = if table.offsets.is_empty() {
+            Box::pin(dependents.add_view(host, &table.name)).await
+        } else {
+            Box::pin(dependents.add_target(host, state, table, transforming)).await
+        };
+        if let Err(error) = added
+            && error.code() != Code::TableNotFound
+        {
+            tracing::info!(table = table.name, %error, "failed to read the inputs of a table");
+            dependents.unreadable.insert(table.name.clone());
+        }
+        dependents
     }
 
     /// A warning for each table with dependents that loses a source under a new pipeline file.
@@ -135,7 +161,7 @@ impl Dependents {
         host: &Host,
         state: &State,
         table: &TableState,
-        transforming: &BTreeSet<&str>,
+        transforming: &Transforming,
     ) -> Result<()> {
         let mut streamed = BTreeSet::new();
         let mut transforms = BTreeSet::new();
@@ -146,7 +172,12 @@ impl Dependents {
             else {
                 continue;
             };
-            transforms.extend(transforming.contains(pipeline).then_some(pipeline));
+            if transforming
+                .get(pipeline)
+                .is_some_and(|plain| !plain.contains(&table.name))
+            {
+                transforms.insert(pipeline);
+            }
             if let Some(id) = position.strip_prefix("delta/") {
                 streamed.insert(id);
                 // A table keeps the positions of a dropped pipeline.
@@ -239,6 +270,21 @@ fn describe(table: &str, dependents: &v1::TableDependents) -> Option<String> {
         clauses.push(clause);
     }
     (!clauses.is_empty()).then(|| clauses.join("; "))
+}
+
+/// The tables that a pipeline writes from known sources without a transform.
+fn untransformed_tables(file: &Value, record: &PipelineRecord) -> Result<BTreeSet<String>> {
+    let mut tables = empty_checkpoint().with_record(record)?.created_tables();
+    let spec = spec::parse(&file.to_string())?.keeping_names(tables.clone());
+    tables.retain(|(table, sources)| {
+        !sources.is_empty()
+            && sources.iter().all(|source| {
+                spec.targets(source)
+                    .iter()
+                    .any(|target| target.name == *table && target.transform.is_none())
+            })
+    });
+    Ok(tables.into_iter().map(|(table, _)| table).collect())
 }
 
 fn has_transform(file: &Value) -> bool {
