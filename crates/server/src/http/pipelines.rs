@@ -202,6 +202,7 @@ fn summary(
             "differences": table.differences,
             "verify_failed": table.verify_failed,
             "verify_reason": table.verify_reason,
+            "verify_bytes_per_day": table.verify_bytes_per_day,
         })
     });
     json!({

@@ -27,10 +27,13 @@ export function mirrorStats(pipeline, sources, problems) {
   const followed = selected.filter(({ state }) => ACTIVE.includes(state) && !isInterrupted(pipeline));
   const limit = safe === null ? "no limit in the database" : `${bytes(safe)} until the slot is lost`;
   const wal = retained === null ? "unknown" : [bytes(retained), html("small", { class: "muted" }, limit)];
+  const transfers = pipeline.tables.map((table) => table.verify_bytes_per_day).filter((size) => size != null);
+  const transfer = [bytes(transfers.reduce((sum, size) => sum + size, 0)), html("small", { class: "muted" }, "in the last 24 hours")];
   return {
     "Tables followed": sources.length ? `${count(followed.length)} of ${count(selected.length)}` : count(null),
     Warnings: count(problems.filter(({ state }) => state === "warned").length),
     ...(pipeline.retains_wal && { "Retained WAL": wal }),
+    ...(transfers.length > 0 && { "Read to verify": transfer }),
   };
 }
 
