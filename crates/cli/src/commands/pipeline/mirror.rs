@@ -151,7 +151,9 @@ async fn with_earlier_settings(
         if is_export && arguments.tables.is_none() {
             file = file.with_selection_of(&earlier)?;
             kept.push("its selection of tables".to_owned());
-        } else if !arguments.print && Box::pin(deselects_all(context, &requested, &file)).await? {
+        } else if !arguments.print
+            && Box::pin(deselects_all(context, arguments, &requested, &file)).await?
+        {
             let patterns = arguments
                 .tables
                 .as_ref()
@@ -196,6 +198,7 @@ async fn earlier_file(context: &Context, name: &str) -> Result<Option<Value>> {
 /// Whether the mirror has tables, and the `requested` patterns match none of the database's.
 async fn deselects_all(
     context: &Context,
+    arguments: &Mirror,
     requested: &PipelineSpec,
     file: &MirrorFile,
 ) -> Result<bool> {
@@ -214,14 +217,30 @@ async fn deselects_all(
             return Ok(false);
         }
     }
-    let sources = match context.cluster() {
-        Some(client) => {
-            let routes = client.plan_pipeline(&file.text, &[]).await?.routes;
-            routes.into_iter().map(|route| route.source).collect()
+    match source_names(context, file).await {
+        Ok(sources) => Ok(!sources.iter().any(is_selected)),
+        // A single run would fail in the same way, but only after saving the unchecked selection.
+        Err(error)
+            if arguments.mode.once
+                && (context.cluster().is_none() || error.code() == Code::Unavailable) =>
+        {
+            Err(error)
         }
-        None => file.source_names().await?,
+        Err(error) => {
+            context.say(&format!(
+                "warning: --tables matches none of the mirror's tables, and replaces them although the database's tables could not be listed: {error}"
+            ));
+            Ok(false)
+        }
+    }
+}
+
+async fn source_names(context: &Context, file: &MirrorFile) -> Result<Vec<String>> {
+    let Some(client) = context.cluster() else {
+        return file.source_names().await;
     };
-    Ok(!sources.iter().any(is_selected))
+    let routes = client.plan_pipeline(&file.text, &[]).await?.routes;
+    Ok(routes.into_iter().map(|route| route.source).collect())
 }
 
 pub(super) async fn recopy(context: &Context, arguments: Recopy) -> Result<()> {
