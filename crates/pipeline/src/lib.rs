@@ -33,6 +33,7 @@ pub use commands::warnings::{acknowledge, add_table_warnings};
 pub use node::install;
 pub use saved::local::{local_definition, local_events, local_pipelines};
 pub use saved::mirror::probe_mirror;
+pub use saved::retention::measure_local_retention;
 pub use saved::table_inputs;
 pub use saved::versions::{local_versions, wait_for_local};
 pub use spec::{MirrorFile, MirrorOptions, PipelineSpec};

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::v1;
 
-use crate::checkpoint::{Checkpoint, Lag, Progress};
+use crate::checkpoint::{Checkpoint, Lag, Progress, RetainedLog};
 use crate::host::Host;
 pub use crate::listing::{Listing, Omission};
 use crate::session::Session;
@@ -59,6 +59,14 @@ pub trait Source: Section {
 
     /// The end of the source's log; none if it has no log with one position. `head` is a checkpoint without parts.
     fn log_end<'a>(&'a self, _head: &'a Checkpoint) -> BoxFuture<'a, Result<Option<i64>>> {
+        Box::pin(ready(Ok(None)))
+    }
+
+    /// Asks the source's server what it retains for the pipeline; none if it retains nothing.
+    fn retained_log<'a>(
+        &'a self,
+        _head: &'a Checkpoint,
+    ) -> BoxFuture<'a, Result<Option<RetainedLog>>> {
         Box::pin(ready(Ok(None)))
     }
 

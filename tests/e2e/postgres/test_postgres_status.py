@@ -24,9 +24,7 @@ def test_a_lost_slot_fails_the_tables_until_a_batch_has_completed(db, cli):
         cli.env["HOOK"] = hook.url
         configure(db, "notify: {url: 'env:HOOK', max_retained_wal: 1B}")
         db.sync()
-        # The run measures the slot, but nothing does so afterwards.
         assert hook.alerts("raised") == [("wal_retained", None)]
-        assert status(db)["retained_wal_bytes"] is None
         db.admin(f"SELECT pg_drop_replication_slot('{db.slots()[0]}')")
         assert "EXPIRED" in db.sync(code=None)
         cli.run("pipeline", "recopy", "shop", "--table", "shop.t")

@@ -205,6 +205,9 @@ crate::codes::documented_codes! {
     SnapshotOrder = "SNAPSHOT_ORDER";
     /// A Delta source changed a column in a way that the target did not follow.
     SourceColumnDiverged = "SOURCE_COLUMN_DIVERGED";
+    /// The URL of a mirror that only polls now names another database, whose rows replace those of its tables. If that
+    /// was a mistake, correct the URL, and restore the tables that keep history.
+    SourceDatabaseChanged = "SOURCE_DATABASE_CHANGED";
     /// The source dropped, renamed or truncated a table or partition, or a DMS message reports a column change.
     /// Follow the message.
     SourceDdl = "SOURCE_DDL";

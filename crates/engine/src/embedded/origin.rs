@@ -88,8 +88,14 @@ impl SourceOrigin {
         Ok(head.origin)
     }
 
+    /// Whether both are certainly one source, rather than a replica or a clone.
+    #[must_use]
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        !self.unique.is_disjoint(&other.unique)
+    }
+
     pub(crate) fn relation(&self, other: &Self) -> Option<Relation> {
-        if !self.unique.is_disjoint(&other.unique) {
+        if self.is_same_as(other) {
             return Some(Relation::Same);
         }
         let is_nested = self

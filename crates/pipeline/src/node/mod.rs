@@ -27,11 +27,14 @@ use diagnostics::DiagnosticsApi;
 use monitor::Monitor;
 use service::PipelineApi;
 
+use crate::saved::retention::RetentionProbe;
+
 /// Adds pipelines to a node.
 pub fn install(node: &NodeHandle, host: Host, extensions: &mut Extensions) {
     let diagnostics = DiagnosticsApi::new(host.clone());
     let api = PipelineApi {
         diagnostics: diagnostics.clone(),
+        retention: RetentionProbe::new(host.clone()),
         node: node.clone(),
         host: host.clone(),
     };

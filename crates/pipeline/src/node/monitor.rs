@@ -22,6 +22,7 @@ use super::samples::Samples;
 use super::{operations, setup};
 use crate::commands::{manage, warnings};
 use crate::saved;
+use crate::saved::retention::RetentionProbe;
 use crate::saved::{definition, listed};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,6 +31,7 @@ const INTERVAL_BYTES: usize = 1 << 20;
 
 pub(super) struct Monitor {
     host: Host,
+    retention: RetentionProbe,
     /// By pipeline and table.
     samples: Mutex<BTreeMap<String, BTreeMap<String, Samples>>>,
 }
@@ -37,6 +39,7 @@ pub(super) struct Monitor {
 impl Monitor {
     pub(super) fn new(host: Host) -> Self {
         Self {
+            retention: RetentionProbe::new(host.clone()),
             host,
             samples: Mutex::default(),
         }
@@ -92,7 +95,7 @@ fn hint(error: Option<&v1::BatchError>) -> Option<String> {
         .filter(|hint| !hint.is_empty())
 }
 
-fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
+fn view(host: &Host, retention: &RetentionProbe, status: &Status<'_>, now_ms: i64) -> PipelineView {
     let text = |error: v1::BatchError| Failure::from(error).to_string();
     let table = |table: v1::PipelineTable| PipelineTableView {
         partitions: status.partitions_of(&table.table),
@@ -128,7 +131,9 @@ fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
         error: table.error.map(text),
         error_since_ms: table.error_since.as_ref().map(timestamp_ms),
     };
-    let pipeline = status.summary(now_ms);
+    let mut pipeline = status.summary(now_ms);
+    retention.complete_from_cache(&mut pipeline);
+    let last_known = retention.last_known(&pipeline.name, status.last_retention());
     PipelineView {
         is_foreground: host.foreground(&pipeline.name).is_some(),
         name: pipeline.name,
@@ -141,9 +146,11 @@ fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
         paused_by: pipeline.paused_by,
         paused_ms: pipeline.paused_at.as_ref().map(timestamp_ms),
         retains_wal: pipeline.retains_log,
-        retained_wal_bytes: status.retention().map(|own| own.retained_bytes),
-        safe_wal_bytes: status.retention().and_then(|own| own.safe_bytes),
         paced_interval_seconds: pipeline.paced_interval_seconds,
+        retained_wal_bytes: pipeline.retained_log_bytes,
+        safe_wal_bytes: pipeline.safe_log_bytes,
+        last_retained_wal_bytes: last_known.map(|log| log.retained_bytes),
+        last_safe_wal_bytes: last_known.and_then(|log| log.safe_bytes),
         warnings: convert_warnings(pipeline.warnings),
         tables: pipeline.tables.into_iter().map(table).collect(),
         source_tables: pipeline
@@ -174,6 +181,7 @@ impl PipelineMonitor for Monitor {
                 .map(|(name, record)| {
                     Ok(view(
                         &self.host,
+                        &self.retention,
                         &saved::status_of(&self.host, name, record)?,
                         now_ms,
                     ))

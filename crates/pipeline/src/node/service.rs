@@ -24,6 +24,7 @@ use crate::commands::seek::seek;
 use crate::commands::{manage, record, selection, verification, warnings};
 use crate::derived::Dependents;
 use crate::saved;
+use crate::saved::retention::RetentionProbe;
 use crate::saved::versions::{Saved, failing, source_position};
 use crate::saved::{definition, local, parse_head};
 use crate::spec::PipelineSpec;
@@ -33,6 +34,7 @@ type Reply<T> = Result<Response<T>, Status>;
 pub(super) struct PipelineApi {
     pub(super) node: NodeHandle,
     pub(super) host: Host,
+    pub(super) retention: RetentionProbe,
     pub(super) diagnostics: super::diagnostics::DiagnosticsApi,
 }
 
@@ -126,6 +128,7 @@ impl PipelineApi {
 
     async fn get_pipeline(&self, request: Request<v1::GetPipelineRequest>) -> Reply<v1::Pipeline> {
         let mut pipeline = reply(self.status(&request.get_ref().name).await)?;
+        self.retention.complete(pipeline.get_mut()).await;
         for table in &mut pipeline.get_mut().tables {
             let latest = self.host.sink.latest(&table.table).await;
             let reader = self.host.sink.tables().reader();

@@ -3,6 +3,7 @@
 pub(crate) mod definition;
 pub(crate) mod local;
 pub(crate) mod mirror;
+pub(crate) mod retention;
 pub(crate) mod versions;
 
 use tidegate_change::Result;

@@ -53,6 +53,17 @@ struct SlotState {
     publications: usize,
 }
 
+impl SlotState {
+    fn retention(&self) -> Retention {
+        Retention {
+            retained_bytes: self.retained_bytes,
+            safe_bytes: self.safe_bytes,
+            end: self.end,
+            confirmed: self.confirmed.unwrap_or_default(),
+        }
+    }
+}
+
 pub(super) fn prefix(pipeline: &str) -> String {
     let letter = |c: char| match c.is_ascii_alphanumeric() {
         true => c.to_ascii_lowercase(),
@@ -131,6 +142,17 @@ impl Slot {
         );
         let rows = connection.query(&sql).await?;
         rows.first().map(|row| cell(row, 0)).transpose()
+    }
+
+    /// What the slot retains, even if the mirror cannot use it; none if it is missing or was invalidated.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn retention(&self, connection: &mut Connection) -> Result<Option<Retention>> {
+        let state = self.state(connection).await?;
+        Ok(state
+            .filter(|state| !state.is_lost)
+            .map(|state| state.retention()))
     }
 
     /// Whether the connection's database has the slot.
@@ -280,14 +302,7 @@ impl Slot {
             Some(state) if state.publications < self.publications().len() => {
                 "has a publication that was dropped or altered"
             }
-            Some(state) => {
-                return Ok(Retention {
-                    retained_bytes: state.retained_bytes,
-                    safe_bytes: state.safe_bytes,
-                    end: state.end,
-                    confirmed: state.confirmed.unwrap_or_default(),
-                });
-            }
+            Some(state) => return Ok(state.retention()),
         };
         let message = format!(
             "replication slot {} {problem}, so changes are missing",

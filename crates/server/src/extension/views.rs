@@ -225,6 +225,10 @@ pub struct PipelineView {
     pub safe_wal_bytes: Option<u64>,
     /// The interval of a paced pipeline. This much lag is expected.
     pub paced_interval_seconds: Option<f64>,
+    /// The last measurement of `retained_wal_bytes`. It keeps an alert firing while the database is unreachable.
+    pub last_retained_wal_bytes: Option<u64>,
+    /// The last measurement of `safe_wal_bytes`.
+    pub last_safe_wal_bytes: Option<u64>,
     /// Its target tables.
     pub tables: Vec<PipelineTableView>,
     /// For a mirror: the state of each source table, once for each of its targets.

@@ -402,12 +402,12 @@ impl Scrape {
             (
                 "pipeline_retained_wal_bytes",
                 "WAL that its replication slot keeps in the source database",
-                view.retained_wal_bytes,
+                view.last_retained_wal_bytes,
             ),
             (
                 "pipeline_safe_wal_bytes",
                 "WAL that the database may write before it invalidates the slot",
-                view.safe_wal_bytes,
+                view.last_safe_wal_bytes,
             ),
         ];
         for (name, help, bytes) in slot {

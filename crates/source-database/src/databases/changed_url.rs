@@ -1,16 +1,17 @@
 //! Notices that a mirror's URL names another database than the one that it has read.
 //!
-//! Failovers and restores change the address too, so this only adds to errors and warnings.
+//! Failovers and restores change the address too, so another address alone is never an error.
 
 use std::time::Duration;
 
 use tidegate_capture::{Address, Dialect};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_engine::runtime::within;
 use tidegate_postgres::{Connection, Slot};
 use tidegate_stream::checkpoint::Checkpoint;
+use tidegate_stream::session::Session;
 
-use crate::progress::HasDatabase;
+use crate::progress::{HasDatabase, HasDatabaseTable};
 
 /// A new copy can be requested while the database is down, so the lookup waits only briefly.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +22,7 @@ pub(crate) fn remember(checkpoint: &mut Checkpoint, address: &Address) {
 }
 
 /// The address that the mirror last read, if it is not this one.
-pub(super) fn earlier_address(checkpoint: &Checkpoint, address: &Address) -> Option<String> {
+pub(crate) fn earlier_address(checkpoint: &Checkpoint, address: &Address) -> Option<String> {
     let current = address.to_string();
     checkpoint
         .database()
@@ -50,6 +51,31 @@ pub(crate) async fn describe(checkpoint: &Checkpoint, address: &Address) -> Opti
     Some(format!(
         "the mirror last read database {earlier}, but its URL now names {address}"
     ))
+}
+
+/// If the URL of a mirror without a log has changed, warns and reads all rows again.
+///
+/// Nothing shows whether the other database has the same data, and polls from the first one's watermarks would skip rows.
+pub(crate) async fn restart_polls(session: &mut Session, address: &Address) -> Result<()> {
+    let Some(change) = describe(&session.checkpoint, address).await else {
+        return Ok(());
+    };
+    let mut has_polled = false;
+    for table in session.checkpoint.tables.values_mut() {
+        has_polled |= table.database_mut().poll.take().is_some();
+    }
+    if !has_polled {
+        return Ok(());
+    }
+    let message = format!(
+        "{change}, whose rows replace those of all tables; if that is a mistake, correct the URL"
+    );
+    session
+        .warn(
+            None,
+            Warning::new(WarningCode::SourceDatabaseChanged, message),
+        )
+        .await
 }
 
 async fn slot_database(slot: &Slot, address: &Address) -> Result<Option<String>> {

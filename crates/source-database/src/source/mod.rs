@@ -11,9 +11,8 @@ use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
-use tidegate_stream::checkpoint::{Checkpoint, Progress};
+use tidegate_stream::checkpoint::{Checkpoint, Progress, RetainedLog};
 use tidegate_stream::host::Host;
-use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
 use tidegate_stream::source::{Cleanup, Inventory, Listing, Source, update_lag};
 use tidegate_stream::spec::StreamSpec;
@@ -107,6 +106,33 @@ impl Source for DatabaseSpec {
         })
     }
 
+    fn retained_log<'a>(
+        &'a self,
+        head: &'a Checkpoint,
+    ) -> BoxFuture<'a, Result<Option<RetainedLog>>> {
+        Box::pin(async move {
+            if self.dialect != Dialect::Postgres {
+                return Ok(None);
+            }
+            let address = self.address()?;
+            let mut connection = tidegate_postgres::Connection::open(&address).await?;
+            let slot = &head.database().postgres.log.slot;
+            let retention = slot.retention(&mut connection).await;
+            connection.close().await;
+            match (retention?, changed_url::earlier_address(head, &address)) {
+                (None, Some(earlier)) => {
+                    let message =
+                        format!("the slot is in database {earlier}, but the URL names {address}");
+                    Err(Error::new(Code::NotFound, message))
+                }
+                (retention, _) => Ok(retention.map(|retention| RetainedLog {
+                    retained_bytes: retention.retained_bytes,
+                    safe_bytes: retention.safe_bytes,
+                })),
+            }
+        })
+    }
+
     fn release<'a>(
         host: &'a Host,
         name: &'a str,
@@ -144,6 +170,7 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
         Box::pin(mysql::check_login(session, &address)).await?;
     }
     let origin = session.options.stop.guard(origin::read(&address)).await?;
+    let is_same_database = origin.is_same_as(&session.checkpoint.origin);
     session.set_origin(origin);
     for table in session.refresh().await? {
         session.checkpoint.database_mut().reset(Some(&table));
@@ -156,9 +183,8 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
     session.verifications = Schedule::of(session);
     session.needs_log = has_log || !session.spec.polls();
     if !session.needs_log {
-        // Without a log, nothing shows whether another address has the same data.
-        if let Some(change) = changed_url::describe(&session.checkpoint, &address).await {
-            session.notify(Event::Notice(&change));
+        if !is_same_database {
+            Box::pin(changed_url::restart_polls(session, &address)).await?;
         }
         changed_url::remember(&mut session.checkpoint, &address);
     }

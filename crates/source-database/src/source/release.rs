@@ -7,6 +7,7 @@ use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::host::Host;
 use tidegate_stream::spec::StreamSpec;
 
+use crate::databases::changed_url;
 use crate::progress::HasDatabase;
 use crate::spec::DatabaseSpec;
 
@@ -14,6 +15,8 @@ use crate::spec::DatabaseSpec;
 pub(crate) struct Release {
     slot: Slot,
     connection: Result<Connection>,
+    /// The database that the mirror last read, if the URL now names another.
+    earlier_address: Option<String>,
 }
 
 impl Release {
@@ -37,21 +40,42 @@ impl Release {
             }
             _ => Err(Error::new(Code::NotFound, "its database is not known")),
         };
+        let earlier_address = source
+            .and_then(|source| source.address().ok())
+            .and_then(|address| changed_url::earlier_address(head, &address));
         match connection {
             Err(error) if host.is_embedded && is_secret_missing(&error) => {
                 Err(error.context(format!(
                     "pipeline {name} was not dropped, because its replication slot must be removed"
                 )))
             }
-            connection => Ok(Some(Self { slot, connection })),
+            connection => Ok(Some(Self {
+                slot,
+                connection,
+                earlier_address,
+            })),
         }
     }
 
     /// Removes the slot and its own publications.
     pub(crate) async fn finish(self, name: String) -> Result<()> {
-        let Self { slot, connection } = self;
+        let Self {
+            slot,
+            connection,
+            earlier_address,
+        } = self;
         let removed = async {
             let mut connection = connection?;
+            // This is no error, because a failover also changes the address and loses the slot.
+            if let Some(earlier) = &earlier_address
+                && !slot.exists(&mut connection).await?
+            {
+                let sql = slot.removal();
+                tracing::warn!(
+                    target: "tidegate::slot",
+                    "the URL of pipeline {name} no longer names database {earlier}, where its slot may remain and retain WAL; run there: {sql}"
+                );
+            }
             slot.remove(&mut connection).await?;
             connection.close().await;
             Ok(())

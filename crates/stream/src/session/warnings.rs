@@ -55,8 +55,8 @@ impl Session {
         let checkpoint = &self.checkpoint;
         let count = Some(checkpoint.sources.len());
         let is_behind = |table: &TableProgress| table.lag.pending > 0 && table.error.is_none();
-        if checkpoint.sources.is_empty()
-            || self.matched_sources == count
+        if self.matched_sources == count
+            || (checkpoint.sources.is_empty() && !self.matches_no_listed_table())
             || checkpoint.tables.values().any(is_behind)
         {
             return;
@@ -87,6 +87,14 @@ impl Session {
             }
             self.record(&warning);
         }
+    }
+
+    /// Whether a database has tables, and no entry matches any. A mirror's checkpoint has only the selected sources.
+    fn matches_no_listed_table(&self) -> bool {
+        let listings = self.observations.listings();
+        let mut listed = listings.flat_map(|listing| &listing.names).peekable();
+        listed.peek().is_some()
+            && listed.all(|source| self.spec.matching_targets(source).is_empty())
     }
 }
 

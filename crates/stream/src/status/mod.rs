@@ -98,12 +98,13 @@ impl<'a> Status<'a> {
     }
 
     /// What its source's server retains; none unless a run keeps measuring that, because it grows with every write.
-    pub fn retention(&self) -> Option<RetainedLog> {
+    fn retention(&self) -> Option<RetainedLog> {
         let is_current = self.is_measured && self.idle != Some("stopped");
         self.last_retention().filter(|_| is_current)
     }
 
-    fn last_retention(&self) -> Option<RetainedLog> {
+    /// What the server retained when a run last measured it.
+    pub fn last_retention(&self) -> Option<RetainedLog> {
         let mut sources = self.checkpoint.by_source.iter();
         sources.find_map(|source| source.retained_log())
     }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, LastingWarning, Result};
 use tidegate_client::v1;
 use tidegate_pipeline::{Host, PipelineSpec};
 use tidegate_server::extension::{Extensions, NodeHandle};
@@ -206,7 +206,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Status { name, partitions } if partitions => {
             return output::partitions(context, status(context, &name.name).await?);
         }
-        Noun::Status { name, .. } => status(context, &name.name).await,
+        Noun::Status { name, .. } => Box::pin(measured_status(context, &name.name)).await,
         Noun::Events(Name { name }) => return history::events(context, &name).await,
         Noun::Show(Name { name }) => return history::show(context, &name).await,
     };
@@ -241,13 +241,34 @@ async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
     Ok(pipeline)
 }
 
+/// The status with the WAL that a stopped or failed mirror retains. A node measures that itself.
+async fn measured_status(context: &Context, name: &str) -> Result<v1::Pipeline> {
+    let mut pipeline = status(context, name).await?;
+    if context.cluster().is_none()
+        && let Err(error) =
+            tidegate_pipeline::measure_local_retention(&context.local, &mut pipeline).await
+    {
+        context.say(&format!("the retained WAL is unknown: {error}"));
+    }
+    Ok(pipeline)
+}
+
 async fn acknowledge(context: &Context, name: &str, codes: &warnings::Codes) -> Result<()> {
-    let codes = &codes.codes;
-    let removed = match context.node()? {
-        Some(client) => client.acknowledge_pipeline_warnings(name, codes).await?,
-        None => tidegate_pipeline::acknowledge(&local_host(context).await?, name, codes).await?,
-    };
-    warnings::acknowledged(context, &removed)
+    warnings::acknowledged(
+        context,
+        &remove_warnings(context, name, &codes.codes).await?,
+    )
+}
+
+async fn remove_warnings(
+    context: &Context,
+    name: &str,
+    codes: &[String],
+) -> Result<Vec<LastingWarning>> {
+    match context.node()? {
+        Some(client) => client.acknowledge_pipeline_warnings(name, codes).await,
+        None => tidegate_pipeline::acknowledge(&local_host(context).await?, name, codes).await,
+    }
 }
 
 async fn remove(context: &Context, name: &str) -> Result<()> {

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use tidegate_change::Result;
+use tidegate_change::{Result, WarningCode};
 use tidegate_pipeline::PipelineSpec;
 
-use super::{File, history};
+use super::{File, history, list, remove_warnings};
 use crate::context::Context;
 use crate::render;
 
@@ -33,5 +33,30 @@ pub(super) async fn run(context: &Context, arguments: TestAlert) -> Result<()> {
         None => tidegate_pipeline::send_test_alert(&spec).await?,
     }
     context.say("the webhook accepted the test alert; check that the message has appeared");
+    if let Err(error) = Box::pin(end_warning(context, &spec)).await {
+        context.say(&format!(
+            "warning: failed to update the pipeline's status: {error}"
+        ));
+    }
     render::object(context, &json!({"name": spec.name(), "state": "accepted"}))
+}
+
+/// Removes the pipeline's warning about failed deliveries, unless a file named another webhook or format.
+async fn end_warning(context: &Context, tested: &PipelineSpec) -> Result<()> {
+    let name = tested.name();
+    let code = WarningCode::NotifyFailed.as_str();
+    let has_warning = list(context).await?.iter().any(|pipeline| {
+        pipeline.name == name && pipeline.warnings.iter().any(|warning| warning.code == code)
+    });
+    if !has_warning {
+        return Ok(());
+    }
+    let saved = PipelineSpec::from_yaml(&history::definition(context, name).await?)?;
+    if let (Some(used), Some(accepted)) = (&saved.notify, &tested.notify)
+        && used.url == accepted.url
+        && used.format == accepted.format
+    {
+        remove_warnings(context, name, &[code.to_owned()]).await?;
+    }
+    Ok(())
 }

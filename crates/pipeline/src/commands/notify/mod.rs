@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use self::alerts::{Alert, Kind, Tracker};
 use self::webhook::Undelivered;
 use super::checkpoint_edit::edit_after_run;
+use crate::saved::retention::RetentionProbe;
 use crate::saved::status_of;
 use crate::spec::PipelineSpec;
 
@@ -65,6 +66,7 @@ pub(crate) fn during<T: Send + 'static>(
         spec: notify,
         options,
         tracker: Tracker::default(),
+        retention: RetentionProbe::new(host.clone()),
         events_until_ms: host.now_ms(),
         poll_interval: POLL_INTERVAL,
         failures: 0,
@@ -92,6 +94,7 @@ struct Notifier {
     spec: NotifySpec,
     options: RunOptions,
     tracker: Tracker,
+    retention: RetentionProbe,
     /// The time of the latest event that was read.
     events_until_ms: i64,
     poll_interval: Duration,
@@ -189,7 +192,8 @@ impl Notifier {
     /// Reads the status, and sends what has changed if it may. Returns whether it sent a message.
     async fn update(&mut self, fatal: Option<Code>, may_send: bool) -> Result<bool, Undelivered> {
         match self.status().await {
-            Ok(Some(status)) => {
+            Ok(Some(mut status)) => {
+                self.retention.complete(&mut status).await;
                 let tables = status.tables.len().max(status.source_tables.len());
                 self.poll_interval = POLL_INTERVAL
                     + Duration::from_millis(POLL_INTERVAL_PER_TABLE_MS * tables as u64);
