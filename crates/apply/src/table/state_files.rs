@@ -6,6 +6,7 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, new_null_array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
 use tidegate_change::TableSpec;
+use tidegate_change::by_name::columns_by_name;
 use tidegate_change::spec::{FeedMode, TableLayout};
 use tidegate_change::{Error, Result, hidden, history, types};
 use tidegate_delta::PartitionValues;
@@ -172,10 +173,11 @@ fn names(schema: &Schema) -> Vec<&str> {
 
 fn joined(path: &str, schema: &SchemaRef, batches: &[RecordBatch]) -> Result<RecordBatch> {
     let part = |batch: &RecordBatch| {
+        let stored = columns_by_name(batch);
         // The payload of history records evolves with the table.
-        let column = |field: &Arc<Field>| match batch.column_by_name(field.name()) {
+        let column = |field: &Arc<Field>| match stored.get(field.name().as_str()) {
             Some(column) => conform(column, field.data_type()),
-            None if batch.column_by_name(hidden::FLAGS).is_some() => {
+            None if stored.contains_key(hidden::FLAGS) => {
                 Ok(new_null_array(field.data_type(), batch.num_rows()))
             }
             None => Err(Error::corrupt(format!(

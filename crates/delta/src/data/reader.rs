@@ -1,5 +1,6 @@
 //! Rows of a data file as rows of the table.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use futures::Stream;
 use object_store::OBJECT_STORE_COALESCE_DEFAULT;
 use parquet::file::metadata::ParquetMetaData;
+use tidegate_change::by_name::field_positions;
 use tidegate_change::{Error, Result, hidden};
 
 use super::floors::{Floors, later_floors};
@@ -191,11 +193,12 @@ impl FileStream {
         let file = OpenFile::open(root, &relative, size, &rows).await?;
         let mut columns = Vec::new();
         let mut origins = Vec::with_capacity(options.projection.fields().len());
+        let stored = field_positions(file.schema().fields());
         for field in options.projection.fields() {
             let origin = origin(
                 schema,
                 add,
-                file.schema(),
+                &stored,
                 field.name(),
                 field.data_type(),
                 &mut columns,
@@ -390,7 +393,7 @@ impl FileStream {
 fn origin(
     schema: &TableSchema,
     add: &AddFile,
-    file: &SchemaRef,
+    stored: &HashMap<&str, usize>,
     name: &str,
     wanted: &DataType,
     columns: &mut Vec<usize>,
@@ -416,12 +419,12 @@ fn origin(
             .and_then(Option::as_deref);
         return Ok((Origin::Constant(parse_value(wanted, text)?), physical_type));
     }
-    Ok(match file.index_of(physical_name) {
-        Ok(place) => {
+    Ok(match stored.get(physical_name) {
+        Some(&place) => {
             columns.push(place);
             (Origin::File(columns.len() - 1), physical_type)
         }
-        Err(_) => (
+        None => (
             Origin::Constant(arrow::array::new_null_array(wanted, 1)),
             physical_type,
         ),

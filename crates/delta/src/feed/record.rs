@@ -1,5 +1,7 @@
 //! Change files for a commit that only swaps existing data files, such as a restore.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use tidegate_change::{AttemptId, Code, Kind, Result};
 
@@ -31,11 +33,8 @@ pub async fn record_changes(
         before.schema().arrow().fields(),
         after.schema().arrow().fields(),
     );
-    if new.is_empty()
-        || !new
-            .iter()
-            .all(|field| old.iter().any(|known| known == field))
-    {
+    let old: HashSet<_> = old.iter().collect();
+    if new.is_empty() || !new.iter().all(|field| old.contains(field)) {
         return Ok(());
     }
     let files = match write(log, after, attempt, actions).await {

@@ -11,10 +11,12 @@ mod evolve;
 mod field_ids;
 mod partition;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use tidegate_change::by_name::{columns_by_name, field_positions};
 use tidegate_change::{Error, Result};
 
 use crate::actions::Metadata;
@@ -37,6 +39,8 @@ pub const FIELD_ID: &str = "PARQUET:field_id";
 #[derive(Clone, Debug)]
 pub struct TableSchema {
     columns: Arc<Vec<Column>>,
+    /// The position of each column, by its logical name.
+    positions: Arc<HashMap<String, usize>>,
     logical: SchemaRef,
     physical: SchemaRef,
     /// The physical columns with their field ids, if the table has those.
@@ -65,7 +69,10 @@ impl TableSchema {
             }
         }
         let identified = field_ids::identified(&columns, true).filter(|own| !own.is_empty());
+        let names = columns.iter().map(|column| column.name.clone());
+        let positions = Arc::new(names.zip(0..).collect());
         Ok(Self {
+            positions,
             identified: identified.map(|fields| Arc::new(Schema::new(fields))),
             columns: Arc::new(columns),
             logical,
@@ -110,18 +117,20 @@ impl TableSchema {
         partition: &PartitionValues,
     ) -> Result<RecordBatch> {
         let mut columns = Vec::with_capacity(batch.num_columns() + partition.values().len());
+        let carried = columns_by_name(batch);
         for field in self.physical.fields() {
             let values = match partition.values().get(field.name()) {
                 Some(text) => {
                     let value = parse_value(field.data_type(), text.as_deref())?;
                     Some(repeat(&value, batch.num_rows())?)
                 }
-                None => batch.column_by_name(field.name()).cloned(),
+                None => carried.get(field.name().as_str()).copied().cloned(),
             };
             columns.extend(values.map(|values| (Arc::clone(field), values)));
         }
         let all = batch.schema_ref().fields().iter().zip(batch.columns());
-        let hidden = all.filter(|(field, _)| self.physical.fields().find(field.name()).is_none());
+        let visible = field_positions(self.physical.fields());
+        let hidden = all.filter(|(field, _)| !visible.contains_key(field.name().as_str()));
         columns.extend(hidden.map(|(field, values)| (Arc::clone(field), Arc::clone(values))));
         let (fields, arrays): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
         RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
@@ -143,15 +152,13 @@ impl TableSchema {
     /// The name of a column in files; its own where the table has no such column (hidden columns).
     #[must_use]
     pub fn physical_name<'a>(&'a self, name: &'a str) -> &'a str {
-        match self.logical.index_of(name) {
-            Ok(position) => self.physical.field(position).name(),
-            Err(_) => name,
-        }
+        self.field(name)
+            .map_or(name, |(physical, _)| physical.name().as_str())
     }
 
     /// The column of a physical batch's field, physical form and logical form.
     pub(crate) fn field(&self, name: &str) -> Option<(&Field, &Field)> {
-        let position = self.logical.index_of(name).ok()?;
+        let position = *self.positions.get(name)?;
         Some((self.physical.field(position), self.logical.field(position)))
     }
 
