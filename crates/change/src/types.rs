@@ -163,6 +163,18 @@ pub fn is_long_to_double(from: &DataType, to: &DataType) -> bool {
     *from == DataType::Int64 && *to == DataType::Float64
 }
 
+/// Whether a change of a primitive type undoes a widening or a conversion to a double, as a restore can.
+#[must_use]
+pub fn narrows_to(from: &DataType, to: &DataType) -> bool {
+    from != to && (widens_to(to, from) || is_long_to_double(to, from))
+}
+
+/// Whether [`narrows_to`] holds at any depth.
+#[must_use]
+pub fn is_narrowed(from: &DataType, to: &DataType) -> bool {
+    has_leaf_change(from, to, narrows_to)
+}
+
 /// Selects changes of a primitive type, given the old and the new type.
 pub type LeafChange = fn(&DataType, &DataType) -> bool;
 

@@ -39,9 +39,11 @@ pub(crate) fn compare(before: &Snapshot, after: &Snapshot) -> ColumnChanges {
         }
         if let [Ok(from), Ok(to)] =
             [&field.data_type, &now.data_type].map(ArrowType::try_from_kernel)
-            && is_widened(&from, &to)
         {
-            changes.widened.push(now.name.clone());
+            changes
+                .widened
+                .extend(is_widened(&from, &to).then(|| now.name.clone()));
+            changes.has_narrowing |= types::is_narrowed(&from, &to);
         }
         if has_ids && !keeps_members(&field.data_type, &now.data_type, max_id) {
             changes.diverged.push(now.name.clone());

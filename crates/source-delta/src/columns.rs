@@ -26,6 +26,8 @@ pub(crate) struct ColumnChanges {
     pub(crate) retyped: Vec<String>,
     /// Whether a long became a double. Earlier versions must then be read with their own types.
     pub(crate) has_conversion: bool,
+    /// Whether a column has a narrower type, in which the version's removed rows cannot be read.
+    pub(crate) has_narrowing: bool,
 }
 
 impl ColumnChanges {

@@ -255,6 +255,15 @@ impl Foreign {
         last: u64,
         scratch: &Path,
     ) -> Result<(Rows, u64)> {
+        // The kernel fails on a removed file with a wider type. It needs no earlier version, which may have expired.
+        if first > 0
+            && self
+                .column_changes(first)
+                .await
+                .is_ok_and(|changes| changes.has_narrowing)
+        {
+            return Box::pin(self.derived(first, first, scratch.to_owned())).await;
+        }
         let open = move |own: Self| {
             let last = own.last_unaltered(first, last)?;
             match TableChanges::try_new(own.root(), own.engine.as_ref(), first, Some(last)) {

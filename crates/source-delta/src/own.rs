@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::array::{RecordBatch, new_null_array};
+use arrow::datatypes::{Field, Schema};
+use futures::TryStreamExt;
 use tidegate_change::spec::{ColumnChange, ResolvedSpec};
-use tidegate_change::{Error, Result, TableVersion, types};
+use tidegate_change::{Code, Error, Result, TableVersion, types};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::feed::{self, VersionRange};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 use tidegate_query::Rows;
+use tidegate_stream::staging::failed;
 
 use crate::column_types::is_widened;
 use crate::columns::ColumnChanges;
@@ -35,6 +38,12 @@ impl Own {
     /// The range ends before a version that does more than add columns, and is then read in its own schema. If the
     /// table ever renamed or dropped a column, an added one may reuse that name, so it ends before any new schema.
     pub(crate) async fn changes(&self, first: u64, mut last: u64) -> Result<(Rows, u64)> {
+        if let Some(changes) = Box::pin(self.narrowing_restore(first)).await? {
+            return Ok((
+                Box::pin(self.changes_in_wide_types(first, &changes)).await?,
+                first,
+            ));
+        }
         let mut needs_own_schema = !history(&self.latest)?.is_empty();
         let later_versions = first + 1..=last;
         for version in later_versions {
@@ -46,16 +55,74 @@ impl Own {
                 break;
             }
         }
-        let earlier = match needs_own_schema && last < self.latest.version.0 {
-            true => Some(self.at(last).await?),
-            false => None,
-        };
+        let mut earlier = None;
+        if last < self.latest.version.0 {
+            let snapshot = self.at(last).await?;
+            // A version after the range may have changed a type.
+            let latest = self.latest.schema().arrow().fields();
+            let keeps_types = latest.starts_with(snapshot.schema().arrow().fields());
+            earlier = (needs_own_schema || !keeps_types).then_some(snapshot);
+        }
         let range = VersionRange {
             first: TableVersion(first),
             last: TableVersion(last),
         };
         let snapshot = earlier.as_ref().unwrap_or(&self.latest);
         Ok((rows(feed::changes(&self.log, snapshot, range).await?), last))
+    }
+
+    /// The column changes of a version, if it is a restore that narrows a type.
+    async fn narrowing_restore(&self, version: u64) -> Result<Option<ColumnChanges>> {
+        if !self.is_altered(version).await? {
+            return Ok(None);
+        }
+        let commit = self.log.read_commit(TableVersion(version)).await?;
+        if commit.info().and_then(|info| info.operation.as_deref()) != Some("RESTORE") {
+            return Ok(None);
+        }
+        match self.column_changes(version).await {
+            // The feed then fails for a value that does not fit.
+            Err(error) if error.code() == Code::Expired => Ok(None),
+            changes => Ok(Some(changes?).filter(|changes| changes.has_narrowing)),
+        }
+    }
+
+    /// The changes of such a restore, with its columns in their previous types, which hold the rows of both sides.
+    async fn changes_in_wide_types(&self, version: u64, changes: &ColumnChanges) -> Result<Rows> {
+        let before = self.at(version - 1).await?;
+        let after = self.at(version).await?;
+        let range = VersionRange {
+            first: after.version,
+            last: after.version,
+        };
+        let wide = feed::changes(&self.log, &before, range).await?;
+        let mut fields = Vec::new();
+        let mut positions = Vec::new();
+        for field in feed::feed_schema(after.schema()).fields() {
+            let position = wide.schema().fields().iter().position(|old| {
+                !changes.dropped.contains(old.name())
+                    && changes.renamed.get(old.name()).unwrap_or(old.name()) == field.name()
+            });
+            let data_type =
+                position.map_or(field.data_type(), |at| wide.schema().field(at).data_type());
+            fields.push(Field::new(field.name(), data_type.clone(), true));
+            positions.push(position);
+        }
+        let schema = Arc::new(Schema::new(fields));
+        let output = Arc::clone(&schema);
+        let batches = wide.into_stream().and_then(move |batch| {
+            let columns = positions
+                .iter()
+                .zip(output.fields())
+                .map(|(position, field)| match position {
+                    Some(at) => Arc::clone(batch.column(*at)),
+                    None => new_null_array(field.data_type(), batch.num_rows()),
+                });
+            std::future::ready(
+                RecordBatch::try_new(Arc::clone(&output), columns.collect()).map_err(failed),
+            )
+        });
+        Ok(Rows::new(schema, batches))
     }
 
     pub(crate) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
@@ -96,21 +163,15 @@ impl Own {
                             to.data_type(),
                             types::is_long_to_double,
                         );
-                        // The feed of such a restore compares longs, so it omits a change from 5.5 to 5.
-                        if types::has_leaf_change(
-                            from.data_type(),
-                            to.data_type(),
-                            is_double_to_long,
-                        ) {
-                            changes.restored.push(now.clone());
-                        }
+                        changes.has_narrowing |=
+                            types::is_narrowed(from.data_type(), to.data_type());
                     }
                     changes.added.retain(|added| *added != now);
                     changes.renamed.extend((now != name).then_some((name, now)));
                 }
             }
         }
-        if !undone.is_empty() {
+        if !undone.is_empty() || changes.has_narrowing {
             changes.restored.extend_from_slice(&changes.added);
         }
         Ok(changes)
@@ -125,10 +186,6 @@ impl Own {
     async fn at(&self, version: u64) -> Result<TableSnapshot> {
         Box::pin(self.log.snapshot(Some(TableVersion(version)))).await
     }
-}
-
-fn is_double_to_long(from: &DataType, to: &DataType) -> bool {
-    types::is_long_to_double(to, from)
 }
 
 fn history(snapshot: &TableSnapshot) -> Result<Vec<ColumnChange>> {

@@ -17,7 +17,9 @@ use super::scan::{OpenFile, Scan};
 use crate::actions::AddFile;
 use crate::dv::{self, DeletionVector};
 use crate::error;
-use crate::schema::{TableSchema, conform, parse_value, relabel, repeat, rounds_longs, same_type};
+use crate::schema::{
+    TableSchema, changes_values, conform, parse_value, relabel, repeat, same_type,
+};
 use crate::table::TableRoot;
 
 /// Rows of a batch where the caller does not say.
@@ -365,13 +367,13 @@ impl FileStream {
                         .columns()
                         .get(*place)
                         .ok_or_else(|| Error::internal("a column was not read"))?;
-                    if rounds_longs(column, physical) {
+                    if changes_values(column, physical) {
                         let message = format!(
-                            "column {}: a double would round an integer of an earlier version",
+                            "column {}: its current type would round or truncate a value of an earlier version",
                             field.name()
                         );
                         return Err(Error::corrupt(message).with_hint(
-                            "read the versions before and after the change of type separately",
+                            "read that version with `read --version`, and the changes after it",
                         ));
                     }
                     relabel(&conform(column, physical)?, field.data_type())

@@ -77,15 +77,26 @@ pub fn conform(array: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
 /// Whether [`conform`] would round a long to a double, which it does silently.
 #[must_use]
 pub fn rounds_longs(array: &ArrayRef, target: &DataType) -> bool {
+    is_inexact(array, target, types::is_long_to_double)
+}
+
+/// Whether the target type cannot hold a value that was written before a conversion, or before a restore undid one.
+pub(crate) fn changes_values(array: &ArrayRef, target: &DataType) -> bool {
+    // A float column rounds every value that it receives.
+    is_inexact(array, target, |from, to| {
+        types::is_long_to_double(from, to)
+            || (types::narrows_to(from, to) && *to != DataType::Float32)
+    })
+}
+
+/// Whether some value does not survive the selected changes of type.
+fn is_inexact(array: &ArrayRef, target: &DataType, change: types::LeafChange) -> bool {
     let stored = array.data_type();
-    if !types::has_leaf_change(stored, target, types::is_long_to_double) {
+    if !types::has_leaf_change(stored, target, change) {
         return false;
     }
-    let doubles = conform(
-        array,
-        &types::change_leaves(stored, target, types::is_long_to_double),
-    );
-    let restored = doubles.and_then(|doubles| conform(&doubles, stored));
+    let converted = conform(array, &types::change_leaves(stored, target, change));
+    let restored = converted.and_then(|converted| conform(&converted, stored));
     !restored.is_ok_and(|restored| restored.to_data() == array.to_data())
 }
 

@@ -85,7 +85,7 @@ fn system_column(plan: &ColumnPlan, rows: &RecordBatch, name: &str) -> Result<Ar
 fn source_values(target: &Target, rows: &RecordBatch, wanted: &DataType) -> Result<Vec<ArrayRef>> {
     let sources = target.sources.iter().map(|source| {
         let values = column(rows, &source.name)?;
-        require_exact_doubles(&source.name, values, wanted)?;
+        require_exact_doubles(target, &source.name, values, wanted)?;
         // The cause is left out, because it quotes the value.
         conform(values, wanted).map_err(|_| {
             let message = format!("column {}: a value does not fit type {wanted}", source.name);
@@ -95,9 +95,21 @@ fn source_values(target: &Target, rows: &RecordBatch, wanted: &DataType) -> Resu
     sources.collect()
 }
 
-fn require_exact_doubles(name: &str, values: &ArrayRef, wanted: &DataType) -> Result<()> {
+fn require_exact_doubles(
+    target: &Target,
+    name: &str,
+    values: &ArrayRef,
+    wanted: &DataType,
+) -> Result<()> {
     if !rounds_longs(values, wanted) {
         return Ok(());
+    }
+    if target.sources.len() > 1 {
+        let message = format!(
+            "column {name}: cannot be merged, because a double would round one of its stored integers"
+        );
+        return Err(Error::new(Code::InvalidAlter, message)
+            .with_hint("update the values beyond 2^53 first, or keep both columns"));
     }
     let message = format!(
         "column {name}: cannot hold fractions, because a double would round one of its stored integers"
