@@ -81,6 +81,9 @@ crate::codes::documented_codes! {
     ExpectationSkipped = "EXPECTATION_SKIPPED";
     /// Rows that violate an expectation were kept.
     ExpectationViolated = "EXPECTATION_VIOLATED";
+    /// A restore, replacement or alter wrote no change files despite `change_data_feed: true`, so delta-rs can
+    /// [misread that version](../table-format.md#change-feed). Reload the consumers that use it, if you have any.
+    FeedNotPortable = "FEED_NOT_PORTABLE";
     /// DMS files were skipped because their directory is another table's. Check `source.table`, or use a pipeline.
     FilesSkipped = "FILES_SKIPPED";
     /// An applied file was archived inside the source, and applied again.
@@ -104,6 +107,8 @@ crate::codes::documented_codes! {
     /// Tidegate nor the database can compare the named column by its type and collation. Rewrite that condition as a
     /// plain comparison.
     InexactFilter = "INEXACT_FILTER";
+    /// SQL's `DROP` removed a table or view that other views or flows read. Create it again, or drop them too.
+    InputDropped = "INPUT_DROPPED";
     /// The insert of a key change arrived before the old key's delete, so its unchanged values may be NULL or stale.
     /// It clears by itself when the delete arrives. If it stays, check that every partition or file is read.
     KeyChangePending = "KEY_CHANGE_PENDING";

@@ -6,6 +6,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanDuration};
 use tidegate_change::Result;
 use tidegate_change::clock::{Clock, SystemClock};
+use tidegate_change::spec::FeedMode;
 use tidegate_query::output::OutputFormat;
 use tidegate_server::TableDescription;
 use tidegate_server::lineage::LineageEdge;
@@ -86,6 +87,9 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         .and_then(|()| output.flush())
         .map_err(failed)?;
     drop(output);
+    if table.spec.spec.change_data_feed == FeedMode::Inferred {
+        context.say("note: delta-rs can misread this table's change feed; set `change_data_feed: true` before you use load_cdf");
+    }
     warnings::print(context, "", &table.warnings)
 }
 

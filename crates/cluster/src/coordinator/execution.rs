@@ -185,6 +185,9 @@ impl Coordinator {
         manifest
             .warnings
             .extend(job.and_then(|job| job.reordered()));
+        if !batch.request.dry_run {
+            Box::pin(self.add_replacement_feed(open, &base, &mut manifest)).await?;
+        }
         self.draft_batch(open, table, batch, base, manifest, started_ns)
             .await
     }

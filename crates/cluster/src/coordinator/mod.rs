@@ -56,6 +56,7 @@ mod replacement;
 mod replay;
 mod reshape;
 mod restore;
+mod rewrite_feed;
 mod right;
 mod schema;
 mod snapshots;

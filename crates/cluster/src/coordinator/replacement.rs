@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tidegate_apply::Manifest;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableSpec};
 use tidegate_change::{Code, Error, LastingWarnings, Result};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata, SPEC_DOMAIN};
@@ -11,6 +12,7 @@ use tidegate_delta::{TableDefinition, TableSnapshot, properties};
 use super::attempt::OpenTry;
 use super::passing::branches;
 use super::references::OWN_DOMAINS;
+use super::rewrite_feed::RewriteFeed;
 use super::submit::BatchRequest;
 use super::submit::resolved_spec;
 use super::{Coordinator, batch_ids, marks, restore, sources, watermark};
@@ -134,6 +136,39 @@ impl Coordinator {
                 && matches!(action, Action::Domain(own) if own.domain == LastingWarnings::DOMAIN))
         });
         Ok(base)
+    }
+
+    /// Adds the [`RewriteFeed`] of a batch that replaces its table's files.
+    pub(super) async fn add_replacement_feed(
+        &self,
+        open: &OpenTry<'_>,
+        base: &StartingVersion,
+        manifest: &mut Manifest,
+    ) -> Result<()> {
+        if !base
+            .actions
+            .iter()
+            .any(|action| matches!(action, Action::Remove(_)))
+        {
+            return Ok(());
+        }
+        let before = self.head_snapshot(open.id, open.table).await?;
+        let after = base
+            .snapshot
+            .advance(base.snapshot.version.next(), &manifest.actions)?;
+        let actions = [base.actions.as_slice(), manifest.actions.as_slice()].concat();
+        let attempt = self.attempt_id(open.attempt);
+        let feed = RewriteFeed::write(
+            &open.table.name,
+            open.log,
+            (&before, &after),
+            attempt,
+            &actions,
+        )
+        .await?;
+        manifest.actions.extend(feed.change_files);
+        manifest.warnings.extend(feed.warning);
+        Ok(())
     }
 }
 

@@ -8,6 +8,7 @@ use tidegate_delta::TableSnapshot;
 
 use super::Coordinator;
 use super::attempt::OpenTry;
+use super::rewrite_feed::RewriteFeed;
 use super::submit::{Submitted, resolved_spec};
 use crate::metadata::{TableId, TableState};
 use crate::workers::{JobKind, JobSize, with_pool};
@@ -100,13 +101,22 @@ impl Coordinator {
             let (mut actions, own) =
                 super::JobRun::guard(with_pool(&*self.parts.workers, size, run)).await?;
             warnings.extend(own.into_vec());
+            let after = snapshot.advance(snapshot.version.next(), &actions)?;
+            let log = self.log(table)?;
+            let feed = Box::pin(RewriteFeed::write(
+                &table.name,
+                &log,
+                (snapshot, &after),
+                attempt,
+                &actions,
+            ))
+            .await?;
+            actions.extend(feed.change_files);
+            warnings.extend(feed.warning);
             let time_ms = self.commit_time(table);
             actions.extend(super::warnings::of_batch(snapshot, warnings, &[], time_ms)?);
             let stored = resolved_spec(&table.name, snapshot)?;
-            let altered = resolved_spec(
-                &table.name,
-                &snapshot.advance(snapshot.version.next(), &actions)?,
-            )?;
+            let altered = resolved_spec(&table.name, &after)?;
             super::warnings::follow_spec(
                 &mut actions,
                 Some((snapshot, &stored.spec)),

@@ -23,7 +23,7 @@ use futures::Stream;
 use tidegate_change::{Error, Result, TableVersion, types};
 
 pub use range::{FeedBounds, VersionRange};
-pub use record::record_changes;
+pub use record::{record_changes, write_inferred_changes};
 
 use crate::cdc::CHANGE_TYPE;
 use crate::diff::{ChangeColumns, ChangeReader, ChangedRows, RowChange};

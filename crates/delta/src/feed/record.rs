@@ -37,11 +37,9 @@ pub async fn record_changes(
     if new.is_empty() || !new.iter().all(|field| old.contains(field)) {
         return Ok(());
     }
-    let files = match write(log, after, attempt, actions).await {
-        Err(error) if error.code() == Code::Expired || error.kind() == Kind::Corrupt => {
-            return Ok(());
-        }
-        written => written?,
+    let written = write(log, after, attempt, actions, Epoch::paired(after)?).await;
+    let Some(files) = unless_unreadable(written)? else {
+        return Ok(());
     };
     for action in actions.iter_mut() {
         match action {
@@ -54,11 +52,33 @@ pub async fn record_changes(
     Ok(())
 }
 
+/// Writes the deletes and inserts that readers would infer from these actions. None if the rows are unreadable.
+///
+/// # Errors
+/// A storage error.
+pub async fn write_inferred_changes(
+    log: &DeltaLog,
+    after: &TableSnapshot,
+    attempt: AttemptId,
+    actions: &[Action],
+) -> Result<Option<Vec<CdcFile>>> {
+    unless_unreadable(Box::pin(write(log, after, attempt, actions, Epoch::default())).await)
+}
+
+/// A commit that removes damaged or missing files repairs the table, so it must not fail because of them.
+fn unless_unreadable(written: Result<Vec<CdcFile>>) -> Result<Option<Vec<CdcFile>>> {
+    match written {
+        Err(error) if error.code() == Code::Expired || error.kind() == Kind::Corrupt => Ok(None),
+        written => written.map(Some),
+    }
+}
+
 async fn write(
     log: &DeltaLog,
     after: &TableSnapshot,
     attempt: AttemptId,
     actions: &[Action],
+    epoch: Epoch,
 ) -> Result<Vec<CdcFile>> {
     // Change files hold neither version nor timestamp, so any will do.
     let info = Action::CommitInfo(CommitInfo {
@@ -71,7 +91,7 @@ async fn write(
         actions: [&[info], actions].concat(),
     };
     let reader = FeedReader::new(log, after);
-    let mut changes = VersionChanges::of_commit(&reader, &commit, Epoch::paired(after)?).await?;
+    let mut changes = VersionChanges::of_commit(&reader, &commit, epoch).await?;
     let columns: Vec<_> = (0..=after.schema().arrow().fields().len()).collect();
     let (mut files, mut written) = (Vec::new(), 0);
     loop {

@@ -17,6 +17,7 @@ use tidegate_delta::feed::record_changes;
 
 use super::Coordinator;
 use super::attempt::{OpenTry, Progress};
+use super::rewrite_feed::RewriteFeed;
 use super::submit::resolved_spec;
 use crate::metadata::{CommitKind, TableId, TableState};
 pub(super) use history::{DOMAIN as RESTORES_DOMAIN, Restores, target_of};
@@ -109,6 +110,17 @@ impl Coordinator {
         if spec.change_data_feed == FeedMode::True {
             let attempt = self.attempt_id(open.attempt);
             record_changes(open.log, (&current, &target), attempt, &mut actions).await?;
+            let feed =
+                RewriteFeed::write(name, open.log, (&current, &target), attempt, &actions).await?;
+            actions.extend(feed.change_files);
+            if let Some(warning) = feed.warning {
+                actions.extend(super::warnings::of_batch(
+                    &current,
+                    &[warning],
+                    &[],
+                    now_ms,
+                )?);
+            }
         }
         let count =
             |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;
