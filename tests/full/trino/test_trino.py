@@ -64,3 +64,12 @@ def test_time_filters_return_the_right_rows(cli, trino, kind, suffix, literal):
         cli.apply("t", [{"id": day, "n": 1, "seen": f"2026-03-0{day}{suffix}"}])
     trino.sql(f"CALL system.register_table('lake', 'by_{kind}', 'file://{cli.location('t')}')")
     assert trino.sql(f"SELECT id FROM by_{kind} WHERE seen >= {literal} ORDER BY id") == [[2], [3]]
+
+
+def test_a_timestamp_ntz_key_without_bounds_can_be_filtered(cli, trino):
+    schema = [{"name": "id", "type": "long"}, {"name": "seen", "type": "timestamp_ntz"}]
+    properties = {"statistics.timestamp_ntz": "false"}
+    cli.create({"name": "t", "mode": "insert_only", "keys": ["seen"], "schema": schema, "properties": properties})
+    cli.apply("t", [{"id": day, "seen": f"2026-03-0{day}T10:00:00"} for day in (1, 2, 3)])
+    trino.sql(f"CALL system.register_table('lake', 'by_ntz_key', 'file://{cli.location('t')}')")
+    assert trino.sql("SELECT id FROM by_ntz_key WHERE seen > TIMESTAMP '2026-03-03 00:00:00'") == [[3]]

@@ -26,6 +26,8 @@ use crate::table::progress::StateFile;
 pub const STATISTICS_COLUMNS: &str = "statistics.columns";
 /// A property of a spec: the columns of `CLUSTER BY`, separated by commas.
 pub const CLUSTERING_COLUMNS: &str = "clusteringColumns";
+/// A property of a spec: `false` omits the bounds of all `timestamp_ntz` columns, which Trino before 476 cannot parse.
+const NTZ_STATISTICS: &str = "statistics.timestamp_ntz";
 
 /// How a table's data files are written, but for what their rows decide.
 pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
@@ -44,6 +46,10 @@ pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
     };
     let options = WriterOptions {
         bounded: bounded.filter(|name| !keys.contains(name)).collect(),
+        has_ntz_bounds: spec
+            .properties
+            .get(NTZ_STATISTICS)
+            .is_none_or(|value| !value.eq_ignore_ascii_case("false")),
         is_clustered: table.schema.partition_columns().is_empty() && !spec.keys.is_empty(),
         ..WriterOptions::new(keys, now_ms)
     };

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use arrow::datatypes::DataType;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use tidegate_change::spec::FeedMode;
@@ -228,6 +229,18 @@ impl<'a> Table<'a> {
         }
     }
 
+    /// Files keep the bounds of earlier settings and releases, so any such column may have them.
+    fn trino_timestamp_caution(&self) -> &'static str {
+        let mut columns = self.description.spec.columns.iter();
+        if columns.any(|known| matches!(known.column.data_type(), Ok(DataType::Timestamp(_, None))))
+        {
+            "-- Trino before 476 can fail on a filter of a timestamp_ntz column. If it does, set the table property\n\
+             -- `statistics.timestamp_ntz` to `false`, and run `tidegate optimize --full`.\n"
+        } else {
+            ""
+        }
+    }
+
     fn trino(&self) -> String {
         let Self { schema, name, .. } = self;
         let caution = match self.description.spec.spec.partition_by.is_empty() {
@@ -241,8 +254,9 @@ impl<'a> Table<'a> {
             Some(_) => self.location.clone(),
             None => literal(&format!("file://{}", self.description.location)),
         };
+        let timestamps = self.trino_timestamp_caution();
         format!(
-            "{caution}-- Needs a Delta Lake catalog named delta, with delta.register-table-procedure.enabled=true.\n\
+            "{caution}{timestamps}-- Needs a Delta Lake catalog named delta, with delta.register-table-procedure.enabled=true.\n\
              CREATE SCHEMA IF NOT EXISTS delta.\"{schema}\";\n\
              CALL delta.system.register_table(schema_name => '{schema}', table_name => '{name}', table_location => {url});"
         )

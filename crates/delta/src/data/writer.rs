@@ -45,6 +45,8 @@ pub struct WriterOptions {
     pub keys: Vec<String>,
     /// Other columns with statistics in the log. Row groups have them for all flat, visible columns.
     pub bounded: Vec<String>,
+    /// Whether columns of type `timestamp_ntz` may have statistics in the log.
+    pub has_ntz_bounds: bool,
     /// Whether the table is clustered.
     pub is_clustered: bool,
     /// Whether rows are written in key order. The file then records its key range.
@@ -83,6 +85,7 @@ impl WriterOptions {
         Self {
             keys,
             bounded: Vec::new(),
+            has_ntz_bounds: true,
             is_clustered: false,
             is_sorted: false,
             data_change: true,
@@ -313,7 +316,10 @@ impl Encoder {
         let keys = keys
             .filter_map(|key| schema.field(key))
             .map(|(physical, _)| physical);
-        let keys = keys.filter(|field| has_bounds(field.data_type()));
+        let keys = keys.filter(|field| match field.data_type() {
+            DataType::Timestamp(_, None) => options.has_ntz_bounds,
+            other => has_bounds(other),
+        });
         Self {
             stats: StatsCollector::new(keys.map(|field| field.name().clone())),
             schema: schema.clone(),
