@@ -14,6 +14,7 @@ pub(crate) mod scrub;
 mod secrets;
 pub(crate) mod sink;
 pub mod statements;
+pub(crate) mod table_inputs;
 #[cfg(test)]
 mod tests;
 mod tracked;
@@ -167,6 +168,8 @@ pub struct Embedded {
     pub(crate) scrubbing: tokio::sync::Mutex<()>,
     /// The tables and selections of erasures whose jobs have not started, latest first. No job stores its keys.
     pub(crate) selections: Mutex<Vec<(String, tidegate_apply::erasure::Selection)>>,
+    /// The lineage that erasures have read.
+    pub(crate) table_inputs: table_inputs::InputsCache,
     /// The SQL engine, which holds this value itself.
     pub(crate) view_refresher: OnceLock<Weak<dyn ViewRefresher>>,
     memory: MemoryBudget,
@@ -261,6 +264,7 @@ impl Embedded {
             entrance: Entrance::default(),
             scrubbing: tokio::sync::Mutex::default(),
             selections: Mutex::default(),
+            table_inputs: table_inputs::InputsCache::default(),
             view_refresher: OnceLock::new(),
             memory: MemoryBudget::new(plan),
         };

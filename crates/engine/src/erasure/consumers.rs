@@ -252,9 +252,16 @@ impl Embedded {
         Box::pin(async move {
             let mut tries = 1;
             loop {
-                let downstream =
-                    Downstream::of(&self.current_reader().await?, &self.pipelines()?, table)
-                        .await?;
+                let reader = self.current_reader().await?;
+                let state = self.coordinator.state().await?;
+                let downstream = Downstream::of(
+                    &reader,
+                    &state,
+                    &self.table_inputs,
+                    &self.pipelines()?,
+                    table,
+                )
+                .await?;
                 if downstream.unreadable.is_empty() || tries == LINEAGE_TRIES {
                     return Ok(downstream);
                 }

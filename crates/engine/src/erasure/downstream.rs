@@ -1,18 +1,20 @@
 //! The tables that hold rows of a table, directly or through others, and how each got them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Result};
+use tidegate_cluster::metadata::State;
 
 use super::consumers::Pipelines;
-use crate::cascaded::Cascaded;
+pub(super) use crate::embedded::table_inputs::VIEW_DEFINITION;
+use crate::embedded::table_inputs::{InputsCache, TableInputs};
 use crate::lineage::{Copies, Lineage};
 use crate::reader::{Reader, resolved_spec};
 
-/// The property that holds the query of a view.
-pub(super) const VIEW_DEFINITION: &str = "view.definition";
 /// Starts the name of the empty table that stores a permanent view.
 const VIEW_PREFIX: &str = "_views.";
 /// Tables whose logs are read concurrently. Each holds its list of files meanwhile.
@@ -43,7 +45,6 @@ pub(super) struct Table {
     pub id: String,
     pub resolved: ResolvedSpec,
     pub lineage: Option<Lineage>,
-    purged_before: u64,
     /// Its inputs among the tables of a [`Downstream`].
     pub links: Vec<(String, Link)>,
 }
@@ -55,15 +56,22 @@ impl Table {
             id: snapshot.metadata.id.clone(),
             resolved: resolved_spec(name, &snapshot)?,
             lineage: Lineage::of(&snapshot)?,
-            purged_before: Cascaded::of(&snapshot)?.purged_before,
             links: Vec::new(),
         })
     }
+}
 
+/// A table that may depend on the erased one.
+struct Candidate {
+    inputs: Arc<TableInputs>,
+    links: Vec<(String, Link)>,
+}
+
+impl Candidate {
     fn link_to(&self, name: &str, id: &str) -> Option<Link> {
-        let Some(lineage) = &self.lineage else {
+        let Some(lineage) = &self.inputs.lineage else {
             // Views of earlier releases have no lineage until they are refreshed.
-            let definition = self.resolved.spec.properties.get(VIEW_DEFINITION)?;
+            let definition = self.inputs.view_definition.as_ref()?;
             return names_table(definition, name).then(|| Link::Reads(Copies::new()));
         };
         // The name also finds the rows of an earlier table that this one has replaced.
@@ -78,16 +86,22 @@ impl Table {
 
     /// One of these tables, if its rows came through an input that no longer has them, such as a dropped staging table.
     fn indirect_input(&self, reached: &BTreeSet<String>) -> Option<String> {
-        let inputs = self.lineage.as_ref()?.inputs.iter();
+        let inputs = self.inputs.lineage.as_ref()?.inputs.iter();
         inputs
             .filter(|input| !input.is_filter && !reached.contains(&input.name))
             .find_map(|input| input.upstream.intersection(reached).next().cloned())
     }
 
     fn former_inputs(&self, reached: &BTreeSet<String>) -> Vec<(String, Link)> {
-        let former = self.lineage.iter().flat_map(|lineage| &lineage.former);
+        let former = self
+            .inputs
+            .lineage
+            .iter()
+            .flat_map(|lineage| &lineage.former);
         former
-            .filter(|(name, version)| reached.contains(*name) && **version >= self.purged_before)
+            .filter(|(name, version)| {
+                reached.contains(*name) && **version >= self.inputs.purged_before
+            })
             .map(|(name, _)| (name.clone(), Link::Former))
             .collect()
     }
@@ -112,28 +126,39 @@ pub(super) struct Downstream {
 }
 
 impl Downstream {
-    pub(super) async fn of(reader: &Reader, pipelines: &Pipelines, root: &str) -> Result<Self> {
-        let mut tables = BTreeMap::new();
+    pub(super) async fn of(
+        reader: &Reader,
+        state: &State,
+        cache: &InputsCache,
+        pipelines: &Pipelines,
+        root: &str,
+    ) -> Result<Self> {
+        cache.forget_dropped_tables(state);
         let mut unreadable = Vec::new();
         let mut names = Vec::from_iter(reader.names_after(None).map(str::to_owned));
         names.retain(|name| name != root);
-        let reads = Vec::from_iter(names.iter().map(|name| Table::read(reader, name).boxed()));
-        let results: Vec<_> = stream::iter(reads)
-            .buffered(CONCURRENT_READS)
-            .collect()
-            .await;
-        for (name, result) in names.into_iter().zip(results) {
-            match result {
-                Ok(table) => drop(tables.insert(name, table)),
-                Err(error) if error.code() == Code::TableNotFound => {}
-                Err(error) => {
-                    tracing::warn!(table = name, %error, "failed to check whether a table is derived from an erased one");
-                    unreadable.push((name, error.to_string()));
-                }
-            }
+        let reads = Vec::from_iter(
+            names
+                .iter()
+                .map(|name| cache.read(reader, state, name).boxed()),
+        );
+        let mut candidates = BTreeMap::new();
+        for (name, inputs) in read_all(&names, reads, &mut unreadable).await {
+            let links = Vec::new();
+            candidates.insert(name, Candidate { inputs, links });
         }
         let table = Table::read(reader, root).await?;
-        add_links(&mut tables, pipelines, root, &table.id)?;
+        add_links(&mut candidates, pipelines, root, &table.id)?;
+        candidates.retain(|_, candidate| !candidate.links.is_empty());
+
+        let names = Vec::from_iter(candidates.keys().cloned());
+        let reads = Vec::from_iter(names.iter().map(|name| Table::read(reader, name).boxed()));
+        let mut tables = read_all(&names, reads, &mut unreadable).await;
+        for (name, candidate) in candidates {
+            if let Some(table) = tables.get_mut(&name) {
+                table.links = candidate.links;
+            }
+        }
         Ok(Self {
             root: table,
             tables: in_dependency_order(tables),
@@ -142,8 +167,32 @@ impl Downstream {
     }
 }
 
+/// Runs one read for each of the named tables. Omits those that were dropped, and adds the other failures to `unreadable`.
+async fn read_all<T>(
+    names: &[String],
+    reads: Vec<BoxFuture<'_, Result<T>>>,
+    unreadable: &mut Vec<(String, String)>,
+) -> BTreeMap<String, T> {
+    let results: Vec<_> = stream::iter(reads)
+        .buffered(CONCURRENT_READS)
+        .collect()
+        .await;
+    let mut tables = BTreeMap::new();
+    for (name, result) in names.iter().cloned().zip(results) {
+        match result {
+            Ok(table) => drop(tables.insert(name, table)),
+            Err(error) if error.code() == Code::TableNotFound => {}
+            Err(error) => {
+                tracing::warn!(table = name, %error, "failed to check whether a table is derived from an erased one");
+                unreadable.push((name, error.to_string()));
+            }
+        }
+    }
+    tables
+}
+
 fn add_links(
-    tables: &mut BTreeMap<String, Table>,
+    tables: &mut BTreeMap<String, Candidate>,
     pipelines: &Pipelines,
     root: &str,
     root_id: &str,
@@ -168,13 +217,13 @@ fn add_links(
             table.links.extend(link.map(|link| (input.clone(), link)));
             let has_rows = table.links.iter().any(|(_, link)| link.supplies_rows());
             if has_rows && reached.insert(name.clone()) {
-                pending.push_back((name.clone(), table.id.clone()));
+                pending.push_back((name.clone(), table.inputs.id.clone()));
             }
         }
         if pending.is_empty() {
             let mut others = tables.iter().filter(|(name, _)| !reached.contains(*name));
             let indirect = others.find(|(_, table)| table.indirect_input(&reached).is_some());
-            pending.extend(indirect.map(|(name, table)| (name.clone(), table.id.clone())));
+            pending.extend(indirect.map(|(name, table)| (name.clone(), table.inputs.id.clone())));
             reached.extend(pending.iter().map(|(name, _)| name.clone()));
         }
     }
@@ -189,7 +238,6 @@ fn add_links(
 
 /// Leaves out permanent views, whose readers get their links.
 fn in_dependency_order(mut tables: BTreeMap<String, Table>) -> Vec<(String, Table)> {
-    tables.retain(|_, table| !table.links.is_empty());
     let mut ordered = Vec::new();
     loop {
         let is_ready = |table: &Table| {
