@@ -256,10 +256,13 @@ impl Context {
     async fn run_all(mut self, script: Vec<Located>) -> Result<Outcome> {
         let (retry_key, deadline) = (self.retry_key.take(), self.deadline);
         let mut last: Option<Outcome> = None;
+        // The client receives only the last statement's message.
+        let mut warnings = Vec::new();
         for (number, Located { statement, start }) in script.into_iter().enumerate() {
             if let Some(earlier) = last.take() {
                 let mut rows = deadline.stream(earlier.rows);
                 while rows.next_batch().await?.is_some() {}
+                warnings.extend(self.warnings.all());
             }
             self.retry_key = retry_key
                 .as_ref()
@@ -282,7 +285,8 @@ impl Context {
             last = Some(outcome.with_notes(expectation_notes(&self.view_counts.report())));
         }
         let last = last.ok_or_else(|| invalid("expected a SQL statement, found none"))?;
-        self.session.warnings = last.warnings.all();
+        warnings.extend(last.warnings.all());
+        self.session.warnings = warnings;
         Ok(Outcome {
             rows: deadline.stream(last.rows),
             message: last.message,

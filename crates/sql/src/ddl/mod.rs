@@ -8,7 +8,7 @@ mod spec;
 use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_change::{Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_pipeline::Host;
 use tidegate_pipeline::derived::Dependents;
 use tidegate_server::access::Permission;
@@ -219,7 +219,7 @@ async fn drop_table(
     table: &str,
 ) -> Result<Outcome> {
     let is_external = reader.resolved(table).await?.spec.location.is_some();
-    let warnings = dependents_notes(context, table).await?;
+    warn_of_dependents(context, table).await?;
     flows::drop_all(context, table).await?;
     writer.drop_table(table, is_external).await?;
     let note = if is_external {
@@ -227,16 +227,18 @@ async fn drop_table(
     } else {
         ""
     };
-    Ok(Outcome::status(format!("dropped table {table}{note}"))?.with_notes(warnings))
+    Outcome::status(format!("dropped table {table}{note}"))
 }
 
 /// Warns of the views and flows that read a table or view which is about to be dropped.
-pub(crate) async fn dependents_notes(context: &Context, name: &str) -> Result<Vec<String>> {
+pub(crate) async fn warn_of_dependents(context: &Context, name: &str) -> Result<()> {
     let host = Host::embedded(context.engine.host.writer().await?);
-    let warning = Dependents::load(&host).await?.warning(name);
-    Ok(Vec::from_iter(
-        warning.map(|text| format!("warning: {text}")),
-    ))
+    if let Some(message) = Dependents::load(&host).await?.warning(name) {
+        context
+            .warnings
+            .add(Warning::new(WarningCode::InputDropped, message));
+    }
+    Ok(())
 }
 
 async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {

@@ -31,7 +31,7 @@ use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_server::Reader;
 use tidegate_server::access::Permission;
 
-use crate::ddl::{dependents_notes, parse_spec};
+use crate::ddl::{parse_spec, warn_of_dependents};
 use crate::engine::Context;
 use crate::outcome::Outcome;
 use crate::plan::Planner;
@@ -188,9 +188,9 @@ pub(crate) async fn remove(context: &mut Context, name: Name, if_exists: bool) -
         Some(table) => {
             context.caller.require_on(Permission::Admin, &view)?;
             let writer = context.engine.host.writer().await?;
-            let warnings = dependents_notes(context, &view).await?;
+            warn_of_dependents(context, &view).await?;
             writer.drop_table(&table, false).await?;
-            Ok(Outcome::status(format!("dropped view {written}"))?.with_notes(warnings))
+            Outcome::status(format!("dropped view {written}"))
         }
     }
 }
