@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
@@ -121,6 +122,13 @@ impl Scrape {
         );
         if let Some(bytes) = resident_bytes() {
             self.single("memory_resident_bytes", "Resident memory", bytes);
+        }
+        if let Some(seconds) = cpu_seconds() {
+            self.registry.register(
+                "process_cpu_seconds",
+                "User and system CPU time",
+                ConstCounter::new(seconds),
+            );
         }
     }
 
@@ -497,6 +505,18 @@ async fn size_and_backlog(serving: &Serving, name: &str) -> Result<(TableDescrip
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// Known only on Linux.
+fn cpu_seconds() -> Option<f64> {
+    /// The unit of times in `/proc`, whatever the kernel's timer frequency.
+    const TICKS_PER_SECOND: f64 = 100.0;
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The program's name is in parentheses, and may contain spaces.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+    let user: f64 = fields.nth(11)?.parse().ok()?;
+    let system: f64 = fields.next()?.parse().ok()?;
+    Some((user + system) / TICKS_PER_SECOND)
 }
 
 /// Known only on Linux.
