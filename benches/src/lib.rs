@@ -1,6 +1,6 @@
 //! What the benches share.
 //!
-//! - [`load`]: a table, changes of it, and what it must hold afterwards.
+//! - [`load`]: a table and changes of it.
 //! - [`processes`]: what other processes used.
 //! - [`steps`]: steps of a batch, ready to be run again and again.
 

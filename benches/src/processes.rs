@@ -1,4 +1,4 @@
-//! CPU time and memory of other processes, from Linux's `/proc`.
+//! CPU time of other processes, from Linux's `/proc`.
 
 use std::fs;
 
@@ -20,10 +20,6 @@ pub struct Usage {
     pub pid: u32,
     /// Seconds, user and system.
     pub cpu_seconds: f64,
-    /// The most memory it ever had, MiB of resident pages.
-    pub peak_mib: f64,
-    /// The memory that it had when it was read.
-    pub resident_mib: f64,
 }
 
 impl Processes {
@@ -36,12 +32,6 @@ impl Processes {
         Ok(Self {
             by_id: by_id.collect::<Result<_>>()?,
         })
-    }
-
-    /// What the process used, where there is one.
-    #[must_use]
-    pub fn only(&self) -> Option<Usage> {
-        self.by_id.first().cloned()
     }
 
     /// What was used between two readings of the same processes.
@@ -75,18 +65,6 @@ impl Usage {
         let ticks = fields.split_whitespace().skip(11).take(2);
         let ticks = ticks.map(|field| field.parse::<f64>().context("/proc: no number"));
         let cpu_seconds = ticks.sum::<Result<f64>>()? / TICKS_A_SECOND;
-        let status = of("status")?;
-        let mib = |name: &str| -> Result<f64> {
-            let value = status.lines().find_map(|line| line.strip_prefix(name));
-            let kib = value.and_then(|value| value.split_whitespace().next());
-            let kib: f64 = kib.with_context(|| format!("/proc: no {name}"))?.parse()?;
-            Ok(kib / 1024.0)
-        };
-        Ok(Self {
-            pid,
-            cpu_seconds,
-            peak_mib: mib("VmHWM:")?,
-            resident_mib: mib("VmRSS:")?,
-        })
+        Ok(Self { pid, cpu_seconds })
     }
 }

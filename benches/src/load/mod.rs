@@ -9,7 +9,6 @@ mod debezium;
 mod keys;
 mod orders;
 mod spec;
-mod tally;
 
 use std::fs::File;
 use std::path::Path;
@@ -24,7 +23,6 @@ pub use batch::{Distribution, Load, changes};
 pub use keys::KeyKind;
 pub use orders::base;
 pub use spec::{Form, PAYLOAD_COLUMNS, spec};
-pub use tally::{Contents, Tally};
 
 /// Rows that are made at once, and rows of a group of a file.
 pub const CHUNK_ROWS: u64 = 250_000;
