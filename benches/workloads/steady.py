@@ -155,7 +155,9 @@ class LoadTest:
             directory = self.inputs / f"load-{loaded}"
             directory.mkdir(exist_ok=True)
             path = directory / f"{self.model.keys:012}.parquet"
-            pq.write_table(batch.events, path, compression="zstd", use_dictionary=["seq", "op"])
+            # Half the CPU time of plain encoding, and two thirds of the disk space.
+            encodings = {field.name: "DELTA_BINARY_PACKED" for field in batch.events.schema if field.type == "int64"}
+            pq.write_table(batch.events, path, compression="zstd", use_dictionary=False, column_encoding=encodings)
             self.model.apply(batch)
             if self.model.keys >= min(self.shape.rows, loaded + (self.options.load_rows or self.shape.rows)):
                 self.target.load(directory)
