@@ -80,3 +80,15 @@ def test_a_long_merges_with_a_double_if_it_is_exact(cli: Any, value: int) -> Non
     else:
         assert "cannot be merged" in cli.fails(*merge, code=None)
         assert [row["cost"] for row in cli.rows("t")] == [None, value]
+
+
+@pytest.mark.parametrize("column", ["id", "price"])
+def test_the_feed_of_a_restore_that_undoes_a_rename_has_the_removed_values(cli: Any, column: str) -> None:
+    cli.create(SPEC)
+    first = apply(cli, 1, price=5)
+    apply(cli, 1, key=2, price=7)
+    cli.run("table", "alter", "t", "--rename-column", column, "other")
+    restored = cli.json("restore", "t", "--version", first)["version"]
+    for start, inserts in [(restored, []), (first, [(1, 5, "insert"), (2, 7, "insert")])]:
+        feed = cli.json("changes", "t", "--from", start)
+        assert [(row["id"], row["price"], row["_change_type"]) for row in feed] == [*inserts, (2, 7, "delete")]

@@ -38,7 +38,9 @@ pub(super) struct Epochs {
     by_version: BTreeMap<TableVersion, Epoch>,
     /// The renames and drops up to the latest version.
     changes: Vec<ColumnChange>,
-    /// If there are any: the schema that reads the files of a version and later ones.
+    /// Whether a version of the range is a restore, and none replaces the table, which also resets its changes.
+    reverses_changes: bool,
+    /// If names may differ from the latest: the schema that reads the files of a version and later ones.
     schemas: BTreeMap<TableVersion, TableSchema>,
 }
 
@@ -93,10 +95,14 @@ impl Epochs {
             changes: State::of(latest).column_changes()?,
             ..Self::default()
         };
+        epochs.reverses_changes = changed
+            .iter()
+            .any(|(_, actions)| has_operation(actions, "RESTORE"))
+            && !changed.iter().any(|(_, actions)| replaces_table(actions));
         // The first commit may replace files that have the columns of the version before it.
         if let Some(before) = range.first.0.checked_sub(1).map(TableVersion)
             && let Some((_, actions)) = changed.first().filter(|(at, _)| *at == range.first)
-            && (!epochs.changes.is_empty() || replaces_table(actions))
+            && (epochs.follows_names() || replaces_table(actions))
         {
             let snapshot = log.snapshot(Some(before)).await?;
             let changes = epochs.locate(before, &State::of(&snapshot), latest)?;
@@ -130,6 +136,10 @@ impl Epochs {
         Some((own.clone(), before.clone()))
     }
 
+    fn follows_names(&self) -> bool {
+        self.reverses_changes || !self.changes.is_empty()
+    }
+
     /// Notes how the files of a version are read, and returns the column changes since.
     fn locate(
         &mut self,
@@ -137,13 +147,16 @@ impl Epochs {
         state: &State,
         latest: &TableSnapshot,
     ) -> Result<Vec<ColumnChange>> {
-        if self.changes.is_empty() {
+        if !self.follows_names() {
             return Ok(Vec::new());
         }
-        // A restore may have taken changes back; the columns must match by name then.
         let earlier = state.column_changes()?;
-        let since = self.changes.strip_prefix(earlier.as_slice());
-        let since = since.unwrap_or_default().to_vec();
+        // Otherwise the columns must match by name.
+        let since = if self.reverses_changes || self.changes.starts_with(&earlier) {
+            renames::between(&earlier, &self.changes)
+        } else {
+            Vec::new()
+        };
         let then = TableSchema::from_metadata(&state.metadata)?;
         let schema = renames::located(latest.schema(), &then, &since)?;
         self.schemas.insert(version, schema);
@@ -177,9 +190,13 @@ impl Epochs {
 }
 
 fn replaces_table(actions: &[Action]) -> bool {
-    let is_replacement = |operation: &String| operation.contains("REPLACE TABLE");
+    has_operation(actions, "REPLACE TABLE")
+}
+
+fn has_operation(actions: &[Action], name: &str) -> bool {
+    let is_named = |operation: &String| operation.contains(name);
     actions.iter().any(|action| {
-        matches!(action, Action::CommitInfo(info) if info.operation.as_ref().is_some_and(is_replacement))
+        matches!(action, Action::CommitInfo(info) if info.operation.as_ref().is_some_and(is_named))
     })
 }
 
@@ -244,7 +261,7 @@ fn check_schema(
                     || changes.iter().any(is_merged)
                     // A placeholder for a derived sequence, which changes only while the table has no rows.
                     || (field.data_type().is_integer() && logical.data_type().is_nested())
-|| types::is_long_to_double(field.data_type(), logical.data_type())
+                    || types::is_long_to_double(field.data_type(), logical.data_type())
                     || types::widens_to(field.data_type(), logical.data_type()))
         });
         if !holds {

@@ -20,6 +20,28 @@ pub(super) fn current_name<'a>(changes: &'a [ColumnChange], name: &'a str) -> Op
         })
 }
 
+/// The changes that lead from one history of columns to another. Those that a restore has undone are reversed first.
+pub(super) fn between(earlier: &[ColumnChange], latest: &[ColumnChange]) -> Vec<ColumnChange> {
+    let pairs = earlier.iter().zip(latest);
+    let shared = pairs.take_while(|(old, new)| old == new).count();
+    let undone = earlier.iter().skip(shared).rev().filter_map(reversed);
+    undone.chain(latest.iter().skip(shared).cloned()).collect()
+}
+
+/// None for a drop or a merge, after which the files lack the column.
+fn reversed(change: &ColumnChange) -> Option<ColumnChange> {
+    let mut reversed = change.clone();
+    match &change.kind {
+        ChangeKind::Renamed(to) => {
+            reversed.name.clone_from(to);
+            reversed.kind = ChangeKind::Renamed(change.name.clone());
+        }
+        ChangeKind::Added => reversed.kind = ChangeKind::Dropped,
+        ChangeKind::Merged(_) | ChangeKind::Dropped => return None,
+    }
+    Some(reversed)
+}
+
 /// The latest schema, with the names that its columns have in the files of `then`.
 pub(super) fn located(
     latest: &TableSchema,
