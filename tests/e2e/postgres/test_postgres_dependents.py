@@ -28,6 +28,19 @@ def test_clean_keeps_the_rows_that_only_the_lake_has(db, cli):
     assert before["all"] == [{"id": 1, "v": 1}]
 
 
+def test_a_retired_table_keeps_the_rows_of_the_moment_of_the_rename(db, cli):
+    db.sql(ORDERS + OTHER)
+    db.sync()
+    db.sql("INSERT INTO orders VALUES (2, 2); ALTER TABLE orders RENAME TO sales; INSERT INTO sales VALUES (3, 3)")
+    db.sql("TRUNCATE sales; INSERT INTO sales VALUES (4, 4)")
+    db.sync()
+    assert cli.rows("shop.orders") == [{"id": 1, "v": 1}, {"id": 2, "v": 2}]
+    db.sql("ALTER TABLE sales RENAME TO orders; INSERT INTO orders VALUES (5, 5)")
+    db.sync()
+    assert cli.rows("shop.sales") == [{"id": 4, "v": 4}]
+    assert cli.rows("shop.orders") == [{"id": 4, "v": 4}, {"id": 5, "v": 5}]
+
+
 def test_exclusions_and_cleanups_name_the_views(db, cli):
     db.sql(ORDERS + OTHER)
     db.sync()

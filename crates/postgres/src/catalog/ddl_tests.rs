@@ -32,6 +32,7 @@ fn relation(shape: &Shape) -> Relation {
         type_oid: own.type_oid,
     };
     Relation {
+        name: Default::default(),
         is_full: false,
         columns: shape.columns.iter().map(sent).collect(),
     }

@@ -20,6 +20,8 @@ pub(crate) struct SentColumn {
 /// The columns of the rows that follow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Relation {
+    /// The schema and name that the table had at the time.
+    pub(crate) name: [Vec<u8>; 2],
     /// Under `REPLICA IDENTITY FULL`, every column is marked as a key.
     pub(crate) is_full: bool,
     pub(crate) columns: Vec<SentColumn>,
@@ -93,7 +95,7 @@ pub(crate) fn add_tables(bytes: &[u8], tables: &mut BTreeSet<u32>) -> Result<()>
 }
 
 fn relation(fields: &mut Fields<'_>) -> Result<Relation> {
-    let (_schema, _name) = (fields.terminated()?, fields.terminated()?);
+    let name = [fields.terminated()?, fields.terminated()?].map(<[u8]>::to_vec);
     let (is_full, count) = (fields.u8()? == b'f', fields.u16()?);
     let column = |_| {
         let (flags, name) = (fields.u8()?, fields.terminated()?);
@@ -106,7 +108,11 @@ fn relation(fields: &mut Fields<'_>) -> Result<Relation> {
         })
     };
     let columns = (0..count).map(column).collect::<Result<_>>()?;
-    Ok(Relation { is_full, columns })
+    Ok(Relation {
+        name,
+        is_full,
+        columns,
+    })
 }
 
 fn change<'a>(tag: u8, fields: &mut Fields<'a>) -> Result<Message<'a>> {

@@ -52,6 +52,16 @@ pub struct Route {
 }
 
 impl Route {
+    /// Whether the changes are from after the rename that retired the target. The OID stays the same.
+    fn is_renamed(&self, relations: &Relations) -> bool {
+        let name = [self.shape.schema.as_bytes(), self.shape.name.as_bytes()];
+        self.requires_names
+            && relations
+                .0
+                .get(&self.shape.oid)
+                .is_some_and(|sent| sent.name != name)
+    }
+
     fn has_had(&self, partition: u32) -> bool {
         self.shape.files.contains_key(&partition)
             || self
@@ -204,6 +214,7 @@ impl Translation {
             Message::Relation(..) => self.binding = None,
             _ if stamp.lsn < route.from
                 || is_copied
+                || route.is_renamed(relations)
                 || self.changes.doubt.is_some()
                 || self.changes.failure.is_some() => {}
             Message::Truncate(_) => {

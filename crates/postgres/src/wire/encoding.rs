@@ -39,8 +39,33 @@ impl Transcoder {
             .decode_without_bom_handling_and_without_replacement(bytes)
     }
 
-    /// Converts the values in a `pgoutput` message; none if it has no rows.
+    /// Converts the names in a `Relation` message, which are compared with those of the catalog.
+    fn relation(&self, message: &[u8]) -> Result<Vec<u8>> {
+        let copy_name = |fields: &mut Fields<'_>, converted: &mut Vec<u8>| -> Result<()> {
+            let name = fields.terminated()?;
+            converted.put_slice(self.text(name).as_deref().map_or(name, str::as_bytes));
+            converted.put_u8(0);
+            Ok(())
+        };
+        let mut fields = Fields(message);
+        let mut converted = fields.bytes(5)?.to_vec();
+        copy_name(&mut fields, &mut converted)?;
+        copy_name(&mut fields, &mut converted)?;
+        // The replica identity and the number of columns. Each column then has flags, a name, a type and a modifier.
+        converted.put_slice(fields.bytes(3)?);
+        while !fields.0.is_empty() {
+            converted.put_u8(fields.u8()?);
+            copy_name(&mut fields, &mut converted)?;
+            converted.put_slice(fields.bytes(8)?);
+        }
+        Ok(converted)
+    }
+
+    /// Converts the names or values in a `pgoutput` message; none if it has neither.
     pub(crate) fn message(&self, message: &[u8]) -> Result<Option<Vec<u8>>> {
+        if message.first() == Some(&b'R') {
+            return self.relation(message).map(Some);
+        }
         if !matches!(message.first(), Some(b'I' | b'U' | b'D')) {
             return Ok(None);
         }
@@ -67,5 +92,29 @@ impl Transcoder {
             }
         }
         Ok(Some(converted))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_names_of_a_relation_are_converted() {
+        let message = |name: &[u8]| {
+            [
+                b"R\0\0\0\xe9".as_slice(),
+                name,
+                name,
+                b"d\0\x01\x01",
+                name,
+                &[0xff; 8],
+            ]
+            .concat()
+        };
+        let converted = Transcoder::of("WIN1252")
+            .unwrap()
+            .message(&message(b"caf\xe9\0"));
+        assert_eq!(converted.unwrap(), Some(message("café\0".as_bytes())));
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
+use tidegate_capture::Scope;
 use tidegate_capture::mirror::{Catalog, ChangeLog, Followed, Mirror, Verdict};
 use tidegate_change::{Result, WarningCode};
 use tidegate_cluster::format::Feature;
@@ -148,6 +149,10 @@ impl Catalog for Postgres {
                         "a partition was attached, detached, dropped, truncated or rewritten",
                     )
                 });
+            }
+            // The stream has skipped any changes that the table got under another name.
+            if mirror.gone.is_some() {
+                unlogged = Some((Scope::Whole, "its source was missing for a time"));
             }
             let verdict = match pg::compare(&known.shape, known.former.as_ref(), source) {
                 pg::Verdict::Same => Verdict::Same,
