@@ -22,6 +22,10 @@ const WARNING_INTERVALS: u32 = 5;
 /// A measurement spans at least this time and this many commits, so that a burst is not extrapolated to a day.
 const WINDOW_MIN: Duration = Duration::from_secs(60);
 const WINDOW_COMMITS_MIN: u32 = 10;
+/// A mirrored table without a key is copied again after a batch of 250,000 events. This lets its rate grow fivefold.
+const KEYLESS_EVENTS: u32 = 50_000;
+/// Such a table is quiet once its next commit is this late.
+const KEYLESS_GRACE: Duration = Duration::from_secs(10);
 
 fn wait_for(overhead: CommitOverhead) -> Duration {
     Duration::from_millis((overhead.bytes + overhead.objects * BYTES_PER_OBJECT) / BYTES_PER_MS)
@@ -33,6 +37,15 @@ pub(super) struct Pacer {
     /// The wait after each table's latest commit, if it exceeds the interval.
     waits: BTreeMap<String, Wait>,
     windows: BTreeMap<String, CostWindow>,
+    /// The tables without a key that are being committed, and whether each gets a copy.
+    keyless: BTreeMap<String, bool>,
+    limits: BTreeMap<String, KeylessLimit>,
+}
+
+/// The longest interval that keeps the batches of a table without a key small enough.
+struct KeylessLimit {
+    length: Duration,
+    measured_at: Duration,
 }
 
 struct Wait {
@@ -53,9 +66,34 @@ struct CostWindow {
 impl Pacer {
     fn interval(&self, trigger: Trigger, now: Duration) -> Duration {
         let current = self.waits.values().filter(|wait| now < wait.expires);
-        current
-            .map(|wait| wait.length)
-            .fold(trigger.interval, Duration::max)
+        let longest = current.map(|wait| wait.length).max().unwrap_or_default();
+        self.limits
+            .values()
+            .filter(|limit| now < limit.measured_at + limit.length + KEYLESS_GRACE)
+            .map(|limit| limit.length)
+            .fold(longest, Duration::min)
+            .max(trigger.interval)
+    }
+
+    /// Measures the rate of a table without a key, whose events were collected for at most `interval`.
+    fn note_events(&mut self, table: &str, events: u64, interval: Duration, now: Duration) {
+        let previous = self.limits.remove(table);
+        let Some(is_copy) = self.keyless.remove(table) else {
+            return;
+        };
+        let elapsed = previous.map_or(interval, |limit| now.saturating_sub(limit.measured_at));
+        let events = u32::try_from(events).unwrap_or(u32::MAX).max(1);
+        // A copy may be the result of too long an interval, and does not show the rate.
+        let length = if is_copy {
+            Duration::ZERO
+        } else {
+            elapsed.min(interval) * KEYLESS_EVENTS / events
+        };
+        let limit = KeylessLimit {
+            length,
+            measured_at: now,
+        };
+        self.limits.insert(table.to_owned(), limit);
     }
 
     fn note_commit(
@@ -127,6 +165,13 @@ impl Session {
         self.pacer.interval(self.spec.trigger, self.host.elapsed())
     }
 
+    /// Announces a commit from a database table without a key, whose batches pacing must keep small.
+    pub fn expect_keyless(&mut self, table: &str, is_copy: bool) {
+        if self.spec.trigger.is_paced() {
+            *self.pacer.keyless.entry(table.to_owned()).or_default() |= is_copy;
+        }
+    }
+
     /// Takes the cost of a batch into account.
     pub(super) fn pace(&mut self, results: &[BatchResult]) {
         if self.options.once {
@@ -143,6 +188,8 @@ impl Session {
             for result in results {
                 self.pacer
                     .note_commit(&result.table, result.overhead, trigger, now);
+                self.pacer
+                    .note_events(&result.table, result.counters.events, earlier, now);
             }
             let interval = earlier.max(self.interval());
             self.checkpoint.paced_interval_ms = Some(interval.as_millis() as u64);
@@ -210,6 +257,33 @@ mod tests {
                 Duration::from_secs(expected),
                 "at {second} s"
             );
+        }
+    }
+
+    #[test]
+    fn a_busy_table_without_a_key_shortens_the_interval() {
+        let trigger = Trigger {
+            max_interval: Some(Duration::from_secs(60)),
+            ..Trigger::default()
+        };
+        let mut pacer = Pacer::default();
+        for (second, commit, expected) in [
+            (0, Some((true, 10)), 1),
+            (1, Some((false, 10_000)), 5),
+            (6, Some((false, 25_000)), 10),
+            (16, None, 10),
+            (26, None, 31),
+            (57, Some((false, 100)), 31),
+        ] {
+            let now = Duration::from_secs(second);
+            let earlier = pacer.interval(trigger, now);
+            pacer.note_commit("large", CommitOverhead::new(120 * MB, 4), trigger, now);
+            if let Some((is_copy, events)) = commit {
+                pacer.keyless.insert("log".to_owned(), is_copy);
+                pacer.note_events("log", events, earlier, now);
+            }
+            let interval = pacer.interval(trigger, now);
+            assert_eq!(interval, Duration::from_secs(expected), "at {second} s");
         }
     }
 
