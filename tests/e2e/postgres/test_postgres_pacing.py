@@ -8,7 +8,7 @@ TABLE = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT n, n F
 @pytest.mark.core
 def test_later_runs_keep_the_flag(db, cli):
     db.sql(TABLE)
-    command = ["mirror", db.server.url(db.name), "--name", "shop"]
+    command = ["mirror", "env:PG_URL", "--name", "shop"]
     cli.run(*command, "--max-interval", "5m", "--once")
     db.assert_mirrored("t")
     assert 'trigger: {max_interval: "5m"}' in cli.run(*command, "--print").stdout
