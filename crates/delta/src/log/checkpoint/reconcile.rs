@@ -160,7 +160,7 @@ fn file_id(path: &str, vector: Option<VectorId<'_>>, buffer: &mut Vec<u8>) -> Fi
         buffer.extend_from_slice(&vector.offset.map_or(i64::MIN, i64::from).to_le_bytes());
     }
     let hash = xxh3_128(buffer);
-    [hash as u64, (hash >> 64) as u64]
+    [hash & u128::from(u64::MAX), hash >> 64].map(|half| u64::try_from(half).unwrap_or_default())
 }
 
 fn id_array<'a>(ids: impl IntoIterator<Item = &'a FileId>) -> ArrayRef {
@@ -177,10 +177,11 @@ impl BloomFilter {
 
     /// The byte and the mask of each of an id's bits.
     fn probes(&self, [first, step]: FileId) -> impl Iterator<Item = (usize, u8)> + use<> {
-        let bytes = self.0.len() as u64;
+        let bytes = u64::try_from(self.0.len()).unwrap_or(u64::MAX);
         (0..FILTER_PROBES).map(move |probe| {
             let hash = first.wrapping_add(step.wrapping_mul(probe));
-            ((hash / 8 % bytes) as usize, 1_u8 << (hash % 8))
+            let byte = usize::try_from(hash / 8 % bytes).unwrap_or_default();
+            (byte, 1_u8 << (hash % 8))
         })
     }
 

@@ -91,7 +91,8 @@ impl StagedCheckpoint {
         let mut upload = Upload::in_table(&self.root, &to)?;
         let mut start = 0;
         while start < bytes {
-            let end = bytes.min(start + upload.missing_bytes() as u64);
+            let part_bytes = u64::try_from(upload.missing_bytes()).unwrap_or(bytes);
+            let end = bytes.min(start + part_bytes);
             let part = store.get_range(&from, start..end).await.map_err(failed)?;
             upload.write(&part).await?;
             start = end;
