@@ -101,10 +101,16 @@ impl Own {
         for field in feed::feed_schema(after.schema()).fields() {
             let position = wide.schema().fields().iter().position(|old| {
                 !changes.dropped.contains(old.name())
-                    && changes.renamed.get(old.name()).unwrap_or(old.name()) == field.name()
+                    && changes
+                        .renamed
+                        .get(old.name())
+                        .unwrap_or_else(|| old.name())
+                        == field.name()
             });
-            let data_type =
-                position.map_or(field.data_type(), |at| wide.schema().field(at).data_type());
+            let data_type = position.map_or_else(
+                || field.data_type(),
+                |at| wide.schema().field(at).data_type(),
+            );
             fields.push(Field::new(field.name(), data_type.clone(), true));
             positions.push(position);
         }
