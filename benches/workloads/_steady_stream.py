@@ -83,7 +83,7 @@ def key_columns(key: str, numbers: Integers) -> dict[str, object]:
 
 
 def row_digests(sequences: Integers, amounts: Integers, customers: Integers, payloads: Integers | int = 0) -> Integers:
-    return (sequences * 257 + amounts * 31 + customers + payloads) % DIGEST_MODULUS + 1
+    return np.asarray((sequences * 257 + amounts * 31 + customers + payloads) % DIGEST_MODULUS + 1, np.int64)
 
 
 def checksum(key: str, numbers: Integers, digests: Integers) -> Integers:
