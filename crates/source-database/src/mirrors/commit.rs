@@ -102,8 +102,8 @@ impl MirrorSession {
         let (mut deliveries, mut errors, mut converted) =
             (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for (table, shares) in tables {
-            for (_, share) in shares.iter().filter(|(_, share)| !share.layout.has_key) {
-                self.expect_keyless(table, share.is_whole_copy);
+            if shares.iter().any(|(_, share)| !share.layout.has_key) {
+                self.expect_keyless(table, false);
             }
             let delivery = match shares.as_slice() {
                 [(name, only)] if name == table => Box::pin(self.delivery(table, only)).await,
