@@ -40,7 +40,7 @@ class Target(ABC):
         while True:
             result = subprocess.run([*self.command, *words, "-o", "json"], input=stdin, capture_output=True, text=True)
             if not result.returncode:
-                return json.loads(result.stdout)
+                return json.loads(result.stdout) if result.stdout else None
             deadline = deadline or time.monotonic() + RETRY_SECONDS
             if not retry or result.returncode != EXIT_UNAVAILABLE or time.monotonic() > deadline:
                 sys.exit(f"`tidegate {' '.join(words)}` failed:\n{result.stdout}{result.stderr}")
