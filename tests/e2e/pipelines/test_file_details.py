@@ -9,7 +9,7 @@ SETTINGS = """
 defaults:
   keys: &keys [y]
   sequence_by: n
-  schema: [{name: y, type: int}, {name: n, type: int}, {name: On, type: string}]
+  schema: [{name: 'y', type: int}, {name: 'n', type: int}, {name: 'On', type: string}, {name: '0x1f', type: string}]
   source: {header: yes, null_value: N, skip_rows: !!int 0}
 tables: [{<<: {match: no}, name: off, keys: *keys, except_column_list: [0x1f]}]
 """

@@ -8,6 +8,9 @@ use tidegate_change::yaml;
 use super::rules::Fields;
 
 /// The settings that hold a name or other literal text. `*` is any item of a list, or any field of a mapping.
+///
+/// Settings that create columns, such as `schema`, are left out. An existing table has a column `true` for `name: y`, and
+/// would reject a file without it.
 const TEXT_SETTINGS: &[&str] = &[
     "column_list.*",
     "columns_to_update",
@@ -15,11 +18,6 @@ const TEXT_SETTINGS: &[&str] = &[
     "event_time",
     "except_column_list.*",
     "expectations.*.name",
-    "history_columns.current",
-    "history_columns.end",
-    "history_columns.end_time",
-    "history_columns.start",
-    "history_columns.start_time",
     "ignore_null_updates.*",
     "ignore_null_updates.except.*",
     "keys.*",
@@ -27,8 +25,6 @@ const TEXT_SETTINGS: &[&str] = &[
     "name",
     "partition_by.*",
     "poll.column",
-    "renamed_columns.*",
-    "schema.*.name",
     "scope_by.*",
     "sequence_by",
     "sequence_by.*",
@@ -36,9 +32,7 @@ const TEXT_SETTINGS: &[&str] = &[
     "source.before_field",
     "source.before_prefix",
     "source.change_seq_column",
-    "source.columns.*",
     "source.commit_time_column",
-    "source.metadata_columns.*",
     "source.null_value",
     "source.op_column",
     "source.operation_field",
