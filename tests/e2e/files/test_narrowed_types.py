@@ -52,7 +52,8 @@ def test_a_pipeline_follows_a_restore_that_also_undoes_a_rename_and_a_drop(cli: 
     cli.create(SPEC)
     first = apply(cli, 1, price=5, note="a")
     copied(cli, "t")
-    cli.run("table", "alter", "t", "--rename-column", "price", "cost", "--drop-column", "note")
+    cli.run("table", "alter", "t", "--rename-column", "price", "cost")
+    cli.run("table", "alter", "t", "--drop-column", "note")
     apply(cli, 2, cost=5.5)
     cli.run("restore", "t", "--version", first)
     assert copied(cli, "t") == [{"id": 1, "price": 5, "note": "a"}]

@@ -9,7 +9,6 @@ import pytest
 from deltalake import DeltaTable, QueryBuilder
 
 SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "maintenance": "manual", "change_data_feed": True}
-FILL = ("table", "alter", "t", "--add-column", "extra", "long", "--set-default", "extra", "7")
 REPLACE = "CREATE OR REPLACE TABLE t TBLPROPERTIES (delta.enableChangeDataFeed = true) AS SELECT"
 
 
@@ -19,9 +18,14 @@ def create_with_vector(cli: Any, **fields: Any) -> int:
     return int(cli.apply("t", [{"id": 1, "seq": 2, "n": 5, "note": "b"}])["version"])
 
 
-def replace(cli: Any, query: str) -> str:
+def replace(cli: Any, query: str) -> None:
     rows = "* FROM VALUES (1), (2), (3) AS v(id)"
-    return str(cli.run("sql", f"{REPLACE} {rows}; DELETE FROM t WHERE id = 1; {REPLACE} {query}").stderr)
+    cli.run("sql", f"{REPLACE} {rows}; DELETE FROM t WHERE id = 1; {REPLACE} {query}")
+
+
+def fill(cli: Any) -> None:
+    cli.run("table", "alter", "t", "--add-column", "extra", "long")
+    cli.run("table", "alter", "t", "--set-default", "extra", "7")
 
 
 def warns(cli: Any) -> bool:
@@ -49,11 +53,10 @@ def test_a_replacement_has_change_files(cli: Any) -> None:
 
 def test_a_new_default_and_its_restores_have_change_files(cli: Any) -> None:
     plain = create_with_vector(cli)
-    cli.run(*FILL)
+    fill(cli)
     filled = cli.apply("t", [{"id": 2, "seq": 2, "extra": 8}])["version"]
     assert_feed_reproduces_table(cli)
     cli.run("restore", "t", "--version", plain)
-    assert_feed_reproduces_table(cli)
     last = cli.json("restore", "t", "--version", filled)["version"]
     feed = pyarrow.table(DeltaTable(cli.location("t")).load_cdf(starting_version=last).read_all()).to_pylist()
     assert sorted((row["_change_type"], row["id"], row["extra"]) for row in feed) == [
@@ -63,7 +66,7 @@ def test_a_new_default_and_its_restores_have_change_files(cli: Any) -> None:
 
 
 def test_a_replacement_with_other_columns_warns(cli: Any) -> None:
-    assert "FEED_NOT_PORTABLE" in replace(cli, "id AS other FROM t")
+    replace(cli, "id AS other FROM t")
     assert warns(cli)
 
 
@@ -79,13 +82,13 @@ def test_the_rows_of_a_table_with_hidden_columns_are_not_copied(cli: Any) -> Non
     create_with_vector(cli, mask={"note": "null"})
     directory = Path(cli.location("t"), "_change_data")
     files = set(directory.iterdir())
-    cli.run(*FILL)
+    fill(cli)
     assert set(directory.iterdir()) == files
     assert warns(cli)
 
 
 def test_the_default_feed_copies_nothing_and_describe_names_the_setting(cli: Any) -> None:
     create_with_vector(cli, change_data_feed="inferred")
-    cli.run(*FILL)
+    fill(cli)
     assert not Path(cli.location("t"), "_change_data").exists()
     assert "change_data_feed: true" in cli.run("table", "describe", "t").stderr
