@@ -1,5 +1,6 @@
 """delta-rs reads the feed of a commit that swaps whole files, or the table warns."""
 
+import json
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -23,9 +24,10 @@ def replace(cli: Any, query: str) -> None:
     cli.run("sql", f"{REPLACE} {rows}; DELETE FROM t WHERE id = 1; {REPLACE} {query}")
 
 
-def fill(cli: Any) -> None:
-    cli.run("table", "alter", "t", "--add-column", "extra", "long")
-    cli.run("table", "alter", "t", "--set-default", "extra", "7")
+def fill(cli: Any, **fields: Any) -> None:
+    schema = [{"name": name, "type": "long"} for name in ("id", "seq", "n")]
+    schema += [{"name": "note", "type": "string"}, {"name": "extra", "type": "long", "default": "7"}]
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(SPEC | fields | {"schema": schema}))
 
 
 def warns(cli: Any) -> bool:
@@ -82,13 +84,13 @@ def test_the_rows_of_a_table_with_hidden_columns_are_not_copied(cli: Any) -> Non
     create_with_vector(cli, mask={"note": "null"})
     directory = Path(cli.location("t"), "_change_data")
     files = set(directory.iterdir())
-    fill(cli)
+    fill(cli, mask={"note": "null"})
     assert set(directory.iterdir()) == files
     assert warns(cli)
 
 
 def test_the_default_feed_copies_nothing_and_describe_names_the_setting(cli: Any) -> None:
     create_with_vector(cli, change_data_feed="inferred")
-    fill(cli)
+    fill(cli, change_data_feed="inferred")
     assert not Path(cli.location("t"), "_change_data").exists()
     assert "change_data_feed: true" in cli.run("table", "describe", "t").stderr
