@@ -66,6 +66,8 @@ def affected(path: str, dependencies: Dependencies) -> tuple[set[str], set[str]]
             return set(), {ALL}
         case ("tests", "tests", *_):
             return {"tests"}, set()
+        case ("benches", "workloads", *_):
+            return set(), {"operations"}
         case ("tests", "full", *_) | ("benches", *_):
             return set(), set()
     return set(dependencies), {ALL}

@@ -25,6 +25,13 @@ def test_table_settings_keep_the_spelling_of_names(cli):
     assert (stored["sequence_by"], stored["source"]["header"]) == ("n", True)
 
 
+def test_a_declared_column_whose_name_is_a_boolean_gets_a_warning(cli):
+    cli.write("in/points/1.csv", "id,y\n1,2\n")
+    schema = "[{name: id, type: int}, {name: y, type: int}]"
+    cli.write("landing.yaml", SOURCE + f"tables: [{{keys: [id], sequence_by: id, schema: {schema}}}]")
+    assert "schema.*.name as a boolean" in cli.run(*ONCE).stderr
+
+
 def test_a_test_alert_ends_the_warning_about_the_same_webhook(cli):
     text = SOURCE + "tables: [{keys: [id], sequence_by: v}]\nnotify: {url: 'env:HOOK'}"
     cli.write("landing.yaml", text)

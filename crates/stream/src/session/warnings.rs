@@ -50,6 +50,15 @@ impl Session {
         }
     }
 
+    fn warn_of_boolean_name(&self) {
+        if let Some(setting) = self.spec.boolean_name {
+            self.notify(Event::Warned(&format!(
+                "pipeline {}: warning: YAML reads a name in {setting} as a boolean, so it becomes `true` or `false`; quote names such as 'y' or 'no'",
+                self.spec.name()
+            )));
+        }
+    }
+
     /// Warns once about each `match` that selects none of the source's tables, until it selects one.
     pub(super) fn check_matches(&mut self) {
         let checkpoint = &self.checkpoint;
@@ -60,6 +69,9 @@ impl Session {
             || checkpoint.tables.values().any(is_behind)
         {
             return;
+        }
+        if self.matched_sources.is_none() {
+            self.warn_of_boolean_name();
         }
         self.matched_sources = count;
         // An entry for an excluded table is not misspelled.

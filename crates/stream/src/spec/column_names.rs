@@ -8,9 +8,6 @@ use tidegate_change::yaml;
 use super::rules::Fields;
 
 /// The settings that hold a name or other literal text. `*` is any item of a list, or any field of a mapping.
-///
-/// Settings that create columns, such as `schema`, are left out. An existing table has a column `true` for `name: y`, and
-/// would reject a file without it.
 const TEXT_SETTINGS: &[&str] = &[
     "column_list.*",
     "columns_to_update",
@@ -43,6 +40,37 @@ const TEXT_SETTINGS: &[&str] = &[
     "track_history_column_list.*",
     "track_history_except_column_list.*",
 ];
+
+/// The settings that create columns. They only get a warning, because an existing table has a column `true` for `name: y`,
+/// and would reject a file without it.
+const CREATING_SETTINGS: &[&str] = &[
+    "history_columns.current",
+    "history_columns.end",
+    "history_columns.end_time",
+    "history_columns.start",
+    "history_columns.start_time",
+    "renamed_columns.*",
+    "schema.*.name",
+    "source.columns.*",
+    "source.metadata_columns.*",
+];
+
+/// The first setting of a pipeline file that creates a column whose name YAML has read as a boolean.
+pub(super) fn setting_with_boolean_name(file: &Value) -> Option<&'static str> {
+    let entries = file["tables"].as_array().into_iter().flatten();
+    entries.chain([&file["defaults"]]).find_map(|settings| {
+        let mut paths = CREATING_SETTINGS.iter().copied();
+        paths.find(|path| has_boolean(&select(settings, &[*path])))
+    })
+}
+
+fn has_boolean(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.values().any(has_boolean),
+        Value::Array(items) => items.iter().any(has_boolean),
+        _ => value.is_boolean(),
+    }
+}
 
 /// Gives the names in `defaults` and in the entries their spelling in `text`. Returns whether any changed.
 pub(super) fn restore(text: &str, defaults: &mut Fields, entries: &mut [Fields]) -> bool {

@@ -55,6 +55,8 @@ pub struct StreamSpec {
     name: String,
     /// The file as JSON, without the comments, which might contain secrets.
     pub json: String,
+    /// A setting in which YAML has read a column's name as a boolean.
+    pub(crate) boolean_name: Option<&'static str>,
     pub source: Arc<dyn Section>,
     pub format: SourceFormat,
     pub reading: ReadSettings,
@@ -184,6 +186,7 @@ impl StreamSpec {
         let spec = Self {
             name: document.name,
             json: json.to_string(),
+            boolean_name: column_names::setting_with_boolean_name(&json),
             source: choice.section,
             format: choice.format,
             reading: choice.reading,
