@@ -39,6 +39,10 @@ def test_a_retired_table_keeps_the_rows_of_the_moment_of_the_rename(db, cli):
     db.sync()
     assert cli.rows("shop.sales") == [{"id": 4, "v": 4}]
     assert cli.rows("shop.orders") == [{"id": 4, "v": 4}, {"id": 5, "v": 5}]
+    db.sql("ALTER TABLE orders RENAME TO away; DELETE FROM away; ALTER TABLE away RENAME TO orders")
+    db.sql("INSERT INTO orders VALUES (6, 6); DROP TABLE orders")
+    db.sync()
+    assert cli.rows("shop.orders") == [{"id": 4, "v": 4}, {"id": 5, "v": 5}]
 
 
 def test_exclusions_and_cleanups_name_the_views(db, cli):

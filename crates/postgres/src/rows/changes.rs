@@ -92,6 +92,8 @@ struct Translation {
     moves: Moves,
     /// Set if the log lacks some of its columns.
     pending: Option<Pending>,
+    /// Set at the first change under another name. Later ones are skipped too, even if the name returns.
+    has_ended: bool,
 }
 
 /// Returns the changes of each route, in order.
@@ -194,6 +196,7 @@ impl Translation {
                 .with_row_ids(route.row_ids.clone()),
             route,
             moves: Moves::default(),
+            has_ended: false,
         }
     }
 
@@ -214,9 +217,10 @@ impl Translation {
             Message::Relation(..) => self.binding = None,
             _ if stamp.lsn < route.from
                 || is_copied
-                || route.is_renamed(relations)
+                || self.has_ended
                 || self.changes.doubt.is_some()
                 || self.changes.failure.is_some() => {}
+            _ if route.is_renamed(relations) => self.has_ended = true,
             Message::Truncate(_) => {
                 self.flush(queries)?;
                 self.changes.truncate(stamp)?;
