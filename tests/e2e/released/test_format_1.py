@@ -134,7 +134,6 @@ def test_table_opens_and_continues(released, table):
         check(f"local {table}: {name}", found)
 
 
-@pytest.mark.core
 def test_tables_can_be_adopted(released):
     shutil.copytree(released.cwd / "local/lake", released.cwd / "adopted/lake")
     released.env["TIDEGATE_LOCAL"] = str(released.cwd / "adopted")
@@ -146,7 +145,6 @@ def test_tables_can_be_adopted(released):
         check(f"adopted {table}", {"old_version": version, "rows": rows(released, "read", table)})
 
 
-@pytest.mark.core
 def test_cluster_starts_and_continues(released, serve, eventually):
     for n, port in enumerate(PORTS):
         options = ["--config", f"cluster/node{n}.json", "--lake", released.cwd / "cluster/lake"]
