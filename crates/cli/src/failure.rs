@@ -2,7 +2,6 @@
 
 use std::error::Error as StdError;
 use std::io::Write;
-use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use tidegate_change::{Code, Error, Kind};
@@ -45,37 +44,37 @@ const MISSING_TABLE_HINT: &str =
     "check the name with `tidegate table list`, and the value of --local or --endpoint";
 
 /// Prints a failure and returns its exit code.
-pub(crate) fn report(error: &Error, role: Role) -> ExitCode {
+pub(crate) fn report(error: &Error, role: Role) -> u8 {
     if is_broken_pipe(error) {
-        return ExitCode::from(BROKEN_PIPE);
+        return BROKEN_PIPE;
     }
     write_stderr(&text_of(error));
-    ExitCode::from(exit_code(error, role))
+    exit_code(error, role)
 }
 
 /// Prints why a node cannot go on and returns its exit code.
-pub(crate) fn report_failed_node(error: &Error) -> ExitCode {
+pub(crate) fn report_failed_node(error: &Error) -> u8 {
     write_stderr(&text_of(error));
-    ExitCode::from(LOG_FAILED)
+    LOG_FAILED
 }
 
 /// Prints what is wrong with the command line, or the help that was asked for.
-pub(crate) fn usage(error: &clap::Error) -> ExitCode {
+pub(crate) fn usage(error: &clap::Error) -> u8 {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             let text = error.render().to_string();
             let printed = std::io::stdout().lock().write_all(text.as_bytes());
-            ExitCode::from(if printed.is_ok() { 0 } else { BROKEN_PIPE })
+            if printed.is_ok() { 0 } else { BROKEN_PIPE }
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             write_stderr(&error.render().to_string());
-            ExitCode::from(USAGE)
+            USAGE
         }
         _ => {
             let text = error.render().to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             write_stderr(&format!("error[{}]: {text}", Code::InvalidArgument));
-            ExitCode::from(USAGE)
+            USAGE
         }
     }
 }

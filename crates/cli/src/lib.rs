@@ -19,7 +19,6 @@ mod suggestion;
 mod terminal;
 
 use std::ffi::OsString;
-use std::process::ExitCode;
 
 use clap::Parser;
 use tidegate_change::{Error, Result, cache_budget};
@@ -29,7 +28,7 @@ use crate::commands::serve::Served;
 use crate::context::Context;
 
 /// Runs one command and returns its exit code.
-pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
     failure::tame_panics();
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
@@ -41,7 +40,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     let role = cli.command.role();
     match dispatch(&context, cli.command) {
-        Ok(Served::Stopped) => ExitCode::SUCCESS,
+        Ok(Served::Stopped) => 0,
         Ok(Served::Failed(error)) => failure::report_failed_node(&error),
         Err(error) => failure::report(&error, role),
     }
