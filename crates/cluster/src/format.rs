@@ -312,6 +312,24 @@ impl Feature {
         protocol: 10,
     };
 
+    /// Large tables have stored key ranges, whose owners write their index runs and deletion vectors.
+    pub const KEY_RANGES: Self = Self {
+        name: "key ranges",
+        protocol: 10,
+    };
+
+    /// Nodes report which peers and stores they can call, and roles move to the better connected nodes.
+    pub const LINK_REPORTS: Self = Self {
+        name: "reports of links between nodes",
+        protocol: 10,
+    };
+
+    /// A new node at a voter's endpoint replaces that voter.
+    pub const VOTER_REPLACEMENT: Self = Self {
+        name: "automatic replacements of voters",
+        protocol: 10,
+    };
+
     /// Checks that a cluster with this active protocol has all features that a spec uses.
     ///
     /// # Errors
