@@ -11,7 +11,7 @@ use tidegate_change::{Digest, Error, Result, TableVersion, json};
 use tidegate_decode::SourceState;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
-use tidegate_index::IndexManifest;
+use tidegate_index::{IndexManifest, KeySpan};
 
 /// Domain of [`Progress`].
 pub const PROGRESS: &str = "tidegate.progress";
@@ -71,6 +71,9 @@ pub struct StateFile {
     /// Bytes in memory of SCD 2 records, which repeat values and so compress far better than tombstones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decoded_bytes: Option<u64>,
+    /// Covers all its keys. Only tables with key ranges record it; a file without it may hold any key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeySpan>,
 }
 
 impl StateFile {

@@ -96,6 +96,8 @@ pub struct OpenOptions {
     pub mirror_probe: Option<checkpoints::MirrorProbe>,
     /// The locations in which an erasure looks for files that writers have staged.
     pub sources: crate::config::Sources,
+    /// Target number of keys in a key range, instead of one that follows from the table and the workers.
+    pub keys_per_range: Option<u64>,
 }
 
 impl Default for OpenOptions {
@@ -123,6 +125,7 @@ impl OpenOptions {
             checkpoint_reader: None,
             mirror_probe: None,
             sources: crate::config::Sources::default(),
+            keys_per_range: None,
         }
     }
 

@@ -26,6 +26,8 @@ pub struct Cluster {
     pub gone_after: Span,
     /// A batch, a compaction or an export uses one worker for each such amount of input.
     pub bytes_per_worker: Bytes,
+    /// Target number of keys in one key range of a table. By default, four ranges per worker, of 8 to 64 million keys each.
+    pub keys_per_range: Option<u64>,
     /// Time before a task that has not finished is repeated on another worker.
     pub task_timeout: Span,
     /// Whether a task that exceeds `cluster.task_timeout` fails if there is no other worker. Otherwise it logs a warning and continues.
@@ -42,6 +44,7 @@ impl Default for Cluster {
             election: Span::from_ms(900),
             gone_after: Span::from_ms(3_000),
             bytes_per_worker: Bytes(BYTES_PER_WORKER_DEFAULT),
+            keys_per_range: None,
             end_overdue_tasks: false,
             task_timeout: Span::from_ms(TASK_TIMEOUT_DEFAULT.as_secs() * 1_000),
             job_wait_timeout: Span::from_ms(3_600_000),
@@ -109,6 +112,9 @@ impl Config {
         }
         if cluster.task_timeout.ms() == 0 {
             return Err(invalid("cluster.task_timeout", "must be positive"));
+        }
+        if cluster.keys_per_range == Some(0) {
+            return Err(invalid("cluster.keys_per_range", "must be positive"));
         }
         if !self.is_clustered() {
             return Ok(());
@@ -185,7 +191,8 @@ mod tests {
 
     #[test]
     fn what_cannot_work_is_refused() {
-        let refused: [fn(&mut Config); 11] = [
+        let refused: [fn(&mut Config); 12] = [
+            |config| config.cluster.keys_per_range = Some(0),
             |config| config.cluster.peers = vec!["https://127.0.0.1:7421".into()],
             |config| encrypt(config, "http", Some("c")),
             |config| encrypt(config, "https", None),

@@ -77,8 +77,10 @@ pub struct CompactionBounds {
     pub held_bytes_max: u64,
     /// Files of one size class from which merging them is due.
     pub files_due: usize,
-    /// Entries from which the index is sharded, so that each of several workers needs only a part of it.
-    pub shards_index_from: Option<u64>,
+    /// The workers that share the table's key ranges. The coordinator sets it; with one, boundaries stay as they are.
+    pub workers: usize,
+    /// Target number of keys in a key range, instead of one that follows from the table and the workers.
+    pub keys_per_range: Option<u64>,
     /// The files of batches from this attempt on are left alone, so that a series of jobs ends.
     pub batches_before: Option<AttemptId>,
     /// Whether the table has had no recent commit, so that it keeps fewer dead rows.
@@ -94,7 +96,8 @@ impl CompactionBounds {
             rows_max: (memory_bytes / 16).max(1 << 20),
             held_bytes_max: (memory_bytes / 2).max(HELD_BYTES_MAX),
             files_due: FILES_DUE,
-            shards_index_from: None,
+            workers: 1,
+            keys_per_range: None,
             batches_before: None,
             is_quiet: false,
         }

@@ -289,6 +289,7 @@ fn files_of_tombstones_are_merged_once_they_are_many() {
         files: (0..count)
             .map(|n| StateFile {
                 decoded_bytes: None,
+                keys: None,
                 path: n.to_string(),
                 rows: 10,
                 bytes: 1000,

@@ -25,8 +25,6 @@ const EXTRA_JOBS_MAX: usize = 1_000;
 const WASTED_JOBS_MAX: u32 = 8;
 /// Tables that a node compacts at once, at most: it remembers where each row of each job went.
 const JOBS_AT_ONCE_MAX: usize = 8;
-/// Entries from which a cluster shards an index: about 100 MB.
-const SHARDED_ENTRIES_MIN: u64 = 8 << 20;
 /// Rows that a short job reads at most: some seconds. A batch may have to wait for it.
 const WAITED_ROWS_MAX: u64 = 4 << 20;
 /// Rows that the first jobs of a table read at most: a second or two.
@@ -224,7 +222,7 @@ impl Embedded {
 
     fn compaction_bounds(&self) -> CompactionBounds {
         CompactionBounds {
-            shards_index_from: (self.options.workers.count() > 1).then_some(SHARDED_ENTRIES_MIN),
+            keys_per_range: self.options.keys_per_range,
             ..CompactionBounds::of_memory(self.memory().plan().compaction)
         }
     }
@@ -545,7 +543,6 @@ impl BackgroundUpkeep {
         let share = all.rows_max.saturating_mul(4) / self.embedded.jobs_at_once() as u64;
         let bounds = CompactionBounds {
             rows_max: bounds.rows_max.min(share),
-            shards_index_from: all.shards_index_from,
             ..bounds
         };
         let (embedded, name) = (Arc::clone(&self.embedded), table.to_owned());
