@@ -26,7 +26,7 @@ pub fn index_bytes() -> usize {
     BYTES.load(Ordering::Relaxed) / 4
 }
 
-/// What views and change feeds may together read ahead. It is held only while they read, in addition to the caches.
+/// What views, change feeds and point reads may together read ahead. It is held only while they read, in addition to the caches.
 #[must_use]
 pub fn read_ahead_bytes() -> usize {
     BYTES.load(Ordering::Relaxed) / 4

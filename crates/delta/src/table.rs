@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use tidegate_change::store::DiskCache;
 use tidegate_change::{Code, Error, Result};
 
 use crate::data::MetadataCache;
@@ -17,6 +18,7 @@ pub struct TableRoot {
     store: Arc<dyn ObjectStore>,
     root: Path,
     metadata: MetadataCache,
+    disk_cache: Option<Arc<dyn DiskCache>>,
 }
 
 impl TableRoot {
@@ -26,6 +28,7 @@ impl TableRoot {
             store,
             root,
             metadata: MetadataCache::default(),
+            disk_cache: None,
         }
     }
 
@@ -34,6 +37,19 @@ impl TableRoot {
     pub fn with_metadata(mut self, metadata: MetadataCache) -> Self {
         self.metadata = metadata;
         self
+    }
+
+    /// The same table, whose store reads through this cache.
+    #[must_use]
+    pub fn with_disk_cache(mut self, cache: Arc<dyn DiskCache>) -> Self {
+        self.disk_cache = Some(cache);
+        self
+    }
+
+    /// The cache that the store reads through, if any.
+    #[must_use]
+    pub fn disk_cache(&self) -> Option<&dyn DiskCache> {
+        self.disk_cache.as_deref()
     }
 
     /// What is known of the store's files.

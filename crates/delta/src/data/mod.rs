@@ -22,6 +22,7 @@ mod object;
 mod pages;
 mod plain;
 mod points;
+pub(crate) mod read_ahead;
 mod reader;
 mod row_groups;
 mod scan;

@@ -100,6 +100,11 @@ impl OpenFile {
     ) -> Result<Self> {
         let is_indexed = !matches!(rows, RowSelection::All);
         let location = root.location(relative)?;
+        if let (RowSelection::Positions(_), Some(cache), Some(size)) =
+            (rows, root.disk_cache(), size)
+        {
+            cache.begin_point_reads(location.as_ref(), size);
+        }
         let mut reader = ObjectReader::new(Arc::clone(root.store()), location.clone(), size);
         let policy = if is_indexed {
             PageIndexPolicy::Optional

@@ -3,7 +3,6 @@
 //! [`changed_rows`] finds them by comparing deletion vectors, and [`ChangeReader`] reads them. Both keep the order of
 //! their input, and neither waits for one file before it requests the next.
 
-mod read_ahead;
 mod reader;
 
 use std::collections::VecDeque;

@@ -12,8 +12,8 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use tidegate_change::{Error, Result};
 
-use super::read_ahead::ReadAhead;
 use super::{ChangedRows, RowChange};
+use crate::data::read_ahead::ReadAhead;
 use crate::data::{FileStream, ReadOptions, read_file};
 use crate::schema::TableSchema;
 use crate::table::TableRoot;

@@ -95,7 +95,7 @@ impl Lake {
     #[must_use]
     pub fn shared(mut self) -> Self {
         self.set_confirmed(false);
-        self.cache = self.cache.map(CachedStore::revalidating);
+        self.cache = self.cache.map(CachedStore::shared);
         if let Place::Local { is_shared, .. } = &mut self.place {
             *is_shared = true;
         }
@@ -391,7 +391,11 @@ impl Stores for Lake {
                 // Behind the cache, so that its hits are not counted.
                 let store = metered_for_table(store, &confined);
                 match &self.cache {
-                    Some(cache) => TableRoot::new(Arc::new(cache.with_store(store)), path),
+                    Some(cache) => {
+                        let cached = Arc::new(cache.with_store(store));
+                        TableRoot::new(Arc::<CachedStore>::clone(&cached), path)
+                            .with_disk_cache(cached)
+                    }
                     None => TableRoot::new(store, path),
                 }
             }

@@ -32,6 +32,9 @@ pub struct Metrics {
     store_errors: Counter,
     table_requests: Family<Labels<2>, Counter>,
     table_bytes: Family<Labels<2>, Counter>,
+    cache_hits: Family<FixedLabel, Counter>,
+    cache_misses: Family<FixedLabel, Counter>,
+    cache_downloaded_bytes: Family<FixedLabel, Counter>,
     job_retries: Family<FixedLabel, Counter>,
     reload_failed: Family<FixedLabel, Gauge>,
 }
@@ -52,6 +55,9 @@ impl Metrics {
             store_errors: Counter::default(),
             table_requests: Family::default(),
             table_bytes: Family::default(),
+            cache_hits: Family::default(),
+            cache_misses: Family::default(),
+            cache_downloaded_bytes: Family::default(),
             job_retries: Family::default(),
             reload_failed: Family::default(),
         }
@@ -100,6 +106,21 @@ impl Metrics {
             "table_written_bytes",
             "Bytes sent to the store for a table, including maintenance",
             self.table_bytes.clone(),
+        );
+        registry.register(
+            "cache_hits",
+            "Reads that found their object in the disk cache",
+            self.cache_hits.clone(),
+        );
+        registry.register(
+            "cache_misses",
+            "Reads that did not find their object in the disk cache",
+            self.cache_misses.clone(),
+        );
+        registry.register(
+            "cache_downloaded_bytes",
+            "Bytes downloaded to fill the disk cache",
+            self.cache_downloaded_bytes.clone(),
         );
         registry.register(
             "job_retries",
@@ -195,6 +216,20 @@ impl Metrics {
     pub(crate) fn count_table_bytes(&self, location: &str, kind: &str, bytes: usize) {
         let labels = [("location", location.to_owned()), ("kind", kind.to_owned())];
         self.table_bytes.get_or_create(&labels).inc_by(bytes as u64);
+    }
+
+    pub(crate) fn count_cache_hit(&self, kind: &'static str) {
+        self.cache_hits.get_or_create(&[("kind", kind)]).inc();
+    }
+
+    pub(crate) fn count_cache_miss(&self, kind: &'static str) {
+        self.cache_misses.get_or_create(&[("kind", kind)]).inc();
+    }
+
+    pub(crate) fn count_cache_download(&self, kind: &'static str, bytes: usize) {
+        self.cache_downloaded_bytes
+            .get_or_create(&[("kind", kind)])
+            .inc_by(bytes as u64);
     }
 
     pub(crate) fn count_store_error(&self) {

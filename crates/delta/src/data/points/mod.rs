@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::OBJECT_STORE_COALESCE_DEFAULT;
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::basic::{Compression, Encoding};
@@ -28,9 +30,13 @@ use parquet::file::page_index::offset_index::PageLocation;
 
 use super::object::ObjectReader;
 use super::pages::header::ENCODINGS;
+use super::read_ahead::ReadAhead;
 use crate::actions::ENGINE;
 use page::PageReader;
 use values::Values;
+
+/// A batch also reads up to 16 files concurrently, so more would only queue for the network.
+const CONCURRENT_GROUPS: usize = 8;
 
 /// Some columns of one file.
 pub(super) struct PointReader {
@@ -94,30 +100,38 @@ impl PointReader {
         (reader, read)
     }
 
-    /// The columns, in the file's order, at ascending positions inside the file. Fetches one row group at a time.
-    pub(super) async fn read(&mut self, mut positions: &[u32]) -> Result<Vec<ArrayRef>> {
+    /// The columns, in the file's order, at ascending positions inside the file. Fetches row groups concurrently.
+    pub(super) async fn read(&mut self, positions: &[u32]) -> Result<Vec<ArrayRef>> {
         let values = self
             .columns
             .iter()
             .map(|own| own.pages.new_values(positions.len()));
         let mut values: Vec<Values> = values.collect();
-        let (metadata, mut rows) = (Arc::clone(&self.metadata), 0..0);
+        let groups = self.plan_groups(positions)?;
+        let mut fetches = Vec::with_capacity(groups.len());
+        let mut largest = 0;
+        for (_, requests) in &groups {
+            let ranges: Vec<_> = requests
+                .iter()
+                .map(|request| request.bytes.clone())
+                .collect();
+            largest = fetched_bytes(&ranges).max(largest);
+            let mut object = self.object.clone();
+            fetches.push(async move { object.get_byte_ranges(ranges).await }.boxed());
+        }
+        let wanted = groups.len().clamp(1, CONCURRENT_GROUPS);
+        let memory = ReadAhead::reserve(std::iter::repeat_n(largest, wanted));
+        let mut fetched = stream::iter(fetches).buffered(memory.files).boxed();
         let mut buffer = Vec::new();
-        for (group, details) in metadata.row_groups().iter().enumerate() {
-            rows = rows.end..rows.end + u64::try_from(details.num_rows())?;
-            let wanted = take_before(&mut positions, rows.end);
-            if wanted.is_empty() || self.columns.is_empty() {
-                continue;
-            }
-            let mut requests = Vec::new();
-            for column in 0..self.columns.len() {
-                let planned = self.plan(column, (group, &rows), wanted, &mut requests);
-                planned.ok_or_else(|| ParquetError::General("invalid offset index".to_owned()))?;
-            }
-            let ranges = requests.iter().map(|request| request.bytes.clone());
-            let pages = self.object.get_byte_ranges(ranges.collect()).await?;
+        for (group, requests) in groups {
+            let pages = fetched.try_next().await?.unwrap_or_default();
+            let details = self.metadata.row_group(group);
             for (request, page) in requests.into_iter().zip(pages) {
                 let column = &mut self.columns[request.column];
+                if column.dictionary_group != Some(group) {
+                    column.pages.forget_dictionary();
+                    column.dictionary_group = None;
+                }
                 let chunk = details.column(column.leaf);
                 let page = (&*page, chunk.compression() != Compression::UNCOMPRESSED);
                 match request.rows {
@@ -139,28 +153,47 @@ impl PointReader {
             .collect()
     }
 
+    /// The row groups that have some of the positions, each with the pages to fetch.
+    fn plan_groups<'a>(&self, mut positions: &'a [u32]) -> Result<Vec<(usize, Vec<Request<'a>>)>> {
+        let mut groups = Vec::new();
+        let mut rows = 0..0;
+        for (group, details) in self.metadata.row_groups().iter().enumerate() {
+            rows = rows.end..rows.end + u64::try_from(details.num_rows())?;
+            let wanted = take_before(&mut positions, rows.end);
+            if wanted.is_empty() || self.columns.is_empty() {
+                continue;
+            }
+            let mut requests = Vec::new();
+            for column in 0..self.columns.len() {
+                let planned = self.plan(column, (group, &rows), wanted, &mut requests);
+                planned.ok_or_else(|| ParquetError::General("invalid offset index".to_owned()))?;
+            }
+            groups.push((group, requests));
+        }
+        Ok(groups)
+    }
+
     /// Adds the pages that one column needs for the wanted rows of a row group.
     fn plan<'a>(
-        &mut self,
+        &self,
         column: usize,
         (group, rows): (usize, &Range<u64>),
         mut wanted: &'a [u32],
         requests: &mut Vec<Request<'a>>,
     ) -> Option<()> {
-        let own = self.columns.get_mut(column)?;
+        let own = self.columns.get(column)?;
         let (chunk, pages) = chunk_of(&self.metadata, group, own.leaf)?;
         let unsigned = |number: i64| u64::try_from(number).ok();
-        if own.dictionary_group != Some(group) {
-            own.pages.forget_dictionary();
-            own.dictionary_group = None;
-            if let Some(start) = chunk.dictionary_page_offset() {
-                let bytes = unsigned(start)?..unsigned(pages.first()?.offset)?;
-                requests.push(Request {
-                    column,
-                    bytes,
-                    rows: None,
-                });
-            }
+        // Positions also ascend from call to call, so a held dictionary is used before another replaces it.
+        if own.dictionary_group != Some(group)
+            && let Some(start) = chunk.dictionary_page_offset()
+        {
+            let bytes = unsigned(start)?..unsigned(pages.first()?.offset)?;
+            requests.push(Request {
+                column,
+                bytes,
+                rows: None,
+            });
         }
         let first_row =
             |page: &PageLocation| rows.start.checked_add(unsigned(page.first_row_index)?);
@@ -180,6 +213,18 @@ impl PointReader {
         }
         Some(())
     }
+}
+
+/// The memory for fetching ascending ranges. A store also fetches the bytes between nearby ones.
+fn fetched_bytes(ranges: &[Range<u64>]) -> usize {
+    let gaps = ranges
+        .windows(2)
+        .map(|pair| pair[1].start.saturating_sub(pair[0].end));
+    let gaps = gaps.filter(|gap| *gap <= OBJECT_STORE_COALESCE_DEFAULT);
+    let lengths = ranges
+        .iter()
+        .map(|range| range.end.saturating_sub(range.start));
+    usize::try_from(lengths.chain(gaps).fold(0, u64::saturating_add)).unwrap_or(usize::MAX)
 }
 
 fn chunk_of(

@@ -6,11 +6,13 @@
 
 mod disk;
 mod entry;
+mod fill;
 mod object;
 #[cfg(test)]
 mod tests;
 mod upload;
 
+use std::convert::Infallible;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,17 +29,23 @@ use object_store::{
     ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use quick_cache::sync::Cache;
-use tidegate_change::store::FileWanted;
+use tidegate_change::store::{DiskCache, FileWanted};
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::store::SizeWanted;
+use tokio::sync::Semaphore;
 
-use disk::{Disk, VERIFIED_BYTES_MAX};
+use disk::{Disk, ObjectKind, VERIFIED_BYTES_MAX};
 use entry::Entry;
+use fill::Fill;
 use object::Object;
 use upload::CachedUpload;
 
 /// Objects whose state is kept in memory.
 const TRACKED_MAX: usize = 16 << 10;
+/// Concurrent background downloads of anything but data files. Each buffers up to 64 MiB.
+const INDEX_DOWNLOADS: usize = 4;
+/// Data files have their own queue, so that they never delay the index.
+const DATA_DOWNLOADS: usize = 1;
 
 /// A store behind a disk cache.
 #[derive(Clone, Debug)]
@@ -45,11 +53,13 @@ pub(crate) struct CachedStore {
     inner: Arc<dyn ObjectStore>,
     bucket: Arc<str>,
     disk: Arc<Disk>,
-    revalidates: bool,
+    /// Whether this is a node of a cluster.
+    is_shared: bool,
     /// Entries that this process wrote or compared with the store.
     current: Arc<Cache<Path, ()>>,
-    /// Downloads that are running or could not be stored.
-    downloads: Arc<Cache<Path, bool>>,
+    fills: Arc<Cache<Path, Arc<Fill>>>,
+    index_downloads: Arc<Semaphore>,
+    data_downloads: Arc<Semaphore>,
     failures: Arc<AtomicU64>,
 }
 
@@ -65,18 +75,22 @@ impl CachedStore {
             inner,
             bucket: bucket.into(),
             disk: Arc::new(Disk::new(directory, capacity)),
-            revalidates: false,
+            is_shared: false,
             current: Arc::new(Cache::new(TRACKED_MAX)),
-            downloads: Arc::new(Cache::new(TRACKED_MAX)),
+            fills: Arc::new(Cache::new(TRACKED_MAX)),
+            index_downloads: Arc::new(Semaphore::new(INDEX_DOWNLOADS)),
+            data_downloads: Arc::new(Semaphore::new(DATA_DOWNLOADS)),
             failures: Arc::default(),
         }
     }
 
-    /// Checks the ETag of each entry of an earlier process once. A cluster that was restored from a backup can reuse names, and
+    /// The cache of a cluster node, which does not wait long for a download.
+    ///
+    /// It checks the ETag of each entry of an earlier process once. A cluster that was restored from a backup can reuse names, and
     /// another node may have written the new object.
-    pub(crate) fn revalidating(self) -> Self {
+    pub(crate) fn shared(self) -> Self {
         Self {
-            revalidates: true,
+            is_shared: true,
             ..self
         }
     }
@@ -100,19 +114,70 @@ impl CachedStore {
         let directory = location.as_ref().strip_suffix(name)?;
         let is_in = |kind| directory.ends_with(&format!("{}/{kind}/", names::PRIVATE_DIRECTORY));
         let is_vector = name.starts_with("deletion_vector_") && names::attempt_of(name).is_some();
-        let fills_on_read = is_vector || is_in("index") || is_in("state");
-        (fills_on_read || FileLevel::of(name).is_some()).then(|| Object {
+        let kind = if is_vector {
+            ObjectKind::Vectors
+        } else if is_in("index") {
+            ObjectKind::Index
+        } else if is_in("state") {
+            ObjectKind::State
+        } else {
+            FileLevel::of(name).map(|_| ObjectKind::Data)?
+        };
+        Some(Object {
             store: self.clone(),
             location: location.clone(),
-            fills_on_read,
+            kind,
+            generation: self.disk.generation(),
         })
     }
 
+    fn key(&self, location: &str) -> String {
+        format!("{}/{location}", self.bucket)
+    }
+
+    fn fill_of(&self, location: &Path) -> Arc<Fill> {
+        let new = || Ok::<_, Infallible>(Arc::new(Fill::default()));
+        let Ok(fill) = self.fills.get_or_insert_with(location, new);
+        fill
+    }
+
+    /// Counts a read that the store answered toward the object's download.
+    fn charge(&self, location: &Path, ranges: &[Range<u64>]) {
+        if let Some(fill) = self.fills.get(location) {
+            fill.charge(ranges);
+        }
+    }
+
     /// Logs failures with exponentially growing gaps: a broken disk fails on every request.
-    fn report(&self, object: &Path, error: &io::Error) {
+    fn report(&self, object: &Path, error: &impl fmt::Display) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failures == 1 || (failures >= 64 && failures.is_power_of_two()) {
             tracing::warn!(%object, %error, failures, "object cache failed; using the store");
+        }
+    }
+}
+
+impl DiskCache for CachedStore {
+    fn set_live_runs(&self, table: &str, locations: Vec<String>) {
+        let directory = self.key(&format!("{table}/{}/index", names::PRIVATE_DIRECTORY));
+        let keys = locations.iter().map(|location| self.key(location));
+        self.disk.set_live_runs(directory, keys.collect());
+    }
+
+    fn contains(&self, location: &str) -> bool {
+        self.disk.contains(&self.key(location))
+    }
+
+    fn wants_closed(&self, location: &str) -> bool {
+        self.disk.wants_closed(&self.key(location))
+    }
+
+    fn begin_point_reads(&self, location: &str, size: u64) {
+        if size > 0
+            && FileLevel::of(location).is_some()
+            && let Ok(location) = Path::parse(location)
+        {
+            self.fill_of(&location).begin_point_reads(size);
         }
     }
 }
@@ -176,9 +241,12 @@ impl ObjectStore for CachedStore {
             return self.inner.put_opts(location, payload, options).await;
         };
         let copy = payload.clone();
+        let kind = object.kind;
+        let generation = object.generation;
         let draft = object.on_disk(move |disk, key| {
             disk.remove(key)?;
-            disk.draft(copy.content_length() as u64)?.append(&copy)
+            disk.draft(copy.content_length() as u64, kind, generation)?
+                .append(&copy)
         });
         let (draft, result) =
             futures::join!(draft, self.inner.put_opts(location, payload, options));
@@ -210,7 +278,12 @@ impl ObjectStore for CachedStore {
                 return Ok(found);
             }
         }
-        self.inner.get_opts(location, options).await
+        let is_head = options.head;
+        let found = self.inner.get_opts(location, options).await?;
+        if !is_head {
+            self.charge(location, std::slice::from_ref(&found.range));
+        }
+        Ok(found)
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
@@ -221,6 +294,7 @@ impl ObjectStore for CachedStore {
                 return Ok(found);
             }
         }
+        self.charge(location, ranges);
         self.inner.get_ranges(location, ranges).await
     }
 

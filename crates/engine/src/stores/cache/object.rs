@@ -3,24 +3,21 @@
 use std::io;
 use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStoreExt, Result};
+use object_store::{ObjectStoreExt, Result};
 
 use super::CachedStore;
-use super::disk::{Disk, Draft};
+use super::disk::{Disk, Draft, ObjectKind};
 use super::entry::Entry;
-
-/// Bytes per request of a download.
-const PART_BYTES: u64 = 8 << 20;
-const CONCURRENT_PARTS: usize = 8;
+use crate::monitoring::metrics;
 
 #[derive(Clone, Debug)]
 pub(super) struct Object {
     pub store: CachedStore,
     pub location: Path,
-    /// Whether a miss downloads the whole object. Data files are too large for the few pages that a batch reads.
-    pub fills_on_read: bool,
+    pub kind: ObjectKind,
+    /// The directory's generation when the request began.
+    pub generation: u64,
 }
 
 impl Object {
@@ -30,7 +27,7 @@ impl Object {
         work: impl FnOnce(&Arc<Disk>, &str) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
         let disk = Arc::clone(&self.store.disk);
-        let key = format!("{}/{}", self.store.bucket, self.location);
+        let key = self.store.key(self.location.as_ref());
         let done = tokio::task::spawn_blocking(move || {
             work(&disk, &key).or_else(|error| disk.remove(&key).and(Err(error)))
         });
@@ -57,14 +54,16 @@ impl Object {
         read: impl FnOnce(Entry) -> io::Result<T> + Send + 'static,
     ) -> Result<Option<T>> {
         let mut entry = self.open().await?;
-        if entry.is_none() && self.fills_on_read {
-            // Concurrent readers share one download, and an object that did not fit is not tried again.
-            let downloads = &self.store.downloads;
-            if downloads
-                .get_or_insert_async(&self.location, self.download())
-                .await?
-            {
-                downloads.remove(&self.location);
+        if entry.is_some() {
+            metrics().count_cache_hit(self.kind.label());
+        } else {
+            metrics().count_cache_miss(self.kind.label());
+            let fill = match self.kind {
+                ObjectKind::Data => self.store.fills.get(&self.location),
+                _ => Some(self.store.fill_of(&self.location)),
+            };
+            if let Some(fill) = fill {
+                self.fill(&fill).await?;
                 entry = self.open().await?;
             }
         }
@@ -78,7 +77,7 @@ impl Object {
         let Some(entry) = self.on_disk(|disk, key| disk.open(key)).await.flatten() else {
             return Ok(None);
         };
-        if self.store.revalidates && self.store.current.get(&self.location).is_none() {
+        if self.store.is_shared && self.store.current.get(&self.location).is_none() {
             let found = self.store.inner.head(&self.location).await?;
             if found.size != entry.size || found.e_tag.as_ref() != Some(&entry.e_tag) {
                 self.remove().await;
@@ -87,30 +86,5 @@ impl Object {
             self.store.current.insert(self.location.clone(), ());
         }
         Ok(Some(entry))
-    }
-
-    /// Copies the object into the cache, and returns whether that succeeded.
-    async fn download(&self) -> Result<bool> {
-        let (inner, location) = (&self.store.inner, &self.location);
-        let first = GetOptions::default().with_range(Some(0..PART_BYTES));
-        let first = inner.get_opts(location, first).await?;
-        let (size, e_tag) = (first.meta.size, first.meta.e_tag.clone());
-        let rest = stream::iter(1..size.div_ceil(PART_BYTES)).map(|part| {
-            inner.get_range(
-                location,
-                part * PART_BYTES..size.min((part + 1) * PART_BYTES),
-            )
-        });
-        let mut parts = stream::once(first.bytes())
-            .chain(rest.buffered(CONCURRENT_PARTS))
-            .boxed();
-        let mut next = self.on_disk(move |disk, _| disk.draft(size)).await;
-        while let Some(draft) = next {
-            let Some(bytes) = parts.try_next().await? else {
-                return Ok(self.publish(draft, e_tag).await.is_some());
-            };
-            next = self.on_disk(move |_, _| draft.append([&bytes])).await;
-        }
-        Ok(false)
     }
 }

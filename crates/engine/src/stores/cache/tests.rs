@@ -161,9 +161,7 @@ async fn a_restarted_cluster_node_notices_a_reused_name() {
     rig.open(LARGE).put(&run(0), "old".into()).await.unwrap();
     rig.inner.put(&run(0), "new".into()).await.unwrap();
     assert_eq!(
-        read(&rig.open(LARGE).revalidating(), &run(0))
-            .await
-            .unwrap(),
+        read(&rig.open(LARGE).shared(), &run(0)).await.unwrap(),
         "new"
     );
 }

@@ -23,8 +23,13 @@ pub(super) struct CachedUpload {
 
 impl CachedUpload {
     pub(super) async fn new(inner: Box<dyn MultipartUpload>, object: Object) -> Self {
+        let kind = object.kind;
+        let generation = object.generation;
         let draft = object
-            .on_disk(|disk, key| disk.remove(key).and_then(|()| disk.draft(0)))
+            .on_disk(move |disk, key| {
+                disk.remove(key)
+                    .and_then(|()| disk.draft(0, kind, generation))
+            })
             .await;
         Self {
             inner,

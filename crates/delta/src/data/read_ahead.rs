@@ -1,6 +1,6 @@
-//! The memory that all readers of changes in this process share for reading ahead.
+//! The memory that all readers of changes and of single rows in this process share for reading ahead.
 //!
-//! No reader waits for it: one that gets none reads a file at a time.
+//! No reader waits for it: one that gets none reads one file or row group at a time.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,16 +10,16 @@ static RESERVED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Memory for some files, which is released on drop.
 #[derive(Debug)]
-pub(super) struct ReadAhead {
-    /// How many files may be read together. The first needs no reservation.
-    pub(super) files: usize,
+pub(crate) struct ReadAhead {
+    /// How many files or row groups may be read together. The first needs no reservation.
+    pub(crate) files: usize,
     bytes: usize,
     reserved: &'static AtomicUsize,
 }
 
 impl ReadAhead {
     /// Reserves memory for as many leading files as fit, given the bytes that each needs.
-    pub(super) fn reserve(sizes: impl Iterator<Item = usize>) -> Self {
+    pub(crate) fn reserve(sizes: impl Iterator<Item = usize>) -> Self {
         Self::reserve_in(&RESERVED_BYTES, cache_budget::read_ahead_bytes(), sizes)
     }
 
