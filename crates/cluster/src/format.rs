@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use serde::Deserialize;
 use tidegate_change::{Code, Error, Result};
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 
 /// The latest cluster protocol of this build: the version of the messages between nodes and of the state machine.
 ///
@@ -18,7 +18,7 @@ pub const PROTOCOL_MIN: u32 = 5;
 /// an erasure raises it to 2, because an older release would let the keys return.
 const TABLE: u32 = 2;
 /// The domain in which a table declares a later format.
-pub(crate) const TABLE_DOMAIN: &str = "tidegate.format";
+pub(crate) const TABLE_DOMAIN: Domain = Domain::Format;
 
 #[derive(Default, Deserialize)]
 struct TableFormat {

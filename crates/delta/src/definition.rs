@@ -352,7 +352,8 @@ fn clustering(
     if names.is_empty() {
         return None;
     }
-    let configuration = json!({ "clusteringColumns": names, "domainName": CLUSTERING_DOMAIN });
+    let configuration =
+        json!({ "clusteringColumns": names, "domainName": CLUSTERING_DOMAIN.name() });
     Some(DomainMetadata::set(
         CLUSTERING_DOMAIN,
         configuration.to_string(),

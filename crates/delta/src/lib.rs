@@ -8,6 +8,7 @@
 //! - [`Upload`]: writes an object of any size.
 //! - [`diff`]: the rows that commits removed and added.
 //! - [`feed`]: the changes of a range of versions.
+//! - [`stored`]: the domains and side paths, and what each operation does with them.
 //! - [`names`], [`path`]: names of files, escaping of paths.
 //!
 //! Nothing else does I/O on tables. Every published version is readable by other Delta readers; hidden
@@ -28,12 +29,14 @@ pub mod names;
 pub mod path;
 pub mod schema;
 pub mod store;
+pub mod stored;
 mod table;
 mod upload;
 
 pub use definition::{TableDefinition, properties, statistics_columns};
 pub use log::{CreateOutcome, DeltaLog, TableSnapshot};
 pub use schema::{PartitionValues, TableSchema, split_by_partition};
+pub use stored::{Domain, SidePath};
 pub use table::TableRoot;
 pub use tidegate_change::{Error, Result};
 pub use upload::Upload;

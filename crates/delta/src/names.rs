@@ -3,6 +3,8 @@
 
 use tidegate_change::{AttemptId, TableVersion, WriterId};
 
+use crate::stored::SidePath;
+
 /// Directory of the log.
 pub const LOG_DIRECTORY: &str = "_delta_log";
 /// Tells readers of the log which checkpoint is the newest.
@@ -12,7 +14,14 @@ pub const CHANGE_DIRECTORY: &str = "_change_data";
 /// Directory of what is Tidegate's own.
 pub const PRIVATE_DIRECTORY: &str = "_tidegate";
 /// Directory of commits that are prepared, or about to be.
-pub const STAGED_DIRECTORY: &str = "_tidegate/staged";
+pub const STAGED_DIRECTORY: &str = SidePath::Staged.name();
+
+/// Whether a path below a table's root is in the directory of the side paths, including those of later releases.
+#[must_use]
+pub fn is_private(path: &str) -> bool {
+    path.strip_prefix(PRIVATE_DIRECTORY)
+        .is_some_and(|rest| rest.starts_with('/'))
+}
 
 /// How far a data file is in the life of compaction.
 #[derive(
@@ -72,25 +81,25 @@ pub fn staged_commit(attempt: AttemptId, version: TableVersion) -> String {
 /// Path of a hidden state file.
 #[must_use]
 pub fn state_file(attempt: AttemptId, n: u32) -> String {
-    format!("{PRIVATE_DIRECTORY}/state/{attempt}-{n}.parquet")
+    format!("{}/{attempt}-{n}.parquet", SidePath::State)
 }
 
 /// Path of an index run.
 #[must_use]
 pub fn index_run(attempt: AttemptId, n: u32) -> String {
-    format!("{PRIVATE_DIRECTORY}/index/{attempt}-{n}.run")
+    format!("{}/{attempt}-{n}.run", SidePath::Index)
 }
 
 /// Path of a file of rejects.
 #[must_use]
 pub fn rejects_file(attempt: AttemptId, n: u32) -> String {
-    format!("{PRIVATE_DIRECTORY}/rejects/{attempt}-{n}.parquet")
+    format!("{}/{attempt}-{n}.parquet", SidePath::Rejects)
 }
 
 /// Path of the encrypted input of a batch that passed a job.
 #[must_use]
 pub fn kept_input(attempt: AttemptId) -> String {
-    format!("{PRIVATE_DIRECTORY}/inputs/{attempt}-0.sealed")
+    format!("{}/{attempt}-0.sealed", SidePath::Inputs)
 }
 
 /// Path of a commit in the log.

@@ -6,11 +6,11 @@ use std::ops::Range;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::Action;
+use tidegate_delta::{Domain, TableSnapshot};
 
 /// Its prefix makes a replacement or a restore of the table keep it.
-pub(crate) const DOMAIN: &str = "tidegate.erasures.cascades";
+pub(crate) const DOMAIN: Domain = Domain::Cascades;
 
 /// Refreshes materialized views.
 pub trait ViewRefresher: Send + Sync {

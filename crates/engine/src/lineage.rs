@@ -8,11 +8,11 @@ use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec};
 use tidegate_change::{Result, TableSpec, TableVersion};
 pub use tidegate_cluster::coordinator::STATE_PREFIX;
 use tidegate_cluster::coordinator::ViewCounts;
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata, SPEC_DOMAIN};
+use tidegate_delta::{Domain, TableSnapshot};
 
 /// The domain that holds a [`Lineage`].
-pub const DOMAIN: &str = "tidegate.lineage";
+pub const DOMAIN: Domain = Domain::Lineage;
 /// The property of a view with `TRIGGER ON UPDATE`: the least number of seconds between two refreshes.
 pub const TRIGGER: &str = "view.trigger";
 

@@ -4,21 +4,22 @@
 //! references it, so vacuum can tell orphans from the files of a running publication without a clock.
 
 use tidegate_change::Digest;
+use tidegate_delta::SidePath;
 
 /// Directory of the metadata files, where readers look for them.
 pub(crate) const METADATA_DIRECTORY: &str = "metadata";
 /// The number of a recent metadata file.
 pub(crate) const HINT: &str = "metadata/version-hint.text";
 /// Directory of all other files. Spark's `VACUUM` skips it.
-pub(crate) const FILES_DIRECTORY: &str = "_tidegate/iceberg";
+pub(crate) const FILES_DIRECTORY: &str = SidePath::Iceberg.name();
 /// The directories that publication writes to.
 pub const DIRECTORIES: [&str; 2] = [METADATA_DIRECTORY, FILES_DIRECTORY];
 /// What each kind of catalog was last told. Unity Catalog's entry outlives the Iceberg files.
 pub(crate) const GLUE: &str = "_tidegate/iceberg/glue.json";
 pub(crate) const ICEBERG_REST: &str = "_tidegate/iceberg/rest.json";
-pub(crate) const UNITY: &str = "_tidegate/unity.json";
+pub(crate) const UNITY: &str = SidePath::Unity.name();
 /// The directories of the lake that may have copies of the metadata files.
-pub(crate) const ENTRY_DIRECTORIES: &str = "_tidegate/iceberg-locations.json";
+pub(crate) const ENTRY_DIRECTORIES: &str = SidePath::IcebergLocations.name();
 /// Why a publication last failed.
 pub(crate) const FAILURE: &str = "_tidegate/iceberg/failure.json";
 

@@ -11,12 +11,12 @@ use futures::{StreamExt, TryStreamExt};
 use serde::Deserialize;
 use tidegate_change::{Error, Result, TableVersion};
 use tidegate_delta::data::{RowSelection, read_rows};
-use tidegate_delta::{DeltaLog, TableSnapshot};
+use tidegate_delta::{DeltaLog, Domain, TableSnapshot};
 
 use crate::{Rows, replayable};
 
 /// Begins the names of the domains that name the files of rejects.
-const PREFIX: &str = "tidegate.state.2.";
+const PREFIX: &str = Domain::Rejects.name();
 
 /// Files of rejects of some versions.
 #[derive(Debug, Default, Deserialize)]
@@ -83,7 +83,7 @@ fn unreplayed(rejects: &RecordBatch, replayed_below: i64) -> Result<RecordBatch>
 /// The files of rejects of a table, oldest first.
 fn files(snapshot: &TableSnapshot) -> Result<Vec<File>> {
     let mut files = Vec::new();
-    for (domain, text) in &snapshot.domains {
+    for (domain, text) in snapshot.domains.iter() {
         if !domain.starts_with(PREFIX) {
             continue;
         }

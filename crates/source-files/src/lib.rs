@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use tidegate_change::Result;
-use tidegate_delta::names::PRIVATE_DIRECTORY;
+use tidegate_delta::SidePath;
 use tidegate_stream::checkpoint::Lag;
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::routing::{DumpedTombstones, TopicTables};
@@ -227,7 +227,7 @@ impl<'a> FileReader<'a> {
             return Ok(());
         };
         let root = self.session.host.sink.root(&state.location)?;
-        let directory = format!("{PRIVATE_DIRECTORY}/pipelines/{}", self.session.spec.name());
+        let directory = format!("{}/{}", SidePath::Pipelines, self.session.spec.name());
         self.ledgers.remove(table);
         self.staged.remove(table);
         let tables = self.session.host.sink.shared_tables();

@@ -1,14 +1,14 @@
 //! Side effects of schema evolution and value conversion that only show once the batch is merged.
 
 use tidegate_change::{Code, Counters, Error, Result, WarningCode};
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 
 use crate::read::settle::Settled;
 pub(super) use crate::table::reader_features::report_reader_features;
 
 /// Present once a table has stored a sequence without its digits beyond microseconds.
-const TRUNCATED: &str = "tidegate.truncated";
+const TRUNCATED: Domain = Domain::Truncated;
 
 /// Fails a batch with ties if the table's sequence was ever truncated, since the dropped digits may have ordered
 /// those events. Returns the action that records the first truncation.

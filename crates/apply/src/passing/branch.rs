@@ -4,20 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidegate_change::{BatchResult, Code, Error, Result, WarningCode, Warnings};
-use tidegate_delta::TableSnapshot;
-use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
+use tidegate_delta::actions::{Action, AddFile};
+use tidegate_delta::stored::{DomainName, OnBranch};
+use tidegate_delta::{Domain, TableSnapshot};
 
-use crate::merge::key_changes::journal;
 use crate::table::progress::{self, Progress, RejectsChange, RejectsFile};
 use crate::work::{BatchRole, Manifest};
 
-/// The domains that describe a version's rows. The branch replaces them even if only the table has changed them.
-const ROW_DOMAINS: [&str; 4] = [
-    progress::PROGRESS,
-    progress::STATE,
-    progress::INDEX,
-    journal::DOMAIN,
-];
 /// The file number from which no replay starts. The numbers of the job's tasks start at twice this.
 const REPLAY_FILES_MAX: u32 = 1 << 19;
 
@@ -28,7 +21,7 @@ pub struct Branch {
     snapshot: Arc<TableSnapshot>,
     /// The result of the job's batch, with the watermark of the branch.
     manifest: Manifest,
-    changed_domains: BTreeSet<String>,
+    changed_domains: BTreeSet<DomainName>,
     /// The reject files that the table lacks.
     rejects: Vec<RejectsFile>,
     /// The warnings that batches raised only in their replay, such as for a tie with the job.
@@ -42,11 +35,13 @@ impl Branch {
     /// # Errors
     /// `CORRUPT` if the manifest contradicts the version.
     pub fn new(base: Arc<TableSnapshot>, manifest: Manifest) -> Result<Self> {
+        let domains = Domain::ALL.iter().copied();
+        let replaced = domains.filter(|domain| domain.rules().branch == OnBranch::Replaced);
         let mut branch = Self {
             base: Arc::clone(&base),
             snapshot: base,
             manifest: Manifest::default(),
-            changed_domains: ROW_DOMAINS.map(str::to_owned).into(),
+            changed_domains: replaced.map(DomainName::from).collect(),
             rejects: Vec::new(),
             replay_warnings: Warnings::default(),
             is_replayed: false,
@@ -140,10 +135,8 @@ impl Branch {
             }
         }
         for name in &self.changed_domains {
-            match branch.domains.get(name) {
-                value if value == head.domains.get(name) => {}
-                Some(value) => actions.push(Action::Domain(DomainMetadata::set(name, value))),
-                None => actions.push(Action::Domain(DomainMetadata::unset(name))),
+            if branch.domains.get(name) != head.domains.get(name) {
+                actions.push(Action::Domain(branch.domains.action(name.clone())));
             }
         }
         for file in &mut self.rejects {
@@ -181,7 +174,8 @@ impl Branch {
                 }
                 Action::Domain(domain) => {
                     domain.domain == progress::INDEX
-                        || domain.domain.starts_with(progress::REJECTS_PREFIX)
+                        || domain.domain == Domain::Ranges
+                        || Domain::Rejects.includes(&domain.domain)
                 }
                 _ => false,
             };
@@ -201,13 +195,13 @@ impl Branch {
         let mut rejects = progress::rejects_files(&next)?;
         rejects.retain(|file| file.version == version.0);
         next.domains
-            .retain(|name, _| !name.starts_with(progress::REJECTS_PREFIX));
+            .retain(|name, _| Domain::rules_of(name).branch != OnBranch::Appended);
         self.snapshot = Arc::new(next);
         for action in actions {
             if let Action::Domain(domain) = action
-                && !domain.domain.starts_with(progress::REJECTS_PREFIX)
+                && Domain::rules_of(&domain.domain).branch != OnBranch::Appended
             {
-                self.changed_domains.insert(domain.domain.clone());
+                self.changed_domains.insert(domain.name());
             }
         }
         Ok(rejects)

@@ -9,7 +9,7 @@ use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
 use tidegate_change::{ExpectationReport, Warning, Warnings};
 use tidegate_change::{capture, types};
 use tidegate_decode::DdlMemory;
-use tidegate_delta::{TableSnapshot, properties};
+use tidegate_delta::{Domain, TableSnapshot, properties};
 
 use super::order::ReadOrder;
 use super::privacy;
@@ -23,7 +23,7 @@ use crate::work::Work;
 const SMALL_BATCH_BYTES: u64 = 1 << 20;
 
 /// The domain that holds a table's [`DdlMemory`].
-pub(super) const DDL_DOMAIN: &str = "tidegate.source_ddl";
+pub(super) const DDL_DOMAIN: Domain = Domain::SourceDdl;
 
 /// How the sources of a batch are read; the same for all of them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

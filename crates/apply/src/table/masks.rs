@@ -14,11 +14,12 @@ use serde_json::Value;
 use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{AbsentFields, Hiding, Mask, ResolvedSpec, SourceFormat, TableLayout};
 use tidegate_change::{Code, Digest, Error, Result, SourceBatch, TableSpec};
+use tidegate_delta::Domain;
 
 use super::guard::KnownForms;
 
 /// The domain of `StoredMasks`.
-pub const DOMAIN: &str = "tidegate.mask";
+pub const DOMAIN: Domain = Domain::Mask;
 /// Marks a value that is a hash already, so that a replayed reject or a mirror's correction is not hashed twice.
 pub(crate) const MASKED: &str = "tidegate-masked:";
 /// The fingerprint is in the table's log, so a shorter secret could be guessed from it.

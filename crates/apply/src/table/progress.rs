@@ -9,23 +9,20 @@ use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::{Digest, Error, Result, TableVersion, json};
 use tidegate_decode::SourceState;
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_index::{IndexManifest, KeySpan};
 
 /// Domain of [`Progress`].
-pub const PROGRESS: &str = "tidegate.progress";
+pub const PROGRESS: Domain = Domain::Progress;
 /// Domain of the truncates of single source tables (R-X7): lists like [`Progress::truncates`], by source. It is separate
 /// because it grows with the sources, and rarely changes.
-pub(crate) const SOURCE_TRUNCATES: &str = "tidegate.source_truncates";
+pub(crate) const SOURCE_TRUNCATES: Domain = Domain::SourceTruncates;
 /// Domain of the hidden state files.
-pub const STATE: &str = "tidegate.state.0";
+pub const STATE: Domain = Domain::State;
 /// Domain of the index runs.
-pub const INDEX: &str = "tidegate.state.1";
-/// Begins the names of the domains of the rejects files: each holds those of [`REJECTS_VERSIONS`] versions, so
-/// that a commit writes a bounded part of the list again, however long it is.
-pub(crate) const REJECTS_PREFIX: &str = "tidegate.state.2.";
-/// Versions whose rejects files one domain names.
+pub const INDEX: Domain = Domain::Index;
+/// Versions whose rejects files one domain names, so that a commit rewrites a bounded part of the list.
 const REJECTS_VERSIONS: u64 = 64;
 
 /// Table-wide numbers of the merge rules. Sequences are stored as JSON of the sequence's type.
@@ -137,7 +134,7 @@ pub fn edit_rejects(
     version: TableVersion,
     change: impl Fn(&mut RejectsFile),
 ) -> Result<()> {
-    if domain.removed || !domain.domain.starts_with(REJECTS_PREFIX) {
+    if domain.removed || !Domain::Rejects.includes(&domain.domain) {
         return Ok(());
     }
     let mut manifest: RejectsManifest = domain.value()?;
@@ -145,7 +142,7 @@ pub fn edit_rejects(
     files
         .filter(|file| file.version == version.0)
         .for_each(change);
-    *domain = DomainMetadata::of(&domain.domain, &manifest)?;
+    *domain = DomainMetadata::of(domain.name(), &manifest)?;
     Ok(())
 }
 
@@ -163,7 +160,7 @@ fn rejects_domains(snapshot: &TableSnapshot) -> BTreeMap<u64, &str> {
     let domains = snapshot.domains.keys();
     domains
         .filter_map(|domain| {
-            let number = domain.strip_prefix(REJECTS_PREFIX)?.parse().ok()?;
+            let number = domain.strip_prefix(Domain::Rejects.name())?.parse().ok()?;
             Some((number, domain.as_str()))
         })
         .collect()
@@ -172,9 +169,7 @@ fn rejects_domains(snapshot: &TableSnapshot) -> BTreeMap<u64, &str> {
 /// Whether the reject files of the next version are the first in their domain.
 pub(crate) fn starts_rejects_domain(snapshot: &TableSnapshot) -> bool {
     let number = snapshot.version.next().0 / REJECTS_VERSIONS;
-    !snapshot
-        .domains
-        .contains_key(&format!("{REJECTS_PREFIX}{number}"))
+    !snapshot.domains.contains_key(Domain::Rejects.shard(number))
 }
 
 /// The actions that change a table's list of reject files.
@@ -203,9 +198,7 @@ pub(crate) fn rejects_actions(
         let number = file.version / REJECTS_VERSIONS;
         let manifest = match changed.entry(number) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                entry.insert(snapshot.domain(&format!("{REJECTS_PREFIX}{number}"))?)
-            }
+            Entry::Vacant(entry) => entry.insert(snapshot.domain(Domain::Rejects.shard(number))?),
         };
         let position = manifest
             .files
@@ -213,9 +206,9 @@ pub(crate) fn rejects_actions(
         manifest.files.insert(position, file);
     }
     let action = |(number, manifest): (u64, RejectsManifest)| {
-        let domain = format!("{REJECTS_PREFIX}{number}");
+        let domain = Domain::Rejects.shard(number);
         if manifest.files.is_empty() {
-            return Ok(Action::Domain(DomainMetadata::unset(&domain)));
+            return Ok(Action::Domain(DomainMetadata::unset(domain)));
         }
         DomainMetadata::of(domain, &manifest).map(Action::Domain)
     };

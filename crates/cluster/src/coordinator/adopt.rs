@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
-use tidegate_delta::{DeltaLog, TableSnapshot};
+use tidegate_delta::{DeltaLog, Domain, TableSnapshot};
 
 use super::marks::read_marks;
 use super::submit::resolved_spec;
@@ -14,7 +14,7 @@ use super::{Coordinator, foreign, sources};
 use crate::metadata::{Adopt, Entry, LogProgress, TableId, Watermark};
 
 /// Domain whose field `watermark` holds the table's.
-const PROGRESS_DOMAIN: &str = "tidegate.progress";
+const PROGRESS_DOMAIN: Domain = Domain::Progress;
 
 /// Offset of a partition that a restore removed: a Delta `txn` can be replaced but not deleted.
 pub(super) const NO_OFFSET: i64 = -1;

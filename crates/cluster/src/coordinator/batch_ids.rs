@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{BatchId, Digest, Result, TableVersion};
 use tidegate_delta::actions::{Action, DomainMetadata};
-use tidegate_delta::{DeltaLog, names};
+use tidegate_delta::{DeltaLog, Domain, SidePath};
 
 use super::Coordinator;
 use super::attempt::OpenTry;
@@ -21,7 +21,7 @@ use super::restore::Restores;
 use crate::metadata::limits::BATCH_MARKS_MAX;
 use crate::metadata::{TableId, TableState};
 
-pub(super) const DOMAIN: &str = "tidegate.batch_ids";
+pub(super) const DOMAIN: Domain = Domain::BatchIds;
 /// Bytes of cached archives above which the cache is cleared.
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
@@ -162,8 +162,8 @@ impl Coordinator {
             merged.sort_unstable();
             let bytes = merged.into_flattened();
             let path = format!(
-                "{}/batches/{}-0.run",
-                names::PRIVATE_DIRECTORY,
+                "{}/{}-0.run",
+                SidePath::Batches,
                 self.attempt_id(open.attempt)
             );
             let digest = Digest::of(&bytes);

@@ -230,7 +230,7 @@ mod tests {
     fn rejects_move_with_their_batch() {
         let file = |version: u64| json!({"path": version.to_string(), "rows": 1, "version": version, "arrived_ms": 0, "batch": "b"});
         let manifest = json!({"files": [file(1), file(2)]}).to_string();
-        let domain = DomainMetadata::set("tidegate.state.2.0", manifest);
+        let domain = DomainMetadata::set(tidegate_delta::Domain::Rejects.shard(0), manifest);
         let info = CommitInfo::default();
         let actions = [Action::CommitInfo(info), Action::Domain(domain)];
         let draft = CommitDraft::of(actions.into()).unwrap();

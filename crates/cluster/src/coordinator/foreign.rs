@@ -7,11 +7,10 @@ use object_store::ObjectStoreExt;
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
-use tidegate_delta::{DeltaLog, TableDefinition, TableSnapshot, names};
+use tidegate_delta::{DeltaLog, Domain, TableDefinition, TableSnapshot, names};
 
 use super::Coordinator;
 use super::draft::time_of;
-use super::references::OWN_DOMAINS;
 use super::remedy::Remedy;
 use crate::metadata::limits::REASON_BYTES_MAX;
 use crate::metadata::{
@@ -319,7 +318,7 @@ pub(super) fn check_declared(
         return refused(what);
     }
     let names = before.domains.keys().chain(after.domains.keys());
-    let mut kept = names.filter(|name| name.starts_with(OWN_DOMAINS));
+    let mut kept = names.filter(|name| Domain::is_reserved(name));
     if let Some(name) = kept.find(|name| before.domains.get(*name) != after.domains.get(*name)) {
         return refused(format!("the domain {name}"));
     }

@@ -7,16 +7,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 
 use crate::metadata::limits::BATCH_MARKS_MAX;
 use crate::metadata::{BatchMark, TableState};
 
 /// Domains that the marks are spread over.
 const DOMAINS: u64 = 16;
-/// Prefix of these domains' names.
-pub(super) const BATCHES_PREFIX: &str = "tidegate.batches.";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct BatchesDomain {
@@ -60,7 +58,7 @@ fn store(all: &[(u64, &BatchMark)], changed: impl Iterator<Item = u64>) -> Resul
                     mark: (*mark).clone(),
                 })
                 .collect();
-            let domain = format!("{BATCHES_PREFIX}{domain}");
+            let domain = Domain::Batches.shard(domain);
             DomainMetadata::of(domain, &BatchesDomain { marks }).map(Action::Domain)
         })
         .collect()
@@ -70,7 +68,7 @@ fn store(all: &[(u64, &BatchMark)], changed: impl Iterator<Item = u64>) -> Resul
 pub(super) fn read_marks(snapshot: &TableSnapshot) -> Result<(u64, Vec<BatchMark>)> {
     let mut numbered = Vec::new();
     for domain in 0..DOMAINS {
-        let stored: BatchesDomain = snapshot.domain(&format!("{BATCHES_PREFIX}{domain}"))?;
+        let stored: BatchesDomain = snapshot.domain(Domain::Batches.shard(domain))?;
         numbered.extend(stored.marks);
     }
     numbered.sort_by_key(|numbered| numbered.n);
@@ -88,7 +86,7 @@ pub(super) fn move_marks(
     to: u64,
     time_ms: i64,
 ) -> Result<()> {
-    if !domain.domain.starts_with(BATCHES_PREFIX) {
+    if !Domain::Batches.includes(&domain.domain) {
         return Ok(());
     }
     let mut stored: BatchesDomain = domain.value()?;
@@ -100,6 +98,6 @@ pub(super) fn move_marks(
         numbered.mark.version.0 = to;
         numbered.mark.time_ms = time_ms;
     }
-    *domain = DomainMetadata::of(&domain.domain, &stored)?;
+    *domain = DomainMetadata::of(domain.name(), &stored)?;
     Ok(())
 }

@@ -6,14 +6,12 @@ use serde_json::Value;
 use tidegate_change::{AttemptId, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
-use tidegate_delta::{DeltaLog, TableSnapshot, names};
+use tidegate_delta::stored::NamedFiles;
+use tidegate_delta::{DeltaLog, Domain, TableSnapshot, names};
 
 use super::catch_up::has_head;
 use super::{Coordinator, removal};
 use crate::metadata::{TableId, TableState};
-
-/// Prefix of the domains that Tidegate writes.
-pub(super) const OWN_DOMAINS: &str = "tidegate.";
 
 impl Coordinator {
     /// Takes out of `attempts` those whose files the Delta log needs, including commits that `table` does not know.
@@ -70,7 +68,7 @@ pub(super) fn files_of_version(snapshot: &TableSnapshot) -> Result<BTreeSet<Stri
         .iter()
         .flat_map(|file| file.named_files())
         .collect();
-    for (name, configuration) in &snapshot.domains {
+    for (name, configuration) in snapshot.domains.iter() {
         note_domain(name, configuration, &mut paths)?;
     }
     Ok(paths)
@@ -91,7 +89,7 @@ pub(super) fn files_of_attempt(attempt: AttemptId, actions: &[Action]) -> Result
 }
 
 fn note_domain(name: &str, configuration: &str, paths: &mut BTreeSet<String>) -> Result<()> {
-    if name.starts_with(OWN_DOMAINS) && configuration.contains(names::PRIVATE_DIRECTORY) {
+    if Domain::rules_of(name).files == NamedFiles::Yes && configuration.contains("\"path\"") {
         let value = serde_json::from_str(configuration)
             .map_err(|e| Error::corrupt(format!("failed to parse domain {name}")).with_source(e))?;
         note_paths(&value, paths);
@@ -105,7 +103,7 @@ fn note_paths(value: &Value, paths: &mut BTreeSet<String>) {
         Value::Object(members) if !members.contains_key("inline") => {
             let path = members.get("path").and_then(Value::as_str);
             paths.extend(
-                path.filter(|path| path.starts_with(names::PRIVATE_DIRECTORY))
+                path.filter(|path| names::is_private(path))
                     .map(str::to_owned),
             );
             members
@@ -127,10 +125,7 @@ mod tests {
     fn paths_are_unescaped_and_other_text_is_not_a_path() {
         let json = r#"{"files": [{"path": "_tidegate\/state\/00000001-7-0.parquet",
             "batch": "_tidegate/state/00000001-7-1.parquet"}]}"#;
-        let actions = [Action::Domain(DomainMetadata::set(
-            "tidegate.state.0",
-            json,
-        ))];
+        let actions = [Action::Domain(DomainMetadata::set(Domain::State, json))];
         let attempt = names::parse_attempt("00000001-7").unwrap();
         assert_eq!(
             files_of_attempt(attempt, &actions).unwrap(),

@@ -177,7 +177,7 @@ fn stage_of(path: &str, named: &BTreeSet<String>) -> Option<Stage> {
     if tidegate_iceberg::is_metadata_file(path) {
         return Some(Stage::Own);
     }
-    if within(names::PRIVATE_DIRECTORY).is_some() || names::attempt_of(path).is_some() {
+    if names::is_private(path) || names::attempt_of(path).is_some() {
         return Some(Stage::Own);
     }
     named.contains(path).then_some(Stage::NamedByLog)

@@ -5,35 +5,17 @@ use std::sync::Arc;
 
 use tidegate_apply::Manifest;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableSpec};
-use tidegate_change::{Code, Error, LastingWarnings, Result};
-use tidegate_delta::actions::{Action, DomainMetadata, Metadata, SPEC_DOMAIN};
-use tidegate_delta::{TableDefinition, TableSnapshot, properties};
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::actions::{Action, DomainMetadata, Metadata};
+use tidegate_delta::stored::OnReplacement;
+use tidegate_delta::{Domain, TableDefinition, TableSnapshot, properties};
 
 use super::attempt::OpenTry;
-use super::passing::branches;
-use super::references::OWN_DOMAINS;
 use super::rewrite_feed::RewriteFeed;
 use super::submit::BatchRequest;
 use super::submit::resolved_spec;
-use super::{Coordinator, batch_ids, marks, restore, sources, watermark};
+use super::{Coordinator, watermark};
 use crate::metadata::TableState;
-
-/// The domains that a replacement keeps: they describe the table's log, and not its rows.
-const KEPT_DOMAINS: [&str; 6] = [
-    branches::DOMAIN,
-    SPEC_DOMAIN,
-    batch_ids::DOMAIN,
-    marks::BATCHES_PREFIX,
-    sources::domains::PREFIX,
-    restore::RESTORES_DOMAIN,
-];
-
-/// The prefixes of the domains that a replacement keeps, and that its rows obey.
-const PRIVACY_DOMAINS: [&str; 3] = [
-    tidegate_apply::erasure::DOMAIN,
-    tidegate_apply::MASK_DOMAIN,
-    crate::format::TABLE_DOMAIN,
-];
 
 type SharedDeriveSpec = Arc<dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Send + Sync>;
 
@@ -133,7 +115,7 @@ impl Coordinator {
         let mut base = replace(&head, &spec, now_ms)?;
         base.actions.retain(|action| {
             !(is_by_source
-                && matches!(action, Action::Domain(own) if own.domain == LastingWarnings::DOMAIN))
+                && matches!(action, Action::Domain(own) if own.domain == Domain::Warnings))
         });
         Ok(base)
     }
@@ -242,22 +224,16 @@ fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<Sta
     ])?;
     let definition = TableDefinition::evolve(spec, &without_columns)?;
     let mut actions = definition.changes_from(head);
-    let is_reset = |name: &&String| {
-        name.starts_with(OWN_DOMAINS)
-            && !KEPT_DOMAINS
-                .iter()
-                .chain(&PRIVACY_DOMAINS)
-                .any(|own| name.starts_with(own))
+    let domains_with = |rule: OnReplacement| {
+        let names = head.domains.names();
+        names.filter(move |name| Domain::rules_of(name.as_ref()).replacement == rule)
     };
-    let reset = head.domains.keys().filter(is_reset);
+    let reset = domains_with(OnReplacement::Reset);
     actions.extend(reset.map(DomainMetadata::unset).map(Action::Domain));
     let removed = head.files.iter().map(|file| file.to_remove(now_ms, true));
     actions.extend(removed.map(Action::Remove));
-    let kept = head
-        .domains
-        .iter()
-        .filter(|(name, _)| PRIVACY_DOMAINS.iter().any(|own| name.starts_with(own)));
-    let kept = kept.map(|(name, value)| Action::Domain(DomainMetadata::set(name, value)));
+    let kept =
+        domains_with(OnReplacement::Enforced).map(|name| Action::Domain(head.domains.action(name)));
     let mut snapshot = TableSnapshot::first(&Vec::from_iter(
         definition.actions().into_iter().chain(kept),
     ))?;

@@ -4,8 +4,8 @@ use futures::future::BoxFuture;
 use tidegate_change::{
     Error, LastingWarning, LastingWarnings, Result, TableSpec, TableVersion, Warning,
 };
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_iceberg::shared_location_warning;
 
 use super::Coordinator;
@@ -28,7 +28,7 @@ pub(super) fn of_batch(
     if lasting.peek().is_none() && ended.is_empty() {
         return Ok(None);
     }
-    let before: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+    let before: LastingWarnings = snapshot.domain(Domain::Warnings)?;
     let mut stored = before.clone();
     ended.iter().for_each(|warning| stored.withdraw(warning));
     for warning in lasting {
@@ -49,7 +49,7 @@ pub(super) fn follow_spec(
     if ended == raised {
         return Ok(());
     }
-    let is_warnings = |action: &Action| matches!(action, Action::Domain(domain) if domain.domain == LastingWarnings::DOMAIN);
+    let is_warnings = |action: &Action| matches!(action, Action::Domain(domain) if domain.domain == Domain::Warnings);
     let pending = actions
         .iter()
         .position(is_warnings)
@@ -57,7 +57,7 @@ pub(super) fn follow_spec(
     let mut stored: LastingWarnings = match (pending, previous) {
         (Some(Action::Domain(domain)), _) => serde_json::from_str(&domain.configuration)
             .map_err(|e| Error::internal("failed to parse a commit's warnings").with_source(e))?,
-        (_, Some((snapshot, _))) => snapshot.domain(LastingWarnings::DOMAIN)?,
+        (_, Some((snapshot, _))) => snapshot.domain(Domain::Warnings)?,
         (_, None) => LastingWarnings::default(),
     };
     if let Some(ended) = ended {
@@ -71,7 +71,7 @@ pub(super) fn follow_spec(
 }
 
 fn store(warnings: &LastingWarnings) -> Result<Action> {
-    DomainMetadata::of(LastingWarnings::DOMAIN, warnings).map(Action::Domain)
+    DomainMetadata::of(Domain::Warnings, warnings).map(Action::Domain)
 }
 
 impl Coordinator {
@@ -147,7 +147,7 @@ impl Coordinator {
         edit: &impl Fn(&mut LastingWarnings) -> T,
     ) -> Result<Option<(TableVersion, T)>> {
         let (table, snapshot) = self.writable_head(id, name).await?;
-        let before: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+        let before: LastingWarnings = snapshot.domain(Domain::Warnings)?;
         let mut after = before.clone();
         let outcome = edit(&mut after);
         if after == before {

@@ -37,7 +37,8 @@ pub(super) fn check(table: &str, base: &TableSnapshot, actions: &[Action]) -> Re
 }
 
 /// The action that sets a domain.
-pub(super) fn domain<'a>(actions: &'a [Action], name: &str) -> Option<&'a DomainMetadata> {
+pub(super) fn domain(actions: &[Action], name: impl AsRef<str>) -> Option<&DomainMetadata> {
+    let name = name.as_ref();
     actions.iter().find_map(|action| match action {
         Action::Domain(domain) if domain.domain == name => Some(domain),
         _ => None,

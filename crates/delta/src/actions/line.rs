@@ -119,7 +119,7 @@ mod tests {
         };
         let actions = vec![
             Action::CommitInfo(info),
-            Action::Domain(DomainMetadata::set("tidegate.spec", "{\"a\":1}")),
+            Action::Domain(DomainMetadata::set(crate::Domain::Spec, "{\"a\":1}")),
             Action::Remove(RemoveFile {
                 path: "x".into(),
                 data_change: true,

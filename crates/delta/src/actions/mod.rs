@@ -13,6 +13,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
 
+use crate::stored::{Domain, DomainName};
+
 pub use commit_info::CommitInfo;
 pub use file::{AddFile, CdcFile, DeletionVectorDescriptor, FloorsPart, RemoveFile, tags};
 pub use line::{parse_commit, to_bytes};
@@ -132,6 +134,7 @@ pub struct Txn {
 
 /// A named piece of state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct DomainMetadata {
     /// Name.
     pub domain: String,
@@ -144,9 +147,9 @@ pub struct DomainMetadata {
 
 impl DomainMetadata {
     /// A domain with content.
-    pub fn set(domain: impl Into<String>, configuration: impl Into<String>) -> Self {
+    pub fn set(domain: impl Into<DomainName>, configuration: impl Into<String>) -> Self {
         Self {
-            domain: domain.into(),
+            domain: domain.into().0,
             configuration: configuration.into(),
             removed: false,
         }
@@ -156,10 +159,10 @@ impl DomainMetadata {
     ///
     /// # Errors
     /// `INTERNAL` when the value cannot be written as JSON.
-    pub fn of<T: Serialize>(domain: impl Into<String>, value: &T) -> Result<Self> {
-        let domain = domain.into();
+    pub fn of<T: Serialize>(domain: impl Into<DomainName>, value: &T) -> Result<Self> {
+        let domain: DomainName = domain.into();
         let configuration = serde_json::to_string(value).map_err(|e| {
-            Error::internal(format!("failed to serialize domain {domain}")).with_source(e)
+            Error::internal(format!("failed to serialize domain {}", domain.0)).with_source(e)
         })?;
         Ok(Self::set(domain, configuration))
     }
@@ -172,10 +175,16 @@ impl DomainMetadata {
         domain_value(&self.domain, &self.configuration)
     }
 
+    /// The domain's name, for another action on it.
+    #[must_use]
+    pub fn name(&self) -> DomainName {
+        DomainName(self.domain.clone())
+    }
+
     /// The end of a domain.
-    pub fn unset(domain: impl Into<String>) -> Self {
+    pub fn unset(domain: impl Into<DomainName>) -> Self {
         Self {
-            domain: domain.into(),
+            domain: domain.into().0,
             configuration: String::new(),
             removed: true,
         }
@@ -189,6 +198,6 @@ pub(crate) fn domain_value<T: DeserializeOwned>(domain: &str, configuration: &st
 }
 
 /// The domain that holds the resolved spec ([`tidegate_change::spec::ResolvedSpec`]).
-pub const SPEC_DOMAIN: &str = "tidegate.spec";
+pub const SPEC_DOMAIN: Domain = Domain::Spec;
 /// The domain that names the clustering columns (Delta protocol: "Clustered Table").
-pub const CLUSTERING_DOMAIN: &str = "delta.clustering";
+pub const CLUSTERING_DOMAIN: Domain = Domain::Clustering;

@@ -147,7 +147,7 @@ fn stored_spec(snapshot: &TableSnapshot) -> Result<Option<ResolvedSpec>> {
     snapshot
         .domains
         .get(SPEC_DOMAIN)
-        .map(|text| domain_value(SPEC_DOMAIN, text))
+        .map(|text| domain_value(SPEC_DOMAIN.name(), text))
         .transpose()
 }
 

@@ -60,7 +60,7 @@ impl State {
     }
 
     fn column_changes(&self) -> Result<Vec<ColumnChange>> {
-        let parse = |text: &String| domain_value::<ResolvedSpec>(SPEC_DOMAIN, text);
+        let parse = |text: &String| domain_value::<ResolvedSpec>(SPEC_DOMAIN.name(), text);
         let spec = self.spec.as_ref().map(parse).transpose()?;
         Ok(spec.map(|spec| spec.column_changes).unwrap_or_default())
     }
@@ -78,7 +78,8 @@ impl Epochs {
         while let Some((version, bytes)) = commits.try_next().await? {
             let name = names::commit(version);
             // Few commits change what holds: only those are parsed.
-            if contains(&bytes, b"\"metaData\"") || contains(&bytes, SPEC_DOMAIN.as_bytes()) {
+            if contains(&bytes, b"\"metaData\"") || contains(&bytes, SPEC_DOMAIN.name().as_bytes())
+            {
                 changed.push((version, parse_commit(&name, &bytes)?));
             }
         }

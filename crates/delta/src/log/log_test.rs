@@ -250,7 +250,7 @@ async fn a_checkpoint_holds_all_state() {
             version: 7,
             last_updated: None,
         }),
-        Action::Domain(DomainMetadata::set("tidegate.progress", "{\"w\":1}")),
+        Action::Domain(DomainMetadata::set(crate::Domain::Progress, "{\"w\":1}")),
         Action::Remove(add("f1").to_remove(5000, true)),
         Action::Add(with_vector.clone()),
         Action::Remove(add("f2").to_remove(4000, true)),
@@ -260,7 +260,7 @@ async fn a_checkpoint_holds_all_state() {
         info(6000),
         Action::Remove(with_vector.to_remove(6000, true)),
         Action::Add(next.clone()),
-        Action::Domain(DomainMetadata::unset("delta.clustering")),
+        Action::Domain(DomainMetadata::unset(crate::Domain::Clustering)),
     ];
     fixture.commit(5, &more).await;
     let before = fixture.log.snapshot(None).await.unwrap();

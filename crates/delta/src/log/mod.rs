@@ -7,6 +7,7 @@
 
 mod checkpoint;
 mod commit;
+mod domain_map;
 mod expiry;
 mod file_map;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 
 pub use checkpoint::{CheckpointBudget, StagedCheckpoint};
 pub use commit::TableCommit;
+pub use domain_map::DomainMap;
 pub use expiry::{LogCleanup, LogContents};
 pub use file_map::FileMap;
 pub use origin::{CommitOrigin, classify};

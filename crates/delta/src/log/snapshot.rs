@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use tidegate_change::{Code, Error, Result, TableVersion};
 
-use super::FileMap;
+use super::{DomainMap, FileMap};
 use crate::actions::{Action, CommitInfo, Metadata, Protocol, Txn, domain_value};
 use crate::schema::TableSchema;
 
@@ -32,7 +32,7 @@ pub struct TableSnapshot {
     /// Live files by path.
     pub files: FileMap,
     /// State by domain.
-    pub domains: BTreeMap<String, String>,
+    pub domains: DomainMap,
     /// Progress by application.
     pub transactions: BTreeMap<String, Txn>,
     /// The commit's time, ms since the epoch; None where the log does not say.
@@ -86,7 +86,8 @@ impl TableSnapshot {
     ///
     /// # Errors
     /// `CORRUPT` when the domain is not what it should be.
-    pub fn domain<T: DeserializeOwned + Default>(&self, name: &str) -> Result<T> {
+    pub fn domain<T: DeserializeOwned + Default>(&self, name: impl AsRef<str>) -> Result<T> {
+        let name = name.as_ref();
         let Some(configuration) = self.domains.get(name) else {
             return Ok(T::default());
         };
@@ -141,7 +142,7 @@ pub(super) struct Builder {
     protocol: Option<Protocol>,
     metadata: Option<Arc<Metadata>>,
     files: FileMap,
-    domains: BTreeMap<String, String>,
+    domains: DomainMap,
     transactions: BTreeMap<String, Txn>,
     in_commit_timestamp_ms: Option<i64>,
     schema: Option<TableSchema>,

@@ -9,7 +9,7 @@ use tidegate_change::{Result, TableVersion};
 
 use super::TableSnapshot;
 use super::snapshot::Builder;
-use crate::actions::{Action, CommitInfo, DomainMetadata, parse_commit, to_bytes};
+use crate::actions::{Action, CommitInfo, parse_commit, to_bytes};
 
 /// About a megabyte.
 const CHUNK_ACTIONS: usize = 1024;
@@ -22,8 +22,8 @@ impl TableSnapshot {
             ..CommitInfo::default()
         })];
         others.extend(self.transactions.values().cloned().map(Action::Txn));
-        for (name, configuration) in &self.domains {
-            others.push(Action::Domain(DomainMetadata::set(name, configuration)));
+        for name in self.domains.names() {
+            others.push(Action::Domain(self.domains.action(name)));
         }
         others.push(Action::Metadata(self.metadata.as_ref().clone()));
         // The protocol comes last, so that an incomplete transfer is an invalid snapshot.

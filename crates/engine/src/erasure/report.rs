@@ -10,7 +10,7 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::metadata::NodeId;
-use tidegate_delta::{TableRoot, names};
+use tidegate_delta::{SidePath, TableRoot};
 
 use super::Order;
 use super::consumers::{Consumer, Consumers};
@@ -235,13 +235,13 @@ impl Receipt {
 }
 
 fn receipt_path(version: u64) -> String {
-    format!("{}/erasures/{version}.json", names::PRIVATE_DIRECTORY)
+    format!("{}/{version}.json", SidePath::Erasures)
 }
 
 /// The versions that have a stored receipt.
 pub(super) async fn stored_versions(root: &TableRoot) -> Result<BTreeSet<u64>> {
-    let directory = format!("{}/erasures", names::PRIVATE_DIRECTORY);
-    let files = root.list(&directory).await?;
+    let directory = SidePath::Erasures.name();
+    let files = root.list(directory).await?;
     let stems = files
         .iter()
         .filter_map(|file| file.location.filename()?.strip_suffix(".json"));

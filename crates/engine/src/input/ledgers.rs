@@ -3,9 +3,8 @@
 use futures::TryStreamExt;
 use serde_json::Value;
 use tidegate_change::{Digest, Error, Result};
-use tidegate_delta::TableRoot;
 use tidegate_delta::error::storage;
-use tidegate_delta::names::PRIVATE_DIRECTORY;
+use tidegate_delta::{SidePath, TableRoot};
 
 use super::DigestKeys;
 
@@ -75,7 +74,7 @@ pub(crate) async fn key_ledgers(root: &TableRoot, keys: &DigestKeys) -> Result<(
     if keys.is_empty() {
         return Ok(());
     }
-    let directory = format!("{PRIVATE_DIRECTORY}/pipelines");
+    let directory = SidePath::Pipelines.to_string();
     let location = root.location(&directory)?;
     let listing = root.store().list(Some(&location)).try_collect::<Vec<_>>();
     let prefix = format!("{location}/");

@@ -11,15 +11,15 @@ use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::utils::{Guarantee, LiteralGuarantee};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{CanonicalKeys, Error, Result};
-use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::log::{CommitOrigin, classify};
+use tidegate_delta::{DeltaLog, Domain};
 use tidegate_index::{FileRef, Index, IndexManifest, KeyRank, Location, Presence, is_damage};
 
 use super::{Scan, ScanUnit};
 
 /// The domain that holds the index manifest.
-const INDEX_DOMAIN: &str = "tidegate.state.1";
+const INDEX_DOMAIN: Domain = Domain::Index;
 
 /// A predicate that allows more key combinations than this is answered by a scan.
 const KEYS_MAX: usize = 100_000;

@@ -20,7 +20,7 @@ use tidegate_cluster::{BatchRequest, Cancellation, Stores, Workers};
 use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::store::CheckedStore;
-use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_delta::{Domain, TableRoot, TableSnapshot};
 
 /// The table, and where it lies.
 pub const TABLE: &str = "ledger";
@@ -163,7 +163,7 @@ impl Workers for LedgerWorkers {
         let progress = serde_json::json!({"watermark": watermark}).to_string();
         let mut manifest = Manifest {
             actions: vec![Action::Domain(DomainMetadata::set(
-                "tidegate.progress",
+                Domain::Progress,
                 progress,
             ))],
             watermark,

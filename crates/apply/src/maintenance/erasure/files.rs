@@ -15,7 +15,7 @@ use tidegate_delta::data::{
     FileBatch, FileStream, ReadOptions, RowSelection, RowsFile, read_file, read_rows,
 };
 use tidegate_delta::schema::conform;
-use tidegate_delta::{TableSnapshot, names, path};
+use tidegate_delta::{SidePath, TableSnapshot, names, path};
 
 use crate::merge::key_changes::journal::Journal;
 use crate::table::erased::records::former_names;
@@ -109,19 +109,12 @@ impl File {
             return None;
         }
         let encoded = path::encode(path);
-        match (
-            path.strip_prefix(names::PRIVATE_DIRECTORY),
-            snapshot.files.get(&encoded),
-        ) {
-            (Some(rest), _) if rest.starts_with("/state/") => {
-                Some(Self::State(path.to_owned(), size))
-            }
-            (Some(rest), _) if rest.starts_with("/rejects/") => {
-                Some(Self::Rejects(path.to_owned()))
-            }
-            (Some(_), _) => None,
-            (None, Some(add)) => Some(Self::Data(Arc::clone(add))),
-            (None, None) => Some(Self::Earlier(Arc::new(AddFile {
+        match (SidePath::of(path), snapshot.files.get(&encoded)) {
+            (Some(SidePath::State), _) => Some(Self::State(path.to_owned(), size)),
+            (Some(SidePath::Rejects), _) => Some(Self::Rejects(path.to_owned())),
+            _ if names::is_private(path) => None,
+            (_, Some(add)) => Some(Self::Data(Arc::clone(add))),
+            (_, None) => Some(Self::Earlier(Arc::new(AddFile {
                 path: encoded,
                 size: size.cast_signed(),
                 partition_values: partition_of(path),

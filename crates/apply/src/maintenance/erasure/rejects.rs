@@ -6,7 +6,7 @@ use arrow::array::{AsArray, RecordBatch, RecordBatchOptions, StringArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_delta::data::{RowSelection, read_rows};
-use tidegate_delta::{TableRoot, names};
+use tidegate_delta::{SidePath, TableRoot};
 
 use super::condition::RowTest;
 use super::files::{File, Listing, failed};
@@ -37,8 +37,8 @@ pub(super) fn is_withheld(record: &str) -> bool {
 /// # Errors
 /// Storage failures.
 pub async fn has_malformed_rejects(root: &TableRoot) -> Result<bool> {
-    let directory = format!("{}/rejects", names::PRIVATE_DIRECTORY);
-    for file in root.list(&directory).await? {
+    let directory = SidePath::Rejects.name();
+    for file in root.list(directory).await? {
         let Some(name) = file
             .location
             .filename()

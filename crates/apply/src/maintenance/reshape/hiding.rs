@@ -9,7 +9,7 @@ use tidegate_change::spec::{HideRequest, RETIRED, ResolvedSpec, TableMode};
 use tidegate_change::{Code, Error, LastingWarnings, Result, Warning, WarningCode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows, write_rows};
-use tidegate_delta::{TableRoot, TableSnapshot, names};
+use tidegate_delta::{Domain, SidePath, TableRoot, TableSnapshot, names};
 
 use super::Reshape;
 use super::row_ids::RowIds;
@@ -219,7 +219,7 @@ impl HidePlan {
             ..self.stored.clone()
         };
         domains.push(DomainMetadata::of(masks::DOMAIN, &stored)?);
-        let mut lasting: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+        let mut lasting: LastingWarnings = snapshot.domain(Domain::Warnings)?;
         if let Some(key) = &self.name_key {
             lasting = key.key_record(&lasting)?;
         }
@@ -234,7 +234,7 @@ impl HidePlan {
         for warning in warnings.iter().filter(|warning| warning.is_lasting()) {
             lasting.record(warning, table.now_ms);
         }
-        domains.push(DomainMetadata::of(LastingWarnings::DOMAIN, &lasting)?);
+        domains.push(DomainMetadata::of(Domain::Warnings, &lasting)?);
         actions.extend(domains.into_iter().map(Action::Domain));
         let erasures = Erasures::of(snapshot)?.restarted(table.attempt, self.rewritten()?);
         actions.push(erasures.action()?);
@@ -316,12 +316,10 @@ impl HidePlan {
             .as_deref()
             .and_then(names::parse_attempt);
         let is_outdated = |path: &str| {
-            let private = path.strip_prefix(names::PRIVATE_DIRECTORY);
             let has_rows = path.ends_with(".parquet")
                 && !path.starts_with(names::LOG_DIRECTORY)
-                && private.is_none_or(|rest| {
-                    rest.starts_with("/state/") || rest.starts_with("/rejects/")
-                })
+                && (!names::is_private(path)
+                    || SidePath::of(path).is_some_and(SidePath::has_listed_rows))
                 && Some(path) != erasures.file.as_deref();
             let attempts = names::attempt_of(path).zip(rewrite);
             has_rows

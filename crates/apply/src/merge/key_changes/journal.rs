@@ -17,7 +17,7 @@ use tidegate_change::{Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows, write_rows};
 use tidegate_delta::schema::conform;
-use tidegate_delta::{TableSnapshot, names};
+use tidegate_delta::{Domain, TableSnapshot, names};
 use tidegate_merge::{Departure, DepartureOutlines, MergeContext, MergeRules};
 
 use super::occupancy::watched::{Unsettled, WatchChanges, WatchedKey};
@@ -27,7 +27,7 @@ use crate::table::TableView;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 
 /// The domain that lists the files.
-pub(crate) const DOMAIN: &str = "tidegate.state.3";
+pub(crate) const DOMAIN: Domain = Domain::KeyChanges;
 const DAY_MS: i64 = 24 * 3_600_000;
 /// How long a file is kept after its last row arrived.
 const RETENTION_MS: i64 = 7 * DAY_MS;

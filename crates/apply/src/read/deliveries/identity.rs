@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ChangeKind, ColumnChange, ColumnSpec, ResolvedSpec, TableMode};
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 
 use crate::table::masks::{self, StoredMasks};
 
 /// The domain that holds a table's [`FormerColumns`].
-pub(super) const DOMAIN: &str = "tidegate.former_columns";
+pub(super) const DOMAIN: Domain = Domain::FormerColumns;
 
 /// How the columns that identify records differ from the table's.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

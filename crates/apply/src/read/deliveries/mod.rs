@@ -64,8 +64,10 @@ pub(crate) enum Comparison {
 
 /// Removes what depends on the digests of the stored records. The next batch recovers the histories from the rows.
 pub(crate) fn forget(snapshot: &TableSnapshot) -> Vec<DomainMetadata> {
-    let names = snapshot.domains.keys();
-    let stale = names.filter(|name| name.starts_with(stored::DOMAIN) || *name == identity::DOMAIN);
+    let names = snapshot.domains.names();
+    let stale = names.filter(|name| {
+        stored::DOMAIN.includes(name.as_ref()) || identity::DOMAIN.includes(name.as_ref())
+    });
     stale.map(DomainMetadata::unset).collect()
 }
 

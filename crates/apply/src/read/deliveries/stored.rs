@@ -11,14 +11,14 @@ use tidegate_change::position::{FileKey, POSITION_TYPE};
 use tidegate_change::{Result, hidden};
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::data::{ReadOptions, read_file};
-use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_delta::{Domain, TableRoot, TableSnapshot};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::fingerprint::extend;
 use super::history::History;
 
 /// Present once the table keeps histories. Shards are named `tidegate.files.N`.
-pub(super) const DOMAIN: &str = "tidegate.files";
+pub(super) const DOMAIN: Domain = Domain::Files;
 const SHARDS: u64 = 1024;
 
 pub(super) fn name_id(name: &[u8]) -> u64 {
@@ -53,7 +53,7 @@ impl Histories {
         let mut histories = Self::default();
         for shard in names.iter().map(|name| name % SHARDS) {
             if let Entry::Vacant(entry) = histories.shards.entry(shard) {
-                entry.insert(snapshot.domain(&format!("{DOMAIN}.{shard}"))?);
+                entry.insert(snapshot.domain(DOMAIN.shard(shard))?);
             }
         }
         Ok(histories)
@@ -119,7 +119,7 @@ impl Histories {
         }
         for (shard, histories) in &self.shards {
             if self.is_recovered || before.shards.get(shard) != Some(histories) {
-                domains.push(DomainMetadata::of(format!("{DOMAIN}.{shard}"), histories)?);
+                domains.push(DomainMetadata::of(DOMAIN.shard(*shard), histories)?);
             }
         }
         Ok(domains)

@@ -17,14 +17,14 @@ use serde_json::Value;
 use tidegate_change::{AttemptId, Error, Result, Warning, WarningCode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows};
-use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_delta::{Domain, TableRoot, TableSnapshot};
 
 use self::hash::{ErasedHash, KeyHasher};
 use super::state_files::write_file;
 
 /// The domain of [`Erasures`], and the prefix of the ledger's other domain.
-pub const DOMAIN: &str = "tidegate.erasures";
-const CHANGES_DOMAIN: &str = "tidegate.erasures.changes";
+pub const DOMAIN: Domain = Domain::Erasures;
+const CHANGES_DOMAIN: Domain = Domain::ErasureChanges;
 
 /// What a table records about its erasures.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

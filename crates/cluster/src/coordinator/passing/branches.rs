@@ -6,12 +6,12 @@
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Result, TableVersion};
 use tidegate_delta::actions::{Action, DomainMetadata};
-use tidegate_delta::{DeltaLog, TableSnapshot};
+use tidegate_delta::{DeltaLog, Domain, TableSnapshot};
 
 use crate::coordinator::watermark::domain;
 
 /// The domain of [`Branches`]. It describes the log, so a restore or a replacement keeps it.
-pub(in crate::coordinator) const DOMAIN: &str = "tidegate.branches";
+const DOMAIN: Domain = Domain::Branches;
 /// The branches that one version lists. The commit of the oldest lists those before it.
 const LISTED_MAX: usize = 32;
 

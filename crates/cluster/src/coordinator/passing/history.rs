@@ -1,19 +1,20 @@
 //! What the commits since a job's submission mean for it: where its branch starts, and what it replays. Pure.
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{AttemptId, BatchResult, LastingWarnings, Result, TableVersion};
+use tidegate_change::{AttemptId, BatchResult, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::TableCommit;
-use tidegate_delta::names;
+use tidegate_delta::stored::OnBranch;
+use tidegate_delta::{Domain, names};
 
 use super::rules::OrderEffect;
+use crate::coordinator::compaction;
 use crate::coordinator::references::attempt_of_commit;
 use crate::coordinator::watermark::domain;
-use crate::coordinator::{compaction, marks, sources};
 use crate::metadata::JobNumber;
 
 /// The domain of [`PassingNote`]. Only the commit that sets it is read.
-pub(super) const DOMAIN: &str = "tidegate.passing";
+pub(super) const DOMAIN: Domain = Domain::Passing;
 
 /// What the commit of a batch that kept its input tells the jobs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,11 +55,7 @@ pub(super) enum Change {
 impl Change {
     pub(super) fn of(commit: &TableCommit) -> Result<Self> {
         let is_unrelated = |action: &Action| match action {
-            Action::Domain(domain) => {
-                domain.domain == LastingWarnings::DOMAIN
-                    || domain.domain.starts_with(sources::domains::PREFIX)
-                    || domain.domain.starts_with(marks::BATCHES_PREFIX)
-            }
+            Action::Domain(domain) => Domain::rules_of(&domain.domain).branch == OnBranch::Ignored,
             other => matches!(other, Action::CommitInfo(_)),
         };
         if commit.actions.iter().all(is_unrelated) {

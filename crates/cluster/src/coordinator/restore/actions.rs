@@ -1,13 +1,14 @@
 //! The commit that turns the current version into an earlier one.
 
-use tidegate_change::{LastingWarnings, Result};
-use tidegate_delta::actions::{Action, AddFile, CLUSTERING_DOMAIN, DomainMetadata, Txn};
-use tidegate_delta::{TableDefinition, TableSnapshot};
+use std::collections::BTreeSet;
 
-use super::history::{self, Restores};
+use tidegate_change::Result;
+use tidegate_delta::actions::{Action, AddFile, Txn};
+use tidegate_delta::stored::OnRestore;
+use tidegate_delta::{Domain, TableDefinition, TableSnapshot};
+
+use super::history::Restores;
 use crate::coordinator::adopt::{NO_OFFSET, progress_of};
-use crate::coordinator::passing::branches;
-use crate::coordinator::references::OWN_DOMAINS;
 use crate::coordinator::sources;
 use crate::metadata::{LogProgress, Producers};
 
@@ -54,26 +55,12 @@ pub(super) fn only_in<'a>(
 }
 
 fn domains(current: &TableSnapshot, target: &TableSnapshot) -> Vec<Action> {
-    let removed = current
-        .domains
-        .keys()
-        .filter(|name| !target.domains.contains_key(*name));
-    let changed = target
-        .domains
-        .iter()
-        .filter(|(name, value)| current.domains.get(*name) != Some(*value));
-    let is_rewound = |name: &str| {
-        (name.starts_with(OWN_DOMAINS) || name == CLUSTERING_DOMAIN)
-            && ![history::DOMAIN, branches::DOMAIN, LastingWarnings::DOMAIN].contains(&name)
-            && !name.starts_with(sources::domains::PREFIX)
-            && !name.starts_with(tidegate_apply::erasure::DOMAIN)
-            && name != crate::format::TABLE_DOMAIN
-    };
-    removed
-        .map(DomainMetadata::unset)
-        .chain(changed.map(|(name, value)| DomainMetadata::set(name, value)))
-        .filter(|domain| is_rewound(&domain.domain))
-        .map(Action::Domain)
+    let names = BTreeSet::from_iter(current.domains.names().chain(target.domains.names()));
+    names
+        .into_iter()
+        .filter(|name| Domain::rules_of(name.as_ref()).restore == OnRestore::Rewound)
+        .filter(|name| current.domains.get(name) != target.domains.get(name))
+        .map(|name| Action::Domain(target.domains.action(name)))
         .collect()
 }
 

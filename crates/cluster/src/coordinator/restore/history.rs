@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Result, TableVersion};
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 
 use crate::coordinator::watermark::domain;
 
 /// The domain of [`Restores`]. A restore does not rewind it.
-pub(in crate::coordinator) const DOMAIN: &str = "tidegate.restores";
+const DOMAIN: Domain = Domain::Restores;
 
 /// All restores of a table, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use super::attempt::{OpenTry, Progress};
 use super::rewrite_feed::RewriteFeed;
 use super::submit::resolved_spec;
 use crate::metadata::{CommitKind, TableId, TableState};
-pub(super) use history::{DOMAIN as RESTORES_DOMAIN, Restores, target_of};
+pub(super) use history::{Restores, target_of};
 pub use history::{is_undone, restore_versions};
 
 /// The operation in the table's history; other engines use the same name.

@@ -8,15 +8,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 
 use crate::format::PROTOCOL;
 use crate::metadata::limits::LEGACY_SOURCES_MAX;
 use crate::metadata::{BatchMark, ProducerMark, Producers, TableState, remember};
 
-/// The name of the first domain, and the prefix of the others.
-pub(in crate::coordinator) const PREFIX: &str = "tidegate.producers";
 const SHARDS: u32 = 256;
 /// The content of the first domain while the others hold the sources.
 const SHARDED: &str = r#"{"shards":256}"#;
@@ -29,8 +27,8 @@ struct Stored {
 /// The sources of a version.
 pub(in crate::coordinator) fn read(snapshot: &TableSnapshot) -> Result<Producers> {
     let mut producers = BTreeMap::new();
-    for (name, content) in &snapshot.domains {
-        if name.starts_with(PREFIX) && content != SHARDED {
+    for (name, content) in snapshot.domains.iter() {
+        if Domain::Producers.includes(name) && content != SHARDED {
             producers.extend(snapshot.domain::<Stored>(name)?.producers);
         }
     }
@@ -80,12 +78,12 @@ pub(in crate::coordinator) fn actions(
         }
     }
     let domains = changed.into_iter().map(|(shard, stored)| match shard {
-        None if is_sharded(after) => Ok(DomainMetadata::set(PREFIX, SHARDED)),
-        None => DomainMetadata::of(PREFIX, &stored),
+        None if is_sharded(after) => Ok(DomainMetadata::set(Domain::Producers, SHARDED)),
+        None => DomainMetadata::of(Domain::Producers, &stored),
         Some(shard) if stored.producers.is_empty() => {
-            Ok(DomainMetadata::unset(format!("{PREFIX}.{shard}")))
+            Ok(DomainMetadata::unset(Domain::Producers.shard(shard.into())))
         }
-        Some(shard) => DomainMetadata::of(format!("{PREFIX}.{shard}"), &stored),
+        Some(shard) => DomainMetadata::of(Domain::Producers.shard(shard.into()), &stored),
     });
     domains.map(|domain| domain.map(Action::Domain)).collect()
 }

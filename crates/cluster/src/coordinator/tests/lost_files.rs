@@ -8,7 +8,7 @@ use tidegate_apply::{Manifest, Work};
 use tidegate_change::{Result, TableVersion};
 use tidegate_delta::actions::{Action, CdcFile, DomainMetadata};
 use tidegate_delta::dv::{self, DeletionVector};
-use tidegate_delta::names;
+use tidegate_delta::{Domain, names};
 
 use super::support::{FakeWorkers, Lake, TABLE, parts, request};
 use crate::coordinator::{Coordinator, CoordinatorOptions, CoordinatorParts};
@@ -55,7 +55,7 @@ impl Workers for LosingWorkers {
             Some(Lost::StateFile) => {
                 let path = names::state_file(attempt, 1);
                 let state = serde_json::json!({"files": [{"path": path}]}).to_string();
-                let domain = DomainMetadata::set("tidegate.state.0", state);
+                let domain = DomainMetadata::set(Domain::State, state);
                 manifest.actions.push(Action::Domain(domain));
             }
         }

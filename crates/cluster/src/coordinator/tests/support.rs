@@ -16,7 +16,7 @@ use tidegate_change::spec::TableSpec;
 use tidegate_change::{BatchId, BatchResult, Counters, Digest, Result, TableVersion};
 use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::names::{self, FileLevel};
-use tidegate_delta::{DeltaLog, TableRoot};
+use tidegate_delta::{DeltaLog, Domain, TableRoot};
 
 use crate::cancellation::Cancellation;
 use crate::consensus::Consensus;
@@ -72,7 +72,7 @@ impl Workers for FakeWorkers {
         let progress = serde_json::json!({"watermark": watermark}).to_string();
         Ok(Manifest {
             actions: vec![
-                Action::Domain(DomainMetadata::set("tidegate.progress", progress)),
+                Action::Domain(DomainMetadata::set(Domain::Progress, progress)),
                 Action::Add(add),
             ],
             counters: Counters {

@@ -16,7 +16,8 @@ use futures::TryStreamExt;
 use tidegate_apply::progress::hidden_files;
 use tidegate_change::{Digest, Result, TableVersion, WriterId};
 use tidegate_delta::actions::Action;
-use tidegate_delta::{DeltaLog, TableSnapshot, names, path};
+use tidegate_delta::stored::OnVacuum;
+use tidegate_delta::{DeltaLog, SidePath, TableSnapshot, names, path};
 use tidegate_iceberg::Expiry;
 
 use crate::coordinator::references::files_of_version;
@@ -122,7 +123,11 @@ impl Rules {
 
     /// Whether the file of that path goes.
     pub(super) async fn go(&mut self, log: &DeltaLog, path: &str) -> Result<bool> {
-        if is_within(names::LOG_DIRECTORY, path) || (self.keeps_state && is_state(path)) {
+        let is_kept = SidePath::of(path).is_some_and(|side| {
+            side.rules().vacuum == OnVacuum::Never
+                || (self.keeps_state && side.is_replaced_by_branches())
+        });
+        if is_kept || is_within(names::LOG_DIRECTORY, path) {
             return Ok(false);
         }
         if self
@@ -139,7 +144,7 @@ impl Rules {
             return Ok(!self.named.contains(path));
         }
         let is_checksum = path.strip_suffix(".crc").is_some();
-        if is_checksum || is_within(names::PRIVATE_DIRECTORY, path) || self.named.contains(path) {
+        if is_checksum || names::is_private(path) || self.named.contains(path) {
             return Ok(false);
         }
         if self.removed.is_none() {
@@ -150,11 +155,6 @@ impl Rules {
             .as_ref()
             .is_some_and(|removed| removed.contains(path)))
     }
-}
-
-fn is_state(path: &str) -> bool {
-    path.strip_prefix(names::PRIVATE_DIRECTORY)
-        .is_some_and(|rest| rest.starts_with("/state/") || rest.starts_with("/index/"))
 }
 
 fn is_within(directory: &str, path: &str) -> bool {

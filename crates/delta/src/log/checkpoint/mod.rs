@@ -39,6 +39,7 @@ use crate::actions::{Action, ActionLine, DomainMetadata, RemoveFile};
 use crate::definition::properties;
 use crate::error;
 use crate::names;
+use crate::stored::DomainName;
 use crate::table::TableRoot;
 use crate::upload::Upload;
 
@@ -300,7 +301,10 @@ fn state_rows(snapshot: &TableSnapshot) -> impl Iterator<Item = ActionLine> {
         .domains
         .iter()
         .map(move |(name, configuration)| ActionLine {
-            domain_metadata: Some(DomainMetadata::set(name.clone(), configuration.clone())),
+            domain_metadata: Some(DomainMetadata::set(
+                DomainName(name.clone()),
+                configuration.clone(),
+            )),
             ..line()
         });
     let adds = snapshot.files.iter().map(move |add| {

@@ -21,7 +21,7 @@ use tidegate_apply::erasure::{Erasures, HistoryStart, Selection};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::JobRun;
 use tidegate_delta::actions::DomainMetadata;
-use tidegate_delta::{TableSnapshot, names};
+use tidegate_delta::{SidePath, TableSnapshot};
 
 pub use self::outcome::require_reached;
 use self::outcome::{Action, NotReached, Outcome};
@@ -136,10 +136,7 @@ impl Embedded {
         if is_stored {
             let reader = self.current_reader().await?;
             let now_ms = self.options.clock.now_ms();
-            let path = format!(
-                "{}/erasures/cascade-{now_ms}.json",
-                names::PRIVATE_DIRECTORY
-            );
+            let path = format!("{}/cascade-{now_ms}.json", SidePath::Erasures);
             let location = self.lake().shown(&reader.location(table)?);
             report["cascade_receipt"] = format!("{location}/{path}").into();
             reader
