@@ -54,6 +54,7 @@ pub use table::erased::inherited::{InheritedKeys, KeyLookup};
 pub use table::guard::{Guard, WITHHELD};
 pub use table::input_names::NameKey;
 pub use table::masks::{DOMAIN as MASK_DOMAIN, Masks};
+pub use table::ranges::{DOMAIN as RANGES_DOMAIN, RangeSize, RangeTarget, TableRanges};
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,

@@ -60,6 +60,23 @@ impl KeyRank {
         let count = columns.first().map_or(0, |column| column.len());
         Ok((0..count).map(rank).collect())
     }
+
+    /// The bytes without trailing zeros.
+    #[must_use]
+    pub fn unpadded(&self) -> &[u8] {
+        let last = self.0.iter().rposition(|byte| *byte != 0);
+        &self.0[..last.map_or(0, |last| last + 1)]
+    }
+
+    /// The next higher rank, or [`Self::MAX`] if there is none.
+    #[must_use]
+    pub fn successor(mut self) -> Self {
+        if let Some(at) = self.0.iter().rposition(|byte| *byte != u8::MAX) {
+            self.0[at] += 1;
+            self.0[at + 1..].fill(0);
+        }
+        self
+    }
 }
 
 /// Writes as much of a value as fits, and returns its full length.
@@ -89,6 +106,12 @@ fn total_order(value: f64) -> u64 {
 }
 
 impl KeySpan {
+    /// The span of all possible keys.
+    pub const ALL: Self = Self {
+        first: KeyRank::MIN,
+        last: KeyRank::MAX,
+    };
+
     /// The span of some keys; None if there are none.
     ///
     /// # Errors
@@ -100,6 +123,21 @@ impl KeySpan {
             first: *first,
             last: *last,
         }))
+    }
+
+    /// Whether a rank is in both spans.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
+
+    /// The ranks that are in both spans, if there are any.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Option<Self> {
+        self.overlaps(other).then(|| Self {
+            first: self.first.max(other.first),
+            last: self.last.min(other.last),
+        })
     }
 
     /// The span that covers both.
@@ -115,8 +153,7 @@ impl KeySpan {
 /// Hex digits, without the padding.
 impl fmt::Debug for KeyRank {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let length = self.0.iter().rposition(|byte| *byte != 0);
-        let mut bytes = self.0.iter().take(length.map_or(0, |last| last + 1));
+        let mut bytes = self.unpadded().iter();
         bytes.try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }

@@ -4,6 +4,7 @@
 //! - `arrival`: whether events are in key order already;
 //! - `sample`: the distribution of a job's keys, which divides them among tasks;
 //! - `splitters`: range bounds, chosen from a sample of the keys;
+//! - `stable`: the bounds that a large table stores;
 //! - `piece`: the events of one range among some that arrived together;
 //! - `block`: events in memory that other tasks fetch by key range;
 //! - `queue`: the pieces of a batch as slices that fit in memory.
@@ -15,3 +16,4 @@ pub(crate) mod piece;
 pub(crate) mod queue;
 pub(crate) mod sample;
 pub(crate) mod splitters;
+mod stable;
