@@ -23,6 +23,8 @@ class Sample:
     costs: Costs
     dead_fraction: float
     files: int
+    ranges: int = 1
+    index_bytes: int = 0
     # The share of the loaded files' bytes that has been rewritten. It and `lake_bytes` need a local cluster.
     rewritten: float | None = None
     lake_bytes: int | None = None
@@ -59,7 +61,8 @@ def listed(parts: Mapping[str, float], unit: str = "") -> str:
 
 def progress(sample: Sample, events: int) -> str:
     changes = sample.batches * events
-    line = f"Batch {sample.batches} at {sample.seconds:.0f} s: {sample.files} files, {sample.dead_fraction:.1%} dead"
+    line = f"Batch {sample.batches} at {sample.seconds:.0f} s: {sample.ranges} ranges, {sample.files} files"
+    line += f", {sample.dead_fraction:.1%} dead"
     if sample.lake_bytes is not None:
         line += f", {sample.rewritten:.0%} rewritten, {shown(sample.lake_bytes / 1e9)} GB in the lake"
     cpu = total(sample.costs.cpu_seconds, changes / 1e6)
@@ -83,15 +86,20 @@ def summary(run: Measurements) -> str:
         ],
         ["The same in stored rows", total(costs.written_bytes, changes * run.row_bytes), ""],
         ["Requests per 1,000 changes", total(costs.requests, thousands), listed(divided(costs.requests, thousands))],
+        ["Requests per batch", total(costs.requests, last.batches), listed(divided(costs.requests, last.batches))],
+        ["Log bytes per batch", divided(costs.written_bytes, last.batches).get("log", "not measured"), ""],
         ["Median elapsed seconds of a batch", median, f"p95 {shown(p95)}, maximum {shown(longest)}"],
         ["Changes a second", changes / last.seconds, ""],
         ["Peak MiB of a process", max(costs.peak_mib.values(), default="not measured"), listed(costs.peak_mib)],
         ["Live files at the end", last.files, f"{last.dead_fraction:.1%} dead rows"],
+        ["Key ranges at the end", last.ranges, ""],
+        ["Peak index bytes per loaded row", max(sample.index_bytes for sample in run.samples) / shape.rows, ""],
     ]
     if costs.metered_bytes:
         rows.insert(3, ["Bytes per change, including short-lived files", total(costs.metered_bytes, changes), ""])
     if last.rewritten is not None:
         rows.append(["Loaded files that were rewritten", f"{last.rewritten:.0%}", ""])
+        rows.append(["Peak GB in the lake", max(sample.lake_bytes or 0 for sample in run.samples) / 1e9, ""])
     skew = f"{shape.recent:.0%} of them in the latest 1% of the keys" if shape.recent else "spread uniformly"
     heading = (
         f"{shape.rows:,} rows of {shown(run.row_bytes)} stored bytes with `{shape.key}` keys. "

@@ -118,15 +118,27 @@ class LocalCluster(Target):
         return f"http://127.0.0.1:{self.http_ports[node]}/metrics"
 
     @contextmanager
-    def running(self) -> Iterator["LocalCluster"]:
+    def running(self, log: Path) -> Iterator[None]:
+        """Collects the logs of all nodes in one file."""
+        self.log = log
+        log.write_text("")
         with self.cluster.running():
+            for name in self.cluster.nodes:
+                self.follow_log(name)
             try:
-                yield self
+                yield
             except SystemExit:
                 for name, node in self.cluster.nodes.items():
                     if tail := node.log.tail():
                         print(f"The end of the log of {name}:\n{tail}", file=sys.stderr)
                 raise
+
+    def follow_log(self, name: str) -> None:
+        def append(line: str) -> None:
+            with self.log.open("a") as file:
+                file.write(f"{name} {line}")
+
+        self.cluster.nodes[name].log.listener = append
 
     def load(self, directory: Path) -> None:
         self.apply(self.cluster.source(directory), directory.name)
@@ -177,6 +189,7 @@ class LocalCluster(Target):
                 return False
 
         self.cluster.start_node(name)
+        self.follow_log(name)
         wait_for(name, responds)
 
     def kill(self, name: str) -> None:

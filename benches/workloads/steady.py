@@ -18,7 +18,6 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import asdict
 from pathlib import Path
 
-import pyarrow.parquet as pq
 from _cluster_stores import LocalStore, find_weed, seaweedfs
 from _report import DOCS, add_record_option, publish, shown
 from _steady_meters import Costs
@@ -29,7 +28,10 @@ from _steady_targets import ExistingCluster, LocalCluster, Target
 from cluster import isolate_environment
 
 # A sample costs the coordinator CPU time, so only slow batches get one each.
-SAMPLE_BATCHES, SAMPLE_SECONDS = 10, 15
+SAMPLE_BATCHES, SAMPLE_SECONDS = 10, 5
+# A local cluster's stream waits for vacuum while less disk space is free than this share of the loaded table.
+DISK_RESERVE = 0.4
+DISK_WAIT_SECONDS = 900
 FAULTS = {
     "add_worker_at": LocalCluster.add_worker,
     "kill_worker_at": LocalCluster.kill_worker,
@@ -64,7 +66,7 @@ def argument_parser() -> argparse.ArgumentParser:
     add("--batches", type=positive, help="default: changes for a fifth of the rows; with --until-rewritten, twice all")
     add("--retention", help="the table's deleted_file_retention, such as 5m")
     add("--vacuum-every", type=positive, metavar="BATCHES", help="also vacuum this often, concurrently with the stream")
-    add("--load-rows", type=positive, help="load in batches of about this many rows, which needs less disk space")
+    add("--load-rows", type=positive, default=100_000_000, help="rows in a batch of the load (default: 100 million)")
     add("--seed", type=positive, default=1)
 
     add = parser.add_argument_group("local cluster").add_argument
@@ -136,7 +138,7 @@ class LoadTest:
         self.model = Model(self.shape, options.batches)
         self.results = Measurements(self.shape)
         self.acknowledged: list[tuple[str, int]] = []
-        self.vacuum: Future[object] | None = None
+        self.vacuum: Future[None] | None = None
         self.load_costs = Costs()
         self.loaded_files: dict[str, int] = {}
 
@@ -151,30 +153,35 @@ class LoadTest:
         self.target.run("table", "create", "-f", "-", stdin=json.dumps(spec))
         print(f"Loading table {self.target.table}", flush=True)
         loaded = 0
+        start = time.monotonic()
         for batch in self.stream.load():
             directory = self.inputs / f"load-{loaded}"
             directory.mkdir(exist_ok=True)
-            path = directory / f"{self.model.keys:012}.parquet"
-            # Half the CPU time of plain encoding, and two thirds of the disk space.
-            encodings = {field.name: "DELTA_BINARY_PACKED" for field in batch.events.schema if field.type == "int64"}
-            pq.write_table(batch.events, path, compression="zstd", use_dictionary=False, column_encoding=encodings)
+            batch.write(directory / f"{self.model.keys:012}.parquet")
             self.model.apply(batch)
-            if self.model.keys >= min(self.shape.rows, loaded + (self.options.load_rows or self.shape.rows)):
+            if self.model.keys >= min(self.shape.rows, loaded + self.options.load_rows):
                 self.target.load(directory)
                 shutil.rmtree(directory)
                 loaded = self.model.keys
-                print(f"Loaded {loaded:,} rows", flush=True)
+                print(f"Loaded {loaded:,} rows in {time.monotonic() - start:.0f} s", flush=True)
+                if self.options.vacuum_every:
+                    self.run_vacuum()
         self.settle()
         description = self.target.describe()
         self.results.row_bytes = (description["bytes"] + description["index_bytes"]) / self.shape.rows
         self.load_costs = self.target.costs()
         if self.local:
             self.loaded_files = dict(self.local.files.live)
+            microseconds = sum(self.load_costs.cpu_seconds.values()) * 1e6 / self.shape.rows
+            self.results.notes.append(f"The load took {shown(microseconds)} CPU µs per row.")
+            print(self.results.notes[-1], flush=True)
 
     def sample(self, seconds: float) -> Sample:
         description = self.target.describe()
         costs = self.target.costs().since(self.load_costs)
         sample = Sample(len(self.acknowledged), seconds, costs, description["dead_fraction"], description["files"])
+        sample.ranges = len(description.get("key_ranges", [])) or 1
+        sample.index_bytes = description["index_bytes"]
         if self.local:
             left = sum(size for path, size in self.loaded_files.items() if path in self.local.files.live)
             sample.rewritten = 1 - left / sum(self.loaded_files.values())
@@ -183,7 +190,7 @@ class LoadTest:
 
     def generate(self, number: int) -> Batch:
         batch = self.stream.next_batch()
-        pq.write_table(batch.events, self.inputs / f"batch-{number}.parquet", compression="zstd")
+        batch.write(self.inputs / f"batch-{number}.parquet")
         return batch
 
     def apply(self, number: int) -> None:
@@ -203,13 +210,31 @@ class LoadTest:
                 self.results.faults.append((number, outcome))
                 print(f"Batch {number}: {outcome}", flush=True)
 
+    def run_vacuum(self) -> None:
+        self.target.run("vacuum", self.target.table, retry=True)
+
+    def wait_for_disk_space(self, number: int) -> None:
+        def is_short() -> bool:
+            return shutil.disk_usage(self.inputs).free < self.results.row_bytes * self.shape.rows * DISK_RESERVE
+
+        if not (self.local and self.options.vacuum_every and is_short()):
+            return
+        print("The disk is almost full; waiting for files to expire", flush=True)
+        start = time.monotonic()
+        while is_short():
+            if time.monotonic() - start > DISK_WAIT_SECONDS:
+                sys.exit("the disk is almost full; shorten --retention, or set TMPDIR to a larger disk")
+            self.run_vacuum()
+            time.sleep(5)
+        self.results.notes.append(f"Batch {number} waited {time.monotonic() - start:.0f} s for disk space.")
+
     def start_vacuum(self, pool: ThreadPoolExecutor) -> None:
         """Automatic vacuum waits for 64 versions, by which time large batches can fill the disk."""
         if self.vacuum:
             if not self.vacuum.done():
                 return
             self.vacuum.result()
-        self.vacuum = pool.submit(self.target.run, "vacuum", self.target.table, retry=True)
+        self.vacuum = pool.submit(self.run_vacuum)
 
     def run_stream(self) -> None:
         """Generates each batch while the cluster applies the previous one."""
@@ -220,6 +245,7 @@ class LoadTest:
         interval = min(SAMPLE_BATCHES, math.ceil(self.options.batches / 20))
         with ThreadPoolExecutor() as pool:
             for number in range(1, self.options.batches + 1):
+                self.wait_for_disk_space(number)
                 modelled = pool.submit(self.model.apply, batch)
                 following = pool.submit(self.generate, number + 1)
                 faults = pool.submit(self.inject_faults, number)
@@ -249,6 +275,7 @@ class LoadTest:
             self.results.notes.append("The stream ended before some of the requested kills or additions.")
 
     def verify(self) -> None:
+        print("Comparing the table with the model", flush=True)
         if (found := self.target.checksum(self.shape)) != (expected := self.model.checksum()):
             sys.exit(f"the table differs from the model: expected the row count and sums {expected}, found {found}")
         history = self.target.run("table", "history", self.target.table, retry=True)
@@ -257,6 +284,7 @@ class LoadTest:
         if differences := committed.symmetric_difference(self.acknowledged):
             sys.exit(f"the history differs from the acknowledged versions: {sorted(differences)[:10]}")
         if not self.options.no_verify_index:
+            print("The rows match; verifying the index", flush=True)
             self.target.run("verify", self.target.table, "--index", retry=True)
         self.results.is_verified = True
         self.results.notes.append(f"The table's {expected[0]:,} rows match the model.")
@@ -287,7 +315,8 @@ def open_target(options: argparse.Namespace, directory: Path, inputs: Path) -> I
     if options.memory_limit:
         settings["TIDEGATE_MEMORY_LIMIT"] = options.memory_limit
     with seaweedfs(weed, directory / "s3") if weed else nullcontext(LocalStore(directory / "lakes", inputs)) as store:
-        with LocalCluster(options.bin, store, directory, options.workers, settings).running() as cluster:
+        cluster = LocalCluster(options.bin, store, directory, options.workers, settings)
+        with cluster.running(options.out / f"{options.name}.log"):
             yield cluster
         cluster.cluster.delete()
 
