@@ -106,7 +106,7 @@ class LocalCluster(Target):
         self.cluster = Cluster(binary, store, directory / "steady", workers, self.variables_of)
         super().__init__(binary, self.cluster.endpoint(COORDINATOR), "steady")
         self.files = TableFiles(store, f"{self.cluster.lake}/{self.table}")
-        # What the coordinator's killed processes used.
+        # What the processes before a restart used.
         self.earlier_cpu_seconds = 0.0
         self.earlier_peak_mib = 0.0
 
@@ -146,6 +146,25 @@ class LocalCluster(Target):
             self.store.delete_sources()
         for node in self.cluster.nodes.values():
             node.reset_peak()
+
+    @contextmanager
+    def undivided(self) -> Iterator[None]:
+        """Meanwhile the coordinator applies batches itself, which lets it merge sorted rows while it reads them."""
+        settings = self.settings
+        self.restart({**settings, "TIDEGATE_CLUSTER_BYTES_PER_WORKER": "1000GiB"}, self.cluster.worker_names[:1])
+        yield
+        self.restart(settings, self.cluster.worker_names)
+
+    def restart(self, settings: Mapping[str, str], workers: list[str]) -> None:
+        self.earlier_cpu_seconds += sum(node.cpu_seconds() for node in self.cluster.nodes.values())
+        stop(self.cluster.workers())
+        stop([self.cluster.nodes[COORDINATOR]])
+        self.cluster.nodes.clear()
+        self.settings = settings
+        self.start(COORDINATOR)
+        self.cluster.start_workers(workers)
+        for name in workers:
+            self.follow_log(name)
 
     def costs(self) -> Costs:
         self.files.refresh()

@@ -37,7 +37,7 @@ FAULTS = {
     "kill_worker_at": LocalCluster.kill_worker,
     "kill_coordinator_at": LocalCluster.kill_coordinator,
 }
-LOCAL_OPTIONS = ["workers", "store", "memory_limit", "env", "until_rewritten", "scan", "record", *FAULTS]
+LOCAL_OPTIONS = ["workers", "store", "memory_limit", "env", "quick_load", "until_rewritten", "scan", "record", *FAULTS]
 
 
 def positive(text: str) -> int:
@@ -74,6 +74,7 @@ def argument_parser() -> argparse.ArgumentParser:
     add("--store", choices=["local", "s3"], default="local", help="a directory (default), or SeaweedFS on loopback")
     add("--memory-limit", help="each node's memory_limit, such as 2GiB")
     add("--env", type=variable, action="append", default=[], metavar="NAME=VALUE", help="a variable for each node")
+    add("--quick-load", action="store_true", help="load on one node, which saves CPU time with ascending keys")
     add("--until-rewritten", action="store_true", help="stop when 99%% of the load is rewritten, within --batches")
     for flag, action in [
         ("--kill-worker-at", "kill the busiest worker"),
@@ -146,7 +147,7 @@ class LoadTest:
         while self.options.settle > 0 and not self.target.stays_idle(self.options.settle):
             pass
 
-    def load(self) -> None:
+    def load_rows(self) -> None:
         spec = {"name": self.target.table, **self.shape.spec()}
         if self.options.retention:
             spec["deleted_file_retention"] = self.options.retention
@@ -166,6 +167,18 @@ class LoadTest:
                 print(f"Loaded {loaded:,} rows in {time.monotonic() - start:.0f} s", flush=True)
                 if self.options.vacuum_every:
                     self.run_vacuum()
+
+    def load(self) -> None:
+        if self.local and self.options.quick_load:
+            with self.local.undivided():
+                self.load_rows()
+                self.settle()
+            # A commit starts the maintenance that divides the table into key ranges.
+            empty = self.inputs / "empty.jsonl"
+            empty.touch()
+            self.target.apply(str(empty), empty.stem)
+        else:
+            self.load_rows()
         self.settle()
         description = self.target.describe()
         self.results.row_bytes = (description["bytes"] + description["index_bytes"]) / self.shape.rows
@@ -241,6 +254,7 @@ class LoadTest:
         samples = self.results.samples
         batch = self.generate(1)
         samples.append(self.sample(0))
+        print(f"The stream starts on {samples[0].ranges} ranges and {samples[0].files} files", flush=True)
         start = time.monotonic()
         interval = min(SAMPLE_BATCHES, math.ceil(self.options.batches / 20))
         with ThreadPoolExecutor() as pool:
