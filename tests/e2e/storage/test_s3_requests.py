@@ -4,7 +4,9 @@ import shutil
 from collections import Counter
 
 import boto3
+import pyarrow
 import pytest
+from pyarrow import parquet
 from recorded_s3 import recorded_s3, round_trips
 
 SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'D'", "maintenance": "manual"}
@@ -101,3 +103,29 @@ def test_views_and_feeds_read_files_concurrently_and_in_order(cli, tmp_path):
         changes = cli.json("changes", "t", "--from", str(last["version"]))
         assert_concurrent(store.take(), len(parts))
         assert [(row["_change_type"], row["id"]) for row in changes] == [("delete", part * 10 + 1) for part in parts]
+
+
+def test_old_rows_are_fetched_concurrently_until_their_file_is_cached(cli, serve, tmp_path):
+    rows = 4 << 17
+    keys = range(0, rows, 1 << 17)
+    load = tmp_path / "load.parquet"
+    parquet.write_table(pyarrow.table({"id": range(rows), "seq": [0] * rows, "amount": range(rows)}), load)
+
+    with recorded_s3(tmp_path, delay_seconds=0.05) as store:
+        cli.env |= store.env | {"TIDEGATE_LAKE": "s3://lake/old"}
+        cli.create(SPEC | {"apply_as_deletes": None, "ignore_null_updates": True})
+        cli.apply("t", load)
+        loaded = {request.path for request in store.take() if request.path.endswith(".parquet")}
+        shutil.rmtree(cli.cwd / "data/object-cache")
+        node = serve(data="data")
+
+        def update(offset):
+            node.apply("t", [{"id": key + offset, "seq": 1, "amount": None} for key in keys])
+            return [request for request in store.take() if request.method == "GET" and request.path in loaded]
+
+        first, *_, last = (update(offset) for offset in range(4))
+        of_one_file = [request for request in first if request.path == first[-1].path]
+        assert round_trips(of_one_file) < len(of_one_file)
+        assert last == []
+        expected = [key + offset for key in keys for offset in range(4)]
+        assert [row["amount"] for row in node.rows("t", "--where", "seq = 1")] == expected

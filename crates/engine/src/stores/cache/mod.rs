@@ -30,6 +30,7 @@ use object_store::{
 };
 use quick_cache::sync::Cache;
 use tidegate_change::store::{DiskCache, FileWanted};
+use tidegate_delta::SidePath;
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::store::SizeWanted;
 use tokio::sync::Semaphore;
@@ -112,13 +113,13 @@ impl CachedStore {
     fn object(&self, location: &Path) -> Option<Object> {
         let name = location.filename()?;
         let directory = location.as_ref().strip_suffix(name)?;
-        let is_in = |kind| directory.ends_with(&format!("{}/{kind}/", names::PRIVATE_DIRECTORY));
+        let is_in = |side: SidePath| directory.ends_with(&format!("{side}/"));
         let is_vector = name.starts_with("deletion_vector_") && names::attempt_of(name).is_some();
         let kind = if is_vector {
             ObjectKind::Vectors
-        } else if is_in("index") {
+        } else if is_in(SidePath::Index) {
             ObjectKind::Index
-        } else if is_in("state") {
+        } else if is_in(SidePath::State) {
             ObjectKind::State
         } else {
             FileLevel::of(name).map(|_| ObjectKind::Data)?
@@ -159,7 +160,7 @@ impl CachedStore {
 
 impl DiskCache for CachedStore {
     fn set_live_runs(&self, table: &str, locations: Vec<String>) {
-        let directory = self.key(&format!("{table}/{}/index", names::PRIVATE_DIRECTORY));
+        let directory = self.key(&format!("{table}/{}", SidePath::Index));
         let keys = locations.iter().map(|location| self.key(location));
         self.disk.set_live_runs(directory, keys.collect());
     }
