@@ -52,6 +52,7 @@ pub use lake::Lake;
 pub use monitoring::redacted_message;
 pub use reader::Reader;
 pub use reader::description::{HistoryLine, TableCondition, TableDescription, TableListing};
+pub use reader::key_ranges::KeyRangeInfo;
 pub use reader::tickets::{Opened, open as open_ticket};
 pub use spool::{RangeReader, RangeWriter, StagedRange};
 pub use stores::RemoteStores;

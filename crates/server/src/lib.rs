@@ -33,10 +33,10 @@ pub use tidegate_engine::erasure::{ErasedValues, require_reached};
 pub use tidegate_engine::export::{Exported, export};
 pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogKind, CatalogStatus,
-    ConflictCounts, Embedded, ErasureSearch, Error, FileFormat, HistoryLine, IcebergStatus, Lake,
-    Limits, LocalFile, LocalInput, LocalStream, OpenOptions, Opened, Optimized, ProducerSequence,
-    RangeReader, Reader, RecoveredTable, RemoteStores, Restored, Result, Sink, SourceArgument,
-    StagedRange, TableBatch, TableCheck, TableCondition, TableDescription, TableListing,
-    VacuumReport, VerifyOptions, cascaded, iceberg_name, lineage, local_files, memory, open_ticket,
-    redacted_message, statements, stores, view_state, with_column_change,
+    ConflictCounts, Embedded, ErasureSearch, Error, FileFormat, HistoryLine, IcebergStatus,
+    KeyRangeInfo, Lake, Limits, LocalFile, LocalInput, LocalStream, OpenOptions, Opened, Optimized,
+    ProducerSequence, RangeReader, Reader, RecoveredTable, RemoteStores, Restored, Result, Sink,
+    SourceArgument, StagedRange, TableBatch, TableCheck, TableCondition, TableDescription,
+    TableListing, VacuumReport, VerifyOptions, cascaded, iceberg_name, lineage, local_files,
+    memory, open_ticket, redacted_message, statements, stores, view_state, with_column_change,
 };

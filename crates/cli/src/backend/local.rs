@@ -82,10 +82,9 @@ impl Backend for Local<'_> {
             let feeds = |pipeline: &str, table: &str| {
                 local_feed_position(&self.context.local, pipeline, table)
             };
-            let mut described = reader.describe(table).await?;
-            described.lineage = reader
-                .upstream(table, &Caller::unrestricted(), &feeds)
-                .await?;
+            let caller = Caller::unrestricted();
+            let mut described = reader.describe_for(table, &[], &caller).await?;
+            described.lineage = reader.upstream(table, &caller, &feeds).await?;
             Ok(described)
         })
     }

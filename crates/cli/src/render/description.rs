@@ -8,8 +8,8 @@ use tidegate_change::Result;
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::spec::FeedMode;
 use tidegate_query::output::OutputFormat;
-use tidegate_server::TableDescription;
 use tidegate_server::lineage::LineageEdge;
+use tidegate_server::{KeyRangeInfo, TableDescription};
 
 use super::members::Members;
 use super::{cell, failed, lines, object, yaml};
@@ -27,8 +27,15 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             Some(bytes) if name.ends_with("bytes") => HumanBytes(bytes).to_string(),
             _ => cell(&value),
         };
-        let has_own_lines =
-            ["spec", "warnings", "iceberg", "catalogs", "lineage"].contains(&name.as_str());
+        let has_own_lines = [
+            "spec",
+            "warnings",
+            "iceberg",
+            "catalogs",
+            "lineage",
+            "key_ranges",
+        ]
+        .contains(&name.as_str());
         if !has_own_lines && !name.contains("_per_") && !text.is_empty() {
             summary.push(vec![name, text]);
         }
@@ -82,6 +89,10 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             SystemClock.now_ms(),
         ));
     }
+    if !table.key_ranges.is_empty() {
+        let ranges = range_table(&table.key_ranges).replace('\n', "\n  ");
+        text.push(format!("key_ranges:\n  {ranges}"));
+    }
     let mut output = context.output();
     writeln!(output, "{}\nspec:\n  {spec}", text.join("\n"))
         .and_then(|()| output.flush())
@@ -91,6 +102,22 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         context.say("note: delta-rs can misread this table's change feed; set `change_data_feed: true` before you use load_cdf");
     }
     warnings::print(context, "", &table.warnings)
+}
+
+fn range_table(ranges: &[KeyRangeInfo]) -> String {
+    let header = ["keys", "index_bytes", "index_runs", "owner", "last_key"];
+    let mut rows = vec![Vec::from(header.map(str::to_owned))];
+    for range in ranges {
+        let last_key = Some(&range.last_key).filter(|key| !key.is_null());
+        rows.push(vec![
+            range.keys.to_string(),
+            HumanBytes(range.index_bytes).to_string(),
+            range.index_runs.to_string(),
+            range.owner_endpoint.as_deref().unwrap_or("-").to_owned(),
+            last_key.map_or_else(|| "-".to_owned(), cell),
+        ]);
+    }
+    lines(&rows)
 }
 
 /// One line for each input of a table, above its own inputs. Each edge is used once, so a shared input is expanded once.

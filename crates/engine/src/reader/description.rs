@@ -13,6 +13,7 @@ use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::log::HistoryEntry;
 use tidegate_delta::names::FileLevel;
 
+use super::key_ranges::KeyRangeInfo;
 use crate::lineage::LineageEdge;
 
 /// Domain whose field `watermark` holds the table's.
@@ -62,6 +63,9 @@ pub struct TableDescription {
     /// The tables that it is derived from. They depend on the caller, so `Reader::upstream` provides them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lineage: Vec<LineageEdge>,
+    /// The ranges of a divided table. They depend on the caller, so only `Reader::describe_for` provides them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_ranges: Vec<KeyRangeInfo>,
     /// Warnings that have not been acknowledged, oldest first.
     pub warnings: Vec<LastingWarning>,
     /// The spec with everything that the first batches fixed.
@@ -203,6 +207,7 @@ impl TableDescription {
             iceberg: None,
             catalogs: Vec::new(),
             lineage: Vec::new(),
+            key_ranges: Vec::new(),
             warnings: snapshot
                 .domain::<LastingWarnings>(LastingWarnings::DOMAIN)?
                 .into_vec(),

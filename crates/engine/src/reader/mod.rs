@@ -2,12 +2,14 @@
 
 pub(crate) mod description;
 mod explain;
+pub(crate) mod key_ranges;
 pub mod tickets;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use tidegate_apply::job::Peer;
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableVersion};
@@ -18,9 +20,11 @@ use tidegate_cluster::metadata::{State, TableId};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tidegate_query::{QueryMemory, require_unexpired};
 
+use crate::access::Caller;
 use crate::config::RAFT_DIRECTORY;
 use crate::lake::Lake;
 use crate::reader::description::{HistoryLine, TableDescription, TableListing};
+use crate::reader::key_ranges::KeyRangeInfo;
 use crate::stores::RemoteStores;
 
 pub use description::resolved_spec;
@@ -133,24 +137,50 @@ impl Reader {
         names.filter(move |known| name.is_none_or(|name| *known > name))
     }
 
-    /// Everything about a table.
+    /// Everything about a table that does not depend on the caller.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
     pub fn describe<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableDescription>> {
         Box::pin(async move {
-            let location = self.lake.shown(&self.table(name)?.location);
             let snapshot = self.snapshot(name, None).await?;
-            let log = self.log(name)?;
-            let log_bytes = log.bytes_behind(log.last_checkpoint().await?).await?;
-            let table = self.table(name)?;
-            let place = (name, table.location.as_str());
-            let now_ms = SystemClock.now_ms();
-            Ok(TableDescription {
-                iceberg: self.lake.iceberg_status(place, &snapshot, now_ms).await?,
-                catalogs: self.lake.catalog_statuses(place, &snapshot, now_ms).await?,
-                ..TableDescription::of(name, location, &snapshot, log_bytes)?
-            })
+            self.describe_snapshot(name, &snapshot).await
+        })
+    }
+
+    /// As [`Self::describe`], with the key ranges that these workers own.
+    ///
+    /// # Errors
+    /// As [`Self::describe`].
+    pub fn describe_for<'a>(
+        &'a self,
+        name: &'a str,
+        workers: &'a [Peer],
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<TableDescription>> {
+        Box::pin(async move {
+            let snapshot = self.snapshot(name, None).await?;
+            let mut described = self.describe_snapshot(name, &snapshot).await?;
+            described.key_ranges = KeyRangeInfo::list(name, &snapshot, workers, caller)?;
+            Ok(described)
+        })
+    }
+
+    async fn describe_snapshot(
+        &self,
+        name: &str,
+        snapshot: &TableSnapshot,
+    ) -> Result<TableDescription> {
+        let log = self.log(name)?;
+        let log_bytes = log.bytes_behind(log.last_checkpoint().await?).await?;
+        let table = self.table(name)?;
+        let location = self.lake.shown(&table.location);
+        let place = (name, table.location.as_str());
+        let now_ms = SystemClock.now_ms();
+        Ok(TableDescription {
+            iceberg: self.lake.iceberg_status(place, snapshot, now_ms).await?,
+            catalogs: self.lake.catalog_statuses(place, snapshot, now_ms).await?,
+            ..TableDescription::of(name, location, snapshot, log_bytes)?
         })
     }
 

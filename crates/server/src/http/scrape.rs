@@ -1,6 +1,7 @@
 //! One Prometheus scrape: the counters, and gauges computed from the current state.
 
 mod jobs;
+mod key_ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -12,6 +13,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use tidegate_apply::TableRanges;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope, plan};
 use tidegate_change::{Error, LastingWarning, Result};
 use tidegate_cluster::metadata::{State, TableState, TableStatus};
@@ -285,13 +287,14 @@ impl Scrape {
         let mut reads = futures::stream::iter(reads).buffer_unordered(CONCURRENT_TABLES);
         let mut is_complete = true;
         while let Some(read) = reads.next().await {
-            let Ok((table, backlog)) = read else {
+            let Ok((table, ranges, backlog)) = read else {
                 is_complete = false;
                 continue;
             };
             let labels = &[("table", table.name.as_str())];
             let help = "Occurrences of unacknowledged warnings";
             self.warnings("table_warnings", help, labels[0], &table.warnings);
+            self.key_ranges(serving, &table.name, &ranges);
             self.gauge("table_rows", "Live rows", labels, table.rows as f64);
             self.gauge(
                 "table_bytes",
@@ -486,7 +489,10 @@ fn last_batch_seconds(table: &TableState) -> Option<f64> {
     Some(time_ms as f64 / 1_000.0)
 }
 
-async fn size_and_backlog(serving: &Serving, name: &str) -> Result<(TableDescription, usize)> {
+async fn size_and_backlog(
+    serving: &Serving,
+    name: &str,
+) -> Result<(TableDescription, TableRanges, usize)> {
     let snapshot = serving.embedded.coordinator.known_snapshot(name).await?;
     let bounds = CompactionBounds::of_memory(serving.embedded.memory().plan().compaction);
     // One job is bounded, so plan jobs until none is due.
@@ -500,6 +506,7 @@ async fn size_and_backlog(serving: &Serving, name: &str) -> Result<(TableDescrip
         if due.len() == before {
             return Ok((
                 TableDescription::of(name, String::new(), &snapshot, 0)?,
+                TableRanges::from_snapshot(&snapshot),
                 due.len(),
             ));
         }

@@ -10,7 +10,7 @@ use tidegate_change::{Error, Result, TableVersion};
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::reader::resolved_spec;
-use tidegate_engine::{HistoryLine, Reader, TableDescription};
+use tidegate_engine::{HistoryLine, KeyRangeInfo, Reader, TableDescription};
 
 use super::activity::{Commit, ExpectationTotals};
 use super::failure::Reply;
@@ -67,6 +67,8 @@ pub(super) async fn describe(
         Some(_) => embedded.upstream(&name, &caller).await?,
         None => Vec::new(),
     };
+    let workers = embedded.options.workers.range_workers(&name);
+    let ranges = KeyRangeInfo::list(&name, &snapshot, &workers, &caller)?;
     let spec = json!(resolved_spec(&name, &snapshot)?.spec);
     Ok(Json(json!({
         "now_ms": survey.now_ms(),
@@ -74,12 +76,23 @@ pub(super) async fn describe(
         "can_read": caller.allows(Permission::Read(&name)),
         "feeds": feeds,
         "lineage": lineage,
+        "key_ranges": Vec::from_iter(ranges.iter().map(key_range)),
         "expectations": ExpectationTotals::of(&commits),
         "columns": schema["fields"],
         // JavaScript would round the spec's large numbers.
         "spec_text": format!("{spec:#}"),
         "spec": spec,
     })))
+}
+
+/// The key and the node id are text, because JavaScript would round large numbers.
+fn key_range(range: &KeyRangeInfo) -> Value {
+    let mut shown = json!(range);
+    if !range.last_key.is_null() {
+        shown["last_key"] = json!(range.last_key.to_string());
+    }
+    shown["owner"] = json!(range.owner.map(|node| node.to_string()));
+    shown
 }
 
 /// A page of versions, from the one before `version` downward.

@@ -5,7 +5,7 @@ use tidegate_change::{BatchId, Error, Result};
 use tidegate_client::{convert_warnings, json_from, timestamp_ms, v1, version_from};
 use tidegate_server::lineage::LineageEdge;
 use tidegate_server::{
-    CatalogStatus, HistoryLine, IcebergStatus, Optimized, TableCheck, TableCondition,
+    CatalogStatus, HistoryLine, IcebergStatus, KeyRangeInfo, Optimized, TableCheck, TableCondition,
     TableDescription, VacuumReport,
 };
 
@@ -55,8 +55,24 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
             .into_iter()
             .map(lineage_edge)
             .collect::<Result<_>>()?,
+        key_ranges: table
+            .key_ranges
+            .into_iter()
+            .map(key_range)
+            .collect::<Result<_>>()?,
         warnings: convert_warnings(table.warnings),
         spec,
+    })
+}
+
+fn key_range(range: v1::KeyRangeInfo) -> Result<KeyRangeInfo> {
+    Ok(KeyRangeInfo {
+        last_key: json_from("last_key", &range.last_key)?,
+        keys: range.keys_count,
+        index_bytes: range.index_bytes,
+        index_runs: range.index_runs_count,
+        owner: range.owner,
+        owner_endpoint: range.owner_endpoint,
     })
 }
 

@@ -79,6 +79,22 @@ class Batch:
 
 
 @dataclass(frozen=True)
+class KeyRangeInfo:
+    """One key range of a large table. `keys` is an estimate, and `owner` is its worker's node id.
+
+    `last_key` has a value for each key column. It is None for the last range, or if you may not read the table's rows.
+    The owner is None without workers, or if you may not see the status of nodes.
+    """
+
+    last_key: list[Any] | None
+    keys: int
+    index_bytes: int
+    index_runs: int
+    owner: int | None
+    owner_endpoint: str | None
+
+
+@dataclass(frozen=True)
 class TableInfo:
     """A table at its latest version. `watermark` is None before the first event. `warnings` are unacknowledged."""
 
@@ -91,6 +107,7 @@ class TableInfo:
     bytes: int
     spec: dict[str, Any]
     warnings: list[BatchWarning] = field(default_factory=list)
+    key_ranges: list[KeyRangeInfo] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -194,6 +211,18 @@ def table_from_message(table: Any) -> TableInfo:
         bytes=table.bytes,
         spec=json.loads(table.spec)["spec"],
         warnings=warnings_from_message(table),
+        key_ranges=[_key_range_from_message(key_range) for key_range in getattr(table, "key_ranges", ())],
+    )
+
+
+def _key_range_from_message(key_range: Any) -> KeyRangeInfo:
+    return KeyRangeInfo(
+        last_key=json.loads(key_range.last_key),
+        keys=key_range.keys_count,
+        index_bytes=key_range.index_bytes,
+        index_runs=key_range.index_runs_count,
+        owner=key_range.owner if key_range.HasField("owner") else None,
+        owner_endpoint=key_range.owner_endpoint or None,
     )
 
 

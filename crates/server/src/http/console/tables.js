@@ -188,6 +188,20 @@ function expectationCard({ batches, rules }) {
   return rows.length > 0 && card("Expectations", `rows in the last ${note}`, grid(columns, rows));
 }
 
+async function rangesTab({ key_ranges: ranges, can_read }) {
+  const hasOwners = ranges.some((range) => range.owner !== null);
+  const columns = [
+    ["Range", (range) => count(ranges.indexOf(range) + 1)],
+    can_read && ["Last key", (range) => (range.last_key === null ? muted("no limit") : code(range.last_key))],
+    hasOwners && ["Owner", (range) => html("span", { title: `Node ${range.owner}` }, range.owner_endpoint)],
+    ["Keys (estimated)", (range) => count(range.keys), "number"],
+    ["Index size", (range) => bytes(range.index_bytes), "number"],
+    ["Index runs", (range) => count(range.index_runs), "number"],
+  ];
+  const rows = ranges.length ? grid(columns.filter(Boolean), ranges) : empty("The table is not divided.");
+  return card("Key ranges", plural(ranges.length || 1, "range"), rows);
+}
+
 const TABS = new Map([
   ["schema", ["Schema", schemaTab]],
   ["rows", ["Rows", rowsTab]],
@@ -195,6 +209,7 @@ const TABS = new Map([
   ["changes", ["Changes", changesTab]],
   ["rejects", ["Rejects", rejectsTab]],
   ["jobs", ["Jobs", jobsTab]],
+  ["ranges", ["Key ranges", rangesTab]],
 ]);
 const READERS_TABS = ["rows", "changes", "rejects"];
 
@@ -231,8 +246,11 @@ export function tablePage(page, name, chosenTab, version) {
       expectationCard(expectations),
     );
     // Other tabs are loaded once, so that rows do not move while they are being read.
-    if (isShown && tab !== "jobs") return problems;
-    const tabs = [...TABS].filter(([id]) => details.can_read || !READERS_TABS.includes(id)).map(tabLink);
+    if (isShown && tab !== "jobs" && tab !== "ranges") return problems;
+    const tabs = [...TABS]
+      .filter(([id]) => details.can_read || !READERS_TABS.includes(id))
+      .filter(([id]) => id !== "ranges" || details.key_ranges.length > 0)
+      .map(tabLink);
     if (!isShown) fill(page, overview, html("nav", { class: "tabs", "aria-label": "Table" }, tabs), content, activity);
     isShown = true;
     const [, load] = TABS.get(tab) ?? TABS.get("schema");

@@ -184,7 +184,9 @@ impl TableApi {
         let work = async {
             let table = &request.get_ref().table;
             let caller = Caller::of(request.extensions())?;
-            let mut described = self.serving.embedded.describe(table).await?;
+            let reader = self.serving.embedded.current_reader().await?;
+            let workers = self.serving.embedded.options.workers.range_workers(table);
+            let mut described = reader.describe_for(table, &workers, &caller).await?;
             described.lineage = self.serving.embedded.upstream(table, &caller).await?;
             table_message(described)
         };
@@ -431,6 +433,14 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
             lag_versions_count: status.lag_versions,
             lag_seconds: status.lag_seconds,
             error: status.error,
+        })),
+        key_ranges: Vec::from_iter(table.key_ranges.into_iter().map(|range| v1::KeyRangeInfo {
+            last_key: range.last_key.to_string(),
+            keys_count: range.keys,
+            index_bytes: range.index_bytes,
+            index_runs_count: range.index_runs,
+            owner: range.owner,
+            owner_endpoint: range.owner_endpoint,
         })),
         warnings: convert_warnings(table.warnings),
     })
