@@ -5,6 +5,7 @@
 //! - [`coordinator`]: drives batches and schema changes through the protocol.
 //! - [`workers`]: the seams to execution and storage.
 //! - [`placement`]: which workers there are, and which coordinator runs which pipeline.
+//! - [`links`]: which nodes reach each other, and which roles move because of that.
 //! - [`worker`]: the tasks that a node runs for others; [`remote`]: the workers of a job;
 //!   [`shuffle`]: rows on their way between them.
 //! - [`cancellation`]: how a submitter stops a batch.
@@ -19,6 +20,7 @@ pub mod format;
 pub mod grpc;
 pub mod heads;
 pub mod journal;
+pub mod links;
 pub mod metadata;
 pub mod placement;
 pub mod remote;

@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use tidegate_change::{Result, TableVersion};
-use tidegate_delta::names;
 
 use super::Coordinator;
 use super::recover::is_settled;
@@ -171,16 +170,12 @@ impl Coordinator {
         })
     }
 
-    /// Whether the store answers, whatever it says, where a table has unfinished work; none where nothing is
-    /// unfinished.
-    pub fn reaches_store<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Option<bool>> {
-        Box::pin(async move {
-            let mut tables = state.tables.values();
-            let table = tables.find(|table| !is_settled(table))?;
-            let log = self.log(table).ok()?;
-            let read = log.root().read_if_there(names::LAST_CHECKPOINT).await;
-            Some(read.is_ok())
-        })
+    /// Whether any coordinator has work that needs the store.
+    #[must_use]
+    pub fn has_unfinished_work(state: &State) -> bool {
+        state.jobs.unfinished().next().is_some()
+            || state.live_turns().next().is_some()
+            || state.tables.values().any(|table| !is_settled(table))
     }
 }
 

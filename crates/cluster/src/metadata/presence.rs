@@ -12,7 +12,7 @@ pub enum Absence {
     Drained,
     /// It is shutting down.
     Stopping,
-    /// It cannot reach the lake.
+    /// It cannot reach the lake or, from protocol 10, the leader or any worker.
     NoLake,
 }
 
@@ -22,7 +22,7 @@ pub enum Absence {
 pub enum Presence {
     /// A new process started, which ends any absence.
     Started,
-    /// It reaches the lake again.
+    /// Its [`Absence::NoLake`] has ended.
     LakeFound,
     /// It takes no pipelines.
     Absent(Absence),

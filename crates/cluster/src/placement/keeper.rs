@@ -167,16 +167,29 @@ impl PlacementKeeper {
             Some(workers) => {
                 self.releases().retain(|node, _| workers.contains_key(node));
                 self.jobs().retain(|node, _| workers.contains_key(node));
-                self.propose(current.epoch, workers).await
+                self.propose(&current, workers).await
             }
         }
     }
 
-    async fn propose(&self, expected: u64, workers: BTreeMap<NodeId, PlacedWorker>) -> Result<u64> {
+    async fn propose(
+        &self,
+        current: &Placement,
+        workers: BTreeMap<NodeId, PlacedWorker>,
+    ) -> Result<u64> {
+        let mut dead = current.workers.clone();
+        dead.retain(|node, worker| !worker.is_draining && !workers.contains_key(node));
+        let expected = current.epoch;
         let entry = Entry::Place(Place { expected, workers });
         match self.consensus.propose(entry).await?.outcome {
+            Outcome::Done => {
+                for (node, worker) in dead {
+                    tracing::warn!(%node, endpoint = worker.endpoint, "a worker is dead: its heartbeats do not reach the leader");
+                }
+                Ok(self.view.placement().epoch)
+            }
             // Somebody else changed it; the next tick sees that.
-            Outcome::Done | Outcome::Refused(_) => Ok(self.view.placement().epoch),
+            Outcome::Refused(_) => Ok(self.view.placement().epoch),
             _ => Err(Error::internal("a placement was not decided")),
         }
     }

@@ -20,9 +20,10 @@ use super::backoff::Backoff;
 use super::{RemoteWorkers, pause, within};
 use crate::JobRun;
 use crate::format::Feature;
+use crate::links::Verdict;
 use crate::metadata::{Exclude, NodeId};
 use crate::placement::{Exclusion, Placement, Placements, Seat};
-use crate::worker::{Fetch, WorkToken, WorkerLink};
+use crate::worker::{Fetch, WorkToken, WorkerLink, WorkerLinks};
 use crate::workers::{JobKind, JobSize};
 
 /// How long a worker is first left out after it did not respond, and after a task failed there.
@@ -54,6 +55,8 @@ struct State {
     seats: Vec<Seat>,
     /// What all jobs know of failing workers.
     excluded: BTreeMap<NodeId, Exclusion>,
+    /// Workers that the record of links rules out.
+    avoided: BTreeSet<NodeId>,
     /// Workers that did not respond.
     lost: Backoff,
     /// Workers on which a task failed, and the latest error of each until it is blamed.
@@ -70,7 +73,9 @@ impl State {
     /// The workers that are not lost.
     fn reachable(&self, now_ms: u64) -> impl Iterator<Item = &Seat> {
         let seats = self.seats.iter();
-        seats.filter(move |seat| !self.lost.contains(seat, now_ms))
+        seats.filter(move |seat| {
+            !self.avoided.contains(&seat.node) && !self.lost.contains(seat, now_ms)
+        })
     }
 
     /// Whether another worker could take a task from this one.
@@ -108,6 +113,7 @@ impl JobPool {
             epoch: placement.epoch,
             seats: placement.seats_for(job.table),
             excluded: placement.excluded,
+            avoided: BTreeSet::new(),
             lost: Backoff::new(LOST_MS),
             failing: Backoff::new(FAILING_MS),
             errors: BTreeMap::new(),
@@ -188,6 +194,11 @@ impl JobPool {
         self.cluster.parts.local.is_at(seat)
     }
 
+    fn is_avoided(&self, node: NodeId) -> bool {
+        let record = self.cluster.parts.links.record();
+        record.is_some_and(|record| record.holds(Verdict::Avoid(node)))
+    }
+
     fn link(&self, seat: &Seat) -> Called<Arc<dyn WorkerLink>> {
         let parts = &self.cluster.parts;
         match self.is_here(seat) {
@@ -196,9 +207,10 @@ impl JobPool {
         }
     }
 
-    /// Completes when a worker has left the placement, or is the only one and has missed its deadline.
+    /// Completes when a worker has left the placement, is to be avoided, or is the only one and has missed its deadline.
     fn given_up(&self, seat: &Seat) -> impl Future<Output = CallError> + Send + use<> {
         let placements = Arc::clone(&self.cluster.parts.placements);
+        let links = Arc::clone(&self.cluster.parts.links);
         let deadlines = Arc::clone(&self.cluster.deadlines);
         let (seat, is_here, epoch) = (seat.clone(), self.is_here(seat), self.state().epoch);
         async move {
@@ -209,6 +221,7 @@ impl JobPool {
             tokio::select! {
                 () = wait_until_gone(&*placements, &seat, epoch.saturating_sub(1)) => {}
                 missed = deadlines.missed(&seat, &*placements) => return missed,
+                avoided = wait_until_avoided(&*links, seat.node) => return avoided,
             }
             let message = format!("worker {} has left the placement", seat.node);
             CallError::Lost(Error::new(Code::Unavailable, message))
@@ -224,6 +237,13 @@ impl JobPool {
             state.lost.retain(|seat| placement.holds(seat));
         }
         state.excluded.clone_from(&placement.excluded);
+        let nodes = state.seats.iter().map(|seat| seat.node);
+        let avoided: BTreeSet<_> = nodes.filter(|node| self.is_avoided(*node)).collect();
+        if !avoided.is_subset(&state.avoided) {
+            // The other end of a broken link may have been blamed for it.
+            state.lost.retain(|seat| avoided.contains(&seat.node));
+        }
+        state.avoided = avoided;
     }
 
     /// Lets a durable job wait for a while when it has no worker, and reports that as an outage.
@@ -244,7 +264,9 @@ impl JobPool {
             activity.set_outage(Some(unreachable()));
             now_ms
         });
-        if now_ms.saturating_sub(since_ms) > RETURN_TIMEOUT_MS {
+        // All workers are avoided only if another coordinator has some, and that one should get the job.
+        let avoids_all = !state.seats.is_empty() && state.avoided.len() == state.seats.len();
+        if avoids_all || now_ms.saturating_sub(since_ms) > RETURN_TIMEOUT_MS {
             return Err(unreachable());
         }
         Ok(())
@@ -304,6 +326,15 @@ impl JobPool {
     }
 }
 
+async fn wait_until_avoided(links: &dyn WorkerLinks, node: NodeId) -> CallError {
+    match links.record() {
+        Some(record) => record.wait_for(Verdict::Avoid(node)).await,
+        None => std::future::pending().await,
+    }
+    let message = format!("worker {node} has a broken link to the store or to another node");
+    CallError::Lost(Error::new(Code::Unavailable, message))
+}
+
 async fn wait_until_gone(placements: &dyn Placements, seat: &Seat, mut epoch: u64) {
     loop {
         let placement = placements.newer(epoch).await;
@@ -344,6 +375,10 @@ impl Pool for JobPool {
             .parts
             .placements
             .supports(Feature::DIVIDED_SCANS)
+    }
+
+    fn has_key_ranges(&self) -> bool {
+        self.cluster.parts.placements.supports(Feature::KEY_RANGES)
     }
 
     fn serve(&self, sources: &[SourceFile]) -> Peer {
@@ -452,7 +487,7 @@ impl Pool for JobPool {
     fn is_lost(&self, worker: &Peer) -> bool {
         let seat = Seat::from(worker);
         let has_left = !self.is_here(&seat) && !self.cluster.parts.placements.known().holds(&seat);
-        has_left || self.state().lost.contains(&seat, self.now_ms())
+        has_left || self.is_avoided(seat.node) || self.state().lost.contains(&seat, self.now_ms())
     }
 
     fn task_timeout_ms(&self) -> u64 {

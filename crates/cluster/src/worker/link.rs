@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tidegate_apply::job::{Called, Capacity, Fetched, Order, Reply, Rows, Watcher};
 
+use crate::links::LinkRecord;
 use crate::placement::Seat;
 
 /// The right to work on a job.
@@ -68,4 +69,9 @@ pub trait WorkerLinks: Debug + Send + Sync {
     /// # Errors
     /// `CallError::Lost` for an invalid endpoint.
     fn link(&self, seat: &Seat) -> Called<Arc<dyn WorkerLink>>;
+
+    /// The record that says which workers to avoid, if these links are checked.
+    fn record(&self) -> Option<&LinkRecord> {
+        None
+    }
 }

@@ -24,6 +24,18 @@ impl Lake {
         }
     }
 
+    /// The same lake for health checks, on connections that busy work threads cannot delay.
+    ///
+    /// # Errors
+    /// As for [`RemoteStores::open`].
+    pub fn for_checks(&self, stores: &RemoteStores) -> Result<Self> {
+        let mut lake = self.clone();
+        if let Place::Remote { address, store, .. } = &mut lake.place {
+            *store = stores.open_pool(address, "checks")?;
+        }
+        Ok(lake)
+    }
+
     /// The lake's store, on the connections that downloads use.
     pub(crate) fn download_store(&self, stores: &RemoteStores) -> Result<Arc<dyn ObjectStore>> {
         match &self.place {

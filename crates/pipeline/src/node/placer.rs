@@ -36,9 +36,11 @@ pub(super) async fn place(node: NodeHandle, host: Host) {
             continue;
         };
         let state = host.sink.local_state();
-        let Some(nodes) = live_nodes(&group, &state, now.saturating_sub(since), timeout) else {
+        let Some(mut nodes) = live_nodes(&group, &state, now.saturating_sub(since), timeout) else {
             continue;
         };
+        // A node that is cut off may be unable to release its pipelines.
+        nodes.retain(|id, _| !(state.absent.contains_key(id) && node.is_cut_off(*id)));
         let is_unassigned = stored(&state).any(|(_, record)| record.assigned.is_none());
         if placed.as_ref() == Some(&nodes) && now < due && !is_unassigned {
             continue;

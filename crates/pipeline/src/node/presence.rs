@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Absence, Presence};
 use tidegate_server::extension::NodeHandle;
 use tidegate_stream::host::{Host, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Ends the absence of this node's previous process, then reports outages of the lake.
+/// Ends the absence of this node's previous process, then reports outages of the lake until the cluster's protocol
+/// lets the leader decide from link reports.
 pub(super) async fn announce(node: NodeHandle, host: Host) {
     if !node.config().is_clustered() {
         return;
@@ -16,7 +18,7 @@ pub(super) async fn announce(node: NodeHandle, host: Host) {
     while !tell(&node, Presence::Started).await {
         sleep(CHECK_INTERVAL).await;
     }
-    loop {
+    while !Feature::LINK_REPORTS.is_in(node.embedded().member().protocol()) {
         sleep(CHECK_INTERVAL).await;
         let absence = host
             .sink

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_cluster::Consensus;
+use tidegate_cluster::links::Verdict;
 use tidegate_cluster::metadata::replicated::GroupStatus;
-use tidegate_cluster::metadata::{Entry, Outcome, Presence, SetPresence};
+use tidegate_cluster::metadata::{Entry, NodeId, Outcome, Presence, SetPresence};
 use tidegate_engine::spool::{Spool, Staging};
 use tidegate_engine::{Embedded, HostNode, Reader};
 
@@ -58,6 +59,13 @@ impl NodeHandle {
     /// Whether the last check of the lake succeeded.
     pub async fn reaches_lake(&self) -> bool {
         self.serving.health.readiness().await.reaches_lake
+    }
+
+    /// Whether a coordinator has lost the store or the leader, while another has both.
+    #[must_use]
+    pub fn is_cut_off(&self, node: NodeId) -> bool {
+        let work = self.serving.work.as_ref();
+        work.is_some_and(|work| work.own.record.holds(Verdict::TakeOver(node)))
     }
 
     /// Tells the cluster whether this node takes pipelines. Returns false if it is not a member yet.

@@ -88,7 +88,11 @@ impl Put {
         caller.require(Permission::Write(&table))?;
         let request = request_of(&head)?;
         let messages = futures::stream::iter(head.into_iter().map(Ok)).chain(messages);
-        let received = self.receive(&table, &request, messages.boxed()).await?;
+        let received = Box::pin(self.receive(&table, &request, messages.boxed()));
+        let received = self
+            .serving
+            .unless_cut_off(Code::Unavailable, received)
+            .await?;
         let submission = Submission {
             table,
             sources: received.sources,
@@ -102,11 +106,27 @@ impl Put {
             self.tell(PutAnswer::Result(result_to_json(&result)?)).await;
             return Ok(());
         }
-        let record = batches::submit(&self.serving, submission).await?;
+        let record = Box::pin(batches::submit(&self.serving, submission));
+        let record = self
+            .serving
+            .unless_cut_off(Code::Unavailable, record)
+            .await?;
         conclude_with_batch(&caller, &record);
         let batch_id = record.batch_id.0.clone();
         self.tell(PutAnswer::Taken { batch_id }).await;
-        let result = self.follow(&record).await?;
+        let result = tokio::select! {
+            biased;
+            () = self.serving.cut_off() => {
+                // The batch must not run again when the link recovers. If it is prepared, the leader publishes it.
+                if record.job.is_none() {
+                    record.cancellation.cancel();
+                }
+                let message = "this node lost the store or the leader while it ran the batch";
+                return Err(Error::new(Code::OutcomeUnknown, message)
+                    .with_hint("send the same batch to another node; it is applied only once"));
+            }
+            result = self.follow(&record) => result?,
+        };
         self.tell(PutAnswer::Result(result_to_json(&result)?)).await;
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! A node among others: how it finds its cluster, joins it, and takes over what others left.
 //!
 //! - `step`: what a node does next, decided from who it is and what its peers answer.
-//! - `steward`: does it, and then watches: a leader takes over the work of nodes that are gone, and gives way
-//!   where it does not reach the store (`reach`).
+//! - `steward`: does it, and then watches: a leader takes over the work of nodes that are gone.
+//! - `link_checks`: calls peers and the store, and moves roles to better connected nodes.
 //! - `admission`: the leader's side of joining and leaving; `service`: both sides' messages.
 //! - `channels`: connections to other nodes; `elsewhere`: calls that another node answers.
 //! - `lake_check`: whether a node has the same lake and protocol as its peers.
@@ -17,8 +17,8 @@ mod admission;
 mod channels;
 mod elsewhere;
 mod lake_check;
+mod link_checks;
 mod outside;
-mod reach;
 mod service;
 mod step;
 mod steward;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tidegate_change::{Code, Error, Random, Result};
 use tidegate_cluster::coordinator::Watch;
+use tidegate_cluster::links::{LinkRecord, Verdict};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::{GroupStatus, Member, Peer as MemberPeer};
 use tidegate_engine::Embedded;
@@ -13,7 +14,6 @@ use tidegate_engine::runtime::{pause, within};
 use super::admission::Candidate;
 use super::channels::Channels;
 use super::lake_check::LakeCheck;
-use super::reach::Reach;
 use super::service::{Joined, identify, join};
 use super::step::{Own, Peer, Step, next};
 
@@ -21,8 +21,6 @@ use super::step::{Own, Peer, Step, next};
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two looks of a leader at unfinished work.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
-/// How long the store may take to answer a leader's look.
-const LOOK_AT_STORE: Duration = Duration::from_secs(1);
 /// How long the end of a change of the members may take.
 const FINISH_CHANGE: Duration = Duration::from_secs(2);
 /// How long a peer may take to say who it is.
@@ -39,6 +37,7 @@ const CONFIRM: Duration = Duration::from_secs(2);
 pub(crate) struct StewardParts {
     pub(crate) embedded: Arc<Embedded>,
     pub(crate) channels: Channels,
+    pub(crate) record: Arc<LinkRecord>,
     pub(crate) random: Arc<dyn Random>,
     /// How this node is reached.
     pub(crate) endpoint: String,
@@ -53,7 +52,6 @@ pub(crate) struct StewardParts {
 pub(crate) struct Steward {
     parts: StewardParts,
     watch: Watch,
-    reach: Reach,
     /// Looks that found a change of the members half done, one after the other.
     changing_looks: u32,
 }
@@ -63,7 +61,6 @@ impl Steward {
         Self {
             parts,
             watch: Watch::default(),
-            reach: Reach::new(),
             changing_looks: 0,
         }
     }
@@ -106,8 +103,6 @@ impl Steward {
             };
             if leading_looks > 0 {
                 self.lead(&status, WATCH_PAUSE * leading_looks).await;
-            } else {
-                self.reach.rest();
             }
             looks = looks.wrapping_add(1);
             if !status.leads()
@@ -245,7 +240,6 @@ impl Steward {
         let Self {
             parts,
             watch,
-            reach,
             changing_looks,
         } = self;
         let parts: &StewardParts = parts;
@@ -257,15 +251,14 @@ impl Steward {
         if *changing_looks > 1 {
             finish_change(parts.embedded.member()).await;
         }
-        look_at_store(parts, reach).await;
         // Without the store nothing can be ended.
-        if !reach.is_lost() {
+        if !parts.record.misses_store() {
             let work = take_over(parts, watch, status, leads_for);
             // The work waits for the store as long as it takes. What is cut off when another node should lead is as
             // what a crash leaves: whoever leads next ends it.
             tokio::select! {
                 () = work => {}
-                () = until_given_up(parts, reach) => {}
+                () = until_deposed(parts.embedded.member()) => {}
             }
         }
     }
@@ -280,36 +273,11 @@ async fn finish_change(member: &Member) {
     }
 }
 
-/// Looks at the store until another node should lead.
-async fn until_given_up(parts: &StewardParts, reach: &mut Reach) {
-    loop {
+/// Waits until this node no longer leads.
+async fn until_deposed(member: &Member) {
+    while member.status().leads() {
         pause(WATCH_PAUSE).await;
-        if look_at_store(parts, reach).await {
-            return;
-        }
     }
-}
-
-/// Lets another node lead where this one has not reached the store for long while work waits for it; says whether
-/// it did.
-async fn look_at_store(parts: &StewardParts, reach: &mut Reach) -> bool {
-    let coordinator = &parts.embedded.coordinator;
-    let Some(Ok(state)) = within(LOOK_AT_STORE, coordinator.state()).await else {
-        return false;
-    };
-    let is_reached = match within(LOOK_AT_STORE, coordinator.reaches_store(&state)).await {
-        Some(Some(is_reached)) => is_reached,
-        Some(None) => return false,
-        None => false,
-    };
-    let gives_up = reach.note(is_reached, parts.embedded.options.clock.monotonic_ns());
-    if gives_up {
-        tracing::warn!("the store is unreachable; transferring leadership");
-        if let Err(error) = parts.embedded.member().step_aside().await {
-            tracing::warn!(%error, "failed to transfer leadership");
-        }
-    }
-    gives_up
 }
 
 /// Looks after work whose coordinator is gone.
@@ -320,7 +288,15 @@ async fn take_over(
     leads_for: Duration,
 ) {
     let gone_after = parts.gone_after;
+    // Until its absence is recorded, a node would claim its jobs again.
+    let absent = parts
+        .embedded
+        .member()
+        .with_state(|state| state.absent.clone());
     let gone = |node: NodeId| match status.member(node) {
+        Some(_) if absent.contains_key(&node) && parts.record.holds(Verdict::TakeOver(node)) => {
+            true
+        }
         // One that never answered this leader has been silent since it leads.
         Some(member) => member.silence.unwrap_or(leads_for) >= gone_after,
         None => true,

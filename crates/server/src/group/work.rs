@@ -10,16 +10,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use tidegate_apply::job::Pool;
+use tidegate_apply::job::{Peer, Pool};
 use tidegate_apply::{LARGE_RUN_ENTRIES, Limits};
 use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Random, Result};
+use tidegate_cluster::links::{LinkRecord, Report};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::Member;
 use tidegate_cluster::placement::{MetadataView, PlacementKeeper, Placements, Seat};
 use tidegate_cluster::remote::RemoteParts;
-use tidegate_cluster::worker::grpc::{BeatClient, GrpcLinks, WorkEndpoint, work_service};
+use tidegate_cluster::worker::grpc::{
+    BeatClient, GrpcLinks, ReportExchange, WorkEndpoint, work_service,
+};
 use tidegate_cluster::worker::{Gates, KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
 use tidegate_cluster::{Consensus, JobSize, RemoteWorkers, Workers};
 use tidegate_engine::embedded::WorkerCache;
@@ -33,7 +37,9 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::config::{Config, NodeRole};
+use crate::group::link_checks::LinkChecks;
 use crate::group::{Channels, LakeCheck};
+use crate::health::Health;
 
 /// Directory of what the memory of work for others does not hold.
 const SPILL_DIRECTORY: &str = "work-spill";
@@ -48,6 +54,9 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub(crate) struct NodeWork {
     pub(crate) worker: Arc<Worker>,
+    /// Which nodes reach each other and the store.
+    pub(crate) record: Arc<LinkRecord>,
+    lake: Lake,
     links: Arc<GrpcLinks>,
     threads: Arc<WorkThreads>,
     /// Threads for the tasks that yield to batches.
@@ -81,7 +90,15 @@ impl NodeWork {
         (node, endpoint): (NodeId, String),
         threads: Arc<WorkThreads>,
     ) -> Result<Self> {
-        let links = Arc::new(GrpcLinks::new(channels.transport_options()));
+        let record = Arc::new(LinkRecord::new(Report {
+            node,
+            endpoint: endpoint.clone(),
+            is_worker: config.has_role(NodeRole::Worker),
+            ..Report::default()
+        }));
+        let links = GrpcLinks::new(channels.transport_options());
+        let links = Arc::new(links.with_record(Arc::clone(&record)));
+        let lake = stores.for_checks(&options.stores)?;
         let spill = config.data.join(SPILL_DIRECTORY);
         clear(&spill);
         let lake_check = LakeCheck::new(
@@ -121,6 +138,8 @@ impl NodeWork {
         });
         Ok(Self {
             worker,
+            record,
+            lake,
             links,
             threads,
             behind: Arc::new(WorkThreads::start_behind()?),
@@ -142,6 +161,35 @@ impl NodeWork {
             self.handle(),
             self.behind.handle(),
         )
+    }
+
+    /// Exchanges link reports with other nodes.
+    pub(crate) fn exchange(&self) -> ReportExchange {
+        ReportExchange {
+            record: Arc::clone(&self.record),
+            clock: Arc::clone(&self.clock),
+        }
+    }
+
+    /// Checks this node's links until the future is dropped. Only a metadata node has a `member`.
+    pub(crate) fn check_links(
+        &self,
+        config: &Config,
+        channels: &Channels,
+        health: Arc<Health>,
+        member: Option<Arc<Member>>,
+    ) -> BoxFuture<'static, Result<()>> {
+        let checks = LinkChecks {
+            exchange: self.exchange(),
+            transport: channels.transport_options(),
+            lake: self.lake.clone(),
+            worker: Arc::clone(&self.worker),
+            health,
+            member,
+            peers: config.cluster.peers.clone(),
+            node_timeout: config.cluster.gone_after.duration(),
+        };
+        Box::pin(async move { Err(checks.run().await) })
     }
 
     /// The threads that work runs on.
@@ -172,6 +220,7 @@ impl NodeWork {
         }
         let beats = Beats {
             client: self.beat_client(config),
+            record: Arc::clone(&self.record),
             cache: self.cache.clone(),
             worker: Arc::clone(&self.worker),
             pause: config.cluster.gone_after.duration() / BEATS,
@@ -234,6 +283,7 @@ impl NodeWork {
 
 struct Beats {
     client: BeatClient,
+    record: Arc<LinkRecord>,
     cache: Option<WorkerCache>,
     worker: Arc<Worker>,
     pause: Duration,
@@ -252,14 +302,26 @@ impl Beats {
 
     /// Returns why the cluster wants nothing of this process, which a new one may find otherwise.
     async fn run(mut self) -> Error {
+        let mut has_warned = false;
         loop {
             self.client.jobs_count = self.worker.jobs_count();
             match within(self.pause, self.client.beat(false)).await {
                 Some(Ok(epoch)) => match self.scrub() {
-                    Ok(()) => self.worker.learn_epoch(epoch),
+                    Ok(()) => {
+                        self.worker.learn_epoch(epoch);
+                        self.record.note_accepted();
+                        has_warned = false;
+                    }
                     Err(error) => return error,
                 },
                 Some(Err(error)) if error.code() == Code::InvalidArgument => return error,
+                Some(Err(error))
+                    if !has_warned
+                        && !matches!(error.code(), Code::NotLeader | Code::Unavailable) =>
+                {
+                    tracing::warn!(%error, "a heartbeat was not accepted");
+                    has_warned = true;
+                }
                 Some(Err(error)) => tracing::debug!(%error, "failed to send a heartbeat"),
                 None => self.client.give_up(),
             }
@@ -355,6 +417,19 @@ impl Workers for LateWorkers {
             Some(workers) => workers.pool(job).await,
             None => Err(Error::new(Code::Unavailable, "the node is starting")),
         }
+    }
+
+    async fn range_pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+        match self.0.get() {
+            Some(workers) => workers.range_pool(job).await,
+            None => self.pool(job).await,
+        }
+    }
+
+    fn range_workers(&self, table: &str) -> Vec<Peer> {
+        self.0
+            .get()
+            .map_or_else(Vec::new, |workers| workers.range_workers(table))
     }
 
     fn count(&self) -> usize {

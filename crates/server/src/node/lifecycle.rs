@@ -229,9 +229,15 @@ impl Node {
         }
         let member = parts.serving.as_ref().filter(|_| config.is_clustered());
         let keeper = member.and_then(|serving| Some(Arc::clone(&serving.work.as_ref()?.keeper)));
+        if let Some(work) = &parts.work {
+            let member = member.map(|serving| Arc::clone(serving.embedded.member()));
+            tasks.spawn(work.check_links(&config, &startup.channels, Arc::clone(&health), member));
+        }
         Ok(Self {
             address: config.listen,
-            steward: member.map(steward_of),
+            steward: member
+                .zip(parts.work.as_ref())
+                .map(|(serving, work)| steward_of(serving, work)),
             work: parts.work.map(|work| Working::new(work, config, keeper)),
             serving: parts.serving,
             endpoint: startup.endpoint,
@@ -381,12 +387,13 @@ fn serve(
     (stop_listening, server)
 }
 
-fn steward_of(serving: &Serving) -> JoinHandle<Error> {
+fn steward_of(serving: &Serving, work: &NodeWork) -> JoinHandle<Error> {
     let health = Arc::clone(&serving.health);
     let cluster = &serving.config.cluster;
     let steward = Steward::new(StewardParts {
         embedded: Arc::clone(&serving.embedded),
         channels: serving.elsewhere.channels.clone(),
+        record: Arc::clone(&work.record),
         random: Arc::clone(&serving.embedded.options.random),
         endpoint: serving.endpoint.clone(),
         peers: cluster.peers.clone(),

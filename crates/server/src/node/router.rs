@@ -85,6 +85,7 @@ pub(super) fn metadata_routes(serving: &Serving, extensions: &Extensions) -> Rou
         ))
         .add_service(placement_service(Arc::clone(&work.keeper), peers.clone()))
         .add_service(work.own.service())
+        .add_service(work.own.exchange().service())
 }
 
 /// The services of a worker. Calls to any other service are redirected to a metadata node.
@@ -94,6 +95,7 @@ pub(super) fn worker_routes(outside: &Outside, work: &NodeWork, peers: &Peers) -
     outside
         .routes()
         .add_service(work.service())
+        .add_service(work.exchange().service())
         .add_service(flights)
 }
 

@@ -168,7 +168,8 @@ impl BatchApi {
         let (caller, own) = (Caller::of(&extensions).ok(), serving.clone());
         let since = jobs::retried_since(serving, &metadata);
         let accepted = serving.threads.run(Box::pin(async move {
-            jobs::batch::accept(&own, asked, since).await
+            let accepted = Box::pin(jobs::batch::accept(&own, asked, since));
+            own.unless_cut_off(Code::OutcomeUnknown, accepted).await
         }));
         let mut submitted = accepted.await?;
         caller.inspect(|caller| submitted.audit(caller, serving));

@@ -7,7 +7,10 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
-use tidegate_change::{Code, Digest, Error};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tidegate_change::{Code, Digest, Error, Result};
+use tidegate_cluster::links::Verdict;
 use tidegate_cluster::placement::PlacementKeeper;
 use tidegate_engine::Embedded;
 use tidegate_engine::batches::Records;
@@ -113,6 +116,38 @@ impl Serving {
         let mut stops = self.stops.subscribe();
         // The sender lives as long as this value: the wait cannot fail.
         let _ = stops.wait_for(|stops| *stops).await;
+    }
+
+    /// Waits until this node has lost the store or the leader, while another coordinator has both.
+    pub(crate) async fn cut_off(&self) {
+        let verdict = Verdict::TakeOver(self.embedded.member().node());
+        match &self.work {
+            Some(work) => work.own.record.wait_for(verdict).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Runs work that may be dropped.
+    ///
+    /// # Errors
+    /// The error of the work. `UNAVAILABLE` if this node is cut off, so that the client tries another, and
+    /// `interrupted` if that happens during the work.
+    pub(crate) async fn unless_cut_off<T>(
+        &self,
+        interrupted: Code,
+        work: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        let code = match self.cut_off().now_or_never() {
+            Some(()) => Code::Unavailable,
+            None => tokio::select! {
+                result = work => return result,
+                () = self.cut_off() => interrupted,
+            },
+        };
+        Err(
+            Error::new(code, "this node cannot reach the store or the leader")
+                .with_hint("use another node; `tidegate cluster status` shows the broken link"),
+        )
     }
 
     /// What those hear who wait while the node stops.

@@ -16,6 +16,7 @@ use tonic::transport::Channel;
 
 use super::lost_or_decided;
 use super::messages::{from_json, progress_from, seat_to, to_json, token_to};
+use crate::links::LinkRecord;
 use crate::metadata::replicated::transport::grpc::GrpcOptions;
 use crate::placement::Seat;
 use crate::shuffle::{self, MESSAGE_BYTES_MAX};
@@ -26,6 +27,7 @@ use crate::worker::{Fetch, WorkToken, WorkerLink, WorkerLinks};
 pub struct GrpcLinks {
     options: GrpcOptions,
     channels: Mutex<BTreeMap<String, Channel>>,
+    record: Option<Arc<LinkRecord>>,
 }
 
 impl GrpcLinks {
@@ -35,7 +37,15 @@ impl GrpcLinks {
         Self {
             options,
             channels: Mutex::default(),
+            record: None,
         }
+    }
+
+    /// Reports failed calls to a record, and follows its verdicts.
+    #[must_use]
+    pub fn with_record(mut self, record: Arc<LinkRecord>) -> Self {
+        self.record = Some(record);
+        self
     }
 
     /// A channel that connects when it is first used, and again whenever it must.
@@ -58,7 +68,12 @@ impl WorkerLinks for GrpcLinks {
         Ok(Arc::new(GrpcLink {
             channel: self.channel(&seat.endpoint)?,
             seat: seat.clone(),
+            record: self.record.clone(),
         }))
+    }
+
+    fn record(&self) -> Option<&LinkRecord> {
+        self.record.as_deref()
     }
 }
 
@@ -66,6 +81,7 @@ impl WorkerLinks for GrpcLinks {
 struct GrpcLink {
     channel: Channel,
     seat: Seat,
+    record: Option<Arc<LinkRecord>>,
 }
 
 impl GrpcLink {
@@ -74,10 +90,14 @@ impl GrpcLink {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
-}
 
-fn told(status: Status) -> CallError {
-    lost_or_decided(&status)
+    fn failed(&self, status: &Status) -> CallError {
+        let error = lost_or_decided(status);
+        if let (CallError::Lost(_), Some(record)) = (&error, &self.record) {
+            record.suspect(self.seat.node, &self.seat.endpoint);
+        }
+        error
+    }
 }
 
 fn cut_short() -> CallError {
@@ -112,9 +132,9 @@ impl WorkerLink for GrpcLink {
             .client()
             .run_task(request)
             .await
-            .map_err(told)?
+            .map_err(|e| self.failed(&e))?
             .into_inner();
-        while let Some(answer) = answers.message().await.map_err(told)? {
+        while let Some(answer) = answers.message().await.map_err(|e| self.failed(&e))? {
             match answer.answer {
                 Some(Answer::Progress(progress)) => watch(&watcher, progress),
                 Some(Answer::Reply(json)) => return Ok(from_json("the result of a task", &json)?),
@@ -128,7 +148,11 @@ impl WorkerLink for GrpcLink {
         let ticket = Ticket::new(shuffle::ticket_of(&fetch)?);
         let mut client = FlightServiceClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let messages = client.do_get(ticket).await.map_err(told)?.into_inner();
+        let messages = client
+            .do_get(ticket)
+            .await
+            .map_err(|e| self.failed(&e))?
+            .into_inner();
         Ok(shuffle::decode(messages))
     }
 
@@ -137,7 +161,7 @@ impl WorkerLink for GrpcLink {
             token: Some(token_to(token)),
         };
         let answer = self.client().keep_job(request).await;
-        answer.map(|_| ()).map_err(told)
+        answer.map(|_| ()).map_err(|e| self.failed(&e))
     }
 
     async fn end(&self, token: WorkToken) -> Called<()> {
@@ -145,6 +169,6 @@ impl WorkerLink for GrpcLink {
             token: Some(token_to(token)),
         };
         let answer = self.client().end_job(request).await;
-        answer.map(|_| ()).map_err(told)
+        answer.map(|_| ()).map_err(|e| self.failed(&e))
     }
 }

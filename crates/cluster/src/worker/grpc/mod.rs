@@ -4,6 +4,7 @@ mod beats;
 mod client;
 mod flight;
 mod messages;
+mod reports;
 mod service;
 
 use tidegate_apply::job::CallError;
@@ -14,6 +15,7 @@ use tonic::Status;
 pub use beats::{BeatClient, PlacementEndpoint, placement_service};
 pub use client::GrpcLinks;
 pub use flight::{Redirect, WorkFlight, work_flight};
+pub use reports::ReportExchange;
 pub use service::{WorkEndpoint, fetched, work_service};
 
 /// What a status of a worker means: what it decided, or that it is lost.

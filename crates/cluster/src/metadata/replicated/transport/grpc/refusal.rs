@@ -53,19 +53,21 @@ pub(super) fn from_status(status: &Status) -> CallError {
         });
     }
     let text = format!("{}: {}", status.code(), status.message());
-    if was_refused_connection(status) {
+    if failed_to_connect(status) {
         CallError::NotSent(text)
     } else {
         CallError::NoAnswer(text)
     }
 }
 
-/// Whether nobody listened: only then is it certain that the message did not arrive.
-fn was_refused_connection(status: &Status) -> bool {
+/// Whether no connection was made: only then is it certain that the message did not arrive.
+fn failed_to_connect(status: &Status) -> bool {
     let mut cause: Option<&(dyn StdError + 'static)> = status.source();
     while let Some(error) = cause {
         let io = error.downcast_ref::<io::Error>();
-        if io.is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused) {
+        if error.is::<tonic::ConnectError>()
+            || io.is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused)
+        {
             return true;
         }
         cause = error.source();
