@@ -141,10 +141,12 @@ pub enum BatchRole {
     Ordinary,
     /// It commits before an earlier job.
     Passing,
-    /// It repeats batches on a job's branch, on the job's coordinator.
+    /// It repeats batches on a job's branch.
     Replay {
         /// The first file number that the job's attempt has not used.
         first_file: u32,
+        /// The first writer number that the attempt's tasks have not used.
+        first_writer: u32,
     },
 }
 
@@ -238,6 +240,8 @@ pub struct Manifest {
     pub shape: Option<u64>,
     /// The first file number of the coordinator that the attempt has not used.
     pub next_file: u32,
+    /// The first writer number that the attempt's tasks have not used.
+    pub next_writer: u32,
 }
 
 /// What a node gives to a phase.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use tidegate_apply::job::{Pool, ScanPools};
-use tidegate_apply::{BatchRole, ForeignWork, Integration, Manifest, Work};
+use tidegate_apply::job::{Peer, Pool, Routing, ScanPools};
+use tidegate_apply::{BatchRole, ForeignWork, Integration, Manifest, TableRanges, Work};
 use tidegate_change::Result;
-use tidegate_delta::TableRoot;
+use tidegate_delta::{Domain, TableRoot};
 
 /// How urgent a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,17 @@ pub struct JobSize<'a> {
     pub kind: JobKind,
 }
 
+/// What decides whether a batch on a table with several key ranges goes to their owners.
+#[derive(Clone, Copy, Debug)]
+pub struct RangedBatch {
+    /// Bytes of its input.
+    pub bytes: u64,
+    /// The size of the table's key index.
+    pub index_bytes: u64,
+    /// Whether the table has partition columns.
+    pub is_partitioned: bool,
+}
+
 /// Runs a job with its pool, and then releases what the workers hold for it.
 ///
 /// # Errors
@@ -41,7 +52,24 @@ pub async fn with_pool<T, F: Future<Output = Result<T>>>(
     size: JobSize<'_>,
     job: impl FnOnce(Option<Arc<dyn Pool>>) -> F,
 ) -> Result<T> {
-    let pool = workers.pool(size).await?;
+    with_range_pool(workers, size, false, job).await
+}
+
+/// Like [`with_pool`]. A job that `has_ranges` gets workers however small it is, so that its tasks can run on their owners.
+///
+/// # Errors
+/// Those of [`Workers::pool`], and of the job.
+pub async fn with_range_pool<T, F: Future<Output = Result<T>>>(
+    workers: &(impl Workers + ?Sized),
+    size: JobSize<'_>,
+    has_ranges: bool,
+    job: impl FnOnce(Option<Arc<dyn Pool>>) -> F,
+) -> Result<T> {
+    let pool = if has_ranges {
+        workers.range_pool(size).await?
+    } else {
+        workers.pool(size).await?
+    };
     let result = Box::pin(job(pool.clone())).await;
     if let Some(pool) = pool {
         pool.end().await;
@@ -61,6 +89,24 @@ pub trait Workers: Debug + Send + Sync {
         Ok(None)
     }
 
+    /// Like [`Self::pool`], but for a job of any size if the workers can own key ranges.
+    ///
+    /// # Errors
+    /// As [`Self::pool`].
+    async fn range_pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+        self.pool(job).await
+    }
+
+    /// The workers among which a table's key ranges are divided, in order. Empty if the protocol has no key ranges.
+    fn range_workers(&self, _table: &str) -> Vec<Peer> {
+        Vec::new()
+    }
+
+    /// Where the events of a batch go, if there are [`Self::range_workers`].
+    fn routing(&self, _batch: RangedBatch) -> Routing {
+        Routing::ToOwners
+    }
+
     /// The number of processes that run tasks.
     fn count(&self) -> usize {
         1
@@ -76,8 +122,10 @@ pub trait Workers: Debug + Send + Sync {
     /// # Errors
     /// When the batch is refused or storage fails; what was written is collected by the caller.
     async fn execute(&self, work: Work) -> Result<Manifest> {
-        // Workers load only committed versions.
-        if matches!(work.role, BatchRole::Replay { .. }) {
+        let routing = routing_of(self, &work);
+        let is_routed = routing == Routing::ToOwners;
+        // Workers must fetch the whole snapshot of a branch, which pays off only for their cached ranges.
+        if matches!(work.role, BatchRole::Replay { .. }) && !is_routed {
             return tidegate_apply::execute(&work, None).await;
         }
         let size = JobSize {
@@ -89,8 +137,8 @@ pub trait Workers: Debug + Send + Sync {
             workers: self,
             table: size.table,
         };
-        let run = |pool| tidegate_apply::execute_with(&work, pool, Some(&scans));
-        with_pool(self, size, run).await
+        let run = |pool| tidegate_apply::execute_with(&work, pool, routing, Some(&scans));
+        with_range_pool(self, size, is_routed, run).await
     }
 
     /// Takes in what other engines committed: writes files under the attempt's name and says what its commit
@@ -101,6 +149,24 @@ pub trait Workers: Debug + Send + Sync {
     async fn integrate(&self, work: ForeignWork) -> Result<Integration> {
         integrate(&work).await
     }
+}
+
+fn routing_of(workers: &(impl Workers + ?Sized), work: &Work) -> Routing {
+    let spec = &work.resolved.spec;
+    if !work.snapshot.domains.contains_key(Domain::Ranges)
+        || workers.range_workers(&spec.name).is_empty()
+    {
+        return Routing::BySize;
+    }
+    let ranges = TableRanges::from_snapshot(&work.snapshot);
+    if !ranges.is_divided() {
+        return Routing::BySize;
+    }
+    workers.routing(RangedBatch {
+        bytes: work.source_bytes(),
+        index_bytes: ranges.sizes().iter().map(|size| size.bytes).sum(),
+        is_partitioned: !spec.partition_by.is_empty(),
+    })
 }
 
 /// The workers for the sweep of a batch.

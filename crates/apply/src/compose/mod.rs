@@ -1,7 +1,7 @@
 //! The commit of a batch, composed of what its tasks did.
 //!
-//! It alone touches what several tasks share: deletion vectors of old files, the index run, rejects files, and the
-//! domains. `sweep` plans and runs the tasks for the rows that no event names.
+//! It gathers what several tasks share: the dead positions of old files, the index, rejects files, and the domains.
+//! `sweep` plans and runs the tasks for the rows that no event names.
 
 mod caveats;
 mod merged_rejects;
@@ -26,7 +26,9 @@ use crate::merge::merged::Merged;
 use crate::merge::part::{MergePart, PartialManifest};
 use crate::merge::plan::{BatchTable, MergePlan, Numbers};
 use crate::merge::slice::SliceMeans;
+use crate::merge::writing::dead_rows::DeadRows;
 use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline};
+use crate::merge::writing::vectors::WrittenVectors;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::stage::Stage;
 use crate::resources::threads::{died, start};
@@ -106,6 +108,16 @@ impl Composer {
         let mut outline = self.merged.outline(self.means.rules.feed());
         outline.has_changes |= self.tasks_have_changes;
         outline
+    }
+
+    /// The dead positions of all results so far. Whoever removes some must pass their vectors to [`Self::take_vectors`].
+    pub(crate) fn dead_rows(&mut self) -> &mut DeadRows {
+        &mut self.merged.output.dead
+    }
+
+    /// Takes the deletion vectors that a task has written.
+    pub(crate) fn take_vectors(&mut self, vectors: WrittenVectors) {
+        self.merged.output.vectors.add(vectors);
     }
 
     /// Writes what is left and says what the commit must say.

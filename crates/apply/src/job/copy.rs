@@ -43,6 +43,7 @@ pub async fn copy(pool: &dyn Pool, turn: usize, task: CopyTask) -> Result<Copied
             index: 0,
         },
         table: None,
+        is_urgent: false,
         task: Task::Copy(task),
     };
     let reply = pool.run(worker, &order, None).await;

@@ -32,7 +32,7 @@ pub use copy::{Copied, CopyTask, copy};
 pub use erase::{Removal, erase, estimate_erasure, search_erased};
 pub use export::{ExportPiece, ExportWork, export};
 pub use hash::{HashInput, hash};
-pub use pool::{CallError, Called, Capacity, Peer, Pool, Rows, ScanPools, Watcher};
+pub use pool::{CallError, Called, Capacity, Peer, Pool, Routing, Rows, ScanPools, Watcher};
 pub use reshape::reshape;
 pub use runner::{HeldBudget, Host, Runner};
 pub use task::{Fetched, Order, Reply, TableAt, Task};

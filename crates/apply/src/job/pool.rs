@@ -84,6 +84,15 @@ pub trait ScanPools: Sync {
     fn pool(&self, bytes: u64) -> BoxFuture<'_, Result<Option<Arc<dyn Pool>>>>;
 }
 
+/// How a batch chooses among the workers of its pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Routing {
+    /// It uses as many workers as its input is worth.
+    BySize,
+    /// Its events go to the owners of their key ranges, however few they are.
+    ToOwners,
+}
+
 /// The workers of one job. Dropping a call cancels it.
 #[async_trait]
 pub trait Pool: Debug + Send + Sync {
@@ -100,6 +109,11 @@ pub trait Pool: Debug + Send + Sync {
     /// Whether all workers can run the tasks of sweeps and verifications, write the files of exports, and read with
     /// only their own sources' deliveries.
     fn divides_scans(&self) -> bool {
+        true
+    }
+
+    /// Whether all workers can run the tasks of a table with key ranges.
+    fn has_key_ranges(&self) -> bool {
         true
     }
 

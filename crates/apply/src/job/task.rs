@@ -6,12 +6,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{AttemptId, Result, TableVersion};
 use tidegate_decode::{FileFormat, FileOutline, FilePart, TextCount, TextRange};
 use tidegate_delta::actions::{AddFile, parse_commit};
 use tidegate_delta::{TableRoot, TableSnapshot};
-use tidegate_index::{MergedRuns, OpenIndexes, RunDescriptor};
+use tidegate_index::{
+    IndexManifest, MergePermits, MergedRuns, OpenIndexes, RunDescriptor, RunGroup,
+};
 
 use super::copy::{Copied, CopyTask};
 use super::pool::Peer;
@@ -30,13 +33,16 @@ use crate::merge::plan::{BatchTable, MergePlan};
 use crate::merge::snapshot::missing::Tally;
 use crate::merge::writing::attempt_output::OwnerFiles;
 use crate::merge::writing::feed_decision::FeedOutline;
+use crate::merge::writing::vectors::{VectorsTask, WrittenVectors};
 use crate::read::Partitioning;
 use crate::read::matches::Matches;
+use crate::read::settle::Settled;
 use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
 use crate::remote_object::ObjectVersion;
 use crate::resources::stage::RowKind;
 use crate::table::context::JobTable;
+use crate::table::guard::VersionSample;
 use crate::work::{FileStamp, SourceFile, SourceInput};
 
 /// Data files that one task names at most, with up to a few kilobytes of statistics each.
@@ -53,6 +59,9 @@ pub struct Order {
     pub attempt: AttemptId,
     /// Set if the task reads or writes the table.
     pub table: Option<Arc<TableAt>>,
+    /// Set for the tasks of a small batch that goes to its owners. They pass the waiting tasks of large jobs.
+    #[serde(default)]
+    pub is_urgent: bool,
     /// What to do.
     pub task: Task,
 }
@@ -64,11 +73,14 @@ pub struct TableAt {
     pub id: String,
     /// Its location.
     pub location: String,
-    /// The committed version that the job builds on.
+    /// The version that the job builds on.
     pub version: TableVersion,
     /// The node that serves this version as [`Fetched::Snapshot`]. An older worker ignores it, and replays the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served_by: Option<Peer>,
+    /// Set if the version is a job's branch, which only `served_by` has. The log may have another of that number.
+    #[serde(default)]
+    pub is_uncommitted: bool,
     /// Actions that the job has yet to commit and its tasks must see, as the text of a commit.
     pub(crate) pending: Option<String>,
     pub(crate) resolved: ResolvedSpec,
@@ -84,6 +96,7 @@ impl TableAt {
             location: table.location.clone(),
             version: table.snapshot.version,
             served_by,
+            is_uncommitted: false,
             pending: None,
             resolved: table.resolved.clone(),
             attempt: table.attempt,
@@ -133,6 +146,10 @@ pub enum Task {
     Read(ReadTask),
     /// Finds the keys that key changes link.
     Link(LinkTask),
+    /// Finds the purge horizon of these ranges.
+    Horizon(LookupTask<Range<usize>>),
+    /// Adds the stored rows to a sample of the batch's keys.
+    StoredRows(LookupTask<VersionSample>),
     /// Merges events with the table.
     Merge(MergeTask),
     /// Counts the stored rows that a snapshot lacks, or takes from another scope.
@@ -141,6 +158,8 @@ pub enum Task {
     Sweep(SweepTask),
     /// Writes the change rows that the merge or sweep with this number has held back.
     WriteFeed(u32),
+    /// Writes the next deletion vectors of data files.
+    Vectors(VectorsTask),
     /// Samples the keys of data files.
     Sample(SampleTask),
     /// Compacts files.
@@ -150,7 +169,7 @@ pub enum Task {
     /// Builds an index run from the table's rows.
     Index(Arc<IndexTask>),
     /// Merges these runs of the index.
-    MergeRuns(Range<usize>),
+    MergeRuns(RunGroup),
     /// Encodes rows as plain Parquet files.
     Export(Arc<ExportTask>),
     /// Checks a part of a version.
@@ -173,9 +192,13 @@ pub(crate) enum Outcome {
     Read(Vec<ReadSummary>, HeldOutline),
     /// None if there are too many keys.
     Link(Option<BTreeSet<Key>>),
+    /// A sequence as JSON.
+    Horizon(Value),
+    StoredRows(VersionSample),
     Merge(Box<MergeOutcome>),
     Tally(Tally),
     WriteFeed(Box<OwnerFiles>),
+    Vectors(WrittenVectors),
     Sample(Vec<FileSample>),
     Rewrite(Box<RewriteOutcome>),
     Reshape(ReshapeOutcome),
@@ -227,6 +250,7 @@ impl Task {
         Ok(match self {
             Self::Tally(task) => Self::Tally(task.for_worker()?),
             Self::Sweep(task) => Self::Sweep(task.for_worker()?),
+            Self::Vectors(task) => Self::Vectors(task.for_worker()?),
             other => other.clone(),
         })
     }
@@ -239,7 +263,9 @@ impl Task {
             Self::Outline(_) | Self::Count(_) => "split",
             Self::Read(_) => "read",
             Self::Link(_) => "link",
+            Self::Horizon(_) | Self::StoredRows(_) => "lookup",
             Self::Merge(_) => "merge",
+            Self::Vectors(_) => "vectors",
             Self::Tally(_) | Self::Sweep(_) => "sweep",
             Self::WriteFeed(_) => "feed",
             Self::Sample(_) => "sample",
@@ -287,7 +313,12 @@ impl Task {
         self.needs_table()
             && !matches!(
                 self,
-                Self::Sample(_) | Self::Tally(_) | Self::Export(_) | Self::Verify(_)
+                Self::Horizon(_)
+                    | Self::StoredRows(_)
+                    | Self::Sample(_)
+                    | Self::Tally(_)
+                    | Self::Export(_)
+                    | Self::Verify(_)
             )
     }
 
@@ -302,6 +333,7 @@ impl Task {
             }
             Self::Reshape(task) => task.files.iter().map(|file| file.size.unsigned_abs()).sum(),
             Self::Tally(task) | Self::Sweep(task) => task.bytes(),
+            Self::Merge(task) => task.owner.as_ref().map_or(1, |(_, bytes)| *bytes),
             _ => 1,
         }
     }
@@ -449,6 +481,14 @@ pub struct LinkTask {
     pub holders: Arc<Vec<Holder>>,
 }
 
+/// A question of a batch that needs the index, and so goes to the owner of its keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LookupTask<T> {
+    pub(crate) settled: Arc<Settled>,
+    pub(crate) rebuilt_index: Option<IndexManifest>,
+    pub(crate) asked: T,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MergeTask {
     pub plan: Arc<MergePlan>,
@@ -457,13 +497,31 @@ pub struct MergeTask {
     pub tasks: u32,
     /// The deletes of the batch, of which each key range may keep its share for key changes.
     pub deletes: u64,
-    /// Whether it may write its index entries as a run.
+    /// Whether it may write its index entries as a run. In a table with several ranges it always does.
     pub may_write_run: bool,
+    /// The ranges whose small runs it may merge. No two accepted tasks of a batch may have the same range.
+    #[serde(default, skip_serializing_if = "MergePermits::is_empty")]
+    pub(crate) permits: MergePermits,
+    /// The worker that should run it, and the estimated size of its events.
+    #[serde(skip)]
+    pub(crate) owner: Option<(Peer, u64)>,
     /// Set if it repeats an accepted task only for the change rows, which were lost with their worker.
     pub is_for_feed: bool,
     /// Set if the task runs on the job's coordinator, which has the table open and may have matched a snapshot's rows.
     #[serde(skip)]
     pub(crate) local: Option<(BatchTable, Arc<Matches>)>,
+}
+
+impl MergeTask {
+    /// The keys of all its steps; every key if it has none.
+    pub(crate) fn keys(&self) -> KeyRange {
+        match &self.input {
+            MergeInput::Ranges { steps, .. } => {
+                KeyRange::covering(steps.iter().map(|step| &step.keys))
+            }
+            MergeInput::Own(_) => KeyRange::default(),
+        }
+    }
 }
 
 /// The events of a merge task.

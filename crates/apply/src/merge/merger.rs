@@ -123,11 +123,16 @@ impl Merger {
     ) -> Result<()> {
         let mut means = self.prepare(&mut backlog, matches, batch_deletes).await?;
         means.files = Arc::clone(&self.files);
-        if is_shard {
+        if is_shard && !self.table.view.ranges.is_divided() {
             self.merged.output.cover(backlog.span()?);
         }
         let is_load = self.is_load(&backlog)?;
         lanes::run_range(means, backlog, is_load, &mut self.merged).await
+    }
+
+    /// Writes files as a small batch does: concurrently, and each in one piece. No key range may have been merged yet.
+    pub(crate) fn write_small_files(&mut self) {
+        self.files = Arc::new(OpenFiles::sorted_and_small());
     }
 
     /// Whether these events may be passed to [`Self::load`].
@@ -157,7 +162,7 @@ impl Merger {
     /// As [`Self::merge_all`].
     pub(crate) async fn load(&mut self, mut backlog: Backlog) -> Result<()> {
         let index = self.table.view.index.manifest();
-        let is_shard = index.has_room_for_runs();
+        let is_shard = self.table.view.index.has_room_for_runs();
         if is_shard && self.merged.output.index_changes() >= index.next_shard_entries(self.loaded) {
             self.merged.output.write_shard(&self.table.view).await?;
         }
@@ -173,7 +178,7 @@ impl Merger {
     /// Closes the last shard and the files of a load, because later keys may be outside their range.
     async fn end_load(&mut self) -> Result<()> {
         let table = &self.table.view;
-        if self.has_loaded() && table.index.manifest().has_room_for_runs() {
+        if self.has_loaded() && table.index.has_room_for_runs() {
             self.merged.output.write_shard(table).await?;
         }
         self.close_files().await

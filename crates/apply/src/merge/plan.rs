@@ -16,11 +16,11 @@ use tidegate_index::IndexManifest;
 use tidegate_merge::{MergeContext, MergeMode, MergeRules, SourceTruncates};
 
 use crate::read::settle::{Settled, known_or_empty};
+use crate::table::TableView;
 use crate::table::context::JobTable;
 use crate::table::masks::Masks;
 use crate::table::progress::{SOURCE_TRUNCATES, sequence_from_json, sequence_to_json};
 use crate::table::timing::SourceTimes;
-use crate::table::{TableView, retention};
 
 /// What the merge of a batch needs to know, beside events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -79,9 +79,12 @@ impl MergePlan {
     /// Adds what the table knows to what reading came to.
     ///
     /// # Errors
-    /// Failures of storage; `CORRUPT` when a state file contradicts the table.
-    pub(crate) async fn new(table: &BatchTable, settled: Settled) -> Result<Self> {
-        let horizon = retention::horizon(&table.view).await?;
+    /// `CORRUPT` if the purge horizon is no sequence of the table.
+    pub(crate) fn new(
+        table: &BatchTable,
+        settled: Settled,
+        horizon: Option<SequenceBytes>,
+    ) -> Result<Self> {
         Ok(Self {
             settled,
             horizon: sequence_to_json(&table.view.encoder, horizon.as_ref())?,

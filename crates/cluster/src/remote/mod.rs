@@ -13,16 +13,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidegate_apply::job::{Activity, Capacity, Pool};
+use tidegate_apply::job::{Activity, Capacity, Peer, Pool, Routing};
 use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{Code, Error, Result};
 
 use self::deadlines::Deadlines;
 use self::pool::JobPool;
+use crate::format::Feature;
 use crate::metadata::NodeId;
-use crate::placement::{Placement, Placements};
+use crate::placement::{Placement, Placements, Seat};
 use crate::worker::{Worker, WorkerLinks};
-use crate::workers::{JobKind, JobSize, Workers};
+use crate::workers::{JobKind, JobSize, RangedBatch, Workers};
 
 /// Bytes of input that are worth one more worker, by default.
 pub const BYTES_PER_WORKER_DEFAULT: u64 = 8 << 20;
@@ -30,6 +31,8 @@ pub const BYTES_PER_WORKER_DEFAULT: u64 = 8 << 20;
 pub const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30 * 60);
 /// The part of those bytes below which a batch costs less than the calls to a worker.
 const TINY_PART: u64 = 16;
+/// The part of its cache that every node can spare for the whole index of one table.
+const INDEX_PART: u64 = 8;
 /// How long a batch waits for a first worker, because those of a starting cluster register a moment later.
 const WORKER_WAIT: Duration = Duration::from_secs(10);
 
@@ -66,6 +69,7 @@ pub struct RemoteWorkers {
     capacities: Arc<Mutex<BTreeMap<NodeId, Capacity>>>,
     retried_tasks: Arc<AtomicU64>,
     deadlines: Arc<Deadlines>,
+    cache_bytes: u64,
 }
 
 impl RemoteWorkers {
@@ -77,6 +81,16 @@ impl RemoteWorkers {
             parts: Arc::new(parts),
             capacities: Arc::default(),
             retried_tasks: Arc::default(),
+            cache_bytes: 0,
+        }
+    }
+
+    /// Sets the size of a node's cache. Without one, every batch goes to the owners of its key ranges.
+    #[must_use]
+    pub fn with_cache_bytes(self, cache_bytes: u64) -> Self {
+        Self {
+            cache_bytes,
+            ..self
         }
     }
 
@@ -116,6 +130,16 @@ async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> 
     tokio::time::timeout(limit, work).await.ok()
 }
 
+/// While every node can cache the index, owners are not worth their calls for a tiny batch, or a file in each partition.
+fn choose_routing(batch: RangedBatch, cache_bytes: u64, bytes_per_worker: u64) -> Routing {
+    let is_cached = batch.index_bytes <= cache_bytes / INDEX_PART;
+    if is_cached && (batch.is_partitioned || batch.bytes < bytes_per_worker / TINY_PART) {
+        Routing::BySize
+    } else {
+        Routing::ToOwners
+    }
+}
+
 #[async_trait]
 impl Workers for RemoteWorkers {
     async fn pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
@@ -138,11 +162,68 @@ impl Workers for RemoteWorkers {
         Ok(Some(JobPool::start(self.clone(), job, placement)))
     }
 
+    async fn range_pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+        let placement = self.parts.placements.known();
+        let here = self.parts.local.node();
+        let has_others = placement.seats().iter().any(|seat| seat.node != here);
+        if !has_others || !self.parts.placements.supports(Feature::KEY_RANGES) {
+            return self.pool(job).await;
+        }
+        Activity::note_input(job.bytes);
+        Ok(Some(JobPool::start(self.clone(), job, placement)))
+    }
+
+    fn range_workers(&self, table: &str) -> Vec<Peer> {
+        if !self.parts.placements.supports(Feature::KEY_RANGES) {
+            return Vec::new();
+        }
+        let placement = self.parts.placements.known();
+        let now_ms = self.parts.clock.now_ms();
+        let is_healthy = |seat: &Seat| {
+            let exclusion = placement.excluded.get(&seat.node);
+            exclusion.is_none_or(|exclusion| exclusion.until_ms <= now_ms)
+        };
+        let mut seats = placement.seats_for(table);
+        // As in a job's pool, excluded workers get tasks only if there are no others.
+        if seats.iter().any(is_healthy) {
+            seats.retain(is_healthy);
+        }
+        seats.iter().map(Peer::from).collect()
+    }
+
+    fn routing(&self, batch: RangedBatch) -> Routing {
+        choose_routing(batch, self.cache_bytes, self.parts.bytes_per_worker)
+    }
+
     fn count(&self) -> usize {
         self.parts.placements.known().seats().len().max(1)
     }
 
     fn retried_tasks(&self) -> u64 {
         self.retried_tasks.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_batch_goes_to_owners_once_the_index_exceeds_an_eighth_of_the_cache() {
+        for (bytes, index_bytes, is_partitioned, expected) in [
+            (511 << 10, 100, false, Routing::BySize),
+            (512 << 10, 100, false, Routing::ToOwners),
+            (1 << 30, 100, true, Routing::BySize),
+            (1, 101, false, Routing::ToOwners),
+            (1, 101, true, Routing::ToOwners),
+        ] {
+            let batch = RangedBatch {
+                bytes,
+                index_bytes,
+                is_partitioned,
+            };
+            let routing = choose_routing(batch, 800, BYTES_PER_WORKER_DEFAULT);
+            assert_eq!(routing, expected, "{batch:?}");
+        }
     }
 }

@@ -200,6 +200,13 @@ impl Worker {
     ) -> BoxFuture<'a, Result<JobTable>> {
         Box::pin(async move {
             let root = self.parts.stores.open(&table.location)?;
+            if table.is_uncommitted {
+                // The node's cached snapshot and open index stay those of the table, which the passing batches need.
+                let snapshot = runner
+                    .snapshot(Box::pin(self.fetch_branch(secret, table)))
+                    .await?;
+                return table.open(root, snapshot, OpenIndexes::default());
+            }
             let (id, log) = (TableId(table.id.clone()), DeltaLog::new(root.clone()));
             let uncached = Box::pin(self.load_snapshot(secret, table, &log));
             let load = self
@@ -242,7 +249,7 @@ impl WorkerLink for Worker {
         let runner = self.enter(token)?;
         let priority = if is_background {
             Priority::Background
-        } else if order.task.is_alone() {
+        } else if order.is_urgent || order.task.is_alone() {
             Priority::Small
         } else {
             Priority::Large

@@ -6,7 +6,7 @@ use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 /// How urgent a task is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Priority {
-    /// The only task of a small batch.
+    /// A task of a small batch.
     Small,
     /// One of the tasks of a large batch, or of other work that batches wait for.
     Large,

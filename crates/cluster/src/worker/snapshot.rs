@@ -42,6 +42,32 @@ impl Worker {
         log.snapshot(Some(table.version)).await
     }
 
+    /// Fetches an uncommitted version, which the log cannot provide.
+    pub(super) async fn fetch_branch(
+        &self,
+        secret: u64,
+        table: &TableAt,
+    ) -> Result<Arc<TableSnapshot>> {
+        let coordinator = table.served_by.as_ref();
+        let coordinator =
+            coordinator.ok_or_else(|| Error::internal("no node serves the job's branch"))?;
+        self.fetch_snapshot(secret, coordinator, table.version)
+            .await
+            .map(Arc::new)
+    }
+
+    async fn fetch_snapshot(
+        &self,
+        secret: u64,
+        coordinator: &Peer,
+        version: TableVersion,
+    ) -> Result<TableSnapshot> {
+        let what = Fetched::Snapshot;
+        let rows = self.fetch_from(coordinator, Fetch { secret, what }).await;
+        let chunks = rows.map_err(CallError::into_error)?.map(chunk_of).boxed();
+        TableSnapshot::from_chunks(version, chunks).await
+    }
+
     async fn fetch_if_far_behind(
         &self,
         secret: u64,
@@ -52,10 +78,7 @@ impl Worker {
         if !log.has_long_tail(version).await? {
             return Ok(None);
         }
-        let what = Fetched::Snapshot;
-        let rows = self.fetch_from(coordinator, Fetch { secret, what }).await;
-        let chunks = rows.map_err(CallError::into_error)?.map(chunk_of).boxed();
-        let snapshot = TableSnapshot::from_chunks(version, chunks).await?;
+        let snapshot = self.fetch_snapshot(secret, coordinator, version).await?;
         // The cache identifies a snapshot by its commit in the log, which may have been rolled back.
         let is_in_log = snapshot.in_commit_timestamp_ms == Some(log.timestamp_of(version).await?);
         Ok(is_in_log.then_some(snapshot))

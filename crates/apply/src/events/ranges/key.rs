@@ -18,7 +18,25 @@ pub struct KeyRange {
     pub end: Option<Key>,
 }
 
+impl Key {
+    /// Decodes pairs of hex digits.
+    pub(crate) fn from_hex(text: &str) -> Option<Self> {
+        let digit = |digit: Option<&u8>| char::from(*digit?).to_digit(16);
+        let byte = |pair: &[u8]| u8::try_from(digit(pair.first())? << 4 | digit(pair.get(1))?).ok();
+        text.as_bytes().chunks(2).map(byte).collect()
+    }
+}
+
 impl KeyRange {
+    /// The union of consecutive ranges; every key if there are none.
+    pub(crate) fn covering<'a>(mut ranges: impl DoubleEndedIterator<Item = &'a Self>) -> Self {
+        let mut all = ranges.next().cloned().unwrap_or_default();
+        if let Some(last) = ranges.next_back() {
+            all.end.clone_from(&last.end);
+        }
+        all
+    }
+
     /// The ranges that ascending bounds divide all keys into.
     pub(crate) fn between(bounds: &[Key]) -> Vec<Self> {
         let starts = std::iter::once(Key::default()).chain(bounds.iter().cloned());
@@ -85,10 +103,7 @@ impl Serialize for Key {
 
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(from)?;
-        let digit = |digit: Option<&u8>| char::from(*digit?).to_digit(16);
-        let byte = |pair: &[u8]| u8::try_from(digit(pair.first())? << 4 | digit(pair.get(1))?).ok();
-        let bytes: Option<Self> = text.as_bytes().chunks(2).map(byte).collect();
-        bytes.ok_or_else(|| serde::de::Error::custom("expected pairs of hex digits"))
+        Self::from_hex(&String::deserialize(from)?)
+            .ok_or_else(|| serde::de::Error::custom("expected pairs of hex digits"))
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::key::Key;
+use super::key::{Key, KeyRange};
 
 /// Sampled keys are truncated to this many bytes. A truncated key is still a valid bound.
 const KEY_BYTES_MAX: usize = 256;
@@ -45,7 +45,14 @@ impl KeySample {
         }
     }
 
-    fn weight(&self) -> u64 {
+    /// The part of the sample in a key range.
+    pub(crate) fn within(&self, range: &KeyRange) -> Self {
+        let keys = self.0.iter().filter(|(key, _)| range.contains(key));
+        Self(keys.cloned().collect())
+    }
+
+    /// The number of rows that it represents.
+    pub(crate) fn weight(&self) -> u64 {
         self.0.iter().map(|(_, weight)| weight).sum()
     }
 

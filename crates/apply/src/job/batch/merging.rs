@@ -1,20 +1,22 @@
 //! Runs the merge tasks of a batch until every key range is merged once, and passes their results to the composer.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_change::spec::TableMode;
+use tidegate_index::MergePermits;
 
 use super::feeds::{HeldFeeds, take_change_files};
 use super::reading::Reads;
 use super::rounds::Rounds;
-use super::{aligned, ranges};
+use super::{aligned, ranges, shares};
 use crate::compose::Composer;
 use crate::events::ranges::key::{Key, KeyRange};
 use crate::job::index;
-use crate::job::pool::CallError;
-use crate::job::scheduler::{Job, Width, unexpected};
+use crate::job::pool::{CallError, Peer};
+use crate::job::scheduler::{Job, Owners, Width, unexpected};
 use crate::job::task::{LinkTask, Linked, MergeInput, MergeTask, Outcome, Step, Task};
 use crate::maintenance::key_map::FileRows;
 use crate::merge::key_changes::journal::Journal;
@@ -26,6 +28,30 @@ use crate::table::context::JobTable;
 
 /// Files whose digests a step loads at most. The rows of the others are compared by value.
 const STEP_FILES_MAX: usize = 1_000;
+
+/// The division of a batch's keys among merge tasks.
+#[derive(Debug, Default)]
+struct Division {
+    /// The key ranges that are merged at once, ascending.
+    steps: Vec<KeyRange>,
+    /// The steps of each task.
+    tasks: Vec<Range<usize>>,
+    /// [`MergeTask::owner`] of each task; empty if they have none.
+    owners: Vec<(Peer, u64)>,
+    /// [`MergeTask::tasks`].
+    planned: usize,
+}
+
+impl Division {
+    fn undivided() -> Self {
+        Self {
+            steps: vec![KeyRange::default()],
+            tasks: ranges::shares(1, 1).collect(),
+            owners: Vec::new(),
+            planned: 1,
+        }
+    }
+}
 
 /// The merge phase of a batch.
 #[derive(Debug)]
@@ -63,21 +89,39 @@ impl<'a> Merging<'a> {
         &mut self,
         composer: &mut Composer,
         matches: Option<Arc<Matches>>,
+        owners: Option<&Owners>,
     ) -> Result<()> {
         let whole = MergeTask {
             plan: Arc::clone(&self.plan),
             input: MergeInput::Own(0),
             tasks: 1,
             deletes: self.reads.deletes,
-            may_write_run: self.table.view.index.manifest().has_room_for_runs(),
+            may_write_run: self.table.view.index.has_room_for_runs(),
+            permits: MergePermits::default(),
+            owner: None,
             is_for_feed: false,
             local: matches.map(|matches| (self.table.clone(), matches)),
         };
-        let tasks = match self.job.width()?.filter(|_| self.reads.only().is_none()) {
-            Some(width) => Box::pin(self.range_tasks(&whole, width)).await?,
+        let mut tasks = match self.job.width()?.filter(|_| self.reads.only().is_none()) {
+            Some(width) => Box::pin(self.range_tasks(&whole, width, owners)).await?,
             None => vec![whole],
         };
+        self.permit_merges(&mut tasks)?;
         self.run_tasks(tasks, composer).await
+    }
+
+    /// Names one task for each range of the index, which merges its small runs.
+    fn permit_merges(&self, tasks: &mut [MergeTask]) -> Result<()> {
+        let table = &self.table.view;
+        if self.job.is_local() || !self.job.has_key_ranges() || !table.ranges.is_divided() {
+            return Ok(());
+        }
+        let keys: Vec<KeyRange> = tasks.iter().map(MergeTask::keys).collect();
+        let merged = shares::merged_ranges(&table.ranges.key_ranges()?, &keys);
+        for (task, ranges) in tasks.iter_mut().zip(merged) {
+            task.permits = table.index.merge_permits(ranges);
+        }
+        Ok(())
     }
 
     /// Decides whether the commit needs change files (R-C8), and has the rest of them written if so.
@@ -95,9 +139,9 @@ impl<'a> Merging<'a> {
         Ok(decision)
     }
 
-    /// Divides the keys among tasks.
-    async fn range_tasks(&mut self, whole: &MergeTask, width: Width) -> Result<Vec<MergeTask>> {
-        let (mut tasks, ranges) = if self.compares_digests() {
+    /// Divides the keys evenly, or as the reads hold them.
+    fn divide_by_size(&mut self, width: Width) -> Result<Division> {
+        let (count, ranges) = if self.compares_digests() {
             ranges::comparison_counts(self.reads.bytes, width)
         } else {
             ranges::merge_counts(self.reads.bytes, width)
@@ -106,43 +150,96 @@ impl<'a> Merging<'a> {
             .reads
             .keys
             .bounds(ranges, self.reads.splitters.bounds());
-        let linked = self.linked_keys().await?.unwrap_or_else(|| {
-            (tasks, bounds) = (1, Vec::new());
-            BTreeSet::new()
-        });
         let task_bounds =
-            aligned::task_bounds(&self.reads.extents, self.job.worker_count()?, tasks);
+            aligned::task_bounds(&self.reads.extents, self.job.worker_count()?, count);
         self.reads.is_aligned = task_bounds.is_some();
-        let shares = match task_bounds {
+        let tasks = match task_bounds {
             Some(task_bounds) => aligned::shares(&mut bounds, &task_bounds),
-            None => ranges::shares(bounds.len() + 1, tasks).collect(),
+            None => ranges::shares(bounds.len() + 1, count).collect(),
         };
-        let steps = self.steps(KeyRange::between(&bounds)).await?;
+        Ok(Division {
+            steps: KeyRange::between(&bounds),
+            tasks,
+            owners: Vec::new(),
+            planned: count.min(bounds.len() + 1),
+        })
+    }
+
+    fn divide_by_owner(&mut self, width: Width, owners: &Owners) -> Result<Division> {
+        let workers = self.job.worker_count()?;
+        let keys: Vec<_> = owners
+            .shares
+            .iter()
+            .map(|(share, _)| owners.keys_of(share))
+            .collect();
+        let extents = &self.reads.extents;
+        let tasks = shares::tasks(&keys, extents, &self.reads.keys, width, workers);
+        // All workers take part in a load of one share anyway, so each should merge what it has read.
+        let (aligned_max, _) = ranges::merge_counts(self.reads.bytes, width);
+        let is_load = tasks.windows(2).all(|pair| pair[0].share == pair[1].share)
+            && aligned::task_bounds(extents, workers, aligned_max).is_some();
+        if is_load || tasks.is_empty() {
+            return self.divide_by_size(width);
+        }
+        let mut division = Division {
+            planned: tasks.len(),
+            ..Division::default()
+        };
+        for task in tasks {
+            let first = division.steps.len();
+            division.steps.extend(task.steps);
+            division.tasks.push(first..division.steps.len());
+            let (_, owner) = &owners.shares[task.share];
+            division.owners.push((owner.clone(), task.bytes));
+        }
+        Ok(division)
+    }
+
+    /// Divides the keys among tasks.
+    async fn range_tasks(
+        &mut self,
+        whole: &MergeTask,
+        width: Width,
+        owners: Option<&Owners>,
+    ) -> Result<Vec<MergeTask>> {
+        let linked = self.linked_keys().await?;
+        let division = match owners {
+            _ if linked.is_none() => Division::undivided(),
+            Some(owners) => self.divide_by_owner(width, owners)?,
+            None => self.divide_by_size(width)?,
+        };
+        let linked = linked.unwrap_or_default();
+        let planned = u32::try_from(division.planned).unwrap_or(u32::MAX);
+        let steps = self.steps(division.steps).await?;
         let task = |steps: &[Step], linked| MergeTask {
             input: MergeInput::Ranges {
                 holders: Arc::default(),
                 steps: steps.to_vec(),
                 linked,
             },
-            tasks: u32::try_from(tasks.min(bounds.len() + 1)).unwrap_or(u32::MAX),
+            tasks: planned,
             ..whole.clone()
         };
         let mut all = Vec::new();
-        for share in shares {
+        for (number, share) in division.tasks.into_iter().enumerate() {
             let steps = &steps[share];
             let (start, last) = (&steps[0].keys.start, &steps[steps.len() - 1].keys);
             let own = linked
                 .range::<Key, _>(start..)
                 .take_while(|key| last.is_before_end(key));
-            all.push(task(
-                steps,
-                Linked::Except(Arc::new(own.cloned().collect())),
-            ));
+            all.push(MergeTask {
+                owner: division.owners.get(number).cloned(),
+                ..task(steps, Linked::Except(Arc::new(own.cloned().collect())))
+            });
         }
-        if !linked.is_empty() {
+        if let Some(median) = linked.iter().nth(linked.len() / 2) {
+            // If one share has most of the keys, it has their median.
+            let owners = owners.filter(|_| !division.owners.is_empty());
+            let owner = owners.map(|owners| (owners.of_key(median), 0));
             // Its keys are in every range, so its index entries cannot be a shard.
             all.push(MergeTask {
                 may_write_run: false,
+                owner,
                 deletes: 0,
                 ..task(&[Step::default()], Linked::Only(Arc::new(linked)))
             });

@@ -15,12 +15,14 @@ use crate::resources::limits::Limits;
 const RANGES_MAX: usize = 960;
 /// Bytes of a range at which merging it is fastest: larger ones touch more new memory, and smaller ones need more calls.
 const RANGE_BYTES: u64 = 4 << 20;
+/// The same for the owner of a key range, for which each one costs a state file and a pass over its index.
+const OWNED_RANGE_BYTES: u64 = 16 << 20;
 /// How much larger events are in memory than in a source, as a guess before any is read.
 const DECODED_FACTOR: u64 = 4;
 /// Tasks of a batch at most, unless there are more slots: each writes files, and a shard of the index.
 const TASKS_MAX: usize = 256;
 /// Slots that merge at most. The other writer numbers of an attempt are left for repeated tasks.
-const SLOTS_MAX: usize = 512;
+pub(super) const SLOTS_MAX: usize = 512;
 /// Tasks are cancelled and divided again once the workers could take more than this many times as many. The divided task
 /// then ends sooner than one that was half done.
 const REDIVIDE_FACTOR: usize = 2;
@@ -66,6 +68,14 @@ pub(super) fn merge_counts(bytes: u64, width: Width) -> (usize, usize) {
 /// The same for a snapshot that is compared by digests. Few of its events are fetched, so small ranges only add calls.
 pub(super) fn comparison_counts(bytes: u64, width: Width) -> (usize, usize) {
     counts(bytes, width, 1)
+}
+
+/// The same for one owner's share, given the slots that may run it. Its tasks rarely move, so one for each slot is enough.
+pub(super) fn owned_counts(bytes: u64, width: Width) -> (usize, usize) {
+    let (large_bytes, _) = LARGE_TASK;
+    let tasks = merge_tasks(bytes, width).min(width.slots.max(count(bytes, large_bytes)));
+    let ranges = fitting_ranges(bytes, width).max(count(bytes, OWNED_RANGE_BYTES).min(RUN_RANGES));
+    (tasks, ranges.max(1).next_multiple_of(tasks))
 }
 
 fn counts(bytes: u64, width: Width, ranges_min: usize) -> (usize, usize) {

@@ -108,7 +108,9 @@ impl Reads {
                 }
                 None => vec![sources.clone()],
             };
-            let partitioning = width.map(|width| Partitioning {
+            // Several owners fetch the events of a routed batch, even if one task reads them.
+            let shuffled = if job.is_routed() { job.width()? } else { width };
+            let partitioning = shuffled.map(|width| Partitioning {
                 ranges: ranges::read_ranges(bytes, width),
                 splitters: Splitters::default(),
             });
@@ -239,11 +241,12 @@ impl Reads {
     /// # Errors
     /// As [`Self::settle`].
     pub(super) async fn restore(&mut self, job: &Job, unreachable: BTreeSet<Peer>) -> Result<()> {
-        for worker in unreachable {
-            if !self.suspected.insert(worker.clone()) {
-                let message = "other workers failed to fetch events from this one";
-                job.lose(&worker, Error::new(Code::Unavailable, message))?;
-            }
+        let repeated = &unreachable & &self.suspected;
+        self.suspected.extend(unreachable);
+        // The two ends of a broken link blame each other, so one is kept. If it is at fault too, the next round shows that.
+        for worker in repeated.iter().skip(usize::from(repeated.len() > 1)) {
+            let message = "other workers failed to fetch events from this one";
+            job.lose(worker, Error::new(Code::Unavailable, message))?;
         }
         loop {
             let is_lost = |task: &usize| match &self.held[*task] {

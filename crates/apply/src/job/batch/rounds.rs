@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use tidegate_change::Result;
+use tidegate_index::MergePermits;
 
 use super::ranges;
 use super::reading::Reads;
@@ -114,7 +115,8 @@ impl<'a> Rounds<'a> {
             let planned = tasks.iter().filter_map(planned_count).min();
             cancel_slots = planned.and_then(|count| ranges::slots_to_divide(bytes, width, count));
         }
-        let mut phase = job.start(tasks, self.progress.take())?;
+        let tasks = tasks.into_iter().map(with_owner).collect();
+        let mut phase = job.start_owned(tasks, self.progress.take())?;
         phase.cancel_at(cancel_slots);
         if reads.is_aligned {
             phase.prefer(|task| reads.main_holder(&key_range(task)));
@@ -135,11 +137,15 @@ fn steps(task: &Task) -> &[Step] {
 
 /// The keys of all steps of a task; every key if it has no steps.
 fn key_range(task: &Task) -> KeyRange {
-    let ends = steps(task).first().zip(steps(task).last());
-    ends.map_or_else(KeyRange::default, |(first, last)| KeyRange {
-        start: first.keys.start.clone(),
-        end: last.keys.end.clone(),
-    })
+    KeyRange::covering(steps(task).iter().map(|step| &step.keys))
+}
+
+fn with_owner(task: Task) -> (Task, Option<Peer>) {
+    let owner = match &task {
+        Task::Merge(merge) => merge.owner.clone(),
+        _ => None,
+    };
+    (task, owner.map(|(worker, _)| worker))
 }
 
 /// A task without a key range of its own comes last, so that it does not shift the workers' shares.
@@ -155,6 +161,8 @@ fn with_steps(task: &Task, kept: &[Step]) -> Task {
         && let MergeInput::Ranges { steps, .. } = &mut merge.input
     {
         *steps = kept.to_vec();
+        // Another part of the task may merge the same runs.
+        merge.permits = MergePermits::default();
     }
     task
 }
@@ -162,7 +170,9 @@ fn with_steps(task: &Task, kept: &[Step]) -> Task {
 /// The number of tasks that a task was planned as one of; None if it cannot be divided.
 fn planned_count(task: &Task) -> Option<usize> {
     match task {
-        Task::Merge(merge) if steps(task).len() > 1 => Some(merge.tasks as usize),
+        Task::Merge(merge) if steps(task).len() > 1 && merge.owner.is_none() => {
+            Some(merge.tasks as usize)
+        }
         _ => None,
     }
 }

@@ -16,6 +16,7 @@ use crate::read::summary::ReadSummary;
 use crate::read::{NumberedSource, ReadPart, Round};
 use crate::resources::threads::{died, start};
 use crate::table::context::JobTable;
+use crate::table::retention;
 use crate::work::PhaseMeans;
 
 /// The only read task of a batch that runs in this process.
@@ -40,7 +41,8 @@ impl<'a> Loading<'a> {
         let Some((table, expected)) = self.open_table(round.summaries().to_vec()) else {
             return Ok((round.finish()?, None));
         };
-        let plan = MergePlan::new(&table, expected).await?;
+        let horizon = retention::horizon(&table.view).await?;
+        let plan = MergePlan::new(&table, expected, horizon)?;
         // The progress is that of reading.
         let means = PhaseMeans {
             limits: self.means.limits.clone(),

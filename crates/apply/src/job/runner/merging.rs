@@ -262,7 +262,9 @@ impl Runner {
             .host
             .as_ref()
             .map_or(u64::MAX, |host| host.run_entries_min());
-        let may_write_run = task.may_write_run && plan.settled.counts.events > entries_min;
+        let may_write_run = task.may_write_run
+            && plan.settled.counts.events > entries_min
+            && !table.view.ranges.is_divided();
         let (mut merger, mut stopped) = (Merger::new(&table, plan, means)?, None);
         if let MergeInput::Own(read) = &task.input {
             let Some((Held::Backlog(backlog, begun), _)) = self.state().held.remove(read) else {
@@ -336,6 +338,10 @@ impl Runner {
                 Err(FetchError::Failed(error)) => return Err(error),
             };
             fetch_next(&mut fetching, merger)?;
+            if steps.len() == 1 && merger.means().table.ranges.is_divided() && !events.0.is_large()
+            {
+                merger.write_small_files();
+            }
             Box::pin(merger.merge_range(events, task.deletes, is_shard)).await?;
             done += 1;
             merger.report(WHOLE_SHARE.div_ceil(steps.len() as u64));

@@ -2,10 +2,12 @@
 //!
 //! - `sources`: tasks that read source files, and how their bytes get to a worker;
 //! - `loading`: a read task that merges sorted input as it arrives;
+//! - `lookups`: tasks that read the index for the coordinator;
 //! - `merging`: tasks that fetch events; `serving`: the other side of a fetch;
 //! - `results`: what a merge or a sweep returns, and the change rows that it holds back.
 
 mod loading;
+mod lookups;
 mod merging;
 mod results;
 mod serving;
@@ -23,6 +25,7 @@ use tidegate_change::{Error, Result};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tokio::sync::OnceCell;
 
+pub(super) use self::lookups::add_stored_rows;
 use super::copy::{Copied, CopyTask};
 use super::pool::{CallError, Called, Peer, Rows};
 use super::task::{Fetched, Order, Outcome, Reply, Task};
@@ -71,6 +74,7 @@ pub trait Host: Debug + Send + Sync {
     fn held_budget(&self) -> &HeldBudget;
 
     /// Index entries of a batch from which its tasks write them as runs, instead of sending them to the coordinator.
+    /// It applies only to a table with one range.
     fn run_entries_min(&self) -> u64;
 }
 
@@ -221,6 +225,11 @@ impl Runner {
                     .await?
             }
             Task::Link(task) => Box::pin(self.link(task, table()?, order.writer, means)).await?,
+            Task::Horizon(task) => Box::pin(lookups::horizon(task, table()?)).await?,
+            Task::StoredRows(task) => Box::pin(lookups::stored_rows(task, table()?)).await?,
+            Task::Vectors(task) => {
+                Outcome::Vectors(Box::pin(task.run(table()?, order.writer)).await?)
+            }
             Task::Merge(task) => {
                 Box::pin(self.merge((order, task), table()?, means, &mut rows)).await?
             }
@@ -317,11 +326,7 @@ async fn maintain(
         Task::Index(task) => Outcome::Index(task.run(&view, limits).await?.map(Box::new)),
         Task::MergeRuns(runs) => {
             let (mut names, presence) = (view.run_names.clone(), view.presence_of());
-            Outcome::MergeRuns(
-                view.index
-                    .merge_runs(runs.clone(), &mut names, &presence)
-                    .await?,
-            )
+            Outcome::MergeRuns(view.index.merge_runs(runs, &mut names, &presence).await?)
         }
         _ => return Err(Error::internal("a task of a batch is run as maintenance")),
     })

@@ -1,10 +1,11 @@
 //! Hands the result of a merge or a sweep to the composer, and holds its change rows until they are asked for.
 
 use tidegate_change::Result;
+use tidegate_index::MergePermits;
 
 use super::{Held, Runner};
 use crate::job::pool::Called;
-use crate::job::task::{MergeOutcome, Order, Outcome};
+use crate::job::task::{MergeOutcome, Order, Outcome, Task};
 use crate::merge::merged::Merged;
 use crate::merge::part::MergePart;
 use crate::merge::writing::feed_decision::{FeedDecision, decide_feed};
@@ -13,7 +14,7 @@ use crate::resources::spill::SpillDirectory;
 use crate::resources::stage::Stage;
 
 impl Runner {
-    /// Stages the rows of a result. With `needs_feed`, the commit is known to need change files.
+    /// Stages the rows of a result. With `needs_feed`, the task is repeated only for its change files.
     pub(super) async fn hand_over(
         &self,
         order: &Order,
@@ -29,6 +30,18 @@ impl Runner {
             output
                 .finish_feed(&part.table.view, FeedDecision::Write)
                 .await?;
+        }
+        let output = &mut part.merged.output;
+        if needs_feed {
+            // The task that this one repeats has delivered the index entries.
+            drop(output.take_run());
+        } else if part.table.view.ranges.is_divided() {
+            // Entries hold no keys, so the coordinator could not tell their ranges.
+            let permits = match &order.task {
+                Task::Merge(task) => task.permits.clone(),
+                _ => MergePermits::default(),
+            };
+            Box::pin(output.write_range_runs(&part.table.view, &permits)).await?;
         }
         let manifest = part.export(rows).await?;
         Ok(Box::new(MergeOutcome {

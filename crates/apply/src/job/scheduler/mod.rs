@@ -3,10 +3,12 @@
 //! - [`Job`] holds what outlives a phase: the table, the numbers of tries, and what is known of the workers;
 //! - `phase` is the loop that starts and repeats tries, and `calls` runs one of them;
 //! - `queue` decides which worker runs which task, and `retries` what follows a failure;
+//! - `owners` maps key ranges, keys and files to workers;
 //! - `board` sums the progress of the tasks.
 
 mod board;
 mod calls;
+mod owners;
 mod phase;
 mod queue;
 mod retries;
@@ -19,7 +21,9 @@ use tidegate_change::{AttemptId, Code, Error, Result};
 use tidegate_delta::actions::{Action, to_bytes};
 
 use self::calls::Call;
+pub(super) use self::owners::Owners;
 pub(super) use self::phase::Phase;
+pub(super) use self::queue::is_overloaded;
 use self::retries::FailedTries;
 use super::activity::Activity;
 use super::pool::{Capacity, Peer, Pool};
@@ -28,11 +32,14 @@ use super::task::{Order, Outcome, TableAt, Task, TaskSource};
 use crate::resources::observer::BatchProgress;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::stage::Stage;
+use crate::table::TableView;
 use crate::table::context::{COORDINATOR, JobTable, WRITERS_MAX};
 use crate::work::{PhaseMeans, SourceFile};
 
 /// At most one worker in this many is left out of a job because it is slow.
 const WORKERS_PER_SLOW: usize = 4;
+/// A replay uses workers only below this writer number, which leaves enough for its tasks and their repetitions.
+const REPLAY_WRITERS_MAX: u32 = WRITERS_MAX / 4 * 3;
 
 /// One job, on the node that coordinates it.
 #[derive(Debug)]
@@ -40,6 +47,10 @@ pub(super) struct Job {
     pool: Option<Arc<dyn Pool>>,
     /// Workers that the job's input is worth.
     workers_max: usize,
+    /// Whether it is a batch whose events go to the owners of their ranges.
+    is_routed: bool,
+    /// See [`Order::is_urgent`].
+    is_urgent: bool,
     /// This node, if workers may fetch sources from it.
     here: Option<Peer>,
     pub(super) local: Arc<Runner>,
@@ -96,6 +107,8 @@ impl Job {
             .map(|pool| bytes.div_ceil(pool.bytes_per_worker().max(1)));
         Self {
             workers_max: usize::try_from(worth.unwrap_or(1).max(1)).unwrap_or(usize::MAX),
+            is_routed: false,
+            is_urgent: false,
             here: pool.as_ref().map(|pool| pool.serve(sources)),
             local: Runner::of_coordinator(sources),
             pool,
@@ -115,6 +128,60 @@ impl Job {
     /// [`Pool::divides_scans`]; false without workers.
     pub(super) fn divides_scans(&self) -> bool {
         self.pool.as_ref().is_some_and(|pool| pool.divides_scans())
+    }
+
+    /// [`Pool::has_key_ranges`]; true without workers.
+    pub(super) fn has_key_ranges(&self) -> bool {
+        self.pool.as_ref().is_none_or(|pool| pool.has_key_ranges())
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        self.pool.is_none()
+    }
+
+    /// Makes a batch use all workers, so that its events can go to their owners.
+    pub(super) fn route_to_owners(&mut self) {
+        self.is_routed = self.pool.is_some();
+        self.is_urgent = self.workers_max == 1;
+        self.workers_max = usize::MAX;
+    }
+
+    pub(super) fn is_routed(&self) -> bool {
+        self.is_routed
+    }
+
+    /// The owners of a table's ranges among all workers; None without workers or with one range.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if all workers are lost.
+    pub(super) fn owners(&self, table: &TableView) -> Result<Option<Owners>> {
+        let is_owned = table.ranges.is_divided() && self.has_key_ranges();
+        let Some(pool) = self.pool.as_ref().filter(|_| is_owned) else {
+            return Ok(None);
+        };
+        let workers = self.expected_workers(&**pool)?.into_iter();
+        Owners::new(&table.ranges, workers.map(|(peer, _)| peer).collect()).map(Some)
+    }
+
+    /// Continues an attempt on its uncommitted version, after [`Self::on`]. The job runs in this process if its workers
+    /// cannot fetch that version, or if too few writer numbers are left.
+    pub(super) fn continue_on_branch(&mut self, first_writer: u32) {
+        self.next_writer.fetch_max(first_writer, Ordering::Relaxed);
+        let may_use_workers = first_writer < REPLAY_WRITERS_MAX && self.has_key_ranges();
+        if let Some(table) = &mut self.table_at
+            && table.served_by.is_some()
+            && may_use_workers
+        {
+            Arc::make_mut(table).is_uncommitted = true;
+            return;
+        }
+        self.pool = None;
+        self.here = None;
+    }
+
+    /// The first writer number that no try has used.
+    pub(super) fn next_writer(&self) -> u32 {
+        self.next_writer.load(Ordering::Relaxed)
     }
 
     /// The same job on a committed version of a table.
@@ -224,12 +291,41 @@ impl Job {
         Phase::new(self, tasks, progress)
     }
 
+    /// Like [`Self::start`], and keeps each task on its owner. If no task has one, the phase is an ordinary one.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if all workers are lost.
+    pub(super) fn start_owned(
+        &self,
+        tasks: Vec<(Task, Option<Peer>)>,
+        progress: Option<BatchProgress>,
+    ) -> Result<Phase<'_>> {
+        let (tasks, owners): (Vec<_>, Vec<_>) = tasks.into_iter().unzip();
+        let mut phase = self.start(tasks, progress)?;
+        if let Some(pool) = &self.pool
+            && owners.iter().any(Option::is_some)
+        {
+            phase.keep_on(&owners, self.expected_workers(&**pool)?.len());
+        }
+        Ok(phase)
+    }
+
     /// Runs tasks without rows, and returns their outcomes in order.
     ///
     /// # Errors
     /// The first failure of a task.
     pub(super) async fn run_all(&self, tasks: Vec<Task>) -> Result<Vec<Outcome>> {
-        let (mut phase, mut outcomes) = (self.start(tasks, None)?, BTreeMap::new());
+        let tasks = tasks.into_iter().map(|task| (task, None)).collect();
+        self.run_owned(tasks).await
+    }
+
+    /// Like [`Self::run_all`], and keeps each task on its owner.
+    ///
+    /// # Errors
+    /// The first failure of a task.
+    pub(super) async fn run_owned(&self, tasks: Vec<(Task, Option<Peer>)>) -> Result<Vec<Outcome>> {
+        let mut phase = self.start_owned(tasks, None)?;
+        let mut outcomes = BTreeMap::new();
         while let Some(done) = phase.next().await? {
             outcomes.insert(done.task, done.outcome);
         }
@@ -269,6 +365,7 @@ impl Job {
             writer,
             attempt: self.attempt,
             table: self.table_at.clone().filter(|_| task.needs_table()),
+            is_urgent: self.is_urgent,
             task,
         })
     }
@@ -291,6 +388,11 @@ impl Job {
         let overtaken = locked(&self.overtaken);
         if overtaken.len() * WORKERS_PER_SLOW <= workers.len() {
             workers.retain(|(worker, _)| !overtaken.contains(worker));
+        }
+        if let Some(table) = self.table.as_ref().filter(|_| self.is_routed) {
+            // Otherwise the first worker would decode every small batch of a stream.
+            let turn = table.snapshot.version.0 % workers.len().max(1) as u64;
+            workers.rotate_left(turn as usize);
         }
         let workers = workers.into_iter().take(limit);
         workers

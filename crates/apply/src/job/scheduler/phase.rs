@@ -138,6 +138,17 @@ impl<'a> Phase<'a> {
             .reassign(|task| worker_of(&self.tasks[task]).map(Some));
     }
 
+    /// Keeps each task on its owner, one of so many workers.
+    pub(super) fn keep_on(&mut self, owners: &[Option<Peer>], workers: usize) {
+        self.queue.reassign(|task| owners[task].clone().map(Some));
+        // Only events are worth a download of the index. Maintenance is staggered, so one owner often has all its tasks.
+        if matches!(self.tasks.first(), Some(Task::Merge(_))) {
+            self.queue.keep_balanced_shares(workers);
+        } else {
+            self.queue.keep_shares();
+        }
+    }
+
     /// Starts no more tasks, but lets those that run finish.
     pub(in crate::job) fn halt(&mut self) {
         self.is_halted = true;
@@ -193,6 +204,11 @@ impl<'a> Phase<'a> {
         let (None, Some(pool)) = (&self.pinned_slots, &self.job.pool) else {
             return Ok(self.pinned_slots.clone().unwrap_or_default());
         };
+        if self.queue.keeps_shares() {
+            let workers = pool.workers()?.into_iter();
+            let slots = workers.map(|(peer, capacity)| (Some(peer), capacity.slots.max(1)));
+            return Ok(slots.collect());
+        }
         // A job that is worth one worker needs a second if the first hangs.
         let limit = if self.queue.has_overdue(pool.now_ms()) {
             usize::MAX

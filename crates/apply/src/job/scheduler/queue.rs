@@ -5,13 +5,21 @@
 //! longer than the timeout. The first try continues, so a task that is merely long loses nothing.
 //!
 //! Pinned tasks run only on the worker that holds their input, and are not repeated.
+//!
+//! The owners of key ranges keep their shares, because another worker would have to download their index. Their tasks move
+//! only from an overloaded or unavailable owner, or after the timeout. A slow task stays, since its cache may be filling.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A task is slow once it has taken this many times as long as expected.
 const SLOW_FACTOR: u64 = 2;
 /// A task that has taken less is never slow.
 const SLOW_MS_MIN: u64 = 500;
+
+/// Whether a share has at least twice the mean weight of so many workers. One of two workers can never have more.
+pub(in crate::job) fn is_overloaded(share: u64, total: u64, workers: usize) -> bool {
+    u128::from(share) * workers as u128 >= 2 * u128::from(total)
+}
 
 /// The tasks of a phase, by number, and the workers `W` that run them.
 #[derive(Debug)]
@@ -25,6 +33,8 @@ pub(super) struct Queue<W> {
     finished: Vec<(u64, u64)>,
     timeout_ms: u64,
     is_pinned: bool,
+    /// The workers that keep their waiting tasks while they are available; None if the tasks have no owners.
+    keepers: Option<BTreeSet<W>>,
     /// Pinned tasks that have failed.
     abandoned: Vec<usize>,
 }
@@ -46,6 +56,7 @@ impl<W: Clone + Ord> Queue<W> {
             finished: Vec::new(),
             timeout_ms: u64::MAX,
             is_pinned: false,
+            keepers: None,
             abandoned: Vec::new(),
         }
     }
@@ -77,6 +88,28 @@ impl<W: Clone + Ord> Queue<W> {
                 self.shares.entry(worker).or_default().push_back(task);
             }
         }
+    }
+
+    /// Makes each worker the owner of its current share.
+    pub(super) fn keep_shares(&mut self) {
+        self.keepers = Some(self.shares.keys().cloned().collect());
+    }
+
+    /// Like [`Self::keep_shares`], except for the shares that overload one of so many workers.
+    pub(super) fn keep_balanced_shares(&mut self, workers: usize) {
+        let weight =
+            |tasks: &VecDeque<usize>| tasks.iter().map(|task| self.weight(*task)).sum::<u64>();
+        let total = self.shares.values().map(weight).sum();
+        let kept = self
+            .shares
+            .iter()
+            .filter(|(_, tasks)| !is_overloaded(weight(tasks), total, workers));
+        self.keepers = Some(kept.map(|(worker, _)| worker.clone()).collect());
+    }
+
+    #[must_use]
+    pub(super) fn keeps_shares(&self) -> bool {
+        self.keepers.is_some()
     }
 
     /// Whether a try has exceeded the timeout.
@@ -123,7 +156,7 @@ impl<W: Clone + Ord> Queue<W> {
                     let task = if is_own || self.is_pinned {
                         self.shares.get_mut(worker).and_then(VecDeque::pop_front)
                     } else {
-                        self.steal()
+                        self.steal(workers)
                             .or_else(|| self.slowest(worker, now_ms))
                             .or_else(|| self.overdue(worker, now_ms))
                     };
@@ -201,9 +234,16 @@ impl<W: Clone + Ord> Queue<W> {
             .map(|(_, worker)| worker)
     }
 
-    fn steal(&mut self) -> Option<usize> {
+    fn steal(&mut self, available: &[(W, usize)]) -> Option<usize> {
+        let keepers = self.keepers.as_ref();
+        let is_kept = |owner: &W| {
+            keepers.is_some_and(|keepers| keepers.contains(owner))
+                && available.iter().any(|(worker, _)| worker == owner)
+        };
         self.shares
-            .values_mut()
+            .iter_mut()
+            .filter(|(owner, _)| !is_kept(owner))
+            .map(|(_, share)| share)
             .max_by_key(|share| share.len())?
             .pop_back()
     }
@@ -228,6 +268,9 @@ impl<W: Clone + Ord> Queue<W> {
 
     /// The slow task that has run longest, among those that only one other worker runs.
     fn slowest(&self, idle: &W, now_ms: u64) -> Option<usize> {
+        if self.keeps_shares() {
+            return None;
+        }
         let (median_ms, median_weight) = *self.finished.get(self.finished.len() / 2)?;
         let is_slow = |task: usize, started: u64| {
             // A light task still has the fixed costs of the others.
@@ -303,6 +346,38 @@ mod tests {
         queue.finish(2, &'b', 9_001);
         assert!(queue.is_empty());
         assert_eq!(queue.take_waiting(), [0]);
+    }
+
+    const THREE: [(char, usize); 3] = [('a', 1), ('b', 1), ('c', 1)];
+
+    /// Two tasks of `a` and one of `b`, while `c` is idle.
+    fn owned(weights: [u64; 3]) -> Queue<char> {
+        let mut queue = Queue::new(weights.to_vec(), &['a', 'a', 'b']).with_timeout(60_000);
+        queue.keep_balanced_shares(THREE.len());
+        queue
+    }
+
+    #[test]
+    fn a_slow_owner_keeps_its_tasks_until_the_timeout() {
+        let mut queue = owned([3, 3, 4]);
+        assert_eq!(queue.assign(&THREE, 0), [(0, 'a'), (2, 'b')]);
+        queue.finish(2, &'b', 1);
+        assert_eq!(queue.assign(&THREE, 60_000), []);
+        assert_eq!(queue.assign(&THREE, 60_001), [(0, 'b')]);
+    }
+
+    #[test]
+    fn an_idle_worker_helps_an_overloaded_owner() {
+        let started = owned([4, 4, 2]).assign(&THREE, 0);
+        assert_eq!(started, [(0, 'a'), (2, 'b'), (1, 'c')]);
+    }
+
+    #[test]
+    fn only_the_tasks_of_a_lost_owner_move() {
+        let mut queue = owned([3, 3, 4]);
+        queue.assign(&THREE, 0);
+        queue.fail(2, &'b');
+        assert_eq!(queue.assign(&[('a', 1), ('c', 4)], 0), [(2, 'c')]);
     }
 
     #[test]

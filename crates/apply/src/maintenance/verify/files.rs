@@ -153,6 +153,7 @@ impl FilesTask {
             files: self.pieces.iter().map(file).collect::<Result<_>>()?,
             states: Vec::new(),
             shard: None,
+            ranks: None,
         };
         let mut parts = task.keys(table, limits.at_once()).boxed();
         while let Some(part) = parts.try_next().await? {

@@ -14,12 +14,13 @@ use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
 use tidegate_delta::dv::DeletionVector;
-use tidegate_index::{Checksum, Difference, FileRef, Location, Position};
+use tidegate_index::{Checksum, Difference, FileRef, Index, KeySpan, Location, Position};
 
 use super::{Findings, TableCheck, is_finding, truncated};
 use crate::maintenance::index_rebuild::{self, IndexTask};
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
+use crate::table::progress::StateFile;
 use crate::table::{TableView, state_files};
 
 /// Positions by state file.
@@ -34,32 +35,66 @@ pub struct IndexShare {
 
 impl IndexShare {
     pub(super) async fn run(self, table: &TableView, findings: &mut Findings) -> Result<()> {
+        let start = |number: usize| table.states.files.len() * number / self.count;
+        let states = table
+            .states
+            .files
+            .get(start(self.number)..start(self.number + 1));
+        let states = states.ok_or_else(|| Error::internal("invalid share of an index"))?;
+        let tombstones = tombstones_of(states.to_vec(), None);
+        self.sum(table, &table.index, &tombstones, findings).await
+    }
+
+    async fn sum(
+        self,
+        table: &TableView,
+        index: &Index,
+        tombstones: &IndexTask,
+        findings: &mut Findings,
+    ) -> Result<()> {
         let purged = purged_places(table).await?;
         let presence = table.presence_of();
         let is_forgotten = |file: &FileRef, row| is_purged(&purged, file, row);
-        findings.indexed = Checksum::of_index(
-            &table.index,
-            self.number,
-            self.count,
-            &presence,
-            &is_forgotten,
-        )
-        .await?;
-        let start = |number: usize| table.states.files.len() * number / self.count;
-        sum_tombstones(
-            table,
-            start(self.number)..start(self.number + 1),
-            &purged,
-            findings,
-        )
-        .await
+        findings.indexed =
+            Checksum::of_index(index, self.number, self.count, &presence, &is_forgotten).await?;
+        sum_tombstones(table, index, tombstones, &purged, findings).await
+    }
+}
+
+/// Sums up the runs and tombstones of consecutive key ranges, which no run may cross.
+pub(super) async fn sum_ranges(
+    table: &TableView,
+    ranges: Range<usize>,
+    findings: &mut Findings,
+) -> Result<()> {
+    let boundaries = table.ranges.boundaries();
+    let last = boundaries.span_of(ranges.end.saturating_sub(1));
+    let span = boundaries.span_of(ranges.start).union(last);
+    let mut states = table.states.files.clone();
+    states.retain(|file| file.keys.is_none_or(|keys| keys.overlaps(&span)));
+    let tombstones = tombstones_of(states, Some(vec![span]));
+    let index = table.index.within(&span);
+    let all_hashes = IndexShare {
+        number: 0,
+        count: 1,
+    };
+    all_hashes.sum(table, &index, &tombstones, findings).await
+}
+
+fn tombstones_of(states: Vec<StateFile>, ranks: Option<Vec<KeySpan>>) -> IndexTask {
+    IndexTask {
+        files: Vec::new(),
+        states,
+        shard: None,
+        ranks,
     }
 }
 
 /// Adds the current tombstones of some state files to the checksum, and checks that the others are superseded.
 async fn sum_tombstones(
     table: &TableView,
-    share: Range<usize>,
+    index: &Index,
+    task: &IndexTask,
     purged: &Purged,
     findings: &mut Findings,
 ) -> Result<()> {
@@ -69,16 +104,10 @@ async fn sum_tombstones(
         .map(|file| file.path.as_str())
         .zip(0..)
         .collect();
-    let invalid = || Error::internal("invalid share of an index");
-    let task = IndexTask {
-        files: Vec::new(),
-        states: states.get(share).ok_or_else(invalid)?.to_vec(),
-        shard: None,
-    };
     let presence = table.presence_of();
     let mut parts = task.keys(table, 1).boxed();
     while let Some(part) = parts.try_next().await? {
-        let located = table.index.locate(&part.hashes, &presence).await?;
+        let located = index.locate(&part.hashes, &presence).await?;
         let age = ages.get(&*part.file.path);
         let truncated = truncated::positions(table, &part.file.path).await?;
         let mut current = Vec::new();

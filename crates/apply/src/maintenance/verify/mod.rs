@@ -8,6 +8,7 @@ mod listing;
 mod truncated;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -96,6 +97,8 @@ pub enum VerifyTask {
     Files(FilesTask),
     /// Sums up a share of the index, and some tombstones.
     Index(IndexShare),
+    /// Sums up the index and the tombstones of these key ranges.
+    Ranges(Range<usize>),
     /// Compares the whole index key by key, to list the differences that the checksums have shown.
     Differences,
 }
@@ -156,6 +159,11 @@ impl VerifyTask {
             Self::Files(task) => Box::pin(task.run(&view, limits, &mut findings)).await?,
             Self::Index(share) => {
                 let result = Box::pin(share.run(&view, &mut findings)).await;
+                findings.note_interruption(result)?;
+            }
+            Self::Ranges(ranges) => {
+                let result =
+                    Box::pin(index::sum_ranges(&view, ranges.clone(), &mut findings)).await;
                 findings.note_interruption(result)?;
             }
             Self::Differences => {

@@ -8,25 +8,24 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::key::KeySpan;
-use tidegate_change::{Counters, Error, Result};
+use tidegate_change::{Counters, Result};
 use tidegate_delta::actions::{Action, AddFile, CdcFile};
-use tidegate_delta::dv::{self, DeletionVector, Remains};
-use tidegate_index::{Entry, FileRef, IndexHash, RunDescriptor, RunNames, RunWriter};
+use tidegate_index::{
+    Entry, FileRef, IndexHash, MergePermits, MergedRuns, RunDescriptor, RunWriter,
+};
 
 use crate::merge::writing::dead_rows::DeadRows;
 use crate::merge::writing::feed_decision::FeedDecision;
 use crate::merge::writing::index_changes::{IndexChanges, WrittenIndex};
 use crate::merge::writing::raised_floors::RaisedFloors;
-use crate::merge::writing::slice_output::{Output, Placed, PlacedRows};
+use crate::merge::writing::slice_output::{Output, Placed};
+use crate::merge::writing::vectors::{VectorsTask, WrittenVectors};
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::spill::index_spill::run_spill;
 use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::table::progress::StateFile;
-
-/// Bytes of deletion vectors that are written into one file, about.
-const VECTORS_BYTES: usize = 64 << 20;
 
 /// What a merge task wrote, as data.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -46,6 +45,9 @@ pub(crate) struct OwnerFiles {
     /// Index runs of keys that no other task has.
     #[serde(default)]
     pub runs: Vec<RunDescriptor>,
+    /// The small runs of its ranges that it has merged with its entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub merged: Vec<MergedRuns>,
 }
 
 /// Everything that an attempt wrote and found.
@@ -57,6 +59,8 @@ pub(crate) struct AttemptOutput {
     pub states: Vec<StateFile>,
     /// Dead positions.
     pub dead: DeadRows,
+    /// The vectors that tasks have written, for files that are no longer in `dead`.
+    pub vectors: WrittenVectors,
     /// Positions that a sweep must skip, because a slice had their keys.
     pub seen: DeadRows,
     /// Floors that rose while their rows stay.
@@ -73,6 +77,7 @@ pub(crate) struct AttemptOutput {
     new_files: HashSet<String>,
     /// Index runs that tasks wrote.
     runs: Vec<RunDescriptor>,
+    merged: Vec<MergedRuns>,
 }
 
 impl AttemptOutput {
@@ -87,6 +92,7 @@ impl AttemptOutput {
             changes: Vec::new(),
             states: Vec::new(),
             dead: DeadRows::new(directory, bytes),
+            vectors: WrittenVectors::default(),
             seen: DeadRows::new(directory, bytes),
             raised: RaisedFloors::default(),
             dropped: Vec::new(),
@@ -99,6 +105,7 @@ impl AttemptOutput {
             written: Vec::new(),
             new_files: HashSet::new(),
             runs: Vec::new(),
+            merged: Vec::new(),
         })
     }
 
@@ -114,6 +121,7 @@ impl AttemptOutput {
     /// # Errors
     /// `STORAGE_FULL` or what else the disk says; `INTERNAL` when a key is placed twice.
     pub(crate) async fn take(&mut self, mut output: Output) -> Result<()> {
+        output.index_into(&mut self.run)?;
         self.adds.append(&mut output.adds);
         self.changes.append(&mut output.changes);
         self.states.append(&mut output.states);
@@ -135,20 +143,7 @@ impl AttemptOutput {
         for (path, rows) in output.seen {
             self.seen.add(path, rows)?;
         }
-        for rows in output.placed_rows {
-            self.place_rows(&rows)?;
-        }
-        self.place(output.placed)?;
         self.run.relieve().await
-    }
-
-    /// Notes the rows of keys, which follow each other in a data file; [`Self::take`] bounds what that takes.
-    ///
-    /// # Errors
-    /// `INTERNAL` when there are too many.
-    fn place_rows(&mut self, rows: &PlacedRows) -> Result<()> {
-        let file = self.run.file(&FileRef::data(Arc::clone(&rows.path)));
-        self.run.push_rows(file, rows.first, &rows.hashes)
     }
 
     fn place(&mut self, placed: Vec<(IndexHash, Placed)>) -> Result<()> {
@@ -181,7 +176,7 @@ impl AttemptOutput {
                 },
                 Placed::Gone => Entry::Gone,
             };
-            self.run.push(hash, entry)?;
+            self.run.push_unranked(hash, entry)?;
         }
         Ok(())
     }
@@ -195,6 +190,7 @@ impl AttemptOutput {
         self.written.extend(files.written);
         self.new_files.extend(files.new_files);
         self.runs.extend(files.runs);
+        self.merged.extend(files.merged);
     }
 
     /// What this task wrote and noted, its rows apart.
@@ -206,6 +202,7 @@ impl AttemptOutput {
             counters: std::mem::take(&mut self.counters),
             written: std::mem::take(&mut self.written),
             new_files: self.new_files.drain().collect(),
+            merged: std::mem::take(&mut self.merged),
             runs: std::mem::take(&mut self.runs),
         }
     }
@@ -221,13 +218,29 @@ impl AttemptOutput {
         Ok(())
     }
 
+    /// Writes the index changes of a task as one run for each range, and merges the small runs of the permitted ranges.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn write_range_runs(
+        &mut self,
+        table: &TableView,
+        permits: &MergePermits,
+    ) -> Result<()> {
+        let changes = self.take_index();
+        self.new_files.clone_from(&changes.new_files);
+        let edit = changes.write_edit(table, permits).await?;
+        self.runs = edit.added;
+        self.merged = edit.merged;
+        Ok(())
+    }
+
     /// Writes the index changes so far as a shard. Later changes must have other keys.
     ///
     /// # Errors
     /// Storage failures.
     pub(crate) async fn write_shard(&mut self, table: &TableView) -> Result<()> {
-        // The writer's first number is that of its last run.
-        let mut names = RunNames::new(table.attempt, table.next_file() + 1);
+        let mut names = table.run_names.clone();
         let shard = table.index.prepare(self.run.take(), &mut names).await?;
         self.runs.extend(shard);
         Ok(())
@@ -257,11 +270,6 @@ impl AttemptOutput {
         std::mem::take(&mut self.run)
     }
 
-    /// Puts index changes in, of which there are none yet.
-    pub(crate) fn put_run(&mut self, run: RunWriter) {
-        self.run = run;
-    }
-
     /// Notes a data file that dies whole.
     ///
     /// # Errors
@@ -276,7 +284,7 @@ impl AttemptOutput {
 
     /// Whether rows die.
     pub(crate) fn has_dead(&self) -> bool {
-        !self.dead.is_empty() || !self.dropped.is_empty()
+        !self.dead.is_empty() || !self.vectors.next.is_empty() || !self.dropped.is_empty()
     }
 
     /// Whether rows are added.
@@ -321,38 +329,28 @@ impl AttemptOutput {
     ) -> Result<Vec<Action>> {
         let mut actions = Vec::new();
         let mut touched = Vec::new();
-        let mut vectors = Vectors::default();
         for path in &self.dropped {
             let remove = table.file(path)?.to_remove(table.now_ms, data_change);
             actions.push(Action::Remove(remove));
         }
-        let files = self.dead.paths();
-        let files = files.iter().map(|path| table.file(path).map(Arc::clone));
-        let files = files.collect::<Result<Vec<_>>>()?;
-        for group in dv::groups(&files) {
-            let known = dv::of_files(&table.root, group).await?;
-            for (file, vector) in group.iter().zip(known) {
-                let dead = self.dead.of(&file.path)?;
-                match vector.delete_all(&dead.positions, file.num_records()?)? {
-                    Remains::Some(vector, died) if died == dead.named => {
-                        vectors.add(Arc::clone(file), vector);
-                    }
-                    Remains::Nothing => {}
-                    Remains::Some(..) | Remains::Unchanged => {
-                        let message = format!("file {}: a row is deleted twice", file.path);
-                        return Err(Error::corrupt(message));
-                    }
-                }
-                let remove = file.to_remove(table.now_ms, data_change);
-                actions.push(Action::Remove(remove));
-                if vectors.bytes >= VECTORS_BYTES {
-                    let written = self.write_vectors(table, &mut vectors, data_change);
-                    touched.append(&mut written.await?);
-                }
-            }
+        let paths = self.dead.paths().into_iter().collect();
+        let rest = VectorsTask::new(paths, Arc::new(self.dead.take()));
+        let writing = rest.write(&table.root, &table.snapshot, table.attempt, || {
+            table.next_file()
+        });
+        let mut vectors = writing.await?;
+        vectors.add(std::mem::take(&mut self.vectors));
+        for (path, next) in vectors.next {
+            let file = table.file(&path)?;
+            actions.push(Action::Remove(file.to_remove(table.now_ms, data_change)));
+            touched.extend(next.map(|vector| file.with_deletion_vector(vector, data_change)));
         }
         self.counters.files_touched += actions.len() as u64;
-        touched.append(&mut self.write_vectors(table, &mut vectors, data_change).await?);
+        for (path, bytes) in vectors.files {
+            self.counters.files_written += 1;
+            self.counters.bytes_written += bytes;
+            self.written.push(path);
+        }
         for file in self.raised.put_beside(table, &mut touched).await? {
             self.counters.files_written += 1;
             self.counters.bytes_written += file.bytes;
@@ -369,38 +367,13 @@ impl AttemptOutput {
         Ok(actions)
     }
 
-    async fn write_vectors(
-        &mut self,
-        table: &TableView,
-        vectors: &mut Vectors,
-        data_change: bool,
-    ) -> Result<Vec<AddFile>> {
-        let Vectors { files, vectors, .. } = std::mem::take(vectors);
-        if vectors.is_empty() {
-            return Ok(Vec::new());
-        }
-        let n = table.next_file();
-        let descriptors = dv::write_packed(&table.root, table.attempt, n, &vectors).await?;
-        let bytes = descriptors.last().map_or(0, |last| {
-            i64::from(last.offset.unwrap_or(0)) + i64::from(last.size_in_bytes) + 8
-        });
-        self.counters.files_written += 1;
-        self.counters.bytes_written += u64::try_from(bytes).unwrap_or_default();
-        self.written
-            .push(dv::file_name(dv::file_uuid(table.attempt, n)?));
-        let touched = files.iter().zip(descriptors);
-        let add = |(file, descriptor): (&Arc<AddFile>, _)| {
-            file.with_deletion_vector(descriptor, data_change)
-        };
-        Ok(touched.map(add).collect())
-    }
-
     /// The index changes, to be written beside what else the commit needs.
     pub(crate) fn take_index(&mut self) -> IndexChanges {
         IndexChanges {
             run: self.take_run(),
             dropped: self.dropped.iter().cloned().collect(),
             new_files: std::mem::take(&mut self.new_files),
+            merged: std::mem::take(&mut self.merged),
             runs: std::mem::take(&mut self.runs),
         }
     }
@@ -419,21 +392,5 @@ impl AttemptOutput {
     pub(crate) async fn write_index(&mut self, table: &TableView) -> Result<Option<Action>> {
         let written = self.take_index().write(table).await?;
         Ok(self.take_written_index(written))
-    }
-}
-
-/// Deletion vectors that are to be written into one file.
-#[derive(Default)]
-struct Vectors {
-    files: Vec<Arc<AddFile>>,
-    vectors: Vec<DeletionVector>,
-    bytes: usize,
-}
-
-impl Vectors {
-    fn add(&mut self, file: Arc<AddFile>, vector: DeletionVector) {
-        self.bytes += vector.encoded_bytes();
-        self.files.push(file);
-        self.vectors.push(vector);
     }
 }

@@ -111,6 +111,19 @@ impl DeadRows {
             .collect()
     }
 
+    /// The approximate size of a file's positions, without reading those on disk.
+    pub(crate) fn bytes_of(&self, path: &str) -> u64 {
+        let held = self.held.get(path).map_or(0, |dead| dead.named);
+        let spilled = self.spilled.get(path).into_iter().flatten();
+        (held + spilled.map(|fragment| fragment.named).sum::<u64>()) * POSITION_BYTES as u64
+    }
+
+    /// Moves all positions out.
+    pub(crate) fn take(&mut self) -> Self {
+        let empty = Self::new(&self.directory, self.bytes_max);
+        std::mem::replace(self, empty)
+    }
+
     /// The dead positions of a file.
     ///
     /// # Errors

@@ -7,3 +7,4 @@ pub(crate) mod index_changes;
 pub(crate) mod open_files;
 pub(crate) mod raised_floors;
 pub(crate) mod slice_output;
+pub(crate) mod vectors;

@@ -73,6 +73,14 @@ impl OpenFiles {
         }
     }
 
+    /// Sorted files that end with the rows that they were opened for.
+    pub(crate) fn sorted_and_small() -> Self {
+        Self {
+            is_sorted: true,
+            ..Self::default()
+        }
+    }
+
     /// How many partitions may be written concurrently. Files that stay open share a memory budget instead.
     pub(crate) fn concurrent_writes(&self) -> usize {
         self.held_bytes_max.map_or(CONCURRENT_WRITES, |_| 1)

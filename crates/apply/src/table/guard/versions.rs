@@ -43,7 +43,7 @@ pub(crate) struct SampledKey {
     recency: Recency,
     /// At most two, by sequence.
     events: Vec<(Recency, RowVersion)>,
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     stored: Option<RowVersion>,
 }
 
@@ -73,11 +73,11 @@ impl SampledKey {
     }
 }
 
-/// Some keys of a batch. It exists only in memory and in the results of read tasks.
+/// Some keys of a batch. It exists only in memory and in the messages of tasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct VersionSample {
+pub struct VersionSample {
     /// In the order of their last events.
-    pub keys: Vec<SampledKey>,
+    pub(crate) keys: Vec<SampledKey>,
 }
 
 impl VersionSample {
