@@ -272,7 +272,6 @@ impl Case {
     /// # Errors
     /// What came out otherwise than expected.
     pub fn run(&self, tidegate: &dyn Harness) -> Result<()> {
-        let table = self.table();
         let refusal = self.expect.get("error").filter(|error| !error.is_null());
         if let Err(refused) = tidegate.create(&self.table_spec()?) {
             return self.check_refusal(refusal, None, &refused.code, &refused.message);
@@ -284,6 +283,16 @@ impl Case {
                 .and_then(|error| error.get("code"))
                 .unwrap_or(&Value::Null)
         );
+        self.run_batches(tidegate)
+    }
+
+    /// Runs the case on its table, which exists and is empty.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub fn run_batches(&self, tidegate: &dyn Harness) -> Result<()> {
+        let table = self.table();
+        let refusal = self.expect.get("error").filter(|error| !error.is_null());
         for (number, batch) in self.batches.iter().enumerate() {
             tidegate.set_clock(batch.get("at").and_then(Value::as_i64));
             let applied = apply(

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use futures::StreamExt;
-use tidegate_apply::job::{Called, Capacity, Fetched, Order, Pool, Reply, Rows, Watcher};
+use tidegate_apply::job::{Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Watcher};
 use tidegate_apply::work::SourceInput;
 use tidegate_apply::{Limits, Manifest, Work};
 use tidegate_change::Result as ChangeResult;
@@ -344,6 +344,14 @@ struct SharingWorkers {
 impl Workers for SharingWorkers {
     async fn pool(&self, job: JobSize<'_>) -> ChangeResult<Option<Arc<dyn Pool>>> {
         self.workers.pool(job).await
+    }
+
+    async fn range_pool(&self, job: JobSize<'_>) -> ChangeResult<Option<Arc<dyn Pool>>> {
+        self.workers.range_pool(job).await
+    }
+
+    fn range_workers(&self, table: &str) -> Vec<Peer> {
+        self.workers.range_workers(table)
     }
 
     fn count(&self) -> usize {

@@ -163,6 +163,11 @@ impl Workers for SimulatedWorkers {
         Ok(self.this.upgrade().map(|own| Arc::new(pool(own)) as _))
     }
 
+    fn range_workers(&self, _: &str) -> Vec<Peer> {
+        let workers = self.workers.iter();
+        workers.map(|worker| peer(worker.node().0)).collect()
+    }
+
     fn count(&self) -> usize {
         self.workers.len()
     }

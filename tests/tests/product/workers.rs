@@ -8,7 +8,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
+use tidegate_apply::{RANGES_DOMAIN, TableRanges};
 use tidegate_server::{Reader, VerifyOptions};
 use tidegate_simulation::drivers::check;
 use tidegate_simulation::drivers::embedded::EmbeddedDriver;
@@ -101,6 +102,79 @@ fn cases_pass_on_workers() -> Result<()> {
     })
 }
 
+fn verify_index(tidegate: &InProcess, table: &str) -> Result<()> {
+    let reader = Reader::open(tidegate.local())?;
+    let options = VerifyOptions {
+        with_index: true,
+        memory_bytes: MEMORY,
+        spill: tidegate.local().join("verify"),
+    };
+    let found = Runtime::new()?.block_on(reader.verify(table, &options))?;
+    ensure!(found.differences.is_empty(), "{found:?}");
+    Ok(())
+}
+
+/// The action that stores boundaries at and between the keys that the cases use.
+fn boundaries_action(spec: &Value) -> Result<Value> {
+    let columns = spec["schema"].as_array().context("no schema")?;
+    let mut encodings = Vec::new();
+    for key in spec["keys"].as_array().context("no keys")? {
+        let column = columns.iter().find(|column| column["name"] == *key);
+        let is_text = column.context("no key column")?["type"] == "string";
+        encodings.push(if is_text { "bytes" } else { "integer" });
+    }
+    let boundaries = if encodings.first() == Some(&"bytes") {
+        // "A", "C102", "C104", "G", "a" and "f".
+        ["41", "43313032", "43313034", "47", "61", "66"].map(str::to_owned)
+    } else {
+        [1_u8, 2, 3, 5, 7, 204].map(|key| format!("80{key:014x}"))
+    };
+    let ranges = json!({"key": encodings, "boundaries": boundaries}).to_string();
+    let domain = json!({"domain": RANGES_DOMAIN.name(), "configuration": ranges, "removed": false});
+    Ok(json!({"domainMetadata": domain}))
+}
+
+/// Most cases have too few keys for a split, so their tables get boundaries in the first commit.
+#[test]
+fn cases_pass_with_tiny_ranges() -> Result<()> {
+    let cases = case::sample("ranges")?;
+    all_of(cases.len(), |number| {
+        let case = cases.get(number).context("no case")?;
+        let mut spec: Value = serde_json::from_str(&case.table_spec()?)?;
+        // Maintenance would join the ranges.
+        spec["maintenance"] = "manual".into();
+        let creator = InProcess::new()?;
+        let created = creator.create(&spec.to_string());
+        let is_keyless = spec["keys"].as_array().is_none_or(Vec::is_empty);
+        if is_keyless || (created.is_err() && case.expects_refusal()) {
+            return Ok(());
+        }
+        created?;
+
+        let tidegate = match number % 4 {
+            0 => on_workers(2, 1, LITTLE_MEMORY)?.harness,
+            1 => InProcess::new()?,
+            _ => on_workers(3, 1, MEMORY)?.harness,
+        };
+        let table = case.table();
+        let log = format!("lake/{table}/_delta_log");
+        let commit = format!("{log}/{:020}.json", 0);
+        let actions = std::fs::read_to_string(creator.local().join(&commit))?;
+        let actions = format!("{actions}{}\n", boundaries_action(&spec)?);
+        std::fs::create_dir_all(tidegate.local().join(log))?;
+        std::fs::write(tidegate.local().join(commit), actions)?;
+        tidegate.adopt(&table)?;
+        let reader = Reader::open(tidegate.local())?;
+        let snapshot = Runtime::new()?.block_on(reader.snapshot(&table, None))?;
+        let ranges = TableRanges::from_snapshot(&snapshot);
+        ensure!(ranges.is_divided(), "{} has no ranges", case.id);
+
+        case.run_batches(&tidegate)
+            .and_then(|()| verify_index(&tidegate, &table))
+            .with_context(|| case.id.clone())
+    })
+}
+
 fn replay(capture: &Capture, shift: usize, memory_bytes: u64) -> Result<()> {
     let lines = capture.lines()?;
     let folder = workspace::tests_dir("captures/expected-differences");
@@ -167,14 +241,7 @@ fn buckets_double_under_a_table_with_rows() -> Result<()> {
         ensure!(rows.len() > 100, "only {} rows", rows.len());
         let known = expected.get_or_insert_with(|| rows.clone());
         ensure!(*known == rows, "{workers} workers leave other rows");
-        let reader = Reader::open(tidegate.local())?;
-        let options = VerifyOptions {
-            with_index: true,
-            memory_bytes: MEMORY,
-            spill: tidegate.local().join("verify"),
-        };
-        let found = Runtime::new()?.block_on(reader.verify("t", &options))?;
-        ensure!(found.differences.is_empty(), "{found:?}");
+        verify_index(&tidegate, "t")?;
     }
     Ok(())
 }

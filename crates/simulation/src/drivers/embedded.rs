@@ -8,6 +8,7 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use tempfile::TempDir;
+use tidegate_apply::TableRanges;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
 use tidegate_change::clock::SystemClock;
 use tidegate_change::{BatchResult, Clock, Code, Error, Kind, Snapshot, TableVersion};
@@ -97,6 +98,17 @@ fn sentence(error: &Error) -> String {
     text
 }
 
+/// How often each situation arose on tables with key ranges.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RangeCounts {
+    /// Batches on a table with several ranges.
+    pub batches: u64,
+    /// Those of them that ran during a maintenance job.
+    pub batches_during_jobs: u64,
+    /// Restores that changed the number of ranges.
+    pub restores: u64,
+}
+
 /// A table in a directory.
 #[derive(Debug)]
 pub struct EmbeddedDriver {
@@ -117,6 +129,9 @@ pub struct EmbeddedDriver {
     memory_bytes: Option<u64>,
     /// Who executes batches.
     workers: Arc<dyn Workers>,
+    /// Set if the table gets tiny key ranges.
+    keys_per_range: Option<u64>,
+    range_counts: RangeCounts,
 }
 
 impl EmbeddedDriver {
@@ -153,6 +168,8 @@ impl EmbeddedDriver {
             watermark: None,
             versions: Vec::new(),
             memory_bytes,
+            keys_per_range: None,
+            range_counts: RangeCounts::default(),
         };
         let spec = history.table_spec(TABLE).map_err(|e| sentence(&e))?;
         let embedded = driver.open()?;
@@ -163,12 +180,69 @@ impl EmbeddedDriver {
         Ok(driver)
     }
 
+    /// The same driver with ranges of about one key, which are split, joined and restored between batches.
+    ///
+    /// # Errors
+    /// If the directory cannot be opened again.
+    pub fn with_tiny_ranges(mut self) -> Result<Self, String> {
+        self.keys_per_range = Some(1);
+        self.reopen()?;
+        Ok(self)
+    }
+
+    /// What happened to the ranges so far.
+    #[must_use]
+    pub fn range_counts(&self) -> RangeCounts {
+        self.range_counts
+    }
+
+    fn reopen(&mut self) -> Result<(), String> {
+        // The lock goes with the old holder, so it must be gone before the new one comes.
+        self.jobs.clear();
+        drop(self.embedded.take());
+        self.embedded = Some(self.open()?);
+        Ok(())
+    }
+
+    fn range_count(&self) -> Result<usize, String> {
+        let reader = self.embedded()?.reader();
+        let snapshot = runtime().block_on(reader.snapshot(TABLE, Some(self.head)));
+        let snapshot = snapshot.map_err(|e| sentence(&e))?;
+        Ok(TableRanges::from_snapshot(&snapshot).count())
+    }
+
+    /// Restores the version of the latest batch, which has the same rows but possibly other ranges.
+    fn undo_maintenance(&mut self, version: TableVersion) -> Result<(), String> {
+        let before = self.range_count()?;
+        let restored = runtime().block_on(self.embedded()?.restore(TABLE, version));
+        let restored = restored.map_err(|e| format!("restore: {}", sentence(&e)))?;
+        self.head = restored.version;
+        self.range_counts.restores += u64::from(self.range_count()? != before);
+        Ok(())
+    }
+
+    fn verify_index(&self) -> Result<(), String> {
+        let options = VerifyOptions {
+            with_index: true,
+            memory_bytes: 1 << 20,
+            spill: self.directory.path().join("verify"),
+        };
+        let reader = self.embedded()?.reader();
+        let check = runtime().block_on(reader.verify(TABLE, &options));
+        let check = check.map_err(|e| sentence(&e))?;
+        if check.differences_count > 0 {
+            return Err(format!("the index differs: {:?}", check.differences));
+        }
+        Ok(())
+    }
+
     fn open(&self) -> Result<Embedded, String> {
         let default = OpenOptions::new(Arc::clone(&self.workers));
         let options = OpenOptions {
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
             random: Arc::clone(&self.dice) as Arc<dyn tidegate_change::Random>,
             memory_bytes: self.memory_bytes.unwrap_or(default.memory_bytes),
+            keys_per_range: self.keys_per_range,
             ..default
         };
         let data = self.directory.path().join("data");
@@ -223,6 +297,12 @@ impl EmbeddedDriver {
         let rejects = self.rejects(result)?;
         let has_feed = self.history.spec.feed.as_deref() != Some("false");
         self.follow_automatic_compaction()?;
+        if self.keys_per_range.is_some() {
+            if self.head > result.version && self.jobs.is_empty() && self.dice.percent(25) {
+                self.undo_maintenance(result.version)?;
+            }
+            self.verify_index()?;
+        }
         Ok(Observed {
             feed: if has_feed {
                 Some(self.changes(result.version)?)
@@ -240,7 +320,8 @@ impl EmbeddedDriver {
 
     /// Merges files of the table before a batch, or begins to: then batches come in between, and a short job may.
     fn begin_compaction(&mut self) -> Result<(), String> {
-        if !self.dice.percent(30) {
+        let chance = self.keys_per_range.map_or(30, |_| 60);
+        if !self.dice.percent(chance) {
             return Ok(());
         }
         // What is asked for waits for jobs that run, which here would be for ever.
@@ -252,7 +333,10 @@ impl EmbeddedDriver {
         };
         let bounds = CompactionBounds {
             files_due: 2,
-            shards_index_from: (self.workers.count() > 1).then_some(1),
+            // A larger target joins ranges.
+            keys_per_range: self
+                .keys_per_range
+                .map(|keys| keys * *self.dice.pick(&[1_u64, 1, 1, 4])),
             ..CompactionBounds::of_memory(self.memory_bytes.unwrap_or(1 << 30))
         };
         let begun = self.embedded()?.begin_compaction(TABLE, scope, bounds);
@@ -314,17 +398,8 @@ impl EmbeddedDriver {
             return Err(format!("compaction made {version} after {}", self.head));
         }
         self.head = version;
-        let options = VerifyOptions {
-            with_index: true,
-            memory_bytes: 1 << 20,
-            spill: self.directory.path().join("verify"),
-        };
-        let check = self.embedded()?.reader();
-        let check = runtime().block_on(check.verify(TABLE, &options));
-        let check = check.map_err(|e| format!("after a compaction: {}", sentence(&e)))?;
-        if check.differences_count > 0 {
-            return Err(format!("after a compaction: {:?}", check.differences));
-        }
+        self.verify_index()
+            .map_err(|e| format!("after a compaction: {e}"))?;
         match self.history.spec.feed.as_deref() {
             Some("false") => Ok(()),
             _ => match self.changes(self.head)?.as_slice() {
@@ -433,12 +508,13 @@ impl Driver for EmbeddedDriver {
             .map_or(1_800_000_000_000 + index_ms, |at| at * 1_000);
         self.clock.set(now_ms);
         if self.dice.percent(15) {
-            // The lock goes with the old holder, so it must be gone before the new one comes.
-            self.jobs.clear();
-            drop(self.embedded.take());
-            self.embedded = Some(self.open()?);
+            self.reopen()?;
         }
         self.begin_compaction()?;
+        if self.keys_per_range.is_some() && self.range_count()? > 1 {
+            self.range_counts.batches += 1;
+            self.range_counts.batches_during_jobs += u64::from(!self.jobs.is_empty());
+        }
         let outcome = match self.submit(index)? {
             Ok(result) => Ok(self.observe(index, &result)?),
             Err(error) if error.kind() == Kind::Invalid => Err(error.code()),

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use tidegate_apply::job::{self, HashInput};
 use tidegate_cluster::{JobKind, JobSize, Workers};
 use tidegate_simulation::drivers::check;
-use tidegate_simulation::drivers::embedded::{EmbeddedDriver, runtime, scratch};
+use tidegate_simulation::drivers::embedded::{EmbeddedDriver, RangeCounts, runtime, scratch};
 use tidegate_simulation::histories::{Family, random_history};
 use tidegate_simulation::workers::{FaultCounts, SimulatedWorkers};
 use tidegate_simulation::{Dice, tier};
@@ -19,11 +19,15 @@ const FAMILIES: [Family; 5] = [
     Family::Purges,
 ];
 
-#[test]
-fn exactly_one_result_of_each_task_counts() {
+/// Compares histories with the model, each through a driver that `prepare` may change.
+#[expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
+fn run_histories(
+    prepare: fn(EmbeddedDriver) -> Result<EmbeddedDriver, String>,
+) -> Vec<RangeCounts> {
     let seeds = std::env::var("TIDEGATE_SCHEDULER_SEEDS");
     let seeds = seeds.map_or_else(|_| tier::by_tier(20, 300), |count| count.parse().unwrap());
     let (counts, mut failures) = (Arc::new(FaultCounts::default()), Vec::new());
+    let mut range_counts = Vec::new();
     let first = tier::first_seed().unwrap();
     for (seed, family) in (first..first + seeds).zip(FAMILIES.iter().cycle()) {
         let history = random_history(family.seeds(0).start + seed);
@@ -32,14 +36,37 @@ fn exactly_one_result_of_each_task_counts() {
             let bytes = memory.unwrap_or(256 << 20);
             Ok(SimulatedWorkers::start(data, seed, bytes, Arc::clone(&counts)).unwrap())
         });
-        if let Err(failure) = check(&history, &mut driver.unwrap()) {
+        let mut driver = driver.and_then(prepare).unwrap();
+        if let Err(failure) = check(&history, &mut driver) {
             failures.push(format!("seed {seed}: {failure}"));
         }
+        range_counts.push(driver.range_counts());
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     for count in [&counts.lost, &counts.slow, &counts.discarded] {
         assert!(count.load(Ordering::Relaxed) >= seeds / 2, "{counts:?}");
     }
+    range_counts
+}
+
+#[test]
+fn exactly_one_result_of_each_task_counts() {
+    run_histories(Ok);
+}
+
+#[test]
+fn exactly_one_result_counts_with_tiny_ranges() {
+    let histories = run_histories(EmbeddedDriver::with_tiny_ranges);
+    let total = |count: fn(&RangeCounts) -> u64| histories.iter().map(count).sum::<u64>();
+    assert!(
+        total(|counts| counts.batches) >= histories.len() as u64 / 2,
+        "{histories:?}"
+    );
+    assert!(
+        total(|counts| counts.batches_during_jobs) > 0,
+        "{histories:?}"
+    );
+    assert!(total(|counts| counts.restores) > 0, "{histories:?}");
 }
 
 #[test]
