@@ -4,6 +4,7 @@ import shutil
 
 import grpc
 import pytest
+from google.protobuf.wrappers_pb2 import UInt64Value
 from recovery_support import spec, stop, up, values
 
 
@@ -51,6 +52,34 @@ def test_restarting_all_nodes_and_restoring_backups(cluster, tmp_path):
 
 
 @pytest.mark.core
+def test_a_node_with_an_empty_disk_replaces_its_voter(cluster, tmp_path, eventually):
+    nodes = cluster.nodes
+    lost = node_id(cluster, 2)
+    stop(nodes[2])
+    shutil.rmtree(tmp_path / "node2")
+    cluster.start(2)
+    eventually(lambda: lost not in [node["node_id"] for node in cluster.status()["nodes"]])
+    eventually(lambda: cluster.status()["failure_tolerance"] == 1)
+
+    # A plain gRPC client follows no redirect, so the followers must forward these calls.
+    def is_served(port):
+        with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+            calls = [
+                channel.unary_unary(f"/tidegate.v1.ClusterService/{method}").future(request)
+                for method, request in [
+                    ("UpgradeCluster", b""),
+                    ("RemoveNode", UInt64Value(value=int(lost)).SerializeToString()),
+                ]
+            ]
+            return all(call.code() == grpc.StatusCode.OK for call in calls)
+
+    eventually(lambda: all(map(is_served, cluster.ports)))
+    stop(nodes[0])
+    eventually(lambda: cluster.status(1)["failure_tolerance"] == 0)
+    nodes[2].apply("t", [up(1, 1, "a")])
+    assert sorted(values(nodes[1])) == [0, 1]
+
+
 def test_replacing_a_node(cluster, tmp_path):
     nodes, ids = cluster.nodes, [node_id(cluster, n) for n in range(3)]
     logs = "".join(node.log.read_text() for node in nodes)

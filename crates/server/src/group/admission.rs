@@ -1,10 +1,14 @@
 //! Who belongs to the cluster: the leader's side of joining, moving and leaving.
 
+mod succession;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::replicated::{Member, Peer};
+use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::replicated::{GroupStatus, Member, Peer};
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 use tidegate_engine::runtime::pause;
 
@@ -67,6 +71,23 @@ impl Admission {
     /// # Errors
     /// As [`Self::admit`].
     pub(crate) async fn add(&self, node: NodeId, endpoint: &str) -> Result<()> {
+        let mut waited = Duration::ZERO;
+        while let Some(predecessor) = self.try_add(node, endpoint).await? {
+            if waited >= CATCH_UP {
+                let message =
+                    format!("node {node} has not yet replaced voter {predecessor} at {endpoint}");
+                return Err(Error::new(Code::TimedOut, message).with_hint(
+                    "it does so when that voter has been silent for cluster.node_timeout",
+                ));
+            }
+            pause(HEARTBEAT_POLL).await;
+            waited += HEARTBEAT_POLL;
+        }
+        Ok(())
+    }
+
+    /// Returns the voter that has the same endpoint, if the node remains a learner until it replaces that voter.
+    async fn try_add(&self, node: NodeId, endpoint: &str) -> Result<Option<NodeId>> {
         let _turn = self.turn.lock().await;
         let peer = Peer {
             endpoint: endpoint.to_owned(),
@@ -84,12 +105,40 @@ impl Admission {
                 self.member.add_learner(node, peer).await?;
             }
         }
-        let is_voter = |node| {
-            let status = self.member.status();
-            status.member(node).is_some_and(|known| known.is_voter)
-        };
-        if !is_voter(node) {
-            self.member.promote(node, CATCH_UP).await?;
+        let status = self.member.status();
+        if status.member(node).is_some_and(|known| known.is_voter) {
+            return Ok(None);
+        }
+        let predecessor = status
+            .members
+            .iter()
+            .find(|member| member.is_voter && member.peer.endpoint == endpoint);
+        if let Some(predecessor) = predecessor
+            && Feature::VOTER_REPLACEMENT.is_in(self.member.protocol())
+        {
+            return Ok(Some(predecessor.node));
+        }
+        self.member.promote(node, CATCH_UP).await?;
+        Ok(None)
+    }
+
+    /// Replaces the members that `select` returns, if any. No other change comes between the selection and its effect.
+    async fn replace(
+        &self,
+        successor: NodeId,
+        select: &(dyn Fn(&GroupStatus) -> BTreeSet<NodeId> + Sync),
+    ) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        self.require_leader()?;
+        let predecessors = select(&self.member.status());
+        if predecessors.is_empty() {
+            return Ok(());
+        }
+        self.member
+            .replace(predecessors.clone(), successor, CATCH_UP)
+            .await?;
+        for node in predecessors {
+            tracing::warn!(%node, %successor, "replaced a metadata node, because another node answers at its endpoint");
         }
         Ok(())
     }
@@ -101,6 +150,13 @@ impl Admission {
     pub(crate) async fn remove(&self, node: NodeId) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.require_leader()?;
+        // The node may have been replaced just before an operator's script removes it.
+        if self
+            .member
+            .with_state(|state| state.removed.contains(&node))
+        {
+            return Ok(());
+        }
         self.require_quorum_without(node).await?;
         tracing::info!(%node, "removing a node");
         self.member.remove(node).await

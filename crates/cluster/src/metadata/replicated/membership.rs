@@ -1,4 +1,4 @@
-//! Changes of a group's members: add as a learner, promote, remove.
+//! Changes of a group's members: add as a learner, promote, replace, remove.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -59,6 +59,39 @@ impl Member {
         })
     }
 
+    /// Makes a member a voter and removes its predecessors, whose votes end in the same joint change. Only the leader
+    /// does it.
+    ///
+    /// # Errors
+    /// As [`Self::promote`].
+    pub fn replace(
+        &self,
+        predecessors: BTreeSet<NodeId>,
+        successor: NodeId,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let basis = self.membership_basis().await?;
+            require_member(&basis, successor)?;
+            require_room_to_remove(&basis, predecessors.len())?;
+            if is_changing(&basis.membership) {
+                return Err(members_change());
+            }
+            if successor != self.node() {
+                self.wait_caught_up(successor, limit).await?;
+            }
+            let before: BTreeSet<NodeId> = basis.membership.voter_ids().collect();
+            let mut voters = &before - &predecessors;
+            voters.insert(successor);
+            let learners = &predecessors - &before;
+            let members = ChangeMembers::Batch(vec![
+                ChangeMembers::RemoveNodes(learners),
+                ChangeMembers::ReplaceAllVoters(voters),
+            ]);
+            self.change_members(members, false, basis).await
+        })
+    }
+
     /// Removes a node for ever: its id is never taken again. Only the leader does it, also to itself.
     ///
     /// # Errors
@@ -68,10 +101,7 @@ impl Member {
         Box::pin(async move {
             let basis = self.membership_basis().await?;
             require_member(&basis, node)?;
-            if basis.state.removed.len() >= REMOVED_MAX {
-                let message = format!("the metadata group has removed {REMOVED_MAX} nodes before");
-                return Err(Error::new(Code::ResourceExhausted, message));
-            }
+            require_room_to_remove(&basis, 1)?;
             let voters: BTreeSet<_> = basis.membership.voter_ids().collect();
             let gone = BTreeSet::from([node]);
             let members = if voters == gone {
@@ -206,6 +236,14 @@ fn require_member(basis: &AppliedState, node: NodeId) -> Result<()> {
     }
     let message = format!("node {node} is not a member of the metadata group");
     Err(Error::new(Code::NotFound, message))
+}
+
+fn require_room_to_remove(basis: &AppliedState, count: usize) -> Result<()> {
+    if basis.state.removed.len() + count <= REMOVED_MAX {
+        return Ok(());
+    }
+    let message = format!("the metadata group has removed {REMOVED_MAX} nodes before");
+    Err(Error::new(Code::ResourceExhausted, message))
 }
 
 /// Entries that a node lacks; none while it has not answered yet.

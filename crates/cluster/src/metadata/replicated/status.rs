@@ -1,5 +1,6 @@
 //! What a member knows of its group.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::Instant as _;
@@ -55,6 +56,36 @@ impl GroupStatus {
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node == node)
+    }
+
+    /// The number of voters, whether they respond or not.
+    #[must_use]
+    pub fn voters_count(&self) -> usize {
+        self.members.iter().filter(|member| member.is_voter).count()
+    }
+
+    /// How many more voters may fail without the loss of the quorum. Only the leader knows.
+    #[must_use]
+    pub fn failure_tolerance(&self, node_timeout: Duration) -> Option<usize> {
+        let live = self.members.iter().filter(|member| {
+            let responds = member.silence.is_some_and(|silence| silence < node_timeout);
+            member.is_voter && (responds || member.node == self.node)
+        });
+        // Of several members at one endpoint, only one is still running.
+        let live: BTreeSet<_> = live.map(|member| &member.peer.endpoint).collect();
+        let quorum = self.voters_count() / 2 + 1;
+        self.leads().then_some(live.len().saturating_sub(quorum))
+    }
+
+    /// The endpoints that several members have.
+    #[must_use]
+    pub fn shared_endpoints(&self) -> BTreeSet<String> {
+        let mut seen = BTreeSet::new();
+        let endpoints = self.members.iter().map(|member| &member.peer.endpoint);
+        endpoints
+            .filter(|endpoint| !seen.insert(*endpoint))
+            .cloned()
+            .collect()
     }
 
     /// Where the leader is reached, if it is known.

@@ -126,6 +126,34 @@ async fn an_emptied_directory_is_a_new_node() {
     assert_eq!(group.member(emptied).state().last_applied, 0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_replacement_the_group_survives_another_failure() {
+    let mut group = Group::of(3, |_| {}).await;
+    let lost = group.member(2).node();
+    group.end(2);
+    let new = group.join().await;
+    let successor = group.member(new).node();
+    // A node that lost its disk again while it was a learner.
+    let stray = NodeId(7);
+    for node in [stray, successor] {
+        let add = async |leader: &Member| leader.add_learner(node, Peer::default()).await;
+        group.change(add).await.unwrap();
+    }
+    let predecessors = BTreeSet::from([lost, stray]);
+    let replace = async |leader: &Member| {
+        leader.finish_change().await?;
+        leader
+            .replace(predecessors.clone(), successor, PATIENCE)
+            .await
+    };
+    group.change(replace).await.unwrap();
+    group.agree().await;
+    group.end(0);
+    insist(group.member(new), grant(1)).await;
+    assert_eq!(group.member(new).status().voters_count(), 3);
+    assert_eq!(group.member(new).state().removed, predecessors);
+}
+
 #[tokio::test]
 async fn a_node_that_is_told_its_group_joins_no_other() {
     let mut group = Group::found(|_| {}).await;
