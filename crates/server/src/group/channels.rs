@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidegate_change::Result;
-use tidegate_cluster::metadata::replicated::transport::grpc::{GrpcOptions, TlsDialer};
+use tidegate_cluster::metadata::replicated::transport::grpc::GrpcOptions;
 use tonic::transport::Channel;
+
+use crate::transport::PeerDialer;
+use crate::transport::tls::NodeTls;
 
 /// Connections to other nodes. Clones share them.
 #[derive(Clone, Debug)]
@@ -16,10 +19,10 @@ pub(crate) struct Channels {
 
 impl Channels {
     /// Connections with the identity of this node, where it has one.
-    pub(crate) fn new(tls: Option<Arc<dyn TlsDialer>>) -> Self {
+    pub(crate) fn new(tls: NodeTls) -> Self {
         Self {
             options: GrpcOptions {
-                tls,
+                dialer: Some(Arc::new(PeerDialer::new(tls))),
                 ..GrpcOptions::default()
             },
             open: Arc::default(),

@@ -1,16 +1,16 @@
 //! A node's certificates, for incoming and outgoing connections. New connections use the latest files.
 
-mod dialer;
+mod certificate;
 mod settings;
 
 use std::sync::Arc;
 
 use tidegate_change::{Clock, Result};
-use tidegate_cluster::metadata::replicated::transport::grpc::TlsDialer;
+use tidegate_cluster::links::Certificate;
 use tidegate_rpc::peers::Peers;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use self::dialer::Dialer;
+pub(super) use self::certificate::server_name;
 use self::settings::{Settings, read};
 use crate::config::Tls;
 use crate::transport::{Tasks, Watched};
@@ -80,7 +80,14 @@ impl NodeTls {
         })))
     }
 
-    pub(crate) fn dialer(&self) -> Option<Arc<dyn TlsDialer>> {
-        Some(Arc::new(Dialer(Arc::clone(self.settings.as_ref()?))))
+    pub(super) fn connector(&self) -> Option<TlsConnector> {
+        let settings = self.settings.as_ref()?.current();
+        Some(TlsConnector::from(Arc::clone(&settings.outgoing)))
+    }
+
+    /// Checks the current certificate against the node's advertised endpoint. Returns None without TLS.
+    pub(crate) fn certificate(&self, endpoint: &str, now_ms: i64) -> Option<Certificate> {
+        let settings = self.settings.as_ref()?.current();
+        settings.certificate.status(endpoint, now_ms)
     }
 }

@@ -11,6 +11,7 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+use super::certificate::NodeCertificate;
 use crate::config::Tls;
 
 /// One version of a node's TLS files.
@@ -18,6 +19,7 @@ pub(super) struct Settings {
     pub(super) grpc: Arc<ServerConfig>,
     pub(super) http: Arc<ServerConfig>,
     pub(super) outgoing: Arc<ClientConfig>,
+    pub(super) certificate: NodeCertificate,
 }
 
 impl Settings {
@@ -43,16 +45,17 @@ impl Settings {
             verifier(roots(&config.client_authority)?, false)?,
             b"http/1.1",
         )?;
-        let outgoing =
-            ClientConfig::builder().with_root_certificates(roots(&config.peer_authority)?);
+        let peer_roots = roots(&config.peer_authority)?;
+        let outgoing = ClientConfig::builder().with_root_certificates(peer_roots.clone());
         let mut outgoing = outgoing
-            .with_client_auth_cert(chain, key)
+            .with_client_auth_cert(chain.clone(), key)
             .map_err(invalid)?;
         outgoing.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
             grpc,
             http,
             outgoing: Arc::new(outgoing),
+            certificate: NodeCertificate::new(chain, peer_roots),
         })
     }
 }

@@ -32,17 +32,20 @@ const FRAME_BYTES: u32 = 128 << 10;
 /// Bytes of all answers of a connection that another node may send ahead.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// Encrypts connections with the node's current certificate.
-pub trait TlsDialer: std::fmt::Debug + Send + Sync {
-    /// A lazy channel whose connector performs the TLS handshake.
-    fn channel(&self, endpoint: Endpoint) -> Channel;
+/// Opens connections to other nodes.
+pub trait Dialer: std::fmt::Debug + Send + Sync {
+    /// Whether it performs a TLS handshake, with the node's current certificate.
+    fn is_encrypted(&self) -> bool;
+
+    /// Returns a lazy channel. `timeout` limits each TCP connection attempt, without the lookup and the handshake.
+    fn channel(&self, endpoint: Endpoint, timeout: Duration) -> Channel;
 }
 
 /// How to call other members.
 #[derive(Clone, Debug)]
 pub struct GrpcOptions {
-    /// TLS, with the identity of this node; plain text without it.
-    pub tls: Option<Arc<dyn TlsDialer>>,
+    /// Without a dialer, tonic connects in plain text.
+    pub dialer: Option<Arc<dyn Dialer>>,
     /// How long a connection may take to be made.
     pub connect_timeout: Duration,
     /// How often an open connection is probed. Without probes a connection that a partition has cut is
@@ -55,7 +58,7 @@ pub struct GrpcOptions {
 impl Default for GrpcOptions {
     fn default() -> Self {
         Self {
-            tls: None,
+            dialer: None,
             connect_timeout: Duration::from_millis(500),
             keep_alive: Duration::from_secs(2),
             keep_alive_timeout: Duration::from_secs(1),
@@ -130,7 +133,7 @@ impl GrpcOptions {
     /// `INVALID_ARGUMENT` for what is no address, or one without encryption where this node has certificates:
     /// nobody would know who answers there.
     pub fn connect(&self, endpoint: &str) -> Result<Channel> {
-        if self.tls.is_some() && !endpoint.starts_with("https://") {
+        if self.is_encrypted() && !endpoint.starts_with("https://") {
             let message = format!("endpoint {endpoint}: is not encrypted");
             return Err(Error::new(Code::InvalidArgument, message)
                 .with_hint("with TLS enabled, all peer endpoints must use https"));
@@ -141,14 +144,20 @@ impl GrpcOptions {
         })
     }
 
+    fn is_encrypted(&self) -> bool {
+        self.dialer
+            .as_ref()
+            .is_some_and(|dialer| dialer.is_encrypted())
+    }
+
     fn channel_to(&self, endpoint: &str) -> Result<Channel, tonic::transport::Error> {
         // With an https URI, tonic would attempt a handshake of its own.
-        let uri = match self.tls {
-            Some(_) => endpoint.replacen("https://", "http://", 1),
-            None => endpoint.to_owned(),
+        let uri = if self.is_encrypted() {
+            endpoint.replacen("https://", "http://", 1)
+        } else {
+            endpoint.to_owned()
         };
         let endpoint = Endpoint::from_shared(uri)?
-            .connect_timeout(self.connect_timeout)
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES)
@@ -156,10 +165,12 @@ impl GrpcOptions {
             .http2_keep_alive_interval(self.keep_alive)
             .keep_alive_timeout(self.keep_alive_timeout)
             .keep_alive_while_idle(true);
-        if let Some(tls) = &self.tls {
-            return Ok(tls.channel(endpoint));
+        if let Some(dialer) = &self.dialer {
+            return Ok(dialer.channel(endpoint, self.connect_timeout));
         }
-        Ok(endpoint.connect_lazy())
+        Ok(endpoint
+            .connect_timeout(self.connect_timeout)
+            .connect_lazy())
     }
 }
 

@@ -11,7 +11,7 @@ use super::Address;
 use crate::format::Protocols;
 use crate::metadata::NodeId;
 
-pub use self::client::{GrpcOptions, GrpcTransport, TlsDialer};
+pub use self::client::{Dialer, GrpcOptions, GrpcTransport};
 pub use self::service::{PeerService, peer_service};
 
 fn to_proto(address: Address) -> internal::Address {
