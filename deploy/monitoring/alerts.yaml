@@ -59,6 +59,49 @@ groups:
           summary: "The leader gets no heartbeats from {{ $labels.address }}."
           description: Restart the node, or run `tidegate cluster remove {{ $labels.node }}`.
 
+      # Nobody can call a dead node, which has its own alert.
+      - alert: TidegateLinkBroken
+        expr: >-
+          tidegate_link_up == 0
+          unless on (job, peer) label_replace(tidegate_node_up == 0, "peer", "$1", "address", "(.*)")
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot call {{ $labels.peer }}."
+          description: Run `tidegate cluster status` for the error. Check DNS, firewall rules and certificates.
+
+      - alert: TidegateLinkSlow
+        expr: max by (job, address) (tidegate_cluster_warning{code="SLOW_LINK"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Round trips from {{ $labels.address }} come close to cluster.heartbeat."
+          description: Run `tidegate cluster status` for the settings to use.
+
+      - alert: TidegateClockSkew
+        expr: max by (job, address) (tidegate_cluster_warning{code="CLOCK_SKEW"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.address }} differs from those of the other nodes."
+          description: Synchronize the clocks. Commit times and retention depend on them.
+
+      - alert: TidegateCertificateInvalid
+        expr: max by (job, address) (tidegate_cluster_warning{code="CERTIFICATE_INVALID"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.address }} is invalid, so new connections fail."
+          description: Replace tls.certificate. The node's log has the reason.
+
+      - alert: TidegateCertificateExpiring
+        expr: max by (job, address) (tidegate_cluster_warning{code="CERTIFICATE_EXPIRING"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.address }} expires within 14 days."
+          description: Renew tls.certificate. The node reloads it without a restart.
+
       - alert: TidegateWorkerFailing
         expr: max by (job, node, address) (max_over_time(tidegate_worker_failing[1m])) == 1
         for: 10m

@@ -21,7 +21,7 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) options: Arc<ClientOptions>,
-    connection: Arc<Connection>,
+    pub(crate) connection: Arc<Connection>,
     pub(crate) snapshot: Option<tidegate_change::Snapshot>,
     token: Option<Token>,
 }

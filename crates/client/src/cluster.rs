@@ -20,12 +20,33 @@ const IDLE_REPORTS: u32 = 3;
 const JOB_COUNTS_PROTOCOL: u32 = 9;
 
 impl Client {
-    /// What the answering node knows of the cluster. A node that is paused takes calls and answers none, so
-    /// that without a deadline of the caller's this has one of its own.
+    /// The cluster as the first ready node sees it. If none is ready, the first response says why.
     ///
     /// # Errors
     /// `UNAVAILABLE`, `TIMED_OUT`.
     pub async fn cluster_status(&self) -> Result<v1::GetClusterStatusResponse> {
+        let first = self.node_status().await?;
+        if first.problems.is_empty() {
+            return Ok(first);
+        }
+        let unready = self.address();
+        for address in self.options.addresses() {
+            if address == unready {
+                continue;
+            }
+            self.connection.redirect(&self.options, &address)?;
+            if let Ok(status) = self.node_status().await
+                && status.problems.is_empty()
+            {
+                return Ok(status);
+            }
+        }
+        self.connection.redirect(&self.options, &unready)?;
+        Ok(first)
+    }
+
+    /// A paused node accepts calls and answers none, so this has a deadline even if the caller has none.
+    async fn node_status(&self) -> Result<v1::GetClusterStatusResponse> {
         let answer = self.call(Repeat::Always, |channel| async move {
             let mut service = ClusterServiceClient::new(channel);
             let mut request = self.request(v1::GetClusterStatusRequest {});

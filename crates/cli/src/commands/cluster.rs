@@ -16,7 +16,7 @@ use crate::render;
 /// What can be done with a cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {
-    /// List the nodes. Exits with 4 if there is no quorum or the lake is unreachable.
+    /// List the nodes and the warnings about them. Exits with 4 if there is no quorum or the lake is unreachable.
     Status,
     /// Add a metadata node.
     Add(AddArguments),
@@ -70,6 +70,16 @@ struct Status {
     protocol: u32,
     nodes: Vec<Node>,
     problems: Vec<String>,
+    failure_tolerance: Option<u32>,
+    warnings: Vec<ClusterWarning>,
+}
+
+#[derive(Debug, Serialize)]
+struct ClusterWarning {
+    code: String,
+    endpoint: String,
+    message: String,
+    hint: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -105,6 +115,12 @@ impl Status {
             jobs: node.jobs_count,
             fault: Some(node.fault).filter(|fault| !fault.is_empty()),
         };
+        let warning = |warning: v1::ClusterWarning| ClusterWarning {
+            code: warning.code,
+            endpoint: warning.endpoint,
+            message: warning.message,
+            hint: warning.hint,
+        };
         Self {
             cluster_id: answer.cluster_id,
             node_id: answer.node_id,
@@ -116,6 +132,8 @@ impl Status {
             protocol: answer.protocol,
             nodes: answer.nodes.into_iter().map(node).collect(),
             problems: answer.problems,
+            failure_tolerance: answer.failure_tolerance,
+            warnings: answer.warnings.into_iter().map(warning).collect(),
         }
     }
 
@@ -154,9 +172,27 @@ impl Status {
             let fault = node.fault.as_ref()?;
             Some(format!("tasks fail on node {}: {fault}\n", node.node_id))
         });
+        let tolerance = self
+            .failure_tolerance
+            .filter(|_| self.nodes.len() > 1)
+            .map(|count| match count {
+                0 => "the quorum survives no further failure of a voter\n".to_owned(),
+                1 => "the quorum survives the failure of 1 more voter\n".to_owned(),
+                _ => format!("the quorum survives the failure of {count} more voters\n"),
+            });
+        let warnings = self.warnings.iter().map(|warning| {
+            format!(
+                "warning[{}]: {}\n  hint: {}\n",
+                warning.code, warning.message, warning.hint
+            )
+        });
         let notes: String = faults.chain([upgrade]).collect();
+        let mut footer: String = tolerance.into_iter().chain(warnings).collect();
+        if !footer.is_empty() {
+            footer.insert(0, '\n');
+        }
         format!(
-            "cluster {}: {health} (term {}, applied index {}, version {}, protocol {})\n{}\n{}",
+            "cluster {}: {health} (term {}, applied index {}, version {}, protocol {})\n{}\n{}{footer}",
             self.cluster_id,
             self.term,
             self.applied_index,

@@ -1,12 +1,17 @@
-//! Readiness, which `/readyz`, gRPC health, `cluster status` and the metrics all report.
+//! Readiness, which `/readyz`, gRPC health, `cluster status` and the metrics all report, and the warnings that do not affect it.
 
+mod diagnosis;
 pub(crate) mod probes;
+mod warnings;
 
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+
+pub(crate) use self::diagnosis::{Diagnosis, DiagnosisSources};
+pub(crate) use self::warnings::current_timing;
 
 /// The conditions under which a node can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +46,7 @@ impl Readiness {
 #[derive(Debug)]
 pub(crate) struct Health {
     readiness: Mutex<Readiness>,
+    diagnosis: watch::Sender<Arc<Diagnosis>>,
     services: Vec<String>,
     pub(crate) reporter: HealthReporter,
 }
@@ -51,6 +57,7 @@ impl Health {
         services.push(String::new());
         let health = Self {
             readiness: Mutex::new(readiness),
+            diagnosis: watch::Sender::default(),
             services,
             reporter: HealthReporter::new(),
         };
@@ -60,6 +67,10 @@ impl Health {
 
     pub(crate) async fn readiness(&self) -> Readiness {
         *self.readiness.lock().await
+    }
+
+    pub(crate) fn diagnosis(&self) -> Arc<Diagnosis> {
+        Arc::clone(&self.diagnosis.borrow())
     }
 
     pub(crate) async fn update(&self, change: impl FnOnce(&mut Readiness)) {

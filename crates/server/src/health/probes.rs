@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::links::LinkRecord;
 use tidegate_engine::runtime::{pause, within};
 use tidegate_engine::{Embedded, Lake};
 use tidegate_rpc::status::causes_of;
@@ -41,11 +42,12 @@ pub(crate) async fn watch_quorum(health: Arc<Health>, embedded: Arc<Embedded>) -
     }
 }
 
-/// A worker has no metadata log, so it asks whether any metadata node is ready.
+/// A worker has no metadata log, so it asks whether any metadata node is ready. It has joined once a leader has
+/// accepted one of its heartbeats, which it sends only after its lake is confirmed.
 pub(crate) async fn watch_peers(
     health: Arc<Health>,
     peers: Vec<Channel>,
-    lake: Lake,
+    record: Arc<LinkRecord>,
 ) -> Result<()> {
     loop {
         let checks: FuturesUnordered<_> = peers.iter().cloned().map(is_serving).collect();
@@ -53,7 +55,7 @@ pub(crate) async fn watch_peers(
         health
             .update(|readiness| {
                 readiness.has_quorum = found;
-                readiness.has_joined = lake.is_confirmed();
+                readiness.has_joined = record.was_accepted();
             })
             .await;
         pause(QUORUM_INTERVAL).await;

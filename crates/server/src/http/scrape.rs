@@ -1,5 +1,6 @@
 //! One Prometheus scrape: the counters, and gauges computed from the current state.
 
+mod diagnosis;
 mod jobs;
 mod key_ranges;
 
@@ -23,7 +24,7 @@ use tidegate_engine::monitoring::metrics;
 use tidegate_engine::runtime::within;
 
 use crate::extension::{PipelineMonitor, PipelineView};
-use crate::health::Readiness;
+use crate::health::{Health, Readiness};
 use crate::services::ClusterApi;
 use crate::serving::Serving;
 
@@ -35,16 +36,18 @@ type GaugeFamily = Family<Vec<(&'static str, String)>, Gauge<f64, AtomicU64>>;
 
 /// The metrics in the OpenMetrics text format. A worker has no `serving`.
 pub(crate) async fn scrape(
-    readiness: Readiness,
+    health: &Health,
     serving: Option<&Serving>,
     pipelines: Option<&dyn PipelineMonitor>,
 ) -> Result<String> {
+    let readiness = health.readiness().await;
     let mut scrape = Scrape {
         registry: Registry::with_prefix("tidegate"),
         families: BTreeMap::new(),
     };
     metrics().register(&mut scrape.registry);
     scrape.process(readiness);
+    scrape.diagnosis(&health.diagnosis());
     if let Some(serving) = serving {
         let member = serving.embedded.member();
         scrape.node(serving, readiness);

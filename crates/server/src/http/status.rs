@@ -17,17 +17,29 @@ use super::scrape::scrape;
 use crate::services::ClusterApi;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// The number of voters, for the Helm chart's hook, which has no credentials.
+const VOTERS_HEADER: &str = "tidegate-voters";
 
-pub(super) async fn ready(State(site): State<Arc<Site>>) -> (StatusCode, String) {
-    match site.health.readiness().await.problems().as_slice() {
-        [] => (StatusCode::OK, "ok\n".to_owned()),
-        problems => (StatusCode::SERVICE_UNAVAILABLE, problems.join("\n") + "\n"),
+pub(super) async fn ready(State(site): State<Arc<Site>>) -> Response {
+    let problems = site.health.readiness().await.problems();
+    if !problems.is_empty() {
+        return (StatusCode::SERVICE_UNAVAILABLE, problems.join("\n") + "\n").into_response();
     }
+    let mut response = "ok\n".into_response();
+    if let Some(serving) = &site.serving {
+        let voters = serving.embedded.member().status().voters_count();
+        response.headers_mut().insert(VOTERS_HEADER, voters.into());
+    }
+    response
 }
 
 pub(super) async fn metrics(State(site): State<Arc<Site>>) -> Result<Response, Failure> {
-    let readiness = site.health.readiness().await;
-    let text = scrape(readiness, site.serving.as_ref(), site.pipelines.as_deref()).await?;
+    let text = scrape(
+        &site.health,
+        site.serving.as_ref(),
+        site.pipelines.as_deref(),
+    )
+    .await?;
     Ok(([(CONTENT_TYPE, OPEN_METRICS)], text).into_response())
 }
 
@@ -60,11 +72,21 @@ pub(super) async fn nodes(State(site): State<Arc<Site>>) -> Reply {
             "is_leader": status.leader_node_id == Some(node.node_id),
         })
     });
+    let warnings = status.warnings.iter().map(|warning| {
+        json!({
+            "code": warning.code,
+            "endpoint": warning.endpoint,
+            "message": warning.message,
+            "hint": warning.hint,
+        })
+    });
     Ok(Json(json!({
         "cluster_id": status.cluster_id,
         "term": status.term,
         "applied_index": status.applied_index,
         "problems": status.problems,
+        "failure_tolerance": status.failure_tolerance,
+        "warnings": warnings.collect::<Vec<_>>(),
         "nodes": nodes.collect::<Vec<_>>(),
     })))
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_change::{Error, Result};
-use tidegate_cluster::metadata::replicated::DirectoryLock;
+use tidegate_cluster::metadata::replicated::{DirectoryLock, Member};
 use tidegate_engine::OpenOptions;
 use tidegate_engine::config::RAFT_DIRECTORY;
 use tidegate_engine::embedded::lake_of;
@@ -18,7 +18,7 @@ use crate::config::{Config, NodeRole};
 use crate::extension::{Extensions, NodeHandle};
 use crate::group::work::{NodeWork, node_without_log};
 use crate::group::{Channels, Outside};
-use crate::health::{Health, Readiness, probes};
+use crate::health::{DiagnosisSources, Health, Readiness, probes};
 use crate::serving::Serving;
 use crate::transport::Tasks;
 use crate::transport::tls::NodeTls;
@@ -31,6 +31,7 @@ pub(super) struct Startup {
     pub(super) channels: Channels,
     pub(super) peers: Peers,
     pub(super) health: Arc<Health>,
+    tls: NodeTls,
 }
 
 /// The parts that differ between the kinds of node.
@@ -67,9 +68,10 @@ impl Startup {
             config: Arc::new(config),
             options,
             endpoint,
-            channels: Channels::new(tls.dialer()),
+            channels: Channels::new(tls.clone()),
             peers: tls.peers.clone(),
             health,
+            tls: tls.clone(),
         })
     }
 
@@ -92,6 +94,10 @@ impl Startup {
                 Arc::clone(&self.health),
                 Arc::clone(embedded),
             ));
+            let admission = serving.elsewhere.admission.clone();
+            tasks.spawn(
+                admission.replace_lost_voters(self.channels.clone(), self.config.cluster.clone()),
+            );
         }
         let member = Arc::clone(embedded.member());
         let has_tables = move || {
@@ -108,6 +114,8 @@ impl Startup {
                 embedded.lake().clone(),
                 has_tables,
             ));
+            let work = serving.work.as_ref().map(|work| &work.own);
+            self.start_diagnosis(work, Some(embedded.member()), tasks);
         }
         Ok(Assembly {
             routes: metadata_routes(&serving, &extensions),
@@ -116,6 +124,23 @@ impl Startup {
             extensions,
             lock: None,
         })
+    }
+
+    fn start_diagnosis(
+        &self,
+        work: Option<&NodeWork>,
+        member: Option<&Arc<Member>>,
+        tasks: &mut Tasks,
+    ) {
+        let sources = DiagnosisSources {
+            config: Arc::clone(&self.config),
+            endpoint: self.endpoint.clone(),
+            tls: self.tls.clone(),
+            clock: Arc::clone(&self.options.clock),
+            record: work.map(|work| Arc::clone(&work.record)),
+            member: member.map(Arc::clone),
+        };
+        tasks.spawn(sources.watch(Arc::clone(&self.health)));
     }
 
     pub(super) fn worker(&self, tasks: &mut Tasks) -> Result<Assembly> {
@@ -148,8 +173,9 @@ impl Startup {
         tasks.spawn(probes::watch_peers(
             Arc::clone(&self.health),
             peers,
-            lake.clone(),
+            Arc::clone(&work.record),
         ));
+        self.start_diagnosis(Some(&work), None, tasks);
         tasks.spawn(probes::watch_lake(Arc::clone(&self.health), lake, || false));
         let outside = Outside::new(config.cluster.peers.clone(), channels.clone());
         Ok(Assembly {

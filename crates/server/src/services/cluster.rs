@@ -8,11 +8,12 @@ use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::replicated::{GroupStatus, MemberStatus};
 use tidegate_cluster::metadata::{Absence, NodeId, Role, Scrub, State};
 use tidegate_cluster::placement::Placement;
-use tidegate_rpc::status::{not_leader, status_of};
+use tidegate_rpc::status::{error_of, is_decided, not_leader, status_of};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::cluster_service_client::ClusterServiceClient;
 use tidegate_rpc::v1::cluster_service_server::ClusterService;
 use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::group::{Elsewhere, is_forwarded};
@@ -62,6 +63,14 @@ impl ClusterApi {
             let exclusion = state.placement.excluded.get(&id);
             node.fault = exclusion.map_or_else(String::new, |exclusion| exclusion.reason.clone());
         }
+        let diagnosis = self.serving.health.diagnosis();
+        let warnings = diagnosis.warnings.iter().map(|warning| v1::ClusterWarning {
+            code: warning.kind.code().to_owned(),
+            endpoint: warning.endpoint.clone(),
+            message: warning.message.clone(),
+            hint: warning.hint.clone(),
+        });
+        let tolerance = status.failure_tolerance(gone_after);
         v1::GetClusterStatusResponse {
             cluster_id: member
                 .cluster()
@@ -76,6 +85,8 @@ impl ClusterApi {
             program_version: env!("CARGO_PKG_VERSION").to_owned(),
             problems: Vec::new(),
             protocol: state.protocol,
+            failure_tolerance: tolerance.and_then(|count| u32::try_from(count).ok()),
+            warnings: warnings.collect(),
         }
     }
 
@@ -114,8 +125,11 @@ impl ClusterApi {
             .into_iter()
             .map(str::to_owned)
             .collect();
-        match self.nodes_by_leader(metadata).await {
-            Some(nodes) => status.nodes = nodes,
+        match self.leader_status(metadata).await {
+            Some(leader) => {
+                status.nodes = leader.nodes;
+                status.failure_tolerance = leader.failure_tolerance;
+            }
             None => self.add_releases(&mut status.nodes).await,
         }
         status
@@ -154,13 +168,36 @@ impl ClusterApi {
         Ok(previous)
     }
 
-    /// The nodes as the leader sees them, which is the only one to know who lives.
-    async fn nodes_by_leader(&self, metadata: &MetadataMap) -> Option<Vec<v1::Node>> {
+    /// The status from the leader, which is the only one to know who lives.
+    async fn leader_status(&self, metadata: &MetadataMap) -> Option<v1::GetClusterStatusResponse> {
         let channel = self.serving.elsewhere.leader().ok().flatten()?;
         let request = Elsewhere::passed_on(metadata, v1::GetClusterStatusRequest {});
         let mut leader = ClusterServiceClient::new(channel);
         let asked = deadline::within(Some(ASK_LEADER), leader.get_cluster_status(request)).await?;
-        asked.ok().map(|answer| answer.into_inner().nodes)
+        asked.ok().map(Response::into_inner)
+    }
+
+    /// The leader, if this node should forward a change to it. The client may be unable to reach any other node.
+    fn leader_for(&self, metadata: &MetadataMap) -> Option<ClusterServiceClient<Channel>> {
+        if is_forwarded(metadata) {
+            return None;
+        }
+        let channel = self.serving.elsewhere.leader().ok().flatten()?;
+        Some(ClusterServiceClient::new(channel))
+    }
+
+    /// Returns the leader's response. Without one, the client is redirected, because these changes can be repeated.
+    fn relayed<T>(&self, response: Result<Response<T>, Status>) -> Result<Response<T>, Status> {
+        let failure = match response {
+            Ok(response) => return Ok(Response::new(response.into_inner())),
+            Err(failure) => failure,
+        };
+        let error = error_of(&failure);
+        if is_decided(&failure) && error.code() != Code::NotLeader {
+            return Err(status_of(&error));
+        }
+        let status = self.serving.embedded.member().status();
+        Err(not_leader(status.leader_endpoint()))
     }
 
     /// Refuses changes of members that only a cluster of several has.
@@ -270,6 +307,10 @@ impl ClusterApi {
     ) -> Result<Response<v1::AddNodeResponse>, Status> {
         let asked = request.get_ref();
         self.require_cluster(&format!("add {}", asked.node_id))?;
+        if let Some(mut leader) = self.leader_for(request.metadata()) {
+            let request = Elsewhere::passed_on(request.metadata(), asked.clone());
+            return self.relayed(Box::pin(leader.add_node(request)).await);
+        }
         let (node, elsewhere) = (NodeId(asked.node_id), &self.serving.elsewhere);
         let work = async {
             elsewhere.require_at(node, &asked.endpoint).await?;
@@ -285,6 +326,10 @@ impl ClusterApi {
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
         let node = request.get_ref().node_id;
         self.require_cluster(&format!("remove {node}"))?;
+        if let Some(mut leader) = self.leader_for(request.metadata()) {
+            let request = Elsewhere::passed_on(request.metadata(), *request.get_ref());
+            return self.relayed(Box::pin(leader.remove_node(request)).await);
+        }
         let (node, serving) = (NodeId(node), &self.serving);
         let work = async {
             let member = serving.embedded.member();
@@ -315,6 +360,10 @@ impl ClusterApi {
         &self,
         request: Request<v1::UpgradeClusterRequest>,
     ) -> Result<Response<v1::UpgradeClusterResponse>, Status> {
+        if let Some(mut leader) = self.leader_for(request.metadata()) {
+            let request = Elsewhere::passed_on(request.metadata(), *request.get_ref());
+            return self.relayed(Box::pin(leader.upgrade_cluster(request)).await);
+        }
         let previous = deadline::bounded(request.metadata(), self.upgrade()).await;
         let previous_protocol = *previous.as_ref().unwrap_or(&0);
         self.changed(

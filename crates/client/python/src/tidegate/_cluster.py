@@ -32,6 +32,9 @@ class Cluster:
         for node in self._nodes.values():
             node.close()
 
+    def other_nodes(self) -> list[Node]:
+        return [node for node in list(self._nodes.values()) if node is not self.current]
+
     def call(self, service: str, method: str, /, *, idempotent: bool = True, **fields: Any) -> Any:
         return self.retry(lambda node: node.call(service, method, **fields), idempotent=idempotent)
 

@@ -1,8 +1,10 @@
 """The cluster's members and its protocol."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
 from ._client import Client
+from ._errors import TidegateError
 from ._job_results import optional
 
 
@@ -19,8 +21,21 @@ class NodeStatus:
 
 
 @dataclass(frozen=True)
+class ClusterWarning:
+    """A fault of the node at `endpoint`, such as a `BROKEN_LINK` to it."""
+
+    code: str
+    endpoint: str
+    message: str
+    hint: str
+
+
+@dataclass(frozen=True)
 class ClusterStatus:
-    """The cluster as node `node_id` sees it. `protocol` is the active one, and None before release 0.4.0."""
+    """The cluster as node `node_id` sees it. `protocol` is the active one, and None before release 0.4.0.
+
+    `failure_tolerance` is how many more voters may fail, or None if the leader does not report it.
+    """
 
     cluster_id: str
     node_id: int
@@ -29,6 +44,8 @@ class ClusterStatus:
     protocol: int | None
     nodes: list[NodeStatus]
     problems: list[str]
+    failure_tolerance: int | None = None
+    warnings: list[ClusterWarning] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -44,7 +61,7 @@ class StatusClient(Client):
 
     def cluster_status(self) -> ClusterStatus:
         """Returns the members with their releases, and the active cluster protocol."""
-        status = self._cluster.call("ClusterService", "GetClusterStatus")
+        status = self._first_ready_status()
         # The messages of earlier releases lack the versions.
         nodes = [
             NodeStatus(
@@ -65,7 +82,24 @@ class StatusClient(Client):
             protocol=getattr(status, "protocol", 0) or None,
             nodes=nodes,
             problems=list(status.problems),
+            failure_tolerance=optional(status, "failure_tolerance") if hasattr(status, "failure_tolerance") else None,
+            warnings=[
+                ClusterWarning(warning.code, warning.endpoint, warning.message, warning.hint)
+                for warning in getattr(status, "warnings", [])
+            ],
         )
+
+    def _first_ready_status(self) -> Any:
+        """If no node is ready, the first response says why."""
+        first = self._cluster.call("ClusterService", "GetClusterStatus")
+        for node in self._cluster.other_nodes() if first.problems else []:
+            try:
+                status = node.call("ClusterService", "GetClusterStatus")
+            except TidegateError:
+                continue
+            if not status.problems:
+                return status
+        return first
 
     def upgrade_cluster(self) -> ClusterUpgrade:
         """Activates the latest cluster protocol, once every node supports it. No node can go back afterwards."""
