@@ -52,6 +52,8 @@ meta:
 worker:
   # With 0, the metadata nodes also do the workers' job. With 1, batches can fail while it restarts.
   replicas: 2
+  # Omits replicas from the StatefulSet, so that an upgrade does not override your autoscaler.
+  autoscaled: false
   partition: 0
   # {whenScaled: Delete} deletes a worker's volume after a scale-down. An erasure cannot clean an unused volume.
   persistentVolumeClaimRetentionPolicy: {}

@@ -1,13 +1,13 @@
 """The Helm chart renders valid manifests, from which real nodes form a cluster."""
 
-import base64
 import json
 import os
 import subprocess
 
 import pytest
 import yaml
-from rehearsal import Machine, Rehearsal, documented_credentials
+from helm_chart import parse_manifests, pods, render_chart, volume_directory
+from rehearsal import Rehearsal, documented_credentials
 
 
 @pytest.fixture
@@ -15,54 +15,11 @@ def render(repo, cli):
     """Returns the validated manifests by kind and name."""
 
     def run(values):
-        command = ["helm", "template", "-n", "lake", "tidegate", repo / "deploy/helm/tidegate", "-f", "-"]
-        done = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
-        if done.returncode:
-            raise ValueError(done.stderr)
-        subprocess.run(["kubernetes-validate", "--strict", cli.write("all.yaml", done.stdout)], check=True)
-        return {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(done.stdout) if item}
+        text = render_chart(repo, values)
+        subprocess.run(["kubernetes-validate", "--strict", cli.write("all.yaml", text)], check=True)
+        return parse_manifests(text)
 
     return run
-
-
-def volume_directory(volume, pod, manifests, cli):
-    match volume:
-        case {"secret": {"secretName": "tidegate-credentials"}}:
-            return cli.cwd / "credentials/node"
-        case {"secret": {"secretName": name}}:
-            files = {key: base64.b64decode(value) for key, value in manifests["Secret", name]["data"].items()}
-        case {"configMap": {"name": name}}:
-            files = manifests["ConfigMap", name]["data"]
-        case {"persistentVolumeClaim": {"claimName": name}}:
-            assert manifests["PersistentVolumeClaim", name]["spec"]["accessModes"] == ["ReadWriteMany"]
-            files = {}
-        case _:
-            name, files = f"{volume['name']}-{pod}", {}
-    (cli.cwd / name).mkdir(exist_ok=True)
-    for key, content in files.items():
-        cli.write(f"{name}/{key}", content)
-    return cli.cwd / name
-
-
-def pods(manifests, name, cli):
-    spec = manifests["StatefulSet", name]["spec"]
-    template, service = spec["template"], manifests["Service", spec["serviceName"]]["spec"]
-    for selector in service["selector"], manifests["PodDisruptionBudget", name]["spec"]["selector"]["matchLabels"]:
-        assert selector.items() <= template["metadata"]["labels"].items()
-    [container] = template["spec"]["containers"]
-    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
-    probes = [container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")]
-    assert {(probe["scheme"], ports[probe["port"]]) for probe in probes} == {("HTTPS", 7480)}
-    volumes = template["spec"]["volumes"] + [claim["metadata"] for claim in spec["volumeClaimTemplates"]]
-    for pod in (f"{name}-{ordinal}" for ordinal in range(spec["replicas"])):
-        directories = {volume["name"]: volume_directory(volume, pod, manifests, cli) for volume in volumes}
-        yield Machine(
-            host=f"{pod}.{spec['serviceName']}.lake.svc.cluster.local",
-            arguments=[argument.replace("$(POD_NAME)", pod) for argument in container["args"]],
-            mounts={mount["mountPath"]: directories[mount["name"]] for mount in container["volumeMounts"]},
-            environment={variable["name"]: variable.get("value", pod) for variable in container["env"]},
-            probes=tuple(probe["path"] for probe in probes),
-        )
 
 
 @pytest.mark.parametrize("size", [5, 1])
@@ -120,6 +77,14 @@ def test_the_hook_rejects_a_rollout_that_takes_the_quorum(
         assert f"tidegate-meta-{stopped} is not ready" in done.stdout
         assert (done.returncode == 0) == is_allowed
     assert check(0).returncode == 0
+
+
+def test_an_autoscaler_owns_the_number_of_workers(render):
+    manifests = render({"worker": {"autoscaled": True, "replicas": 0}})
+    assert "replicas" not in manifests["StatefulSet", "tidegate-worker"]["spec"]
+    meta = manifests["StatefulSet", "tidegate-meta"]["spec"]
+    assert meta["replicas"] == 3
+    assert "--roles=meta,coordinator" in meta["template"]["spec"]["containers"][0]["args"]
 
 
 def test_values_reach_the_configuration(render, cli):

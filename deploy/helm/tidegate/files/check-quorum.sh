@@ -15,15 +15,20 @@ if [ -z "$hosts" ]; then
   exit 1
 fi
 
-voters=0 ready=0 unknown=0
+pods=0 voters=0 ready=0 unknown=0
 for host in $hosts; do
   # The controller takes the highest pod down first, so only the lower ones count.
   ready_below=$ready
-  voters=$((voters + 1))
+  pods=$((pods + 1))
   status=0
   # Like the kubelet's probe, this sends no credentials and verifies no certificate.
-  curl --fail --silent --show-error --insecure --noproxy '*' --max-time 10 --output /dev/null \
-    "https://$host:7480/readyz" || status=$?
+  headers=$(curl --fail --silent --show-error --insecure --noproxy '*' --max-time 10 --output /dev/null \
+    --dump-header - "https://$host:7480/readyz") || status=$?
+  # A pod that lost its volume may have left a voter behind.
+  reported=$(echo "$headers" | sed -n 's/^tidegate-voters: *\([0-9]*\).*/\1/p')
+  if [ "${reported:-0}" -gt "$voters" ]; then
+    voters=$reported
+  fi
   case $status in
     0) ready=$((ready + 1)); echo "${host%%.*} is ready" ;;
     # It has no address, does not listen, or reports a problem.
@@ -32,6 +37,10 @@ for host in $hosts; do
   esac
 done
 
+# Earlier releases do not report their voters.
+if [ "$voters" -eq 0 ]; then
+  voters=$pods
+fi
 needed=$((voters / 2 + 1))
 if [ "$voters" -eq 1 ] || [ "$ready_below" -ge "$needed" ]; then
   exit 0
@@ -40,6 +49,9 @@ if [ $((ready + unknown)) -eq 0 ]; then
   echo "no metadata pod is ready, so a rollout interrupts nothing"
   exit 0
 fi
-echo "replacing ${host%%.*} would leave $ready_below of $voters metadata pods ready, and the quorum needs $needed"
+echo "replacing ${host%%.*} would leave $ready_below of $voters voters ready, and the quorum needs $needed"
+if [ "$voters" -gt "$pods" ]; then
+  echo "there are more voters than pods; see 'tidegate cluster status', and remove the others"
+fi
 echo "repair the other pods first, or set meta.partition=$2 to replace none; see docs/deployment.md"
 exit 1

@@ -1,6 +1,6 @@
 {{- /* Workers are a StatefulSet too, because a node must advertise a host name that its certificate covers. */}}
 {{- $name := include "tidegate.name" . }}
-{{- $metaRoles := ternary "meta,coordinator" "meta,coordinator,worker" (gt (int .Values.worker.replicas) 0) }}
+{{- $metaRoles := ternary "meta,coordinator" "meta,coordinator,worker" (or (not (empty .Values.worker.autoscaled)) (gt (int .Values.worker.replicas) 0)) }}
 {{- range $component, $roles := dict "meta" $metaRoles "worker" "worker" }}
 {{- $nodes := index $.Values $component }}
 {{- $selector := printf "%s\napp.kubernetes.io/component: %s" (include "tidegate.selector" $) $component | fromYaml }}
@@ -12,7 +12,9 @@ metadata:
   {{- include "tidegate.metadata" $ | nindent 2 }}
 spec:
   serviceName: {{ $name }}-nodes
+  {{- if not (and (eq $component "worker") $nodes.autoscaled) }}
   replicas: {{ $nodes.replicas }}
+  {{- end }}
   {{- with $nodes.persistentVolumeClaimRetentionPolicy }}
   persistentVolumeClaimRetentionPolicy: {{ toJson . }}
   {{- end }}
@@ -67,6 +69,7 @@ spec:
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           args:
             - serve
+            - --quiet
             - --config=/etc/tidegate/config/tidegate.yaml
             - --roles={{ $roles }}
             - --advertise=https://$(POD_NAME).{{ include "tidegate.domain" $ }}:7420
