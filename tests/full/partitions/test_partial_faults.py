@@ -1,0 +1,209 @@
+"""Commits resume while a partial fault lasts, with default timeouts, and the table stays exact."""
+
+import json
+import os
+import re
+from contextlib import ExitStack
+
+import pytest
+from chart_cluster import ChartCluster
+from modeled_table import ModeledTable
+from pod_network import POD_SUBNET
+
+THREE_LIVE = ["live"] * 3
+
+
+@pytest.fixture
+def cluster(repo, cli, eventually):
+    with ExitStack() as stack:
+        cluster = ChartCluster(stack, repo, cli, eventually)
+        yield cluster
+        for pod in cluster.pods:
+            _, liveness, _ = pod.machine.probes
+            assert pod.process.returncode is not None or pod.passes(liveness)
+            assert all(json.loads(line) for line in pod.log.read_text().splitlines())
+
+
+def test_a_leader_restarts_at_an_address_that_dns_does_not_know(cluster):
+    cluster.start()
+    table = ModeledTable(cluster)
+    leader, *followers = cluster.leader_first()
+    # Until it is back, the followers cannot elect one of themselves.
+    cluster.cut(followers[0], followers[1:])
+    leader.kill()
+    stale = leader.host
+    leader.host = cluster.network.add_host()
+    leader.start()
+    cluster.eventually(leader.is_ready)
+    cluster.network.heal()
+    cluster.network.drop(f"to {stale.address}")
+    table.check_progress(followers)
+    cluster.wait_for_warning("BROKEN_LINK", leader)
+
+    cluster.network.names[leader.machine.host] = leader.host.address
+    cluster.wait_until_ready()
+    table.commit([leader])
+    table.check_rows()
+
+
+def test_nobody_can_call_the_leader(cluster):
+    cluster.start()
+    table = ModeledTable(cluster)
+    leader, *followers = cluster.leader_first()
+    cluster.network.drop(f"from {POD_SUBNET} to {leader.host.address} ipproto tcp dport 7420")
+    table.check_progress(followers)
+    cluster.eventually(lambda: all(pod.is_ready() for pod in followers + cluster.workers))
+    cluster.wait_for_warning("BROKEN_LINK", leader)
+    table.check_rows()
+
+
+def test_a_lost_disk_does_not_weaken_the_quorum(cluster):
+    cluster.start()
+    table = ModeledTable(cluster)
+    emptied, stopped, other = cluster.leader_first()
+    emptied.restart_with_empty_volume()
+    table.check_progress([stopped, other])
+    cluster.wait_until_ready()
+    cluster.eventually(lambda: cluster.states("voter") == THREE_LIVE, seconds=20)
+    cluster.eventually(lambda: cluster.status()["failure_tolerance"] == 1)
+    cluster.eventually(lambda: cluster.run_hook().returncode == 0)
+
+    stopped.kill()
+    table.check_progress([emptied, other])
+    cluster.eventually(lambda: cluster.status()["failure_tolerance"] == 0)
+    table.check_rows()
+
+
+def test_the_leader_is_cut_from_the_workers(cluster):
+    cluster.start()
+    table = ModeledTable(cluster)
+    leader, follower, _ = cluster.leader_first()
+    cluster.cut(leader, cluster.workers)
+    # The first batches may finish before the leader misses the heartbeats.
+    table.check_progress([follower])
+    cluster.wait_for_warning("BROKEN_LINK", leader, cluster.workers[0])
+    table.check_progress([follower])
+    table.check_progress([follower], rows=21)
+    table.check_rows()
+
+
+def test_two_workers_are_cut_from_each_other(cluster):
+    cluster.start()
+    table = ModeledTable(cluster)
+    cluster.cut(cluster.workers[0], cluster.workers[1:])
+    table.check_progress(cluster.metas, as_job=True, rows=2000)
+    cluster.wait_for_warning("BROKEN_LINK", *cluster.workers)
+    table.check_rows()
+
+
+def test_a_coordinator_is_cut_from_the_workers(cluster):
+    cluster.start()
+    table = ModeledTable(cluster, change_data_feed=True, ties="later_batch")
+    leader, coordinator, _ = cluster.leader_first()
+    cluster.cut(coordinator, cluster.workers)
+    table.check_progress([coordinator], as_job=True)
+    table.check_progress([leader])
+    table.check_rows()
+
+
+def test_dns_answers_take_five_seconds(cluster):
+    cluster.start()
+    table = ModeledTable(cluster)
+    cluster.network.dns_delay = 5
+    for worker in cluster.workers:
+        worker.kill()
+        worker.start()
+    table.check_progress(cluster.metas)
+    cluster.wait_until_ready()
+
+    leader, *followers = cluster.leader_first()
+    leader.kill()
+    table.check_progress(followers)
+    leader.start()
+    cluster.wait_until_ready()
+    table.commit([leader])
+    table.check_rows()
+
+
+@pytest.mark.parametrize("role", ["worker", "coordinator", "leader"])
+def test_a_node_is_cut_from_the_store(cluster, role):
+    cluster.start(on_s3=True)
+    table = ModeledTable(cluster)
+    leader, follower, _ = cluster.leader_first()
+    pod = {"worker": cluster.workers[0], "coordinator": follower, "leader": leader}[role]
+    affected_first = sorted(cluster.metas, key=lambda other: other is not pod)
+    pod.reaches_store.clear()
+    table.check_progress(affected_first, as_job=role == "coordinator")
+    cluster.eventually(lambda: not pod.is_ready())
+    table.check_progress(affected_first, as_job=role != "coordinator")
+    cluster.wait_for_warning("STORE_UNREACHABLE", pod)
+
+    # The requests that were held arrive late.
+    pod.reaches_store.set()
+    cluster.wait_until_ready()
+    table.commit(affected_first)
+    table.check_rows()
+
+
+def test_round_trips_of_200_ms_cause_a_warning(cluster):
+    cluster.start()
+    cluster.network.delay(0.2)
+    hint = cluster.wait_for_warning("SLOW_LINK")["hint"]
+    assert int(re.search(r"cluster.heartbeat: (\d+)ms", hint)[1]) >= 400
+
+
+def test_round_trips_of_200_ms_cause_no_election_with_the_documented_timers(cluster):
+    cluster.network.delay(0.2)
+    cluster.start(heartbeat="400ms", election="2400ms", node_timeout="5s")
+    table = ModeledTable(cluster)
+    term = cluster.status()["term"]
+    for pod in cluster.metas:
+        table.commit([pod])
+    status = cluster.status()
+    assert (status["term"], status["warnings"]) == (term, [])
+
+    leader, *followers = cluster.leader_first()
+    leader.kill()
+    table.commit(followers)
+    table.check_rows()
+
+
+def test_a_mixed_cluster_survives_what_the_earlier_release_does(cluster, binary):
+    def upgrade(*pods):
+        for pod in pods:
+            pod.process.terminate()
+            assert pod.process.wait() == 0
+            pod.binary = binary
+            pod.start()
+            cluster.wait_until_ready()
+
+    cluster.start(binary=os.environ["TIDEGATE_TEST_BASELINE"])
+    table = ModeledTable(cluster)
+    upgrade(cluster.workers[1])
+    for pod in cluster.metas[1:]:
+        upgrade(pod)
+        leader, *followers = cluster.leader_first()
+        cluster.cut(leader, followers + cluster.workers)
+        table.check_progress(followers)
+        cluster.eventually(lambda leader=leader: not leader.is_ready())
+        assert cluster.status([leader, *followers])["problems"] == []
+        cluster.network.heal()
+        cluster.wait_until_ready()
+
+    # Until the upgrade is finished, a lost disk adds a voter, which the hook counts.
+    upgrade(cluster.metas[0], cluster.workers[0])
+    cluster.metas[2].restart_with_empty_volume()
+    cluster.wait_until_ready()
+    cluster.eventually(lambda: cluster.states("voter") == ["gone", *THREE_LIVE])
+    cluster.wait_for_warning("SHARED_ENDPOINT", cluster.metas[2])
+    hook = cluster.run_hook()
+    assert hook.returncode == 1 and "of 4 voters" in hook.stdout
+
+    # As through a forwarded port, the client can reach only one follower.
+    leader, follower, _ = cluster.leader_first()
+    cluster.network.drop(f"iif lo to {leader.host.address} ipproto tcp dport 7420")
+    cluster.result([follower], "cluster", "upgrade")
+    cluster.network.heal()
+    cluster.eventually(lambda: cluster.states("voter") == THREE_LIVE)
+    table.commit(cluster.metas)
+    table.check_rows()
