@@ -67,7 +67,10 @@ impl Branch {
             let message = "too many batches have passed the job";
             return Err(Error::new(Code::Unsupported, message));
         }
-        Ok(BatchRole::Replay { first_file })
+        Ok(BatchRole::Replay {
+            first_file,
+            first_writer: self.manifest.next_writer,
+        })
     }
 
     /// Adds the replay of batches that have committed with these results.
@@ -97,6 +100,7 @@ impl Branch {
         }
         self.manifest.watermark = replay.watermark;
         self.manifest.next_file = replay.next_file;
+        self.manifest.next_writer = replay.next_writer;
         self.is_replayed = true;
         Ok(())
     }

@@ -207,7 +207,7 @@ pub struct BatchRow {
 
 fn first_file(work: &Work) -> u32 {
     match work.role {
-        BatchRole::Replay { first_file } => first_file,
+        BatchRole::Replay { first_file, .. } => first_file,
         BatchRole::Ordinary | BatchRole::Passing => 0,
     }
 }
