@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Result};
 use tidegate_delta::actions::{Action, DomainMetadata, parse_commit};
-use tidegate_index::{IndexManifest, KeyRank};
+use tidegate_index::IndexManifest;
 
 use super::pool::Pool;
 use super::scheduler::{Job, unexpected};
@@ -17,6 +17,7 @@ use crate::maintenance::erasure::estimate::{count, estimate, holders};
 use crate::maintenance::erasure::files::File;
 use crate::maintenance::erasure::finder::{Found, ScanTask, Scanner};
 use crate::maintenance::erasure::purge::PurgeTask;
+use crate::maintenance::erasure::ranks;
 use crate::maintenance::erasure::record::enter;
 use crate::maintenance::erasure::rewrite::{Replacement, hidden_actions};
 use crate::maintenance::erasure::search::search;
@@ -29,6 +30,7 @@ use crate::resources::limits::Limits;
 use crate::table::TableView;
 use crate::table::context::{COORDINATOR, JobTable};
 use crate::table::progress;
+use crate::table::ranges::TableRanges;
 use crate::work::PhaseMeans;
 
 /// The bytes that each worker searches before the results are reported.
@@ -106,12 +108,16 @@ impl EraseJob {
         Ok((actions, replacements))
     }
 
-    /// The index without the keys; None if it must be rebuilt.
+    /// The index and the ranges without the keys; None if the index must be rebuilt.
     async fn purge(
         &self,
         selection: &Selection,
         replacements: Vec<Replacement>,
-    ) -> Result<Option<IndexManifest>> {
+    ) -> Result<Option<(IndexManifest, TableRanges)>> {
+        // The keys of the deleted rows are unknown, and any rank may be one of them.
+        if selection.purges_deleted_rows && !ranks::in_version(&self.view.snapshot).is_empty() {
+            return Ok(None);
+        }
         let Some(keys) = selection.keys(&self.view)? else {
             return Ok(None);
         };
@@ -133,12 +139,21 @@ impl EraseJob {
                 .runs
                 .extend(purged.remove(&run.path).unwrap_or(Some(run)));
         }
-        manifest.widen_bounds(&BTreeSet::from_iter(KeyRank::of(keys.columns())?));
-        Ok(Some(manifest))
+        let erased = ranks::revealing(&keys)?;
+        let ranges = self.view.ranges.without(&erased);
+        ranks::widen_runs(&mut manifest, ranges.boundaries(), &erased);
+        Ok(Some((manifest, ranges)))
     }
 
-    /// Builds the index of the version that the actions make.
-    async fn rebuild(&mut self, table: &JobTable, actions: &[Action]) -> Result<IndexManifest> {
+    /// Builds the index of the version that the actions make. Adds one that deletes the boundaries, because any of
+    /// them may be an erased key.
+    async fn rebuild(
+        &mut self,
+        table: &JobTable,
+        actions: &mut Vec<Action>,
+    ) -> Result<IndexManifest> {
+        let mut domains = Vec::from_iter(TableRanges::default().action(&table.snapshot)?);
+        actions.extend_from_slice(&domains);
         let next = JobTable {
             snapshot: Arc::new(
                 table
@@ -147,9 +162,9 @@ impl EraseJob {
             ),
             ..table.clone()
         };
-        self.job
-            .advance(&next, &[Erasures::of(&next.snapshot)?.action()?])?;
-        Box::pin(index::build(&self.job, &next, false)).await
+        domains.push(Erasures::of(&next.snapshot)?.action()?);
+        self.job.advance(&next, &domains)?;
+        Box::pin(index::build(&self.job, &next)).await
     }
 }
 
@@ -259,12 +274,15 @@ pub fn erase<'a>(
             Box::pin(job.purge(selection, replacements)).await
         };
         let manifest = match purged {
-            Ok(Some(manifest)) => manifest,
+            Ok(Some((manifest, ranges))) => {
+                actions.extend(ranges.action(&table.snapshot)?);
+                manifest
+            }
             Err(error) if !matches!(error.code(), Code::Corrupt | Code::NotFound) => {
                 return Err(error);
             }
             // A rebuild also repairs a corrupt index.
-            Ok(None) | Err(_) => job.rebuild(table, &actions).await?,
+            Ok(None) | Err(_) => job.rebuild(table, &mut actions).await?,
         };
         let paths = |manifest: &IndexManifest| {
             BTreeSet::from_iter(manifest.runs.iter().map(|run| run.path.clone()))

@@ -70,9 +70,7 @@ pub async fn reshape(
     }
     let next = reshape.table_after(table, &actions)?;
     job.advance(&next, &actions[..definition])?;
-    let index = Box::pin(index::build(&job, &next, false))
-        .await?
-        .to_json()?;
+    let index = Box::pin(index::build(&job, &next)).await?.to_json()?;
     actions.push(Action::Domain(DomainMetadata::set(progress::INDEX, index)));
     Ok((actions, warnings))
 }

@@ -214,7 +214,7 @@ pub(crate) async fn estimate(
     {
         let message = format!(
             "if the rows were deleted and vacuumed earlier, the log may still have their values as the minimum or maximum \
-             of a file; `tidegate table hide {} --derived` deletes all earlier versions and the rejects",
+             of a file or key range; `tidegate table hide {} --derived` deletes all earlier versions and the rejects",
             table.resolved.spec.name
         );
         estimate
@@ -267,5 +267,12 @@ async fn search_earlier(
         Some(keys) => traces::in_index(table, keys).await?,
         None => selection.was_in_index,
     };
-    Ok(is_in_index || Box::pin(traces::in_log(table, &listing, &selection.hashes)).await?)
+    Ok(is_in_index
+        || Box::pin(traces::in_log(
+            table,
+            &listing,
+            &selection.hashes,
+            keys.as_ref(),
+        ))
+        .await?)
 }

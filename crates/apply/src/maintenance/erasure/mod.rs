@@ -2,7 +2,7 @@
 //!
 //! - `select` turns a request into a `selection`, with the rows (`matches`) and `rejects` that its `condition` finds.
 //! - `finder` recognizes a selection in `files`, for the `estimate` and the final `search`; `traces` looks elsewhere.
-//! - `rewrite` replaces the files, `purge` the index runs, and `record` updates the ledger.
+//! - `rewrite` replaces the files, `purge` the index runs, `ranks` their spans, and `record` updates the ledger.
 //!
 //! Workers run each `task`. The caller deletes the earlier versions.
 
@@ -13,6 +13,7 @@ pub(crate) mod finder;
 mod keys;
 mod matches;
 pub(crate) mod purge;
+pub(crate) mod ranks;
 pub(crate) mod record;
 mod rejects;
 pub(crate) mod rewrite;

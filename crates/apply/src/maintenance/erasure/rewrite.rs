@@ -14,6 +14,7 @@ use tidegate_delta::data::{
     DataFileWriter, ReadOptions, RowSelection, read_file, read_rows, write_rows,
 };
 use tidegate_delta::{PartitionValues, dv, names};
+use tidegate_index::KeySpan;
 
 use super::files::{File, failed};
 use crate::merge::key_changes::journal::{self, Journal};
@@ -28,6 +29,9 @@ pub(super) struct Reduced {
     pub(super) path: String,
     rows: u64,
     bytes: u64,
+    /// The span of the remaining keys, if the original is a state file with a span.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    keys: Option<KeySpan>,
 }
 
 /// A file that leaves the table.
@@ -150,6 +154,7 @@ async fn replace_data(
             path: add.path.clone(),
             rows: add.num_records()?,
             bytes: add.size.unsigned_abs(),
+            keys: None,
         });
         actions.push(Action::Add(add));
     }
@@ -196,7 +201,19 @@ async fn reduce(
         return Ok(None);
     };
     let bytes = write_rows(&table.root, &path, &first.schema(), &kept).await?;
+    let mut spans = Vec::new();
+    if table
+        .states
+        .files
+        .iter()
+        .any(|file| file.path == original && file.keys.is_some())
+    {
+        for rows in &kept {
+            spans.extend(KeySpan::of(&table.keys_of(rows)?)?);
+        }
+    }
     Ok(Some(Reduced {
+        keys: spans.into_iter().reduce(KeySpan::union),
         path,
         bytes,
         rows: kept.iter().map(|rows| rows.num_rows() as u64).sum(),
@@ -227,6 +244,7 @@ pub(crate) fn hidden_actions(
                 path: own.path.clone(),
                 rows: own.rows,
                 bytes: own.bytes,
+                keys: own.keys,
                 ..file.clone()
             }),
             None => Some(file.clone()),

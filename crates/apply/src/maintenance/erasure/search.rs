@@ -8,6 +8,7 @@ use tidegate_delta::names;
 
 use super::files::{File, Listing, file_name};
 use super::finder::{Found, ScanTask, Scanner};
+use super::ranks;
 use crate::table::erased::hash::ErasedHash;
 use crate::table::erased::{Erasures, Ledger};
 use crate::table::{TableView, progress};
@@ -89,6 +90,12 @@ pub(crate) async fn search(table: &TableView, scanner: &dyn Scanner) -> Result<S
         }
     }
     search.returned.truncate(LISTED_MAX);
+    if ranks::have_hash(table, table.ranges.boundaries().ranks(), &hashes)? {
+        search.add(
+            names::LOG_DIRECTORY,
+            "has one of them as the boundary of a key range",
+        );
+    }
     let mut task = ScanTask::new(hashes, None)?;
     for (path, size) in &listing.0 {
         if is_outdated(path, &erasures) {

@@ -13,10 +13,11 @@ use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::{Action, AddFile};
 use tidegate_delta::data::{ReadOptions, RowSelection, read_file, read_rows};
 use tidegate_delta::schema::parse_value;
-use tidegate_index::{FileRef, is_damage};
+use tidegate_index::{FileRef, KeyRank, is_damage};
 
 use super::files::{File, Listing};
 use super::finder::Found;
+use super::ranks;
 use crate::table::erased::hash::{ErasedHash, KeyHasher};
 use crate::table::{TableView, masks};
 
@@ -24,8 +25,15 @@ const CONCURRENT_READS: usize = 16;
 /// The lengths of truncated text bounds: Spark keeps 32 characters and adds one to a maximum, and Tidegate keeps 64.
 const TRUNCATED_CHARS: [usize; 3] = [32, 33, 64];
 
-/// Whether a run has an entry for a key, which it can keep after the key's rows and tombstones are gone.
+/// Whether a key has an index entry, or bounds a run or a range. Both can outlast its rows and tombstones.
 pub(super) async fn in_index(table: &TableView, keys: &RecordBatch) -> Result<bool> {
+    let revealing = ranks::revealing(keys)?;
+    if ranks::in_version(&table.snapshot)
+        .iter()
+        .any(|rank| revealing.contains(rank))
+    {
+        return Ok(true);
+    }
     let hashes = CanonicalKeys::encode(keys.columns())?.index_hashes(table.index.seed());
     match table
         .index
@@ -38,11 +46,12 @@ pub(super) async fn in_index(table: &TableView, keys: &RecordBatch) -> Result<bo
     }
 }
 
-/// Whether the log still has a key as the bound or the partition of a vacuumed file.
+/// Whether the log still has a key as the bound or the partition of a vacuumed file, or as a rank.
 pub(super) async fn in_log(
     table: &TableView,
     listing: &Listing,
     wanted: &BTreeSet<ErasedHash>,
+    keys: Option<&RecordBatch>,
 ) -> Result<bool> {
     let hasher = KeyHasher::of(&table.snapshot)?;
     let names_key = |file: &AddFile| {
@@ -51,18 +60,34 @@ pub(super) async fn in_log(
         let mut hashes = bounds.filter_map(|bound| hasher.hashes(&bound).ok()?.pop()?);
         hashes.any(|hash| wanted.contains(&hash))
     };
-    any_vacuumed(table, listing, &names_key).await
+    let revealing = keys.map(ranks::revealing).transpose()?;
+    let reveal_key = |stored: &[KeyRank]| match &revealing {
+        Some(revealing) => Ok(stored.iter().any(|rank| revealing.contains(rank))),
+        None => ranks::have_hash(table, stored, wanted),
+    };
+    any_in_log(table, listing, &names_key, &reveal_key).await
 }
 
 /// Whether the log has bounds or partition values of a vacuumed file that a request cannot be compared with. If it
 /// `has_keys`, only bounds that are whole keys show whose values they were.
 pub(super) async fn has_unattributed_bounds(table: &TableView, has_keys: bool) -> Result<bool> {
+    // A boundary can outlast every file that had its key.
+    if !has_keys && table.ranges.is_divided() {
+        return Ok(true);
+    }
     let key_columns = table.layout.key_columns().filter(|_| has_keys);
     let key_types = BTreeMap::from_iter(
         key_columns.map(|key| (table.schema.physical_name(&key.name), &key.data_type)),
     );
     let has_bounds = |file: &AddFile| !has_only_key_bounds(file, &key_types);
-    any_vacuumed(table, &Listing::of(table).await?, &has_bounds).await
+    let ignore_ranks = |_: &[KeyRank]| -> Result<bool> { Ok(false) };
+    any_in_log(
+        table,
+        &Listing::of(table).await?,
+        &has_bounds,
+        &ignore_ranks,
+    )
+    .await
 }
 
 /// Whether a file has neither bounds nor partition values, or they are exactly the keys of its first and last rows.
@@ -96,11 +121,12 @@ fn is_exact(bound: &Value, data_type: &DataType) -> bool {
     }
 }
 
-/// Whether a test holds for a file that the log names and the directory no longer has.
-async fn any_vacuumed(
+/// Whether a test holds for a file that the log names and the directory no longer has, or for the ranks in a domain.
+async fn any_in_log(
     table: &TableView,
     listing: &Listing,
     test: &(dyn Fn(&AddFile) -> bool + Sync),
+    test_ranks: &(dyn Fn(&[KeyRank]) -> Result<bool> + Sync),
 ) -> Result<bool> {
     let log = DeltaLog::new(table.root.clone());
     let contents = log.contents().await?;
@@ -113,7 +139,9 @@ async fn any_vacuumed(
     // A checkpoint has the files whose commits have expired.
     for version in contents.checkpoints_after_gaps {
         let snapshot = log.snapshot(Some(version)).await?;
-        if snapshot.files.iter().any(|file| holds(file)) {
+        if snapshot.files.iter().any(|file| holds(file))
+            || test_ranks(&ranks::in_version(&snapshot))?
+        {
             return Ok(true);
         }
     }
@@ -129,6 +157,11 @@ async fn any_vacuumed(
             match action {
                 Action::Add(file) if holds(file) => return Ok(true),
                 Action::Remove(file) if tests_removals && holds(&file.to_add()) => return Ok(true),
+                Action::Domain(domain)
+                    if test_ranks(&ranks::in_domain(&domain.domain, &domain.configuration))? =>
+                {
+                    return Ok(true);
+                }
                 _ => {}
             }
         }

@@ -33,6 +33,7 @@ use crate::table::context::JobTable;
 use crate::table::digests::with_digests;
 use crate::table::input_names::NameKey;
 use crate::table::progress::{self, StateFile, StateManifest};
+use crate::table::ranges::TableRanges;
 use crate::table::reader_features::report_reader_features;
 use crate::table::{TableView, state_files};
 use crate::work::{Manifest, Work};
@@ -212,10 +213,12 @@ impl Reshape {
     /// `INVALID_ALTER` for columns that the table cannot take.
     pub(crate) fn definition(&self) -> Result<(Vec<Action>, Warnings)> {
         let definition = TableDefinition::evolve(&self.plan.resolved, &self.snapshot)?;
-        let (actions, mut warnings) =
-            (definition.changes_from(&self.snapshot), Warnings::default());
+        let mut actions = definition.changes_from(&self.snapshot);
+        let mut warnings = Warnings::default();
         report_reader_features(&self.snapshot, &actions, &mut warnings);
         if self.plan.is_hiding {
+            // A boundary can be a row id, which digests hidden values, or the key of a deleted row.
+            actions.extend(TableRanges::default().action(&self.snapshot)?);
             return Ok((actions, warnings));
         }
         for target in self
