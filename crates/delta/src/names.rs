@@ -11,8 +11,8 @@ pub const LOG_DIRECTORY: &str = "_delta_log";
 pub const LAST_CHECKPOINT: &str = "_delta_log/_last_checkpoint";
 /// Directory of change data.
 pub const CHANGE_DIRECTORY: &str = "_change_data";
-/// Directory of what is Tidegate's own.
-pub const PRIVATE_DIRECTORY: &str = "_tidegate";
+/// The directory of the side paths. It is private, so that a new one must become a [`SidePath`].
+const PRIVATE_DIRECTORY: &str = "_tidegate";
 /// Directory of commits that are prepared, or about to be.
 pub const STAGED_DIRECTORY: &str = SidePath::Staged.name();
 
