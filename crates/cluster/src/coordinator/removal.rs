@@ -53,10 +53,12 @@ pub(super) async fn delete_table(log: &DeltaLog, mut hold: Hold<'_>) -> Result<(
         deleted_count: 0,
     };
     if !named.is_empty() {
-        deletion.delete_listed(Stage::NamedByLog).await?;
+        deletion.delete_listed(&[Stage::NamedByLog]).await?;
     }
     deletion.delete_log().await?;
-    deletion.delete_listed(Stage::Own).await
+    // ORDER: an uploaded checkpoint may have arrived since the log was listed. A later one finds its commit deleted,
+    // and is withdrawn.
+    deletion.delete_listed(&[Stage::Log, Stage::Own]).await
 }
 
 /// Deletes objects while they are listed, so that their names are never all in memory.
@@ -74,10 +76,13 @@ impl Deletion<'_> {
         stage_of(below(self.log.root().path(), key)?, self.named)
     }
 
-    async fn delete_listed(&mut self, stage: Stage) -> Result<()> {
+    async fn delete_listed(&mut self, stages: &[Stage]) -> Result<()> {
         let mut keys = list(self.log, self.log.root().path());
         while let Some(key) = keys.try_next().await? {
-            if self.stage_of(&key) == Some(stage) {
+            if self
+                .stage_of(&key)
+                .is_some_and(|stage| stages.contains(&stage))
+            {
                 self.push(key).await?;
             }
         }

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::memory::InMemory;
 use object_store::path::Path;
+use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use object_store::{ObjectStore, ObjectStoreExt};
-use tidegate_change::{Code, Error, Result, TableSpec, WriterId};
-use tidegate_delta::{TableRoot, names};
+use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, WriterId};
+use tidegate_delta::{DeltaLog, TableRoot, names};
 
 use super::races::lake;
 use super::support::{FakeWorkers, OneStore, TABLE, check, member, objects, parts, request, spec};
@@ -115,6 +117,37 @@ async fn a_drop_that_others_finished_leaves_the_next_table_alone() {
     let error = removal::delete_table(&log, hold).await.unwrap_err();
     assert_eq!(error.code(), Code::TableNotFound, "{error:?}");
     assert_eq!(check(&lake.store).await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_drop_deletes_a_checkpoint_that_arrives_after_it_has_listed_the_log() {
+    let lake = lake().await;
+    lake.submit("b1", "x").await.unwrap();
+    let (id, table) = lake.coordinator.table_named(TABLE).await.unwrap();
+    lake.coordinator
+        .begin_drop(&id, TABLE, false)
+        .await
+        .unwrap();
+    let epoch = lake.coordinator.epoch().await.unwrap();
+    let hold = Hold::new(&lake.coordinator, &id, Some(epoch));
+    let root = lake.coordinator.log(&table).unwrap().root().clone();
+    // Each delete suspends, so that the upload runs between two of them.
+    let config = ThrottleConfig {
+        wait_delete_per_call: Duration::from_millis(50),
+        ..ThrottleConfig::default()
+    };
+    let slow = ThrottledStore::new(Arc::clone(&lake.store), config);
+    let log = DeltaLog::new(TableRoot::new(Arc::new(slow), root.path().clone()));
+    let upload = async {
+        while root.exists(&names::commit(TableVersion(1))).await.unwrap() {
+            tokio::task::yield_now().await;
+        }
+        let path = names::checkpoint(TableVersion(0));
+        root.write(&path, vec![0_u8]).await.unwrap();
+    };
+    let deletion = async { Box::pin(removal::delete_table(&log, hold)).await.unwrap() };
+    futures::future::join(deletion, upload).await;
+    assert!(root.list(names::LOG_DIRECTORY).await.unwrap().is_empty());
 }
 
 /// Ids and offsets of a batch that waited are those of the table that it was sent to.
