@@ -1,5 +1,6 @@
 //! The metrics that accumulate over the life of the process.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use tidegate_change::{Counters, ExpectationReport};
+
+use super::table_costs::TableCosts;
 
 type Labels<const N: usize> = [(&'static str, String); N];
 type FixedLabel = [(&'static str, &'static str); 1];
@@ -30,8 +33,8 @@ pub struct Metrics {
     rpcs: Family<Labels<2>, Counter>,
     store_requests: Family<FixedLabel, Counter>,
     store_errors: Counter,
-    table_requests: Family<Labels<2>, Counter>,
-    table_bytes: Family<Labels<2>, Counter>,
+    table_requests: TableCosts,
+    table_bytes: TableCosts,
     cache_hits: Family<FixedLabel, Counter>,
     cache_misses: Family<FixedLabel, Counter>,
     cache_downloaded_bytes: Family<FixedLabel, Counter>,
@@ -53,8 +56,8 @@ impl Metrics {
             rpcs: Family::default(),
             store_requests: Family::default(),
             store_errors: Counter::default(),
-            table_requests: Family::default(),
-            table_bytes: Family::default(),
+            table_requests: TableCosts::by("operation"),
+            table_bytes: TableCosts::by("kind"),
             cache_hits: Family::default(),
             cache_misses: Family::default(),
             cache_downloaded_bytes: Family::default(),
@@ -100,12 +103,12 @@ impl Metrics {
         registry.register(
             "table_store_requests",
             "Store requests for a table's files, including maintenance",
-            self.table_requests.clone(),
+            self.table_requests.family.clone(),
         );
         registry.register(
             "table_written_bytes",
             "Bytes sent to the store for a table, including maintenance",
-            self.table_bytes.clone(),
+            self.table_bytes.family.clone(),
         );
         registry.register(
             "cache_hits",
@@ -206,16 +209,17 @@ impl Metrics {
     }
 
     pub(crate) fn count_table_request(&self, location: &str, operation: &str) {
-        let labels = [
-            ("location", location.to_owned()),
-            ("operation", operation.to_owned()),
-        ];
-        self.table_requests.get_or_create(&labels).inc();
+        self.table_requests.add(location, operation, 1);
     }
 
     pub(crate) fn count_table_bytes(&self, location: &str, kind: &str, bytes: usize) {
-        let labels = [("location", location.to_owned()), ("kind", kind.to_owned())];
-        self.table_bytes.get_or_create(&labels).inc_by(bytes as u64);
+        self.table_bytes.add(location, kind, bytes as u64);
+    }
+
+    /// Removes the cost series of dropped tables, given the locations of all others. A worker does not know those.
+    pub fn retain_table_costs(&self, locations: Option<&BTreeSet<&str>>, now_ms: i64) {
+        self.table_requests.retain(locations, now_ms);
+        self.table_bytes.retain(locations, now_ms);
     }
 
     pub(crate) fn count_cache_hit(&self, kind: &'static str) {

@@ -4,6 +4,7 @@ mod batches;
 mod counters;
 mod lag;
 mod redaction;
+mod table_costs;
 
 pub use batches::phase_word;
 pub(crate) use batches::{BatchTimer, CommitLog};

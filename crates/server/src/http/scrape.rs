@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use tidegate_apply::TableRanges;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope, plan};
-use tidegate_change::{Error, LastingWarning, Result};
+use tidegate_change::{Clock, Error, LastingWarning, Result, SystemClock};
 use tidegate_cluster::metadata::{State, TableState, TableStatus};
 use tidegate_engine::TableDescription;
 use tidegate_engine::memory::MemoryUsage;
@@ -59,6 +59,15 @@ pub(crate) async fn scrape(
             scrape.cluster(serving, pipelines).await;
         }
     }
+    let state = serving.map(|serving| serving.embedded.member().state());
+    let locations = state.as_ref().map(|state| {
+        state
+            .tables
+            .values()
+            .map(|table| table.location.as_str())
+            .collect()
+    });
+    metrics().retain_table_costs(locations.as_ref(), SystemClock.now_ms());
     let mut text = String::new();
     encode(&mut text, &scrape.registry)
         .map_err(|e| Error::internal("failed to encode metrics").with_source(e))?;
