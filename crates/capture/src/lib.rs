@@ -11,6 +11,7 @@ pub mod mirror;
 mod problem;
 mod rows;
 mod spool;
+mod spooled_changes;
 
 pub use connect::address::{Address, Dialect, Host, Login, Secrets};
 pub use connect::input::Input;
@@ -32,3 +33,4 @@ pub use rows::source_types::{
 pub use rows::staged::{RemoteFile, Staged, StagedWriter, StagingMemory};
 pub use rows::values::{Cell, Values, array_elements, json_value, uuid_text, write_uuid};
 pub use spool::{SpoolFile, SpoolLimits, SpoolMark};
+pub use spooled_changes::{SpooledChanges, SpooledTable};

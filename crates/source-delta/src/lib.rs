@@ -170,15 +170,14 @@ async fn run(session: &mut Session, source: &str) -> Result<()> {
         let origin = Origin::open(&session.host, source, earlier)
             .await
             .map_err(|e| e.context(format!("source {source}")))?;
-        while advance(session, &origin, source).await? {}
+        while advance(session, &origin, source).await? {
+            session.answer_requests().await?;
+        }
         if session.options.once {
             return Ok(());
         }
         earlier = Some(origin);
-        let next = began + session.interval();
-        session
-            .wait(next.saturating_sub(session.host.elapsed()))
-            .await?;
+        session.wait_for_trigger(began).await?;
     }
 }
 

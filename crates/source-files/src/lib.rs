@@ -129,11 +129,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
         if once {
             return Ok(());
         }
-        let next = began + source.session.interval();
-        source
-            .session
-            .wait(next.saturating_sub(host.elapsed()))
-            .await?;
+        source.session.wait_for_trigger(began).await?;
     }
 }
 

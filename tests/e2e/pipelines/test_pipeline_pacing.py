@@ -79,3 +79,17 @@ def test_metrics_show_the_interval_and_the_bytes_of_maintenance(serve, free_port
         files = (node.cwd / node.location("a")).glob(pattern)
         assert written[f'location="a",kind="{kind}"'] == sum(path.stat().st_size for path in files)
     assert samples(address, "table_store_requests_total")['location="a",operation="put"'] >= 8
+    node.run("pipeline", "pause", "p")
+    node.run("table", "drop", "a", "--yes")
+    assert samples(address, "table_written_bytes_total") == samples(address, "table_store_requests_total") == {}
+
+
+def test_an_erasure_commits_the_spooled_events_first(serve, kafka, db, eventually):
+    node = serve()
+    kafka.send("shop.a", [db.change("a", key, 1) for key in range(3)], 0)
+    trigger = {"interval": "1h", "max_interval": "2h", "max_events": 2}
+    node.run("pipeline", "create", "-f", pipeline(node, kafka.source(), trigger=trigger))
+    eventually(lambda: rows(node, "a") == db.rows("a")[:2])
+    receipt = node.json("erase", "a", "--key", 2)
+    assert (receipt["rows_deleted"], receipt["warnings"]) == (1, [])
+    assert rows(node, "a") == db.rows("a")[:2]

@@ -1,5 +1,6 @@
 """A mirror with `trigger.max_interval`."""
 
+import mirror_pacing
 import pytest
 
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT n, n FROM generate_series(1, 100) n"
@@ -25,3 +26,8 @@ def test_a_paced_mirror_stays_exact_through_kills(db, eventually):
     db.sync()
     db.assert_mirrored("t")
     assert db.recopies() == {}
+
+
+def test_only_need_ends_a_long_wait(db, eventually):
+    db.sql("CREATE TABLE visits (n bigint); ALTER TABLE visits REPLICA IDENTITY FULL")
+    mirror_pacing.assert_only_need_ends_the_wait(db, eventually)

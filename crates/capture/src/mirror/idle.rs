@@ -23,6 +23,13 @@ pub(super) struct Lookup {
     pub(super) rejected: BTreeSet<String>,
 }
 
+impl Lookup {
+    /// The targets of the source with this key in the log.
+    pub(super) fn tables_of(&self, key: u64) -> &[String] {
+        self.by_key.get(&key).map(Vec::as_slice).unwrap_or_default()
+    }
+}
+
 impl<D: Database> Driver<'_, D> {
     /// Rebuilds the lookup from the sources.
     pub(super) fn index_sources(&mut self) {

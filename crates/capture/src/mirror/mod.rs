@@ -36,6 +36,7 @@ mod state;
 mod target;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 pub use batch::not_visible;
 pub use catalog::missing_source;

@@ -178,8 +178,9 @@ impl<'a, P: Poller> Driver<'a, P> {
         if pending_trigger.is_none() {
             self.start_polls();
         }
-        let next_trigger =
-            pending_trigger.unwrap_or_else(|| began + options.interval.max(TRIGGER_INTERVAL_MIN));
+        // A paced interval can shrink.
+        let latest = began + options.interval.max(TRIGGER_INTERVAL_MIN);
+        let next_trigger = pending_trigger.map_or(latest, |due| due.min(latest));
         self.polls.next_trigger = Some(next_trigger);
         self.measure(span);
         P::store(self.target);

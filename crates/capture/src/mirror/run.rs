@@ -9,6 +9,11 @@ use super::source::{Database, Poller};
 use super::target::{Checkpoint, Routing, Target};
 use crate::sleep;
 
+/// How often a paced mirror checks whether its wait must end.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// It reports lag at most as often as an unpaced mirror saves by default, because each save writes a backup.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Mirrors the database until the run is stopped or, in a single run, has caught up.
 ///
 /// Tables are polled only if there is a `poll_address`. The log is opened once a table needs it.
@@ -62,6 +67,7 @@ struct Lanes<D: Database, P: Database> {
 impl<D: Database, P: Poller<Target = D::Target>> Lanes<D, P> {
     /// Commits one batch of each lane, and waits for the next. Returns whether a single run is complete.
     async fn step(&mut self, target: &mut D::Target) -> Result<bool> {
+        let began = target.elapsed();
         let mut has_caught_up = target.options().once;
         let mut has_news = self.polled.is_some();
         let mut logged = None;
@@ -97,14 +103,50 @@ impl<D: Database, P: Poller<Target = D::Target>> Lanes<D, P> {
                 return Ok(!target.needs_log());
             }
         }
-        let now = target.elapsed();
-        tokio::select! {
-            biased;
-            error = target.stopped() => return Err(error),
-            () = ready(self.logged.as_mut().zip(log_wakeup), now) => {}
-            () = ready(self.polled.as_mut().zip(poll_wakeup), now) => {}
-        }
+        Box::pin(self.wait(target, began, log_wakeup, poll_wakeup)).await?;
         Ok(false)
+    }
+
+    /// Waits until a lane is ready. A paced wait also ends if the interval shrinks, or a table without a key has a burst.
+    async fn wait(
+        &mut self,
+        target: &mut D::Target,
+        began: Duration,
+        log_wakeup: Option<Wakeup>,
+        poll_wakeup: Option<Wakeup>,
+    ) -> Result<()> {
+        let is_paced = target.options().is_paced && !target.options().once;
+        if is_paced {
+            if let Some(lane) = &mut self.logged {
+                lane.database.discard_spool();
+            }
+            target.answer_requests().await?;
+        }
+        let mut reported = target.elapsed();
+        loop {
+            let now = target.elapsed();
+            tokio::select! {
+                biased;
+                error = target.stopped() => return Err(error),
+                () = ready(self.logged.as_mut().zip(log_wakeup), now) => return Ok(()),
+                () = ready(self.polled.as_mut().zip(poll_wakeup), now) => return Ok(()),
+                () = sleep(CHECK_INTERVAL), if is_paced => {}
+            }
+            let now = target.elapsed();
+            let mut is_due = began + target.options().interval <= now;
+            if let Some(lane) = self.logged.take() {
+                let mut driver = lane.with_target(&mut *target);
+                is_due |= driver.has_keyless_burst();
+                if !is_due && reported + REPORT_INTERVAL <= now {
+                    reported = now;
+                    driver.report_spooled().await?;
+                }
+                self.logged = Some(driver.park());
+            }
+            if is_due {
+                return Ok(());
+            }
+        }
     }
 }
 

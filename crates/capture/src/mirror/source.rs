@@ -11,7 +11,10 @@ use tidegate_change::{Error, Result, Warning};
 
 use super::state::{Capture, Mirror};
 use super::target::{Comparer, Routing, Target};
-use crate::{Changes, Chunk, CopyPlan, Layout, Lsn, Problem, Reference, RowsWith, Scope, Staged};
+use crate::{
+    Changes, Chunk, CopyPlan, Layout, Lsn, Problem, Reference, RowsWith, Scope, SpooledTable,
+    Staged,
+};
 
 /// A stretch of the log with whole transactions, from `start` up to, but not at, `end`.
 #[derive(Clone, Copy, Debug)]
@@ -296,6 +299,11 @@ pub trait ChangeLog: Connector {
     /// Waits until the spool is full, has reached `until`, or the stream has failed.
     fn ready(&mut self, until: Option<Lsn>) -> BoxFuture<'_, ()>;
 
+    /// What has arrived since the last cut, by [`SourceTable::log_key`].
+    fn spooled(&self) -> BTreeMap<u64, SpooledTable> {
+        BTreeMap::new()
+    }
+
     /// Takes what has arrived as the latest spool.
     fn cut(&mut self) -> BoxFuture<'_, Result<Span>>;
 
@@ -319,6 +327,9 @@ pub trait ChangeLog: Connector {
         source: &'a Self::Table,
         changes: &'a mut Changes,
     ) -> BoxFuture<'a, Result<bool>>;
+
+    /// Deletes the latest spool after its batch, so that its rows are not on disk until the next cut.
+    fn discard_spool(&mut self) {}
 
     /// Lets the server remove the log before a position.
     fn confirm(&self, _position: Lsn) {}

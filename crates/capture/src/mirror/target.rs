@@ -181,6 +181,11 @@ pub trait Target: Status + Checkpoint + Routing + Tables + Send + Sync {
     /// Does the pipeline's other work between two batches. Returns whether the checkpoint may have changed.
     fn after_batch(&mut self) -> bool;
 
+    /// Reports the end of a batch to those who asked a paced pipeline to commit.
+    fn answer_requests(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Milliseconds since the Unix epoch.
     fn now_ms(&self) -> i64;
 

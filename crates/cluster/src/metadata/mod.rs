@@ -64,7 +64,9 @@ pub use jobs::{
 };
 pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;
-pub use pipeline::{ChangePipeline, PIPELINE_PREFIX, PipelineChange, PipelineRecord};
+pub use pipeline::{
+    ChangePipeline, CommitRequests, PIPELINE_PREFIX, PipelineChange, PipelineRecord,
+};
 pub use pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
 pub use pipeline_parts::{PartChanges, PipelineParts};
 pub use place::{Drain, Exclude, Place};

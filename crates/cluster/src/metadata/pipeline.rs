@@ -46,6 +46,26 @@ pub struct PipelineRecord {
     /// Recent events.
     #[serde(default, skip_serializing_if = "PipelineHistory::is_empty")]
     pub history: Arc<PipelineHistory>,
+    /// Set while the owner paces its commits. Needs protocol 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_requests: Option<CommitRequests>,
+}
+
+/// The numbered requests that a paced pipeline commits without its wait.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CommitRequests {
+    /// The latest request.
+    pub made: u64,
+    /// The latest one that a commit has followed.
+    pub answered: u64,
+}
+
+impl CommitRequests {
+    /// Whether a request still waits for its commit. The numbers restart with the pipeline, which discards its batch.
+    #[must_use]
+    pub fn is_open(self, number: u64) -> bool {
+        self.answered < number && number <= self.made
+    }
 }
 
 /// A change to a pipeline. The variants up to `Release` fence the current owner.
@@ -85,6 +105,15 @@ pub enum PipelineChange {
     Assign(NodeId),
     /// Reports the measured load.
     SetLoad(u32),
+    /// Ends the wait of a paced pipeline. Needs protocol 10.
+    RequestCommit,
+    /// Reports that the owner paces its commits, or has stopped reading. Needs protocol 10.
+    SetPacing {
+        /// The owner's epoch.
+        epoch: u64,
+        /// The latest request that it has answered; none if it has stopped.
+        answered: Option<u64>,
+    },
     /// Reports that it cannot start, cannot save its checkpoint, or is stuck.
     Fail {
         /// The epoch that failed.
@@ -151,6 +180,8 @@ impl PipelineChange {
             | Self::Release(_) => true,
             Self::Assign(_)
             | Self::SetLoad(_)
+            | Self::RequestCommit
+            | Self::SetPacing { .. }
             | Self::Fail { .. }
             | Self::Measure { .. }
             | Self::SaveParts { .. }
@@ -237,6 +268,19 @@ impl PipelineRecord {
                 self.assigned = Some(*node);
             }
             PipelineChange::SetLoad(load) => self.load = Some(*load),
+            PipelineChange::RequestCommit => {
+                if let Some(requests) = &mut self.commit_requests {
+                    requests.made += 1;
+                }
+            }
+            PipelineChange::SetPacing { epoch, answered } => {
+                require(*epoch == self.epoch)?;
+                let made = self.commit_requests.unwrap_or_default().made;
+                self.commit_requests = answered.map(|answered| CommitRequests {
+                    made,
+                    answered: answered.min(made),
+                });
+            }
             PipelineChange::Fail { epoch, event } => {
                 require(*epoch == self.epoch)?;
                 self.fail(event);
@@ -333,6 +377,7 @@ impl ChangePipeline {
         record.change(&self.change)?;
         if change.fences() {
             (record.owner, record.is_measured) = (None, false);
+            record.commit_requests = None;
             record.parts.staged = SharedMap::new();
             record.epoch = index.max(record.epoch.max(self.table_epoch(state)).saturating_add(1));
         }

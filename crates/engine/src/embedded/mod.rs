@@ -7,6 +7,7 @@ mod entrance;
 pub(crate) mod erased_keys;
 pub(crate) mod host_node;
 pub mod origin;
+mod paced;
 pub(crate) mod recovery;
 mod replay;
 mod retry;
@@ -169,6 +170,7 @@ pub struct Embedded {
     pub entrance: Entrance,
     /// Held while the node cleans up after an erasure.
     pub(crate) scrubbing: tokio::sync::Mutex<()>,
+    paced_runs: paced::PacedRuns,
     /// The tables and selections of erasures whose jobs have not started, latest first. No job stores its keys.
     pub(crate) selections: Mutex<Vec<(String, tidegate_apply::erasure::Selection)>>,
     /// The lineage that erasures have read.
@@ -266,6 +268,7 @@ impl Embedded {
             scheduling: Scheduling::default(),
             entrance: Entrance::default(),
             scrubbing: tokio::sync::Mutex::default(),
+            paced_runs: paced::PacedRuns::default(),
             selections: Mutex::default(),
             table_inputs: table_inputs::InputsCache::default(),
             view_refresher: OnceLock::new(),

@@ -77,6 +77,18 @@ impl Pipelines {
         self.of_same_source(table).map(drop)
     }
 
+    /// The names of the paced pipelines that write a table.
+    pub(super) fn paced_writers(&self, table: &str) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for (name, record) in &self.state.pipelines {
+            if record.commit_requests.is_some() && (self.read_checkpoint)(record, table)?.is_some()
+            {
+                names.push(name.clone());
+            }
+        }
+        Ok(names)
+    }
+
     /// The readers of a table's feed. Those that have not come to version `needed` are behind.
     pub(super) fn of_feed(&self, source: &TableId, needed: u64) -> Result<Vec<Consumer>> {
         let suffix = format!(":delta/{source}");

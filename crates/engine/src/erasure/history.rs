@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidegate_apply::erasure::{Erasures, HistoryStart, add_warnings};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::{NodeId, Scrub};
 
@@ -18,6 +18,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How long an erasure waits for the other nodes.
 const NODES_PATIENCE: Duration = Duration::from_secs(15);
+/// How long it waits for a paced pipeline to commit a batch, which can have 1 GiB.
+const SPOOL_PATIENCE: Duration = Duration::from_secs(120);
 
 /// Waits until a condition holds. Returns false if the time is over first.
 async fn wait_until<F: Future<Output = Result<bool>>>(
@@ -89,8 +91,35 @@ impl Embedded {
             .await
     }
 
+    /// Makes a table's paced pipelines commit what they have read. Returns those that have not done so in time.
+    pub(super) async fn commit_spools(&self, table: &str, limit: Duration) -> Result<Vec<String>> {
+        let mut late = Vec::new();
+        let writers = self.pipelines()?.paced_writers(table)?;
+        for pipeline in writers {
+            let Some(number) = self.request_commit(&pipeline).await? else {
+                continue;
+            };
+            let is_answered = || {
+                let requests = self.commit_requests(&pipeline);
+                std::future::ready(Ok(requests.is_none_or(|requests| !requests.is_open(number))))
+            };
+            if !wait_until(limit, is_answered).await? {
+                late.push(pipeline);
+            }
+        }
+        Ok(late)
+    }
+
     /// Removes what the private state of views and the nodes' disks have of the table.
     pub(super) async fn delete_copies(&self, table: &str, receipt: &mut Receipt) -> Result<()> {
+        for pipeline in Box::pin(self.commit_spools(table, SPOOL_PATIENCE)).await? {
+            let message = format!(
+                "pipeline {pipeline} has a batch from before the erasure on its node's disk until its next commit"
+            );
+            receipt
+                .warnings
+                .push(Warning::new(WarningCode::ErasureIncomplete, message));
+        }
         Box::pin(self.erase_view_state(table)).await?;
         receipt.nodes_pending = Box::pin(self.scrub_nodes()).await?;
         receipt.workers_absent = self.member().state().absent_workers();
@@ -107,8 +136,23 @@ impl Embedded {
         let is_settled = || async {
             let (id, _) = self.coordinator.table_named(table).await?;
             let consumers = self.pipelines()?.of_feed(&id, start.unchanged_from)?;
-            let is_awaited = |consumer: &Consumer| consumer.is_behind && consumer.is_running;
-            Ok(!consumers.iter().any(is_awaited))
+            let mut is_settled = true;
+            for Consumer {
+                pipeline,
+                is_behind,
+                is_running,
+                ..
+            } in consumers
+            {
+                if let Some(pipeline) = pipeline
+                    && is_behind
+                    && is_running
+                {
+                    self.end_paced_wait(&pipeline).await?;
+                    is_settled = false;
+                }
+            }
+            Ok(is_settled)
         };
         // Only a node runs pipelines next to an erasure.
         if JobRun::current().is_some() && !force {

@@ -26,8 +26,8 @@ use serde_json::Value;
 use tidegate_apply::erasure::{self, Erasures, Estimate, Search, Selection};
 use tidegate_apply::job::{self, Removal};
 use tidegate_apply::{Limits, VerifyWork};
-use tidegate_change::spec::HideRequest;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::spec::{HideRequest, SourceFormat};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Passage;
 use tidegate_cluster::{JobKind, JobSize, with_pool};
@@ -43,6 +43,8 @@ use crate::runtime::within;
 
 /// How long the files are searched before a job is recorded. From then on, the table's batches wait for the job.
 const EARLY_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a request waits for a paced pipeline's commit before it selects the keys.
+const EARLY_COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The selections that a node keeps in memory for jobs that have not started.
 const WAITING_SELECTIONS_MAX: usize = 32;
 const NO_MATCH_HINT: &str = "check the keys or the condition; they may have been erased before";
@@ -266,6 +268,8 @@ impl Embedded {
                 .map(parse)
                 .collect::<Result<_>>()?;
             let condition = Some(asked.condition.as_str()).filter(|sql| !sql.is_empty());
+            // Spooled rows would escape a condition, and spooled events would count as later than the erasure.
+            let late = Box::pin(self.commit_spools(table, EARLY_COMMIT_TIMEOUT)).await?;
             let work = self.latest(table).await?;
             let selection = Box::pin(erasure::select(&work, &keys, condition)).await;
             let mut order = Order {
@@ -280,6 +284,18 @@ impl Embedded {
                 cascades: job.cascade,
                 ..Order::default()
             };
+            // A mirror recognizes the earlier changes of known keys by their position.
+            let is_dated =
+                condition.is_none() && work.resolved.spec.source.format == SourceFormat::Postgres;
+            for pipeline in late.iter().filter(|_| !is_dated) {
+                let message = format!(
+                    "pipeline {pipeline} was still committing earlier events; repeat the erasure when it has caught up"
+                );
+                order
+                    .selection
+                    .warnings
+                    .push(Warning::new(WarningCode::ErasureIncomplete, message));
+            }
             if !Feature::TARGETED_ERASURES.is_in(self.member().protocol()) {
                 // A node of an earlier release may take the job over, and compares whole paths.
                 for file in work.snapshot.files.iter() {

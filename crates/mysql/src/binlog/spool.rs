@@ -6,7 +6,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
-use tidegate_capture::{Lsn, SpoolFile, SpoolLimits, SpoolMark, Stamp};
+use tidegate_capture::{
+    Lsn, SpoolFile, SpoolLimits, SpoolMark, SpooledChanges, SpooledTable, Stamp,
+};
 use tidegate_change::{Code, Error, Result};
 
 use super::bookmark::{Bookmark, diverged};
@@ -25,6 +27,8 @@ const TRUNCATE: u8 = 254;
 const ROLLBACK: u8 = 255;
 /// A spool with this many effects is full.
 const EFFECTS_MAX: usize = 100_000;
+/// Rows are not decoded while they are spooled, so their number is estimated as if they were this narrow.
+const ROW_BYTES: usize = 8;
 
 /// Whole transactions.
 #[derive(Debug, Default)]
@@ -50,6 +54,11 @@ pub struct Spool {
 }
 
 impl Spool {
+    /// Deletes its file.
+    pub fn discard_messages(&mut self) {
+        self.file = SpoolFile::default();
+    }
+
     /// The keys of the tables whose rows it changes; none if it truncates tables.
     #[must_use]
     pub fn touched(&self) -> Option<BTreeSet<u64>> {
@@ -118,6 +127,9 @@ struct Held {
 pub(crate) struct Spooler {
     directory: PathBuf,
     pub(super) spool: Spool,
+    pub(super) spooled: SpooledChanges,
+    /// The key of each table id in the spool.
+    table_keys: HashMap<u64, u64>,
     /// The position of the current or next transaction.
     pub(super) position: Lsn,
     /// Without GTIDs: the position of the current event, which is earlier while transactions are repeated.
@@ -146,6 +158,8 @@ impl Spooler {
                 end: start,
                 ..Spool::default()
             },
+            spooled: SpooledChanges::default(),
+            table_keys: HashMap::new(),
             current: None,
             last: None,
             held: HashMap::new(),
@@ -170,6 +184,8 @@ impl Spooler {
             ..Spool::default()
         };
         self.events = 0;
+        self.spool.tables = self.spooled.cut();
+        self.table_keys.clear();
         std::mem::replace(&mut self.spool, next)
     }
 
@@ -349,10 +365,24 @@ impl Spooler {
             Some(Transaction {
                 is_repeat: true, ..
             }) => Ok(()),
-            Some(_) => {
-                if let Message::Event(events::TABLE_MAP, mut body) = Message::parse(message)? {
-                    let (_id, (database, table)) = (body.uint(6)?, table_name(&mut body)?);
-                    self.spool.tables.insert(log_key(database, table));
+            Some(transaction) => {
+                if let Message::Event(kind, mut body) = Message::parse(message)? {
+                    let id = body.uint(6)?;
+                    let rows = if kind == events::TABLE_MAP {
+                        let (database, table) = table_name(&mut body)?;
+                        self.table_keys.insert(id, log_key(database, table));
+                        0
+                    } else {
+                        body.0.len().div_ceil(ROW_BYTES)
+                    };
+                    if let Some(key) = self.table_keys.get(&id) {
+                        let change = SpooledTable {
+                            since_ms: transaction.time_micros / 1000,
+                            position: self.position,
+                            rows,
+                        };
+                        self.spooled.add(*key, change);
+                    }
                 }
                 self.spool.file.push(message, &self.directory)
             }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidegate_capture::{Address, Dialect, Lsn, SpoolLimits};
+use tidegate_capture::{Address, Dialect, Lsn, SpoolLimits, SpooledChanges};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -25,6 +25,8 @@ pub struct Stream {
     task: JoinSet<Result<()>>,
     /// Where the next spool starts.
     pub position: Lsn,
+    /// What that spool has so far.
+    pub spooled: SpooledChanges,
 }
 
 fn ended() -> Error {
@@ -64,6 +66,7 @@ impl Stream {
             mpsc::unbounded_channel(),
             watch::channel((position, false, 0)),
         );
+        let spooled = spooler.spooled.clone();
         let mut task = JoinSet::new();
         task.spawn(async move {
             let ended = receive(&replica, connection, &mut spooler, inbox, publisher).await;
@@ -82,6 +85,7 @@ impl Stream {
             cuts,
             progress,
             task,
+            spooled,
             position,
         })
     }

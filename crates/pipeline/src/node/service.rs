@@ -88,7 +88,11 @@ impl PipelineApi {
             parts: record.parts.saved(),
             idle: failure.or_else(|| record.is_paused.then(|| "it is paused".to_owned())),
         };
-        saved.versions(|| Ok(self.host.sink.tables().reader()), min_position)
+        let versions = saved.versions(|| Ok(self.host.sink.tables().reader()), min_position);
+        if min_position.is_some() && !versions.as_ref().is_ok_and(|versions| versions.ready) {
+            self.host.sink.tables().end_paced_wait(name).await?;
+        }
+        versions
     }
 
     async fn set_paused(

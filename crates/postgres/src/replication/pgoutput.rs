@@ -1,7 +1,5 @@
 //! The messages of the `pgoutput` plugin, protocol version 1, which has only committed transactions.
 
-use std::collections::BTreeSet;
-
 use tidegate_capture::{Cell, Lsn};
 use tidegate_change::Result;
 
@@ -81,7 +79,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Message<'_>> {
 }
 
 /// Adds the tables whose rows a message changes, without parsing those rows.
-pub(crate) fn add_tables(bytes: &[u8], tables: &mut BTreeSet<u32>) -> Result<()> {
+pub(crate) fn add_tables(bytes: &[u8], mut add: impl FnMut(u32)) -> Result<()> {
     let mut fields = Fields(bytes);
     let count = match fields.u8()? {
         b'I' | b'U' | b'D' => 1,
@@ -89,7 +87,7 @@ pub(crate) fn add_tables(bytes: &[u8], tables: &mut BTreeSet<u32>) -> Result<()>
         _ => 0,
     };
     for _ in 0..count {
-        tables.insert(fields.u32()?);
+        add(fields.u32()?);
     }
     Ok(())
 }

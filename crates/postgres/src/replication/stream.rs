@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BufMut;
-use tidegate_capture::{Address, Lsn, PROMPT_SILENCE_MAX, SpoolFile, SpoolLimits, sleep};
+use tidegate_capture::{
+    Address, Lsn, PROMPT_SILENCE_MAX, SpoolFile, SpoolLimits, SpooledChanges, SpooledTable, sleep,
+};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -27,7 +29,7 @@ pub struct Spool {
     pub end: Lsn,
     pub(super) transactions: Vec<Transaction>,
     /// The OIDs of the tables whose rows it changes.
-    pub tables: BTreeSet<u32>,
+    pub tables: BTreeSet<u64>,
     /// Whether it describes a table, as it does before the first change after any DDL.
     pub has_relations: bool,
     /// Whether it reached its size limit.
@@ -35,6 +37,11 @@ pub struct Spool {
 }
 
 impl Spool {
+    /// Deletes its file.
+    pub fn discard_messages(&mut self) {
+        self.file = SpoolFile::default();
+    }
+
     pub(crate) fn at(position: Lsn) -> Self {
         Self {
             start: position,
@@ -72,6 +79,8 @@ pub struct Stream {
     task: JoinSet<Result<()>>,
     /// Where the next spool starts.
     pub position: Lsn,
+    /// What that spool has so far.
+    pub spooled: SpooledChanges,
 }
 
 impl Stream {
@@ -134,7 +143,9 @@ impl Stream {
         }
         let (requests, inbox) = mpsc::unbounded_channel();
         let (publisher, progress) = watch::channel((position, false));
+        let spooled = SpooledChanges::default();
         let receiver = Receiver {
+            spooled: spooled.clone(),
             connection,
             directory,
             spool: Spool::at(position),
@@ -149,6 +160,7 @@ impl Stream {
             requests,
             progress,
             task,
+            spooled,
             position,
         })
     }
@@ -223,6 +235,7 @@ struct Receiver {
     connection: Connection,
     directory: PathBuf,
     spool: Spool,
+    spooled: SpooledChanges,
     changes: usize,
     limits: SpoolLimits,
     is_in_transaction: bool,
@@ -269,6 +282,7 @@ impl Receiver {
             if let Some(reply) = self.cut.take_if(|_| !self.is_in_transaction) {
                 let next = Spool::at(self.spool.end);
                 self.changes = 0;
+                self.spool.tables = self.spooled.cut();
                 progress.send_replace((next.end, false));
                 // A caller that gave up is about to drop the stream.
                 let _ = reply.send(std::mem::replace(&mut self.spool, next));
@@ -310,7 +324,12 @@ impl Receiver {
             (Some(b'B'), true) | (_, false) => return Err(malformed("transaction")),
             (tag, true) => {
                 spool.has_relations |= tag == Some(&b'R');
-                pgoutput::add_tables(fields.0, &mut spool.tables)?;
+                let change = SpooledTable {
+                    since_ms: spool.times_ms().map_or(0, |(_, latest_ms)| latest_ms),
+                    position: spool.end.max(position),
+                    rows: 1 + usize::from(tag == Some(&b'U')),
+                };
+                pgoutput::add_tables(fields.0, |oid| self.spooled.add(oid.into(), change))?;
                 self.changes += 1;
                 let converted = self
                     .connection

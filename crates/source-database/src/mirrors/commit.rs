@@ -102,9 +102,6 @@ impl MirrorSession {
         let (mut deliveries, mut errors, mut converted) =
             (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for (table, shares) in tables {
-            if shares.iter().any(|(_, share)| !share.layout.has_key) {
-                self.expect_keyless(table, false);
-            }
             let delivery = match shares.as_slice() {
                 [(name, only)] if name == table => Box::pin(self.delivery(table, only)).await,
                 _ => Box::pin(self.merged_delivery(table, shares, &mut converted)).await,

@@ -135,6 +135,10 @@ impl Target for MirrorSession {
         has_recovered || has_verified
     }
 
+    fn answer_requests(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.session.answer_requests())
+    }
+
     fn now_ms(&self) -> i64 {
         self.host.now_ms()
     }

@@ -134,9 +134,6 @@ impl Tables for MirrorSession {
     ) -> BoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
             let (table, source) = split_member(name);
-            if !layout.has_key {
-                self.expect_keyless(table, true);
-            }
             let filter_warnings = Box::pin(self.check_filter(name, layout)).await?;
             let warnings = Box::pin(self.hide_before_copy(table, layout)).await?;
             let prepared = match source {

@@ -57,6 +57,8 @@ pub trait Mirrored: Send + Sync {
     async fn rows(&self, ticket: Ticket) -> Result<Rows>;
     /// The hashes of a table's erased keys; none if the server cannot list them.
     async fn erased_keys(&self, table: &str) -> Result<Option<Rows>>;
+    /// Ends the wait of a paced pipeline that has yet to reach a position.
+    async fn end_wait(&self, position: i64) -> Result<()>;
     /// Runs the pipeline once, unless it is running.
     async fn run_if_stopped(&self) -> Result<()>;
 }
@@ -428,6 +430,9 @@ impl Comparer<'_> {
         for _ in 0..limit.as_millis() / STATUS_INTERVAL.as_millis() {
             if self.mirrored.position(table, source).await? >= Some(goal) {
                 return Ok(());
+            }
+            if self.spec.trigger.is_paced() {
+                self.mirrored.end_wait(goal).await?;
             }
             sleep(STATUS_INTERVAL).await;
         }

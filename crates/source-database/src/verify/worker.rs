@@ -196,6 +196,14 @@ impl Mirrored for Running {
             .map(Some)
     }
 
+    async fn end_wait(&self, _: i64) -> Result<()> {
+        self.host
+            .sink
+            .tables()
+            .end_paced_wait(self.spec.name())
+            .await
+    }
+
     async fn run_if_stopped(&self) -> Result<()> {
         Ok(())
     }

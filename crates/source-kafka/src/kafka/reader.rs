@@ -53,6 +53,9 @@ pub(super) struct KafkaReader {
     format: SourceFormat,
     /// Whether a full read buffer is spooled, instead of ending the batch.
     is_paced: bool,
+    pipeline: String,
+    /// The time between two batches while something waits for a commit.
+    interval: Duration,
     assigned: BTreeMap<String, BTreeMap<i32, Assigned>>,
     /// Covers what the client has fetched ahead.
     _prefetch: ReadBuffer,
@@ -142,9 +145,15 @@ impl Reader for KafkaReader {
     fn read(mut self: Box<Self>, deadline: Option<Duration>) -> Reading {
         let awaited = Arc::new(AtomicBool::new(false));
         let signal = Arc::downgrade(&awaited);
+        let host = self.host.clone();
+        let pipeline = self.pipeline.clone();
+        let earliest = host.elapsed() + self.interval;
         let task = blocking(move || {
             let batch = self.fill(deadline.is_none(), |now| {
-                let is_due = deadline.is_some_and(|deadline| now >= deadline);
+                let is_due = deadline.is_some_and(|deadline| {
+                    now >= deadline
+                        || (now >= earliest && host.sink.tables().is_commit_requested(&pipeline))
+                });
                 signal
                     .upgrade()
                     .is_none_or(|awaited| is_due && awaited.load(Ordering::Relaxed))
@@ -175,6 +184,8 @@ impl KafkaReader {
             max_events: spec.trigger.max_events.get(),
             format: spec.format,
             is_paced: spec.trigger.is_paced(),
+            pipeline: spec.name().to_owned(),
+            interval: spec.trigger.shortest_interval(),
             assigned: BTreeMap::new(),
         })
     }

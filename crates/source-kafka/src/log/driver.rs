@@ -99,6 +99,7 @@ impl<'a> Driver<'a> {
         let once = self.session.options.once;
         // The start must be durable before the first record, or `latest` would move with every restart.
         self.save().await?;
+        self.session.answer_requests().await?;
         (self.reopening.1, self.is_reader_stale) = (None, false);
         let mut reader = self.log.reader()?;
         reader.assign(self.assignments())?;
@@ -121,6 +122,7 @@ impl<'a> Driver<'a> {
             self.publish().await?;
             let is_last = once && batch.is_last;
             drop(batch);
+            self.session.answer_requests().await?;
             if !self.log.has_concurrent_readers() && !self.due().is_empty() {
                 drop(reading);
                 self.catch_up().await?;

@@ -241,6 +241,7 @@ impl Session {
         self.options.stop.check()?;
         let state = self.host.sink.state().await?;
         let record = state.pipelines.get(self.spec.name());
+        self.pacer.requests = record.and_then(|record| record.commit_requests);
         self.has_failed = record.is_some_and(|record| record.failure.is_some());
         if record.map(|record| record.epoch) != Some(self.epoch) && !self.is_read_only {
             let message = format!(
@@ -298,6 +299,12 @@ impl Session {
             if unsaved.code() == Code::ResourceExhausted && self.options.definition.is_some() {
                 status::report_failure(&self.host, name, self.epoch, error).await;
             }
+        }
+        // Its batch is gone, so nothing should wait for a commit.
+        if self.pacer.requests.take().is_some()
+            && let Err(error) = self.set_pacing(None).await
+        {
+            tracing::warn!(pipeline = self.spec.name(), %error, "failed to record that the pipeline has stopped reading");
         }
         self.has_saved = false;
         self.roll_back();

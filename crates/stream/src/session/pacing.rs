@@ -4,10 +4,13 @@
 //! writes 120 MB of vectors and log in 4 objects is followed by an interval of 31 seconds.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::outcome::CommitOverhead;
-use tidegate_change::{BatchResult, Warning, WarningCode};
+use tidegate_change::{BatchResult, Result, Warning, WarningCode};
+use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::{CommitRequests, PipelineChange};
 
 use super::Session;
 use crate::host::FLOW_PREFIX;
@@ -22,10 +25,8 @@ const WARNING_INTERVALS: u32 = 5;
 /// A measurement spans at least this time and this many commits, so that a burst is not extrapolated to a day.
 const WINDOW_MIN: Duration = Duration::from_secs(60);
 const WINDOW_COMMITS_MIN: u32 = 10;
-/// A mirrored table without a key is copied again after a batch of 250,000 events. This lets its rate grow fivefold.
-const KEYLESS_EVENTS: u32 = 50_000;
-/// Such a table is quiet once its next commit is this late.
-const KEYLESS_GRACE: Duration = Duration::from_secs(10);
+/// How often a waiting pipeline looks for requests to commit.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 fn wait_for(overhead: CommitOverhead) -> Duration {
     Duration::from_millis((overhead.bytes + overhead.objects * BYTES_PER_OBJECT) / BYTES_PER_MS)
@@ -37,15 +38,10 @@ pub(super) struct Pacer {
     /// The wait after each table's latest commit, if it exceeds the interval.
     waits: BTreeMap<String, Wait>,
     windows: BTreeMap<String, CostWindow>,
-    /// The tables without a key that are being committed, and whether each gets a copy.
-    keyless: BTreeMap<String, bool>,
-    limits: BTreeMap<String, KeylessLimit>,
-}
-
-/// The longest interval that keeps the batches of a table without a key small enough.
-struct KeylessLimit {
-    length: Duration,
-    measured_at: Duration,
+    /// The requests to commit, as of the start of the current batch.
+    pub(super) requests: Option<CommitRequests>,
+    /// Tells the engine that the pipeline runs.
+    run: Arc<()>,
 }
 
 struct Wait {
@@ -67,33 +63,7 @@ impl Pacer {
     fn interval(&self, trigger: Trigger, now: Duration) -> Duration {
         let current = self.waits.values().filter(|wait| now < wait.expires);
         let longest = current.map(|wait| wait.length).max().unwrap_or_default();
-        self.limits
-            .values()
-            .filter(|limit| now < limit.measured_at + limit.length + KEYLESS_GRACE)
-            .map(|limit| limit.length)
-            .fold(longest, Duration::min)
-            .max(trigger.interval)
-    }
-
-    /// Measures the rate of a table without a key, whose events were collected for at most `interval`.
-    fn note_events(&mut self, table: &str, events: u64, interval: Duration, now: Duration) {
-        let previous = self.limits.remove(table);
-        let Some(is_copy) = self.keyless.remove(table) else {
-            return;
-        };
-        let elapsed = previous.map_or(interval, |limit| now.saturating_sub(limit.measured_at));
-        let events = u32::try_from(events).unwrap_or(u32::MAX).max(1);
-        // A copy may be the result of too long an interval, and does not show the rate.
-        let length = if is_copy {
-            Duration::ZERO
-        } else {
-            elapsed.min(interval) * KEYLESS_EVENTS / events
-        };
-        let limit = KeylessLimit {
-            length,
-            measured_at: now,
-        };
-        self.limits.insert(table.to_owned(), limit);
+        longest.max(trigger.interval)
     }
 
     fn note_commit(
@@ -160,15 +130,58 @@ impl CostWindow {
 }
 
 impl Session {
-    /// The current time between two triggers: `trigger.interval`, or more after an expensive commit.
+    /// The current time between two triggers: `trigger.interval`, or more after an expensive commit unless
+    /// something waits for the next one.
     pub fn interval(&self) -> Duration {
-        self.pacer.interval(self.spec.trigger, self.host.elapsed())
+        let trigger = self.spec.trigger;
+        if trigger.is_paced()
+            && self
+                .host
+                .sink
+                .tables()
+                .is_commit_requested(self.spec.name())
+        {
+            return trigger.shortest_interval();
+        }
+        self.pacer.interval(trigger, self.host.elapsed())
     }
 
-    /// Announces a commit from a database table without a key, whose batches pacing must keep small.
-    pub fn expect_keyless(&mut self, table: &str, is_copy: bool) {
-        if self.spec.trigger.is_paced() {
-            *self.pacer.keyless.entry(table.to_owned()).or_default() |= is_copy;
+    /// Reports that the batch of the last refresh has ended, to those who requested its commit.
+    pub async fn answer_requests(&mut self) -> Result<()> {
+        let requests = self.pacer.requests;
+        if requests.is_some_and(|requests| !requests.is_open(requests.made)) {
+            return Ok(());
+        }
+        self.set_pacing(Some(requests.unwrap_or_default().made))
+            .await
+    }
+
+    pub(super) async fn set_pacing(&mut self, answered: Option<u64>) -> Result<()> {
+        let sink = &self.host.sink;
+        if self.spec.trigger.is_paced()
+            && !self.options.once
+            && Feature::PACED_COMMITS.is_in(sink.local_state().protocol)
+        {
+            sink.tables()
+                .note_paced_run(self.spec.name(), &self.pacer.run);
+            let change = PipelineChange::SetPacing {
+                epoch: self.epoch,
+                answered,
+            };
+            sink.change(self.spec.name(), change).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends a batch that began at some time, and waits for the next trigger.
+    pub async fn wait_for_trigger(&mut self, began: Duration) -> Result<()> {
+        self.answer_requests().await?;
+        loop {
+            let left = (began + self.interval()).saturating_sub(self.host.elapsed());
+            if left <= CHECK_INTERVAL || !self.spec.trigger.is_paced() {
+                return self.wait(left).await;
+            }
+            self.wait(CHECK_INTERVAL).await?;
         }
     }
 
@@ -183,15 +196,13 @@ impl Session {
         let is_flow = self.spec.name().starts_with(FLOW_PREFIX);
         if trigger.is_paced() {
             // Kafka's next batch is already being read, under this interval.
-            let earlier = self.interval();
+            let earlier = self.pacer.interval(trigger, now);
             self.pacer.waits.retain(|_, wait| now < wait.expires);
             for result in results {
                 self.pacer
                     .note_commit(&result.table, result.overhead, trigger, now);
-                self.pacer
-                    .note_events(&result.table, result.counters.events, earlier, now);
             }
-            let interval = earlier.max(self.interval());
+            let interval = earlier.max(self.pacer.interval(trigger, now));
             self.checkpoint.paced_interval_ms = Some(interval.as_millis() as u64);
         } else if trigger.max_interval.is_none() && !is_flow {
             for result in results {
@@ -257,33 +268,6 @@ mod tests {
                 Duration::from_secs(expected),
                 "at {second} s"
             );
-        }
-    }
-
-    #[test]
-    fn a_busy_table_without_a_key_shortens_the_interval() {
-        let trigger = Trigger {
-            max_interval: Some(Duration::from_secs(60)),
-            ..Trigger::default()
-        };
-        let mut pacer = Pacer::default();
-        for (second, commit, expected) in [
-            (0, Some((true, 10)), 1),
-            (1, Some((false, 10_000)), 5),
-            (6, Some((false, 25_000)), 10),
-            (16, None, 10),
-            (26, None, 31),
-            (57, Some((false, 100)), 31),
-        ] {
-            let now = Duration::from_secs(second);
-            let earlier = pacer.interval(trigger, now);
-            pacer.note_commit("large", CommitOverhead::new(120 * MB, 4), trigger, now);
-            if let Some((is_copy, events)) = commit {
-                pacer.keyless.insert("log".to_owned(), is_copy);
-                pacer.note_events("log", events, earlier, now);
-            }
-            let interval = pacer.interval(trigger, now);
-            assert_eq!(interval, Duration::from_secs(expected), "at {second} s");
         }
     }
 

@@ -111,6 +111,12 @@ impl Trigger {
         self.longest_interval() > self.interval
     }
 
+    /// The interval of a paced pipeline while something waits for its commit.
+    #[must_use]
+    pub fn shortest_interval(&self) -> Duration {
+        self.interval.min(Self::default().interval)
+    }
+
     /// Raises the limits that the file's section omits, because they would end a paced batch early.
     fn with_paced_defaults(mut self, section: &serde_json::Value) -> Self {
         if self.is_paced() && section.get("max_events").is_none() {

@@ -73,6 +73,20 @@ impl Mirrored for Pipeline<'_> {
         Ok(self.context.backend().rows(ticket).await?.rows)
     }
 
+    async fn end_wait(&self, position: i64) -> Result<()> {
+        let Some(client) = self.context.cluster() else {
+            return Ok(());
+        };
+        match client
+            .get_pipeline_versions(self.spec.name(), Some(position))
+            .await
+        {
+            // A polled mirror has no versions by position, but its wait ends too.
+            Err(error) if error.code() != Code::Unsupported => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     async fn run_if_stopped(&self) -> Result<()> {
         if self.is_stopped {
             // The status has the failures of single tables.

@@ -1,11 +1,11 @@
 //! Streams the log of MySQL, and translates it into the changes of each table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::{ChangeLog, Distances, Mirror, Span};
-use tidegate_capture::{Changes, Lsn};
+use tidegate_capture::{Changes, Lsn, SpooledTable};
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_mysql::{self as my, Effect, History, Route, Table};
 use tidegate_stream::host::{blocking, sleep};
@@ -67,6 +67,14 @@ impl ChangeLog for Mysql {
         Box::pin(async move {
             self.stream.ready(until).await;
         })
+    }
+
+    fn spooled(&self) -> BTreeMap<u64, SpooledTable> {
+        self.stream.spooled.tables()
+    }
+
+    fn discard_spool(&mut self) {
+        self.spool.discard_messages();
     }
 
     fn cut(&mut self) -> BoxFuture<'_, Result<Span>> {

@@ -1,10 +1,10 @@
 //! Streams the log of PostgreSQL, and translates it into the changes of each table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::{ChangeLog, Distances, Mirror, Phase, Span};
-use tidegate_capture::{Changes, Lsn};
+use tidegate_capture::{Changes, Lsn, SpooledTable};
 use tidegate_change::Result;
 use tidegate_postgres::{self as pg, Moves, Relations, Route, Table};
 use tidegate_stream::host::blocking;
@@ -86,6 +86,14 @@ impl ChangeLog for Postgres {
         })
     }
 
+    fn spooled(&self) -> BTreeMap<u64, SpooledTable> {
+        self.stream.spooled.tables()
+    }
+
+    fn discard_spool(&mut self) {
+        self.spool.discard_messages();
+    }
+
     fn cut(&mut self) -> BoxFuture<'_, Result<Span>> {
         Box::pin(async move {
             self.spool = self.stream.cut().await?;
@@ -100,7 +108,7 @@ impl ChangeLog for Postgres {
     }
 
     fn touched(&self) -> Option<BTreeSet<u64>> {
-        Some(self.spool.tables.iter().copied().map(u64::from).collect())
+        Some(self.spool.tables.clone())
     }
 
     fn record<'a>(&'a mut self, session: &'a mut MirrorSession) -> BoxFuture<'a, Result<()>> {
