@@ -1,20 +1,25 @@
 //! A compaction as a job. A large partition is divided by key range, so that the files of its tasks do not overlap.
+//!
+//! In a divided table, each task runs on the owner of its keys, however small it is.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_delta::actions::AddFile;
-use tidegate_index::{IndexJob, MergedRuns};
+use tidegate_index::Mark;
 
 use super::index;
-use super::pool::Pool;
+use super::pool::{Peer, Pool};
 use super::scheduler::{Job, Width, log_phase, unexpected};
 use super::task::{Outcome, Task};
+use crate::maintenance::compaction::homes::{FileHomes, middle};
 use crate::maintenance::compaction::rewrite::{RewriteGroup, RewriteTask};
 use crate::maintenance::compaction::{CompactionPlan, FileGroup, Rewritten};
 use crate::maintenance::key_map::FileRows;
 use crate::resources::limits::Limits;
 use crate::resources::spill::batched;
+use crate::table::TableView;
 use crate::table::context::{COORDINATOR, JobTable};
 use crate::table::progress::index_of;
 use crate::work::PhaseMeans;
@@ -31,6 +36,8 @@ pub struct CompactionWork {
     pub table: JobTable,
     /// What is rewritten.
     pub plan: CompactionPlan,
+    /// Keeps a place in the index for the moved rows.
+    pub mark: Option<Arc<Mark>>,
     /// Bytes of a new file, about.
     pub target_bytes: u64,
     /// Whether the job may write smaller files in order to use all workers. Otherwise they would be due again.
@@ -40,22 +47,29 @@ pub struct CompactionWork {
 }
 
 impl CompactionWork {
+    /// Marks the index for a plan. No batch may be running, because its tasks would not know the mark.
+    #[must_use]
+    pub fn mark(table: &JobTable, plan: &CompactionPlan) -> Option<Arc<Mark>> {
+        let mark = table.indexes.mark(&index_of(&table.snapshot))?;
+        if plan.index.is_some() || plan.may_merge_runs {
+            mark.reserve();
+        }
+        Some(Arc::new(mark))
+    }
+
     /// The bytes that it reads, about.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let files = self.plan.groups.iter().flat_map(|group| &group.files);
-        let states: u64 = self.plan.states.iter().map(|file| file.bytes).sum();
+        let states: u64 = self
+            .plan
+            .states
+            .iter()
+            .flatten()
+            .map(|file| file.bytes)
+            .sum();
         let index = index_of(&self.table.snapshot);
-        let runs = match &self.plan.index {
-            None => 0,
-            Some(IndexJob::Shard) => index.bytes(),
-            Some(IndexJob::Merge(ranges)) => {
-                let runs = ranges
-                    .iter()
-                    .filter_map(|range| index.runs.get(range.clone()));
-                runs.flatten().map(|run| run.bytes).sum()
-            }
-        };
+        let runs = self.plan.index.as_ref().map_or(0, |job| job.bytes(&index));
         files.map(|file| file.size.unsigned_abs()).sum::<u64>() + states + runs
     }
 }
@@ -80,28 +94,28 @@ pub async fn compact(work: &CompactionWork, pool: Option<Arc<dyn Pool>>) -> Resu
         .flat_map(|group| &group.files)
         .cloned()
         .collect();
-    let mut rewritten = Rewritten::begin(&view, &files, &work.limits, &table.indexes).await?;
+    let mut rewritten = Rewritten::begin(
+        &view,
+        &files,
+        &work.limits,
+        &table.indexes,
+        work.mark.clone(),
+    )
+    .await?;
     // First, since damage in the index ends the job.
-    match &work.plan.index {
-        None => {}
-        Some(IndexJob::Shard) => rewritten.merged_runs.push(MergedRuns {
-            replaced: view.index.manifest().runs.clone(),
-            runs: Box::pin(index::build(&job, table, true)).await?.runs,
-        }),
-        Some(IndexJob::Merge(ranges)) => {
-            for outcome in job
-                .run_all(ranges.iter().cloned().map(Task::MergeRuns).collect())
-                .await?
-            {
-                let Outcome::MergeRuns(merged) = outcome else {
-                    return Err(unexpected());
-                };
-                rewritten.merged_runs.push(merged);
-            }
-        }
+    if let Some(due) = &work.plan.index {
+        let upkeep = Box::pin(index::maintain(&job, table, due)).await?;
+        rewritten.merged_runs = upkeep.merged;
+        rewritten.range_change = upkeep.ranges;
     }
-    let tasks: Vec<Arc<RewriteTask>> = tasks(&job, work).await?.into_iter().map(Arc::new).collect();
-    let mut phase = job.start(tasks.iter().cloned().map(Task::Rewrite).collect(), None)?;
+    let mut tasks = Vec::new();
+    let mut orders = Vec::new();
+    for (task, owner) in Box::pin(owned_tasks(&job, work, &view)).await? {
+        let task = Arc::new(task);
+        orders.push((Task::Rewrite(Arc::clone(&task)), owner));
+        tasks.push(task);
+    }
+    let mut phase = job.start_owned(orders, None)?;
     while let Some(done) = phase.next().await? {
         let Outcome::Rewrite(outcome) = done.outcome else {
             return Err(unexpected());
@@ -116,28 +130,93 @@ pub async fn compact(work: &CompactionWork, pool: Option<Arc<dyn Pool>>) -> Resu
     Ok(rewritten)
 }
 
-async fn tasks(job: &Job, work: &CompactionWork) -> Result<Vec<RewriteTask>> {
-    let (plan, has_keys) = (&work.plan, !work.table.resolved.spec.keys.is_empty());
+/// The tasks of a plan, each with the owner of its keys if it has one.
+async fn owned_tasks(
+    job: &Job,
+    work: &CompactionWork,
+    view: &TableView,
+) -> Result<Vec<(RewriteTask, Option<Peer>)>> {
+    let owners = job.owners(view)?;
+    let owner_of = |range: usize| owners.as_ref().map(|owners| owners.of(range));
+    let homes = FileHomes::new(&view.ranges)?;
+    let mut shares: BTreeMap<Option<Peer>, Vec<&FileGroup>> = BTreeMap::new();
+    for group in &work.plan.groups {
+        // The groups of a full rewrite span all shares.
+        let file = group.files.first().filter(|_| !work.prefers_speed);
+        let owner = file.and_then(|file| owner_of(homes.home(file)));
+        shares.entry(owner).or_default().push(group);
+    }
+    let mut tasks = Vec::new();
+    for (owner, groups) in shares {
+        for task in file_tasks(job, work, &groups).await? {
+            tasks.push((task, owner.clone()));
+        }
+    }
+    if work.plan.may_merge_runs {
+        permit_merges(&mut tasks, &work.plan, view, &homes);
+    }
+    let is_one_task = job.width()?.is_none() && !view.ranges.is_divided();
+    for states in &work.plan.states {
+        if is_one_task && let Some((only, _)) = tasks.first_mut() {
+            only.states.clone_from(states);
+            continue;
+        }
+        let span = states.first().and_then(|file| file.keys);
+        let range = middle(&view.ranges.boundaries().ranges_of(span));
+        let task = RewriteTask {
+            states: states.clone(),
+            ..RewriteTask::default()
+        };
+        tasks.push((task, owner_of(range)));
+    }
+    Ok(tasks)
+}
+
+/// Lets the task with the most rows of each range merge its runs, unless the plan merges them anyway.
+fn permit_merges(
+    tasks: &mut [(RewriteTask, Option<Peer>)],
+    plan: &CompactionPlan,
+    view: &TableView,
+    homes: &FileHomes,
+) {
+    let mut rows: BTreeMap<(usize, usize), usize> = BTreeMap::new();
+    for (number, (task, _)) in tasks.iter().enumerate() {
+        for input in task.groups.iter().flat_map(|group| &group.inputs) {
+            *rows.entry((homes.home(&input.file), number)).or_default() += input.rows.len();
+        }
+    }
+    let mut merged = plan.index.as_ref().map_or_else(BTreeSet::new, |job| {
+        job.ranges(view.index.manifest(), view.ranges.boundaries())
+    });
+    let mut rows = Vec::from_iter(rows);
+    rows.sort_by_key(|(_, rows)| *rows);
+    for ((range, number), _) in rows.into_iter().rev() {
+        if merged.insert(range) {
+            tasks[number].0.merged_ranges.push(range);
+        }
+    }
+}
+
+/// Divides large groups into tasks, and packs small ones.
+async fn file_tasks(
+    job: &Job,
+    work: &CompactionWork,
+    groups: &[&FileGroup],
+) -> Result<Vec<RewriteTask>> {
+    let has_keys = !work.table.resolved.spec.keys.is_empty();
     let empty = RewriteTask {
         target_bytes: work.target_bytes,
         ..RewriteTask::default()
     };
-    let states = RewriteTask {
-        states: plan.states.clone(),
-        ..empty.clone()
-    };
     let Some(width) = job.width()? else {
-        let groups = plan.groups.iter().map(whole).collect::<Result<Vec<_>>>()?;
-        let is_idle = groups.is_empty() && plan.states.is_empty();
-        return Ok(Vec::from_iter(
-            (!is_idle).then_some(RewriteTask { groups, ..states }),
-        ));
+        let groups = groups.iter().copied().map(whole).collect::<Result<_>>()?;
+        return Ok(vec![RewriteTask { groups, ..empty }]);
     };
     let bytes = |group: &FileGroup| group.files.iter().map(live_bytes).sum::<u64>();
-    let total: u64 = plan.groups.iter().map(bytes).sum();
+    let total: u64 = groups.iter().copied().map(bytes).sum();
     let task_bytes = task_bytes(work, total, width, has_keys);
     let (mut tasks, mut small) = (Vec::new(), Vec::new());
-    for group in &plan.groups {
+    for &group in groups {
         let count =
             usize::try_from((bytes(group) + task_bytes / 2) / task_bytes).unwrap_or(usize::MAX);
         if count < 2 || bytes(group) < total / OVERLAPPING_TASKS_MAX {
@@ -166,7 +245,6 @@ async fn tasks(job: &Job, work: &CompactionWork) -> Result<Vec<RewriteTask>> {
             ..empty.clone()
         });
     }
-    tasks.extend((!plan.states.is_empty()).then_some(states));
     Ok(tasks)
 }
 
@@ -174,6 +252,8 @@ async fn tasks(job: &Job, work: &CompactionWork) -> Result<Vec<RewriteTask>> {
 fn task_bytes(work: &CompactionWork, total: u64, width: Width, has_keys: bool) -> u64 {
     let least = match work.prefers_speed {
         true => width.bytes_per_worker / 2,
+        // A range of narrow rows stays in one task, which then writes its index once.
+        false if work.plan.may_merge_runs => work.target_bytes,
         false => work.target_bytes / 2,
     };
     let tasks_max = if has_keys {

@@ -18,6 +18,7 @@ use tidegate_delta::data::{
 };
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::schema::conform;
+use tidegate_index::KeySpan;
 
 use crate::table::TableView;
 use crate::table::progress::StateFile;
@@ -207,6 +208,20 @@ fn joined(path: &str, schema: &SchemaRef, batches: &[RecordBatch]) -> Result<Rec
 /// Failures of storage.
 pub(crate) async fn write_file(root: &TableRoot, path: &str, batch: &RecordBatch) -> Result<u64> {
     write_rows(root, path, &batch.schema(), std::slice::from_ref(batch)).await
+}
+
+/// The key span that a new state file records. Only a divided table needs one.
+///
+/// # Errors
+/// `INTERNAL` when the rows lack a key column.
+pub(crate) fn recorded_span(
+    table: &TableView,
+    tombstones: &RecordBatch,
+) -> Result<Option<KeySpan>> {
+    if !table.ranges.is_divided() {
+        return Ok(None);
+    }
+    KeySpan::of(&table.keys_of(tombstones)?)
 }
 
 /// The arrivals of tombstones, ms.

@@ -1,10 +1,10 @@
 //! The work that a coordinator does without a table's lock: its open attempts, and the files that each compaction has.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tidegate_apply::compaction::{self, CompactionBounds, CompactionPlan, CompactionScope};
-use tidegate_change::Result;
+use tidegate_change::{Result, TableVersion};
 use tidegate_delta::{TableSnapshot, names};
 use tokio::sync::OwnedMutexGuard;
 
@@ -29,6 +29,10 @@ pub(super) struct Turns {
     short: Lane,
     /// Paths of the data files that jobs rewrite.
     taken: Arc<Mutex<BTreeSet<String>>>,
+    /// The version that the tasks of a long job read.
+    read_version: Arc<Mutex<Weak<TableVersion>>>,
+    /// Each running [`Background::stop`] holds a clone of the inner value.
+    stoppers: Arc<Mutex<Arc<()>>>,
     /// Held while files are written or deleted whose names another table at the same place would use too.
     pub(super) place: Arc<tokio::sync::Mutex<()>>,
 }
@@ -78,11 +82,39 @@ impl Turns {
             && changes.is_some_and(|changes| !compaction::is_worth_planning(files.len(), changes))
         {
             let may_merge_runs = scope == CompactionScope::Due && taken.is_empty();
-            return Ok(may_merge_runs && compaction::index_job(snapshot, bounds)?.is_some());
+            return Ok(may_merge_runs && compaction::index_job(snapshot, bounds).is_some());
         }
         let is_idle = compaction::plan(snapshot, scope, bounds, &taken)?.is_empty();
         *locked(&lane.idle_at) = is_idle.then(|| files.changes());
         Ok(!is_idle)
+    }
+
+    /// Whether somebody waits for all jobs to end. A job that began after that call is not cancelled by it.
+    pub(super) fn is_stopping(&self) -> bool {
+        Arc::strong_count(&locked(&self.stoppers)) > 1
+    }
+
+    /// Waits until no short job runs, and lets none begin until [`Turn::free_second_lane`].
+    pub(super) async fn take_second_lane(&self, turn: &mut Turn) -> Result<()> {
+        let lane = Arc::clone(&self.short.turn);
+        let taken = turn
+            .cancellation
+            .guard(async { Ok(lane.lock_owned().await) })
+            .await?;
+        turn.lanes.push(taken);
+        Ok(())
+    }
+
+    /// Keeps this node's vacuum from expiring a version while the result is held.
+    pub(super) fn keep_version(&self, version: TableVersion) -> Arc<TableVersion> {
+        let kept = Arc::new(version);
+        *locked(&self.read_version) = Arc::downgrade(&kept);
+        kept
+    }
+
+    /// The version that [`Self::keep_version`] keeps.
+    pub(super) fn kept_version(&self) -> Option<TableVersion> {
+        locked(&self.read_version).upgrade().map(|version| *version)
     }
 
     /// The turn of a job; None where nobody asked for it and others do what is due.
@@ -195,6 +227,7 @@ impl Background {
     /// Ends the jobs that run on a table, and lets no work on it begin while the answer is held.
     pub(super) async fn stop(&self, id: &TableId) -> [OwnedMutexGuard<()>; 3] {
         let turns = self.turns(id);
+        let _stopping = Arc::clone(&locked(&turns.stoppers));
         locked(&turns.long.running).cancel();
         locked(&turns.short.running).cancel();
         [

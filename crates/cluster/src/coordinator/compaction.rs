@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_apply::compaction::{
-    CompactionBounds, CompactionCommit, CompactionCounts, CompactionScope, Rewritten,
+    self, CompactionBounds, CompactionCommit, CompactionCounts, CompactionScope, Rewritten,
 };
 use tidegate_apply::erasure::Erasures;
 use tidegate_apply::job::{self, CompactionWork};
-use tidegate_apply::{JobTable, is_index_damage};
+use tidegate_apply::{JobTable, TableRanges, is_index_damage};
 use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::{DeltaLog, TableRoot};
 use tokio::sync::OwnedMutexGuard;
@@ -27,12 +27,14 @@ use super::restore::Restores;
 use super::submit::resolved_spec;
 use super::writer::{NO_SHARE, Stake, Writer};
 use crate::metadata::{CommitKind, Refusal, TableId, TableState, WriterPlace};
-use crate::workers::{JobKind, JobSize, with_pool};
+use crate::workers::{JobKind, JobSize, with_range_pool};
 
 /// What history shows.
 pub(super) const OPERATION: &str = "OPTIMIZE";
 /// Commits of others that one job may find before its own.
 const TRIES_MAX: u32 = 32;
+/// Input from which a job takes long enough for batches to starve it.
+const LARGE_JOB_BYTES: u64 = 8 << 20;
 
 /// While it is held, this coordinator does not drop the table.
 #[derive(Debug)]
@@ -51,6 +53,9 @@ pub struct CompactionJob {
     /// The attempt of the last erasure up to that version.
     erasure_attempt: String,
     turn: Turn,
+    /// Whether several workers share the table's ranges, or are about to.
+    is_shared: bool,
+    changes_boundaries: bool,
 }
 
 /// What a job came to.
@@ -125,13 +130,27 @@ impl Coordinator {
             let turns = self.background.turns(&id);
             // Most calls find nothing to do: they cost a look at what is known.
             let snapshot = self.snapshot(table).await?;
+            let bounds = CompactionBounds {
+                workers: self.parts.workers.range_workers(table).len().max(1),
+                keeps_boundaries: self.has_passed_job(&id),
+                ..bounds
+            };
             if !turns.has_work(&snapshot, scope, bounds)? {
                 return Ok(None);
             }
             let Some(mut turn) = turns.take(scope).await else {
                 return Ok(None);
             };
-            let opened = self.open_compaction(&id, scope, bounds, &mut turn).await?;
+            let is_divided = TableRanges::from_snapshot(&snapshot).is_divided();
+            let is_shared = bounds.workers > 1
+                && (is_divided
+                    || compaction::index_job(&snapshot, bounds)
+                        .is_some_and(|job| job.changes_boundaries()));
+            let opened = if is_shared {
+                Box::pin(self.open_shared_compaction(&id, scope, bounds, &mut turn)).await?
+            } else {
+                self.open_compaction(&id, scope, bounds, &mut turn).await?
+            };
             let Some((attempt, work)) = opened else {
                 return Ok(None);
             };
@@ -142,12 +161,23 @@ impl Coordinator {
                 bytes: work.bytes(),
                 kind: JobKind::Background,
             };
-            let rewriting = with_pool(&*self.parts.workers, size, |pool| job::compact(&work, pool));
-            match turn
+            let is_long = is_shared && !turn.is_short();
+            let _version = is_long.then(|| turns.keep_version(base));
+            let rewriting = Box::pin(async {
+                let run = |pool| job::compact(&work, pool);
+                let tasks =
+                    with_range_pool(&*self.parts.workers, size, is_divided || is_shared, run);
+                if is_long && scope == CompactionScope::Due && size.bytes >= LARGE_JOB_BYTES {
+                    self.with_back_pressure(&id, tasks).await
+                } else {
+                    tasks.await
+                }
+            });
+            let result = turn
                 .cancellation
                 .guard(super::JobRun::guard(rewriting))
-                .await
-            {
+                .await;
+            match result {
                 Ok(rewritten) => Ok(Some(CompactionJob {
                     id,
                     root,
@@ -156,6 +186,8 @@ impl Coordinator {
                     base,
                     erasure_attempt,
                     turn,
+                    is_shared,
+                    changes_boundaries: work.plan.changes_boundaries(),
                 })),
                 Err(error) => {
                     if is_index_damage(&error) {
@@ -166,6 +198,40 @@ impl Coordinator {
                 }
             }
         })
+    }
+
+    /// Like [`Self::open_compaction`], at a moment when all maintenance can be planned: between batch jobs, and with no
+    /// short job running. A stream without pauses has no such moment by itself.
+    async fn open_shared_compaction(
+        &self,
+        id: &TableId,
+        scope: CompactionScope,
+        bounds: CompactionBounds,
+        turn: &mut Turn,
+    ) -> Result<Option<(OpenAttempt, CompactionWork)>> {
+        let has_branch = self.parts.consensus.known_state().open_branch(id).is_some();
+        if scope == CompactionScope::Young && has_branch && !bounds.keeps_boundaries {
+            // No batch has passed the job, whose commit would undo a merge of tombstones.
+            return Ok(None);
+        }
+        if scope != CompactionScope::Due {
+            return self.open_compaction(id, scope, bounds, turn).await;
+        }
+        let between_jobs = async { Ok(self.between_batch_jobs(id).await) };
+        let _between_jobs = turn.cancellation.guard(between_jobs).await?;
+        self.background.turns(id).take_second_lane(turn).await?;
+        let bounds = CompactionBounds {
+            keeps_boundaries: self.has_passed_job(id),
+            ..bounds
+        };
+        let opened = self.open_compaction(id, scope, bounds, turn).await?;
+        if opened
+            .as_ref()
+            .is_none_or(|(_, work)| !work.plan.changes_boundaries())
+        {
+            turn.free_second_lane();
+        }
+        Ok(opened)
     }
 
     /// Opens an attempt on the newest version and plans its work.
@@ -192,17 +258,19 @@ impl Coordinator {
         }
         let resolved = resolved_spec(&table.name, &snapshot)?;
         let index = self.open_plain(id, &table, CommitKind::Maintenance).await?;
+        let table = JobTable {
+            root: log.root().clone(),
+            location: table.location.clone(),
+            snapshot,
+            resolved,
+            attempt: self.attempt_id(index),
+            now_ms: self.parts.clock.now_ms(),
+            sources: Vec::new(),
+            indexes: self.indexes.clone(),
+        };
         let work = CompactionWork {
-            table: JobTable {
-                root: log.root().clone(),
-                location: table.location.clone(),
-                snapshot,
-                resolved,
-                attempt: self.attempt_id(index),
-                now_ms: self.parts.clock.now_ms(),
-                sources: Vec::new(),
-                indexes: self.indexes.clone(),
-            },
+            mark: CompactionWork::mark(&table, &plan),
+            table,
             plan,
             target_bytes: bounds.target_bytes,
             prefers_speed: matches!(scope, CompactionScope::All { .. }),
@@ -255,6 +323,13 @@ impl Coordinator {
         let mut writer = Writer::new(self, NO_SHARE);
         cancellation.guard(writer.lock(&job.id)).await?;
         let committed = async {
+            let _between_jobs = if job.is_shared && !job.turn.is_short() {
+                cancellation
+                    .guard(self.follow_batch_job(&job.id, &mut writer))
+                    .await?
+            } else {
+                None
+            };
             let mut stake = Stake::Low;
             for _ in 0..TRIES_MAX {
                 let taken = writer.take_table_in_order(&place, stake);
@@ -305,6 +380,9 @@ impl Coordinator {
             } else {
                 Committed::Lost
             });
+        }
+        if job.changes_boundaries && self.has_passed_job(id) {
+            return Ok(Committed::InVain);
         }
         let resolved = resolved_spec(&table.name, &snapshot)?;
         let now_ms = self.parts.clock.now_ms();

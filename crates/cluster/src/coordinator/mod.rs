@@ -6,7 +6,8 @@
 //! - `draft`: the exact bytes of a commit; `marks`: the batch marks in it; `answer`: the result in it.
 //! - `publish`: what a prepared commit becomes; `foreign`: commits of others; `integration`: what they did to
 //!   rows, taken in.
-//! - `compaction`: files merged while batches go on; `background`: which of them each compaction has.
+//! - `compaction`: files merged while batches go on; `background`: which of them each compaction has;
+//!   `fairness`: its turns among large batches.
 //! - `right`: the epoch under which it works, and proposals whose answer was lost.
 //! - `recover`, `take_over`, `clean_up`: what dead coordinators left; `removal`: the files of a dropped table;
 //!   `hold`: whether a place is still the table's.
@@ -37,6 +38,7 @@ mod compaction;
 mod draft;
 mod erasure;
 mod execution;
+mod fairness;
 mod foreign;
 mod hiding;
 mod hold;

@@ -97,7 +97,7 @@ pub struct OpenOptions {
     pub mirror_probe: Option<checkpoints::MirrorProbe>,
     /// The locations in which an erasure looks for files that writers have staged.
     pub sources: crate::config::Sources,
-    /// Target number of keys in a key range, instead of one that follows from the table and the workers.
+    /// The least target number of keys in a key range, if not the default.
     pub keys_per_range: Option<u64>,
 }
 

@@ -26,7 +26,7 @@ pub struct Cluster {
     pub gone_after: Span,
     /// A batch, a compaction or an export uses one worker for each such amount of input.
     pub bytes_per_worker: Bytes,
-    /// Target number of keys in one key range of a table. By default, four ranges per worker, of 8 to 64 million keys each.
+    /// Least target number of keys in a key range; 8 million if unset. The target grows with the table.
     pub keys_per_range: Option<u64>,
     /// Time before a task that has not finished is repeated on another worker.
     pub task_timeout: Span,

@@ -1,8 +1,9 @@
 //! What a commit on the newest version must hold so that rewritten files take the place of the old ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use roaring::RoaringBitmap;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::ResolvedSpec;
@@ -11,10 +12,10 @@ use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::data::{later_floors, write_floors};
 use tidegate_delta::dv::{self, DeletionVector};
 use tidegate_delta::{TableSnapshot, names};
-use tidegate_index::{DeadPlaces, FileRef, IndexManifest, Presence};
+use tidegate_index::{DeadPlaces, FileRef, IndexEdit, IndexManifest, RunDescriptor};
 
 use super::rewrite::Written;
-use super::rewritten::Rewritten;
+use super::rewritten::{Rewritten, RewrittenPart};
 use crate::merge::writing::attempt_output::{AttemptOutput, OwnerFiles};
 use crate::merge::writing::raised_floors::floors_of;
 use crate::resources::spill::SpillDirectory;
@@ -71,10 +72,13 @@ struct NewFiles {
     files: Vec<AddFile>,
     /// Tombstones; None where the version's stay as they are.
     states: Option<Vec<StateFile>>,
-    /// Rows and tombstones that are dead already; None where the index has their entries in its past.
-    dead: Option<DeadPlaces>,
-    /// Rows and tombstones that are not.
-    standing_count: u64,
+    /// By part: whether its runs have taken their place in the past of the index.
+    is_placed: Vec<bool>,
+    /// The runs that have not.
+    late_runs: Vec<RunDescriptor>,
+    /// The files of the other parts that have something left, and their dead rows and tombstones.
+    standing: HashSet<FileRef>,
+    dead: DeadPlaces,
     /// Files that were written and are not needed.
     unused: Vec<String>,
     /// The file of deletion vectors, written for this version.
@@ -82,9 +86,6 @@ struct NewFiles {
     /// The file of floors, written for this version.
     floors: Option<String>,
 }
-
-/// By number of a written file: its rows that died since.
-type DeadByFile = BTreeMap<usize, Vec<u32>>;
 
 impl Rewritten {
     /// What the commit after a version must hold; None when the job is in vain, since what it read is gone
@@ -103,23 +104,27 @@ impl Rewritten {
         let directory = SpillDirectory::new(&self.limits, self.attempt);
         let mut output = AttemptOutput::new(&self.limits, &directory)?;
         let mut table = self.view(snapshot, resolved, now_ms)?;
+        // A run that crosses a new boundary would force a rebuild.
+        let boundaries = table.ranges.boundaries();
+        let crosses = |run: &RunDescriptor| boundaries.ranges_of(run.keys).len() > 1;
+        if *boundaries != self.boundaries && self.runs().iter().any(crosses) {
+            return Ok(None);
+        }
         let mut counts = CompactionCounts::default();
         let Some(died) = self.take_out(&table, &mut output, &mut counts).await? else {
             return Ok(None);
         };
-        let mut new = NewFiles {
-            dead: (!self.put_in_run(&mut table)).then(DeadPlaces::default),
-            ..NewFiles::default()
-        };
-        self.put_in(&table, died, &mut new, &mut counts).await?;
+        let mut new = NewFiles::default();
+        self.put_in_runs(&mut table, &mut new);
+        self.put_in(&table, &died, &mut new, &mut counts).await?;
         self.put_in_floors(&table, &mut new).await?;
         self.put_in_tombstones(&table, &mut new, &mut counts)
             .await?;
+        self.put_in_late_runs(&mut table, &new).await?;
         new.unused.append(&mut self.superseded.clone());
         let actions = self.actions(&table, &mut output, &mut new).await?;
-        self.next_file = table.next_file();
         // Another try writes all of this anew, but for the run of the job.
-        let own: Vec<String> = self.runs().collect();
+        let own: Vec<String> = self.run_paths().collect();
         let written = std::mem::take(&mut output.written).into_iter();
         let written = written.filter(|path| !own.contains(path));
         let own = new.vectors.into_iter().chain(new.floors);
@@ -132,13 +137,12 @@ impl Rewritten {
     }
 
     /// Index runs that the job wrote without a commit in view.
-    fn runs(&self) -> impl Iterator<Item = String> {
-        let merged = self.merged_runs.iter().flat_map(|merged| &merged.runs);
-        self.runs.iter().chain(merged).map(|run| run.path.clone())
+    fn run_paths(&self) -> impl Iterator<Item = String> {
+        self.runs().into_iter().map(|run| run.path)
     }
 
     fn view(
-        &mut self,
+        &self,
         snapshot: &Arc<TableSnapshot>,
         resolved: &ResolvedSpec,
         now_ms: i64,
@@ -147,47 +151,85 @@ impl Rewritten {
             id: self.attempt,
             now_ms,
             sources: Vec::new(),
-            first_file: self.next_file,
+            first_file: 0,
             indexes: self.indexes.clone(),
         };
         let spec = (resolved.clone(), resolved.layout()?);
         let schema = snapshot.schema().clone();
         let mut table = TableView::open(&self.root, snapshot, schema, spec, attempt)?;
-        for merged in &self.merged_runs {
-            if let Some(manifest) = table.index.manifest().with_merged(merged) {
-                self.put_in_index(&mut table, manifest);
-            }
-        }
+        // They number all files, so another try writes others.
         table.run_names = self.run_names.clone();
-        // A commit writes one run; another try writes another.
-        self.run_names.next_path();
         Ok(table)
     }
 
-    /// Puts the run of the job between those that it knew and newer ones, which tell what became of its rows since: no
-    /// commit waits until it is written without them.
+    /// Puts the runs of the job into the index without reading any, and notes those for which that is impossible.
+    fn put_in_runs(&self, table: &mut TableView, new: &mut NewFiles) {
+        for part in &self.parts {
+            new.is_placed.push(self.put_in_part(table, part));
+        }
+        // Merges come last, because they replace the marked runs by which the others find their place.
+        for (part, is_placed) in self.parts.iter().zip(&mut new.is_placed) {
+            if !*is_placed {
+                new.late_runs.extend(part.edit.runs().cloned());
+                continue;
+            }
+            for merged in &part.edit.merged {
+                if let Some(manifest) = table.index.manifest().with_merged(merged) {
+                    self.put_in_index(table, manifest);
+                } else {
+                    new.late_runs.extend_from_slice(&merged.runs);
+                    *is_placed = false;
+                }
+            }
+        }
+        for merged in &self.merged_runs {
+            if let Some(manifest) = table.index.manifest().with_merged(merged) {
+                self.put_in_index(table, manifest);
+            }
+        }
+    }
+
+    /// Puts the runs of a part between those that it knew and newer ones, which tell what became of its rows since: no
+    /// commit waits until they are written without them.
     ///
     /// Not where a file that was read is gone, since its rows may have no newer entry (a truncate, a job on another
     /// node), nor where runs of both ages were merged.
-    fn put_in_run(&self, table: &mut TableView) -> bool {
-        let Some(mark) = self.mark.as_ref().filter(|_| !self.runs.is_empty()) else {
+    fn put_in_part(&self, table: &mut TableView, part: &RewrittenPart) -> bool {
+        let files = &table.snapshot.files;
+        let is_present = |input: &usize| files.contains(&self.inputs[*input].file.path);
+        let is_whole = part.edit.runs().next().is_some()
+            && part.inputs.iter().all(is_present)
+            && part
+                .tombstones
+                .iter()
+                .all(|merged| merged.is_current(table));
+        let Some(mark) = self.mark.as_ref().filter(|_| is_whole) else {
             return false;
         };
-        let files = self.inputs.iter().map(|input| &*input.file.path);
-        let states = self.tombstones.iter().flat_map(|merged| &merged.inputs);
-        let is_whole = files
-            .map(FileRef::data)
-            .chain(states.map(|file| FileRef::state(file.path.as_str())))
-            .all(|file| table.presence(&file) == Presence::Present);
+        let added = IndexEdit {
+            added: part.edit.added.clone(),
+            merged: Vec::new(),
+        };
+        let (manifest, unplaced) = table.index.with_moves(mark, &added);
+        if unplaced.is_empty() {
+            self.put_in_index(table, manifest);
+        }
+        unplaced.is_empty()
+    }
+
+    /// Adds the entries of the other parts that still stand, as the newest. This reads only the job's own runs.
+    async fn put_in_late_runs(&self, table: &mut TableView, new: &NewFiles) -> Result<()> {
+        if new.standing.is_empty() {
+            return Ok(());
+        }
+        let runs = new.late_runs.clone();
+        let mut names = table.run_names.clone();
         let manifest = table
             .index
-            .manifest()
-            .with_runs_at(mark, &self.merged_runs, &self.runs);
-        let Some(manifest) = manifest.filter(|_| is_whole) else {
-            return false;
-        };
+            .with_standing_moves(runs, &new.standing, &new.dead, &mut names)
+            .await?;
         self.put_in_index(table, manifest);
-        true
+        Ok(())
     }
 
     /// Gives the version an index with runs of the job, which batches of this process find open.
@@ -214,11 +256,6 @@ impl Rewritten {
             adds: files,
             ..OwnerFiles::default()
         });
-        if let Some(dead) = new.dead.take()
-            && new.standing_count > 0
-        {
-            output.put_run(table.index.changes_of(self.runs.clone(), dead).await?);
-        }
         let mut actions = output.file_actions(table, false).await?;
         let index = output.write_index(table).await?;
         // A run that lost entries, or had to be merged with others, was written once more; and others may have
@@ -227,8 +264,12 @@ impl Rewritten {
             Some(Action::Domain(domain)) => domain.configuration.contains(run),
             _ => false,
         };
-        new.unused.extend(self.runs().filter(|run| !is_named(run)));
+        new.unused
+            .extend(self.run_paths().filter(|run| !is_named(run)));
         actions.extend(index);
+        if let Some(change) = &self.range_change {
+            actions.extend(change.action(&table.snapshot)?);
+        }
         if let Some(files) = new.states.take() {
             actions.push(Action::Domain(DomainMetadata::of(
                 progress::STATE,
@@ -245,12 +286,13 @@ impl Rewritten {
         table: &TableView,
         output: &mut AttemptOutput,
         counts: &mut CompactionCounts,
-    ) -> Result<Option<DeadByFile>> {
-        let (mut died, mut changed, mut files) = (Vec::new(), Vec::new(), Vec::new());
+    ) -> Result<Option<RoaringBitmap>> {
+        let mut died = RoaringBitmap::new();
+        let (mut changed, mut files) = (Vec::new(), Vec::new());
         for input in &self.inputs {
             let Some(file) = table.snapshot.files.get(&input.file.path) else {
                 // A file goes when its last row dies, by a truncate, or when others rewrote it.
-                died.extend_from_slice(input.all());
+                died.extend(input.all());
                 continue;
             };
             counts.files_removed += 1;
@@ -273,16 +315,7 @@ impl Rewritten {
                 }
             }
         }
-        self.by_file(died).map(Some)
-    }
-
-    fn by_file(&self, died: Vec<u32>) -> Result<DeadByFile> {
-        let mut by_file = DeadByFile::new();
-        for row in died {
-            let (number, position) = self.place_of(row)?;
-            by_file.entry(number).or_default().push(position);
-        }
-        Ok(by_file)
+        Ok(Some(died))
     }
 
     /// The number of the written file that a row is in, and its position there.
@@ -341,21 +374,30 @@ impl Rewritten {
     async fn put_in(
         &self,
         table: &TableView,
-        mut died: DeadByFile,
+        died: &RoaringBitmap,
         new: &mut NewFiles,
         counts: &mut CompactionCounts,
     ) -> Result<()> {
         let (mut dying, mut vectors): (Vec<&AddFile>, Vec<DeletionVector>) = Default::default();
-        for (number, Written { file, rows, .. }) in self.written.iter().enumerate() {
-            let dead = died.remove(&number).unwrap_or_default();
-            let named = FileRef::data(file.path.as_str());
-            if let Some(places) = &mut new.dead {
-                dead.iter().for_each(|row| places.add(&named, *row));
-            }
-            let live = u64::from(*rows).saturating_sub(dead.len() as u64);
+        let parts = self.parts.iter().zip(&new.is_placed);
+        let late: HashSet<usize> = parts
+            .filter(|(_, is_placed)| !**is_placed)
+            .flat_map(|(part, _)| part.written.iter().copied())
+            .collect();
+        for (number, Written { file, first, rows }) in self.written.iter().enumerate() {
+            let numbers = *first..first + rows;
+            let live = u64::from(*rows) - died.range_cardinality(numbers.clone());
             if live == 0 {
                 new.unused.push(file.relative_path()?);
                 continue;
+            }
+            let dead: Vec<u32> = died.range(numbers).map(|row| row - first).collect();
+            if late.contains(&number) {
+                let named = FileRef::data(file.path.as_str());
+                for row in &dead {
+                    new.dead.add(&named, *row);
+                }
+                new.standing.insert(named);
             }
             counts.rows += live;
             counts.files_added += 1;
@@ -367,7 +409,6 @@ impl Rewritten {
                 vectors.push(DeletionVector::from_positions(dead));
             }
         }
-        new.standing_count = counts.rows;
         if !vectors.is_empty() {
             let n = table.next_file();
             let packed = dv::write_packed(&table.root, table.attempt, n, &vectors).await?;
@@ -385,26 +426,28 @@ impl Rewritten {
         new: &mut NewFiles,
         counts: &mut CompactionCounts,
     ) -> Result<()> {
-        let Some(merged) = &self.tombstones else {
-            return Ok(());
-        };
-        if let Some(dead) = new.dead.as_mut().filter(|_| merged.is_overtaken(table)) {
-            // Its file repeats tombstones that another job has moved, so only the data files are committed.
-            merged.discard(dead);
-            new.unused
-                .extend(merged.written.iter().map(|file| file.path.clone()));
-            return Ok(());
+        let mut files = table.states.files.clone();
+        for (part, is_placed) in self.parts.iter().zip(&new.is_placed) {
+            let Some(merged) = &part.tombstones else {
+                continue;
+            };
+            let path = merged.written.as_ref().map(|file| file.path.clone());
+            // Only the owner has the index that tells which tombstones stand, so a later job merges them again.
+            let needs_owner = path.is_some() && self.boundaries.is_divided();
+            if !is_placed && (needs_owner || merged.is_overtaken(table)) {
+                new.unused.extend(path);
+                continue;
+            }
+            let stands = *is_placed || merged.find_dead(table, &mut new.dead).await? > 0;
+            counts.state_files_merged += merged.inputs.len() as u64;
+            files = merged.replace_in(&files, stands);
+            if !stands {
+                new.unused.extend(path);
+            } else if !is_placed && let Some(path) = path {
+                new.standing.insert(FileRef::state(path.as_str()));
+            }
         }
-        let standing = match &mut new.dead {
-            Some(dead) => merged.find_dead(table, dead).await?,
-            None => merged.written.as_ref().map_or(0, |file| file.rows),
-        };
-        new.standing_count += standing;
-        counts.state_files_merged = merged.inputs.len() as u64;
-        let files = merged.replace_in(&table.states.files, standing > 0);
         new.states = Some(files).filter(|files| *files != table.states.files);
-        let dropped = merged.written.iter().filter(|_| standing == 0);
-        new.unused.extend(dropped.map(|file| file.path.clone()));
         Ok(())
     }
 }

@@ -24,6 +24,19 @@ pub(super) struct MergedRows {
     pub(super) origins: Vec<(usize, u32)>,
 }
 
+impl MergedRows {
+    /// Removes and returns the rows from a position on.
+    pub(super) fn split_off(&mut self, position: usize) -> Self {
+        let rows = self.rows.slice(position, self.rows.num_rows() - position);
+        self.rows = self.rows.slice(0, position);
+        Self {
+            rows,
+            hashes: self.hashes.split_off(position),
+            origins: self.origins.split_off(position),
+        }
+    }
+}
+
 /// Merges inputs with a batch of each in memory.
 #[derive(Debug)]
 pub(super) struct RowMerger {

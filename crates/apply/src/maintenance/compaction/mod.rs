@@ -1,7 +1,8 @@
 //! Clustering and compaction: fewer and sorted files without dead rows, while batches go on (key index
 //! document, "Compaction").
 //!
-//! 1. [`plan`] chooses files of a version, a pure function; `clustering` adds those whose key ranges overlap.
+//! 1. [`plan`] chooses files of a version, a pure function; `clustering` adds those whose key ranges overlap. In a
+//!    divided table, `homes` assigns each file to the owner of a key range.
 //! 2. Tasks (`rewrite`) merge their live rows as of that version, with bounded memory and without the table's lock:
 //!    `file_runs` and `sorted` read a file in order, `merged_rows` merges files, `tombstones` does the same for hidden state,
 //!    `moves` remembers what each row became, and the index run of the new files is written.
@@ -15,6 +16,7 @@ mod clustering;
 mod dead_rows;
 mod file_runs;
 mod finish;
+pub(crate) mod homes;
 mod merged_rows;
 mod moves;
 mod plan;
@@ -23,6 +25,7 @@ mod rewritten;
 mod sorted;
 mod tombstones;
 
+pub use dead_rows::has_backlog;
 pub use finish::{CompactionCommit, CompactionCounts};
 pub use plan::{
     CompactionBounds, CompactionPlan, CompactionScope, FileGroup, index_job, is_worth_planning,

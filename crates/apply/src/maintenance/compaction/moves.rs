@@ -3,9 +3,29 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use roaring::RoaringBitmap;
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::dv::DeletionVector;
+
+/// Live rows whose moves are packed together: a megabyte before that.
+const CHUNK_ROWS: usize = 1 << 18;
+
+/// What consecutive live rows became. Rows of a sorted file keep their order, so a bitmap of a few bits for each suffices.
+#[derive(Debug, Default)]
+struct MovedChunk {
+    /// Rows that have not moved yet.
+    missing: usize,
+    /// Empty before the first move, and once the chunk is packed.
+    listed: Vec<u32>,
+    packed: RoaringBitmap,
+}
+
+impl MovedChunk {
+    fn rows(&self) -> impl Iterator<Item = u32> + '_ {
+        self.listed.iter().copied().chain(&self.packed)
+    }
+}
 
 /// A file that is read, as it was then.
 #[derive(Debug)]
@@ -14,7 +34,7 @@ pub(super) struct Input {
     /// Rows that were dead.
     pub(super) dead: Arc<DeletionVector>,
     /// By live row: which row of all that the job wrote it became.
-    moved: Vec<u32>,
+    moved: Vec<MovedChunk>,
 }
 
 impl Input {
@@ -22,31 +42,47 @@ impl Input {
         let live = file.num_records()?.saturating_sub(dead.len());
         let live = usize::try_from(live)
             .map_err(|_| Error::internal("a file has more rows than memory can number"))?;
+        let chunk = |first: usize| MovedChunk {
+            missing: CHUNK_ROWS.min(live - first),
+            ..MovedChunk::default()
+        };
         Ok(Self {
             file,
             dead,
-            moved: vec![u32::MAX; live],
+            moved: (0..live).step_by(CHUNK_ROWS).map(chunk).collect(),
         })
     }
 
     /// Notes what a live row became.
     pub(super) fn move_to(&mut self, live_row: u32, written: u32) -> Result<()> {
-        let slot = self.moved.get_mut(live_row as usize);
-        let slot = slot.ok_or_else(|| {
+        let excess = || {
             Error::corrupt(format!(
                 "file {}: more live rows than its statistics record",
                 self.file.path
             ))
-        })?;
-        match std::mem::replace(slot, written) {
-            u32::MAX => Ok(()),
-            _ => Err(Error::internal("two tasks of a compaction wrote one row")),
+        };
+        let chunk = self.moved.get_mut(live_row as usize / CHUNK_ROWS);
+        let chunk = chunk.ok_or_else(excess)?;
+        if chunk.listed.is_empty() {
+            chunk.listed = vec![u32::MAX; chunk.missing];
         }
+        let slot = chunk.listed.get_mut(live_row as usize % CHUNK_ROWS);
+        if std::mem::replace(slot.ok_or_else(excess)?, written) != u32::MAX {
+            return Err(Error::internal("two tasks of a compaction wrote one row"));
+        }
+        chunk.missing -= 1;
+        if chunk.missing == 0
+            && let Ok(packed) = RoaringBitmap::from_sorted_iter(chunk.listed.iter().copied())
+        {
+            chunk.packed = packed;
+            chunk.listed = Vec::new();
+        }
+        Ok(())
     }
 
     /// Whether every live row was read.
     pub(super) fn is_complete(&self) -> bool {
-        self.moved.iter().all(|written| *written != u32::MAX)
+        self.moved.iter().all(|chunk| chunk.missing == 0)
     }
 
     /// What rows became that died since: those of `now` that are not among the dead of then. None when a
@@ -58,15 +94,19 @@ impl Input {
         let mut known = self.dead.iter().peekable();
         let mut before = 0;
         let mut died = Vec::new();
-        for position in now.iter() {
+        let mut unpacked_chunk = None;
+        let mut unpacked = Vec::new();
+        for position in now.difference(&self.dead).iter() {
             while known.next_if(|dead| *dead < position).is_some() {
                 before += 1;
             }
-            if known.peek() == Some(&position) {
-                continue;
-            }
             let live_row = usize::try_from(position).ok()?.checked_sub(before)?;
-            died.push(*self.moved.get(live_row)?);
+            let chunk = live_row / CHUNK_ROWS;
+            if unpacked_chunk.replace(chunk) != Some(chunk) {
+                unpacked.clear();
+                unpacked.extend(self.moved.get(chunk)?.rows());
+            }
+            died.push(*unpacked.get(live_row % CHUNK_ROWS)?);
         }
         Some(died)
     }
@@ -75,13 +115,17 @@ impl Input {
     pub(super) fn became(&self, position: u32) -> Option<u32> {
         let position = u64::from(position);
         let live_row = position - self.dead.count_between(0, position);
-        let written = self.moved.get(usize::try_from(live_row).ok()?);
-        written.copied().filter(|_| !self.dead.contains(position))
+        let live_row = usize::try_from(live_row).ok()?;
+        let chunk = self.moved.get(live_row / CHUNK_ROWS)?;
+        let offset = live_row % CHUNK_ROWS;
+        let listed = chunk.listed.get(offset).copied();
+        let written = listed.or_else(|| chunk.packed.select(u32::try_from(offset).ok()?));
+        written.filter(|_| !self.dead.contains(position))
     }
 
     /// What all live rows became.
-    pub(super) fn all(&self) -> &[u32] {
-        &self.moved
+    pub(super) fn all(&self) -> impl Iterator<Item = u32> + '_ {
+        self.moved.iter().flat_map(MovedChunk::rows)
     }
 }
 
@@ -123,13 +167,35 @@ mod tests {
         assert_eq!(input.died(&dead(&[0, 4, 5])).unwrap(), [] as [u32; 0]);
         let now = dead(&[0, 1, 3, 4, 5, 6, 9]);
         assert_eq!(input.died(&now).unwrap(), [100, 102, 103, 106]);
-        assert_eq!(input.all().len(), 7);
+        assert_eq!(input.all().count(), 7);
         let became: Vec<_> = (0..11).map(|row| input.became(row)).collect();
         let live = |row: u32| Some(100 + row);
         let (first, second) = ([None, live(0), live(1), live(2)], [None, None, live(3)]);
         assert_eq!(became[..4], first);
         assert_eq!(became[4..7], second);
         assert_eq!(became[7..], [live(4), live(5), live(6), None]);
+    }
+
+    #[test]
+    fn sorted_chunks_are_packed_and_others_keep_their_order() {
+        let file = AddFile {
+            stats: Some(r#"{"numRecords":270001}"#.into()),
+            ..AddFile::default()
+        };
+        let mut input = Input::new(Arc::new(file), Arc::new(dead(&[0]))).unwrap();
+        for row in 0..270_000 {
+            let written = if row < 265_000 {
+                2 * row
+            } else {
+                900_000 - row
+            };
+            input.move_to(row, written).unwrap();
+        }
+        assert!(input.moved[0].listed.is_empty());
+        let died = input.died(&dead(&[0, 8, 262_144, 262_145, 270_000]));
+        assert_eq!(died.unwrap(), [14, 524_286, 524_288, 630_001]);
+        assert_eq!(input.became(8), Some(14));
+        assert_eq!(input.became(270_000), Some(630_001));
     }
 
     #[test]

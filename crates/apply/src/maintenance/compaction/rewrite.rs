@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, UInt32Array};
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
@@ -10,11 +10,12 @@ use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{DataFileWriter, SPARSE_COLUMNS, WriterOptions};
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::{PartitionValues, dv};
-use tidegate_index::{KeySpan, RunDescriptor};
+use tidegate_index::{IndexEdit, KeyRank, KeySpan, RunDescriptor};
 
 use super::file_runs::InputFile;
 use super::merged_rows::{MergedRows, RowMerger};
 use super::moves::moves_schema;
+use super::plan::PIECE_BYTES;
 use super::{sorted, tombstones};
 use crate::events::ranges::key::KeyRange;
 use crate::maintenance::key_map::FileRows;
@@ -39,6 +40,9 @@ pub struct RewriteTask {
     pub target_bytes: u64,
     /// Whether the index run is a shard.
     pub is_shard: bool,
+    /// The key ranges whose runs it merges with its entries, if it moves enough of their rows.
+    #[serde(default)]
+    pub merged_ranges: Vec<usize>,
 }
 
 /// Inputs of one partition, and the level of the files that replace them.
@@ -49,14 +53,17 @@ pub struct RewriteGroup {
 }
 
 /// What a task wrote. Its rows tell where each row and tombstone came from.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RewriteOutcome {
     /// The data files, in the order of their rows.
     pub files: Vec<Written>,
     /// The file of tombstones.
     pub states: Option<StateFile>,
-    /// The places of all rows and tombstones that were written.
+    /// The places of all rows and tombstones that were written, in a table of one range.
     pub run: Option<RunDescriptor>,
+    /// The same in a divided table.
+    #[serde(default)]
+    pub edit: IndexEdit,
 }
 
 /// A file that was written.
@@ -96,12 +103,29 @@ pub(crate) async fn rewrite(
     let (mut output, files, mut states) = (rewriting.output, rewriting.written, None);
     if !task.states.is_empty() {
         let merged = tombstones::merge(table, &task.states, &mut output).await?;
-        stage.push(RowKind::TombstoneMoves, merged.moves()?)?;
+        if !table.ranges.is_divided() {
+            stage.push(RowKind::TombstoneMoves, merged.moves()?)?;
+        }
         states = merged.written;
     }
     let mut names = table.run_names.clone();
-    let run = table.index.prepare(output.take_run(), &mut names).await?;
-    Ok(RewriteOutcome { files, states, run })
+    let presence = table.presence_of();
+    let mut edit = table
+        .index
+        .prepare_moves(
+            output.take_run(),
+            &task.merged_ranges,
+            &mut names,
+            &presence,
+        )
+        .await?;
+    let run = edit.added.pop_if(|_| !table.ranges.is_divided());
+    Ok(RewriteOutcome {
+        files,
+        states,
+        run,
+        edit,
+    })
 }
 
 struct Rewriting<'a> {
@@ -124,6 +148,52 @@ struct OpenFile {
     writer: DataFileWriter,
     path: Arc<str>,
     first: u32,
+    /// The key range with which it ends, once it is large enough.
+    last_range: usize,
+}
+
+impl OpenFile {
+    /// The position of the first of these rows that lies beyond a boundary, after the file has `piece_rows`.
+    fn find_cut(
+        &mut self,
+        table: &TableView,
+        rows: &RecordBatch,
+        piece_rows: u64,
+    ) -> Result<Option<usize>> {
+        let count = rows.num_rows();
+        let missing = piece_rows.saturating_sub(self.writer.rows());
+        let missing = usize::try_from(missing).unwrap_or(usize::MAX);
+        if !table.ranges.is_divided() || missing > count {
+            return Ok(None);
+        }
+        let ranges_at = |first: usize, length: usize| -> Result<Vec<usize>> {
+            let ranks = KeyRank::of(&table.keys_of(&rows.slice(first, length))?)?;
+            let boundaries = table.ranges.boundaries();
+            Ok(ranks.iter().map(|rank| boundaries.range_of(rank)).collect())
+        };
+        if missing > 0 {
+            self.last_range = ranges_at(missing - 1, 1)?[0];
+        }
+        if count == 0 || ranges_at(count - 1, 1)?[0] <= self.last_range {
+            return Ok(None);
+        }
+        let ranges = ranges_at(missing, count - missing)?;
+        let beyond = ranges.iter().position(|range| *range > self.last_range);
+        Ok(beyond.map(|position| missing + position))
+    }
+}
+
+impl RewriteGroup {
+    /// The rows that fill [`PIECE_BYTES`], judging by the inputs. A writer overestimates what it has not compressed yet.
+    fn piece_rows(&self) -> Result<u64> {
+        let mut rows = 0;
+        let mut bytes = 1;
+        for input in &self.inputs {
+            rows += input.file.num_records()?;
+            bytes += input.file.size.unsigned_abs();
+        }
+        Ok((PIECE_BYTES.saturating_mul(rows) / bytes).max(1))
+    }
 }
 
 impl Rewriting<'_> {
@@ -145,19 +215,29 @@ impl Rewriting<'_> {
         }
         let mut rows = RowMerger::new(cursors);
         let mut open: Option<OpenFile> = None;
-        while let Some(merged) = rows.next(self.table).await? {
+        let piece_rows = group.piece_rows()?;
+        let mut next = rows.next(self.table).await?;
+        while let Some(mut merged) = next {
             let file = match &mut open {
                 Some(file) => file,
                 slot => slot.insert(self.open(group.level, is_sparse, &merged)?),
             };
-            let stored = crate::table::digests::with_digests(self.table, &merged.rows)?;
-            file.writer.write(&stored).await?;
-            let place = (Arc::clone(&file.path), file.first);
-            let is_full = file.writer.bytes() as u64 >= self.task.target_bytes
+            let cut = file.find_cut(self.table, &merged.rows, piece_rows)?;
+            next = cut.map(|position| merged.split_off(position));
+            if cut != Some(0) {
+                let stored = crate::table::digests::with_digests(self.table, &merged.rows)?;
+                file.writer.write(&stored).await?;
+                self.note(merged, (Arc::clone(&file.path), file.first))
+                    .await?;
+            }
+            let is_full = cut.is_some()
+                || file.writer.bytes() as u64 >= self.task.target_bytes
                 || file.writer.rows() >= FILE_ROWS;
-            self.note(merged, place).await?;
             if is_full && let Some(file) = open.take() {
                 self.close(file).await?;
+            }
+            if next.is_none() {
+                next = rows.next(self.table).await?;
             }
         }
         match open {
@@ -182,6 +262,7 @@ impl Rewriting<'_> {
             path: writer.path().into(),
             writer,
             first: self.rows,
+            last_range: 0,
         })
     }
 
@@ -203,14 +284,14 @@ impl Rewriting<'_> {
         ];
         self.stage
             .push(RowKind::Moves, rows_of(&moves_schema(), columns)?)?;
-        if self.task.is_shard {
+        if self.task.is_shard && !self.table.ranges.is_divided() {
             self.output
                 .cover(KeySpan::of(&self.table.keys_of(&merged.rows)?)?);
         }
         let rows = PlacedRows {
             path,
             first: at,
-            hashes: merged.hashes,
+            keys: self.table.index_keys_of(&merged.rows, merged.hashes)?,
         };
         self.output
             .take(Output {
@@ -225,6 +306,7 @@ impl Rewriting<'_> {
             writer,
             path,
             first,
+            ..
         } = file;
         let rows = self.rows - first;
         let add = writer.finish().await?;

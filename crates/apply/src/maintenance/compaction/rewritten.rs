@@ -8,7 +8,9 @@ use arrow::datatypes::UInt32Type;
 use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::{TableRoot, dv};
-use tidegate_index::{Mark, MergedRuns, OpenIndexes, OpenRun, RunDescriptor, RunNames};
+use tidegate_index::{
+    Boundaries, IndexEdit, Mark, MergedRuns, OpenIndexes, OpenRun, RunDescriptor, RunNames,
+};
 
 use super::moves::{Input, moves_schema};
 use super::rewrite::{RewriteOutcome, RewriteTask, Written, too_many};
@@ -16,6 +18,18 @@ use super::tombstones::MergedTombstones;
 use crate::resources::limits::Limits;
 use crate::resources::stage::{RowKind, Stage, require_schema};
 use crate::table::TableView;
+use crate::table::ranges::RangeChange;
+
+/// Results that enter the index together: those of one task in a divided table, and all of them otherwise.
+#[derive(Debug, Default)]
+pub(super) struct RewrittenPart {
+    /// The positions of its inputs, and of its written files.
+    pub inputs: Vec<usize>,
+    pub written: Vec<usize>,
+    pub tombstones: Option<MergedTombstones>,
+    /// The places of its rows and tombstones.
+    pub edit: IndexEdit,
+}
 
 /// Files that no version names yet, and what is needed to make one do so.
 #[derive(Debug)]
@@ -30,17 +44,17 @@ pub struct Rewritten {
     pub(super) written: Vec<Written>,
     /// Rows written so far.
     rows: u32,
-    pub(super) tombstones: Option<MergedTombstones>,
-    /// The places of all rows and tombstones that were written. No key is in two runs.
-    pub(super) runs: Vec<RunDescriptor>,
+    pub(super) parts: Vec<RewrittenPart>,
+    /// The boundaries at which its runs are cut.
+    pub(super) boundaries: Boundaries,
+    pub(crate) range_change: Option<RangeChange>,
     /// Older runs of the index.
     pub(crate) merged_runs: Vec<MergedRuns>,
     /// These runs, open.
     pub(super) open_runs: Vec<OpenRun>,
     /// What the index knew when the files were read; None where it knew nothing.
-    pub(super) mark: Option<Mark>,
+    pub(super) mark: Option<Arc<Mark>>,
     pub(super) run_names: RunNames,
-    pub(super) next_file: u32,
     /// Files that finishes wrote so far: the next one writes others in their place.
     pub(super) superseded: Vec<String>,
 }
@@ -55,8 +69,9 @@ impl Rewritten {
         files: &[Arc<AddFile>],
         limits: &Limits,
         indexes: &OpenIndexes,
+        mark: Option<Arc<Mark>>,
     ) -> Result<Self> {
-        let (mark, mut inputs) = (table.index.mark(), Vec::with_capacity(files.len()));
+        let mut inputs = Vec::with_capacity(files.len());
         for group in dv::groups(files) {
             for (file, dead) in group.iter().zip(dv::of_files(&table.root, group).await?) {
                 inputs.push(Input::new(Arc::clone(file), Arc::new(dead))?);
@@ -75,13 +90,13 @@ impl Rewritten {
                 .collect(),
             written: Vec::new(),
             rows: 0,
-            tombstones: None,
-            runs: Vec::new(),
+            parts: Vec::new(),
+            boundaries: table.ranges.boundaries().clone(),
+            range_change: None,
             merged_runs: Vec::new(),
             open_runs: Vec::new(),
             mark,
             run_names: table.run_names.clone(),
-            next_file: table.next_file(),
             superseded: Vec::new(),
         })
     }
@@ -100,7 +115,10 @@ impl Rewritten {
         let inputs = task.groups.iter().flat_map(|group| &group.inputs);
         let numbers = inputs.map(|input| self.numbers.get(&input.file.path).copied());
         let numbers: Vec<usize> = numbers.collect::<Option<_>>().ok_or_else(unknown)?;
+        let is_divided = self.boundaries.is_divided();
+        let mut part = self.parts.pop_if(|_| !is_divided).unwrap_or_default();
         for file in outcome.files {
+            part.written.push(self.written.len());
             let first = file.first.checked_add(self.rows).ok_or_else(too_many)?;
             self.written.push(Written { first, ..file });
         }
@@ -120,9 +138,12 @@ impl Rewritten {
         if !task.states.is_empty() {
             let moves = stage.take(RowKind::TombstoneMoves);
             let merged = MergedTombstones::from_moves(task.states.clone(), outcome.states, moves)?;
-            self.tombstones = Some(merged);
+            part.tombstones = Some(merged);
         }
-        self.runs.extend(outcome.run);
+        part.inputs.extend(numbers);
+        part.edit.extend(outcome.edit);
+        part.edit.added.extend(outcome.run);
+        self.parts.push(part);
         Ok(())
     }
 
@@ -130,10 +151,7 @@ impl Rewritten {
     ///
     /// # Errors
     /// `CORRUPT` if a file lacks rows.
-    pub(crate) fn complete(&mut self) -> Result<()> {
-        // Shards in key order form a layer.
-        self.runs
-            .sort_by_key(|run| run.keys.map(|keys| (keys.first, keys.last)));
+    pub(crate) fn complete(&self) -> Result<()> {
         match self.inputs.iter().find(|input| !input.is_complete()) {
             None => Ok(()),
             Some(input) => Err(Error::corrupt(format!(
@@ -148,10 +166,16 @@ impl Rewritten {
     /// # Errors
     /// Failures of storage.
     pub(crate) async fn open_runs(&mut self, table: &TableView) -> Result<()> {
-        let merged = self.merged_runs.iter().flat_map(|merged| &merged.runs);
-        for run in self.runs.iter().chain(merged) {
-            self.open_runs.push(table.index.open_run(run).await?);
+        for run in self.runs() {
+            self.open_runs.push(table.index.open_run(&run).await?);
         }
         Ok(())
+    }
+
+    /// The index runs that the tasks wrote.
+    pub(super) fn runs(&self) -> Vec<RunDescriptor> {
+        let merged = self.merged_runs.iter().flat_map(|merged| &merged.runs);
+        let moved = self.parts.iter().flat_map(|part| part.edit.runs());
+        moved.chain(merged).cloned().collect()
     }
 }

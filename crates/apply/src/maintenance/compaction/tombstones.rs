@@ -24,7 +24,7 @@ pub(super) struct MergedTombstones {
     pub(super) inputs: Vec<StateFile>,
     /// The file that takes their place; None where no tombstone was left.
     pub(super) written: Option<StateFile>,
-    /// By row of that file: the key, and where its tombstone was.
+    /// By row of that file: the key, and where its tombstone was. The coordinator of a divided table has none.
     origins: Vec<(IndexHash, FileRow)>,
 }
 
@@ -154,13 +154,15 @@ impl MergedTombstones {
         })
     }
 
-    /// Keeps all written tombstones out of the index.
-    pub(super) fn discard(&self, dead: &mut DeadPlaces) {
-        let Some(written) = &self.written else { return };
-        let file = FileRef::state(written.path.as_str());
-        (0u32..)
-            .take(self.origins.len())
-            .for_each(|row| dead.add(&file, row));
+    /// Whether every key that got another state since has a newer entry in the index.
+    pub(super) fn is_current(&self, table: &TableView) -> bool {
+        let is_present = |input: &StateFile| table.state_file(&input.path).is_ok();
+        if table.ranges.is_divided() {
+            // The tombstones of a purged input count as absent in the merged file too.
+            self.inputs.iter().any(is_present) && !self.is_overtaken(table)
+        } else {
+            self.inputs.iter().all(is_present)
+        }
     }
 
     /// Notes the tombstones whose key got another state since; returns how many stand.

@@ -284,7 +284,9 @@ impl Coordinator {
         retention_ms: Option<i64>,
     ) -> Result<(TableVersion, Option<Expiry>)> {
         let (table, jobs) = self.table_with_jobs(id).await?;
-        let needed_by_jobs = jobs.iter().filter_map(|job| job.version_before).min();
+        let read_by_jobs = jobs.iter().filter_map(|job| job.version_before);
+        let compacted = self.background.turns(id).kept_version();
+        let needed_by_jobs = read_by_jobs.chain(compacted).min();
         let newest = self.head_snapshot(id, &table).await?;
         let (files_ms, _) = retentions_ms(&table.name, &newest)?;
         let files_ms = retention_ms.or(files_ms);

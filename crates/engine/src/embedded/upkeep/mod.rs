@@ -22,10 +22,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
 use tidegate_apply::job::verify_on;
-use tidegate_apply::{Limits, TableCheck, VerifyWork};
+use tidegate_apply::{Limits, TableCheck, TableRanges, VerifyWork};
 use tidegate_change::spec::{MaintenanceMode, TableSpec};
 use tidegate_change::{Code, Result};
-use tidegate_cluster::{JobKind, JobSize, LocalWorkers, Stores, VacuumReport, Workers, with_pool};
+use tidegate_cluster::workers::with_range_pool;
+use tidegate_cluster::{JobKind, JobSize, LocalWorkers, Stores, VacuumReport, Workers};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 use tokio::sync::Semaphore;
 
@@ -231,8 +232,12 @@ impl Reader {
                     kind: JobKind::Background,
                 };
                 let location = self.location(table)?;
-                let check =
-                    with_pool(workers, size, |pool| verify_on(&work, &location, pool)).await;
+                let has_ranges =
+                    work.with_index && TableRanges::from_snapshot(&work.snapshot).is_divided();
+                let check = with_range_pool(workers, size, has_ranges, |pool| {
+                    verify_on(&work, &location, pool)
+                })
+                .await;
                 let check = check.map_err(|e| e.context(format!("table {table}")))?;
                 if check.differences_count == 0 || looks >= LOOKS_MAX {
                     return Ok(check);

@@ -3,6 +3,8 @@
 //! Files of one partition are merged when many are of one size, as in any log-structured tree, so that a row
 //! is rewritten a few times in its life. `dead_rows` decides when a file is rewritten for its dead rows.
 
+mod by_share;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,11 +17,14 @@ use tidegate_delta::{TableSnapshot, path};
 use tidegate_index::{IndexJob, IndexManifest};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::by_share::SharePlanner;
 use super::clustering::{self, Goal, Span};
 use super::dead_rows;
+use super::homes::FileHomes;
 use crate::resources::limits;
 use crate::table::progress;
 use crate::table::progress::{StateFile, StateManifest};
+use crate::table::ranges::{RangeTarget, TableRanges, index_job_due};
 use crate::table::state_files::clustering_columns;
 
 /// How many times larger the files of one size class may be than those of the next.
@@ -36,6 +41,8 @@ const APART_PER_CROWDED: usize = 4;
 const DEAD_ROWS_DUE: u64 = 100_000;
 /// Files below this fraction of the target size are left to size classes: reading them whole is cheap.
 const CLUSTERED_FRACTION: u64 = 128;
+/// Bytes from which an output file ends at the next boundary. Smaller pieces would only multiply the files.
+pub(super) const PIECE_BYTES: u64 = 4 << 20;
 /// Bytes of tombstones that need no merging with others.
 const STATE_BYTES: u64 = 16 << 20;
 /// Encoded bytes of an input that are in memory while it is read: a row group.
@@ -79,7 +86,9 @@ pub struct CompactionBounds {
     pub files_due: usize,
     /// The workers that share the table's key ranges. The coordinator sets it; with one, boundaries stay as they are.
     pub workers: usize,
-    /// Target number of keys in a key range, instead of one that follows from the table and the workers.
+    /// Whether boundaries stay as they are, because batches pass a job. The coordinator sets it.
+    pub keeps_boundaries: bool,
+    /// The least target number of keys in a key range, if not the default.
     pub keys_per_range: Option<u64>,
     /// The files of batches from this attempt on are left alone, so that a series of jobs ends.
     pub batches_before: Option<AttemptId>,
@@ -97,6 +106,7 @@ impl CompactionBounds {
             held_bytes_max: (memory_bytes / 2).max(HELD_BYTES_MAX),
             files_due: FILES_DUE,
             workers: 1,
+            keeps_boundaries: false,
             keys_per_range: None,
             batches_before: None,
             is_quiet: false,
@@ -113,10 +123,12 @@ impl CompactionBounds {
 pub struct CompactionPlan {
     /// Data files that are merged with each other, by partition.
     pub groups: Vec<FileGroup>,
-    /// Files of tombstones that are merged into one.
-    pub states: Vec<StateFile>,
+    /// Groups of state files, of which each is merged into one.
+    pub states: Vec<Vec<StateFile>>,
     /// What is done to the key index.
     pub index: Option<IndexJob>,
+    /// Whether a task that moves much of a range may merge its entries with that range's runs.
+    pub may_merge_runs: bool,
 }
 
 /// Data files of one partition, and what they become.
@@ -133,6 +145,14 @@ impl CompactionPlan {
     pub fn inputs(&self) -> impl Iterator<Item = &str> {
         let files = self.groups.iter().flat_map(|group| &group.files);
         files.map(|file| file.path.as_str())
+    }
+
+    /// Whether it changes the table's key ranges, and so must run alone.
+    #[must_use]
+    pub fn changes_boundaries(&self) -> bool {
+        self.index
+            .as_ref()
+            .is_some_and(IndexJob::changes_boundaries)
     }
 
     /// Whether there is nothing to do.
@@ -153,18 +173,57 @@ pub fn plan(
     taken: &BTreeSet<String>,
 ) -> Result<CompactionPlan> {
     // Beside another job, whose own run takes its place among them, runs of the index stay as they are.
-    let index = match scope != CompactionScope::Young && taken.is_empty() {
-        true => index_job(snapshot, bounds)?,
-        false => None,
+    let is_alone = scope != CompactionScope::Young && taken.is_empty();
+    let ranges = TableRanges::from_snapshot(snapshot);
+    let mut plan = CompactionPlan {
+        index: is_alone.then(|| index_job(snapshot, bounds)).flatten(),
+        ..CompactionPlan::default()
     };
-    if index.is_some() && scope == CompactionScope::Due {
-        // By themselves: else they would wait for files, and be in vain when the node dies meanwhile.
-        return Ok(CompactionPlan {
-            index,
-            ..CompactionPlan::default()
-        });
+    let excludes_files = match &plan.index {
+        None => false,
+        // One process would merge the runs and then the files, and lose both if it dies meanwhile.
+        Some(IndexJob::Merge(_)) => scope == CompactionScope::Due && !ranges.is_divided(),
+        Some(_) => true,
+    };
+    if excludes_files {
+        return Ok(plan);
     }
     let partitions = free_files(snapshot, bounds, taken);
+    let mut states = StateManifest::default();
+    if scope != CompactionScope::Young {
+        states = snapshot.domain(progress::STATE)?;
+        states.files.retain(|file| !bounds.leaves_alone(&file.path));
+    }
+    // A full rewrite also removes the overlap between shares.
+    if ranges.is_divided() && !matches!(scope, CompactionScope::All { .. }) {
+        let planner = SharePlanner {
+            homes: FileHomes::new(&ranges)?,
+            owners: ranges.owners(bounds.workers),
+            scope,
+            bounds,
+        };
+        plan.groups = planner.groups(&partitions, stored_index(snapshot).as_ref())?;
+        plan.states = planner.states(states, ranges.boundaries());
+        plan.may_merge_runs = is_alone;
+    } else {
+        plan.groups = partition_groups(snapshot, &partitions, scope, bounds)?;
+        let crowded = crowded_states(&states, scope, bounds.files_due);
+        plan.states.extend((!crowded.is_empty()).then_some(crowded));
+    }
+    // Rewriting every file replaces the entries that a merge of the index would copy.
+    if !plan.groups.is_empty() && plan.inputs().count() == snapshot.files.len() {
+        plan.index = None;
+    }
+    Ok(plan)
+}
+
+/// Chooses at most one group in each partition, whatever the key ranges are.
+fn partition_groups(
+    snapshot: &TableSnapshot,
+    partitions: &[Vec<&Arc<AddFile>>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Result<Vec<FileGroup>> {
     let candidates = partitions
         .iter()
         .filter(|files| may_be_due(files, scope, bounds.files_due));
@@ -176,7 +235,10 @@ pub fn plan(
     };
     let fraction = match candidates.is_empty() {
         true => dead_rows::FRACTION_MAX,
-        false => dead_rows::cheapest_fraction(snapshot, stored_index(snapshot).as_ref())?,
+        false => dead_rows::cheapest_fraction(
+            snapshot.files.iter().map(|file| (file, 1.0)),
+            stored_index(snapshot).as_ref(),
+        )?,
     };
     let mut groups = Vec::new();
     for files in candidates {
@@ -186,36 +248,18 @@ pub fn plan(
             .map(Size::of)
             .collect::<Result<Vec<_>>>()?;
         sizes.sort_by(|a, b| (a.bytes, &a.file.path).cmp(&(b.bytes, &b.file.path)));
-        let chosen = choose(&sizes, scope, bounds, fraction);
+        let chosen = choose(&sizes, scope, bounds, fraction, DEAD_ROWS_DUE);
         let chosen = budget.cut(chosen, scope);
         groups.extend(group(&chosen, scope, bounds));
     }
-    if scope == CompactionScope::Young {
-        return Ok(CompactionPlan {
-            groups,
-            ..CompactionPlan::default()
-        });
-    }
-    if groups.is_empty() {
-        let mut jobs = partitions
-            .iter()
-            .filter_map(|files| overlapping(files, scope, bounds).transpose());
-        if let Some(job) = jobs.next().transpose()?
-            && has_order(snapshot)?
-        {
-            groups.push(job);
+    if groups.is_empty() && scope != CompactionScope::Young {
+        for files in partitions {
+            if let Some(job) = group(&overlapping(files, scope, bounds)?, scope, bounds) {
+                return Ok(Vec::from_iter(has_order(snapshot)?.then_some(job)));
+            }
         }
     }
-    let mut states: StateManifest = snapshot.domain(progress::STATE)?;
-    states.files.retain(|file| !bounds.leaves_alone(&file.path));
-    // Rewriting every file replaces the entries that a merge of the index would copy.
-    let rewritten: usize = groups.iter().map(|group| group.files.len()).sum();
-    let keeps_entries = rewritten == 0 || rewritten < snapshot.files.len();
-    Ok(CompactionPlan {
-        groups,
-        states: crowded_states(&states, scope, bounds.files_due),
-        index: index.filter(|_| keeps_entries),
-    })
+    Ok(groups)
 }
 
 /// The files that a job may take, by partition.
@@ -245,11 +289,11 @@ fn free_files<'a>(
 }
 
 /// Files of a partition that are rewritten because their key ranges overlap.
-fn overlapping(
-    files: &[&Arc<AddFile>],
+fn overlapping<'a>(
+    files: &[&'a Arc<AddFile>],
     scope: CompactionScope,
     bounds: CompactionBounds,
-) -> Result<Option<FileGroup>> {
+) -> Result<Vec<Size<'a>>> {
     let is_full = matches!(scope, CompactionScope::All { .. });
     let bytes = |file: &AddFile| u64::try_from(file.size).unwrap_or_default();
     // A full rewrite ignores the files of concurrent batches, or it would never end.
@@ -291,7 +335,7 @@ fn overlapping(
         .into_iter()
         .map(|file| sizes[file])
         .collect();
-    Ok(group(&chosen, scope, bounds))
+    Ok(chosen)
 }
 
 fn has_order(snapshot: &TableSnapshot) -> Result<bool> {
@@ -306,22 +350,15 @@ fn stored_index(snapshot: &TableSnapshot) -> Option<IndexManifest> {
     IndexManifest::from_json(snapshot.domains.get(progress::INDEX)?).ok()
 }
 
-/// What the index of a version needs.
-///
-/// # Errors
-/// `CORRUPT` when the version's spec cannot be read.
-pub fn index_job(snapshot: &TableSnapshot, bounds: CompactionBounds) -> Result<Option<IndexJob>> {
-    let Some(index) = stored_index(snapshot) else {
-        return Ok(None);
+/// What the index and the key ranges of a version need.
+#[must_use]
+pub fn index_job(snapshot: &TableSnapshot, bounds: CompactionBounds) -> Option<IndexJob> {
+    let target = RangeTarget {
+        workers: bounds.workers,
+        keys_per_range: bounds.keys_per_range.unwrap_or(RangeTarget::KEYS_PER_RANGE),
     };
-    let job = index.job_due(bounds.shards_index_from);
-    if job != Some(IndexJob::Shard) {
-        return Ok(job);
-    }
-    // The files of a table without keys are not in the order of its index.
-    let resolved: Option<ResolvedSpec> = snapshot.domain(SPEC_DOMAIN)?;
-    let has_keys = resolved.is_some_and(|own| !own.spec.keys.is_empty());
-    Ok(index.job_due(bounds.shards_index_from.filter(|_| has_keys)))
+    let may_divide = bounds.workers > 1 && !bounds.keeps_boundaries;
+    index_job_due(snapshot, may_divide.then_some(target))
 }
 
 /// Whether a look at the files' rows could find something, so that most batches cost no such look.
@@ -392,6 +429,7 @@ fn choose<'a>(
     scope: CompactionScope,
     bounds: CompactionBounds,
     fraction: f64,
+    dead_rows_due: u64,
 ) -> Vec<Size<'a>> {
     if let CompactionScope::All { since } = scope {
         let is_done = |size: &&Size<'_>| {
@@ -407,7 +445,7 @@ fn choose<'a>(
         return rest;
     }
     let (files_due, dead_due) = match scope {
-        CompactionScope::Due => (bounds.files_due, DEAD_ROWS_DUE),
+        CompactionScope::Due => (bounds.files_due, dead_rows_due),
         CompactionScope::Young => (bounds.files_due, u64::MAX),
         CompactionScope::Asked | CompactionScope::All { .. } => (2, 1),
     };
@@ -651,5 +689,4 @@ pub fn is_worth_planning(files: usize, changes: u64) -> bool {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;

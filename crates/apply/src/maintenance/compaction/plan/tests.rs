@@ -1,5 +1,6 @@
 //! What a plan takes, and what it leaves alone.
 
+use arrow::array::{ArrayRef, Int64Array};
 use futures::FutureExt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -9,9 +10,10 @@ use tidegate_delta::actions::{
     Action, DeletionVectorDescriptor, DomainMetadata, parse_commit, tags,
 };
 use tidegate_delta::dv::{self, DeletionVector};
-use tidegate_index::{LARGE_ENTRIES, RunDescriptor};
+use tidegate_index::{KeyRank, KeySpan, LARGE_ENTRIES, RunDescriptor};
 
 use super::*;
+use crate::events::ranges::key::Key;
 
 const MIB: u64 = 1 << 20;
 
@@ -352,4 +354,130 @@ fn a_large_table_is_examined_after_a_share_of_its_files_has_changed() {
     assert!(is_worth_planning(1_000, 0));
     assert!(!is_worth_planning(101_000, 3_124));
     assert!(is_worth_planning(101_000, 3_125));
+}
+
+/// Two shares of four ranges. The first hex digit of a key is its range.
+fn share_planner(scope: CompactionScope) -> SharePlanner {
+    let starts = (1..8_u8).map(|range| Key::from_iter([range << 4]));
+    SharePlanner {
+        homes: FileHomes(starts.collect()),
+        owners: vec![0, 0, 0, 0, 1, 1, 1, 1],
+        scope,
+        bounds: CompactionBounds {
+            workers: 2,
+            // The part of a node with 2 GiB.
+            ..CompactionBounds::of_memory(250 * MIB)
+        },
+    }
+}
+
+fn spanning(keys: &str, file: AddFile) -> Arc<AddFile> {
+    let tag = (tags::KEY_RANGE.to_owned(), Some(keys.to_owned()));
+    Arc::new(AddFile {
+        tags: Some(BTreeMap::from([tag])),
+        ..file
+    })
+}
+
+/// The range of each planned file, by group.
+fn planned_homes(files: &[Arc<AddFile>], scope: CompactionScope) -> Vec<Vec<usize>> {
+    let planner = share_planner(scope);
+    let groups = planner.groups(&[files.iter().collect()], None).unwrap();
+    let homes = |group: &FileGroup| {
+        group
+            .files
+            .iter()
+            .map(|file| planner.homes.home(file))
+            .collect()
+    };
+    groups.iter().map(homes).collect()
+}
+
+/// Four files of 16 million rows in each range.
+fn loaded_ranges(dead_percent: u64) -> Vec<Arc<AddFile>> {
+    let loaded = |n: u64| {
+        let size = (80 * MIB, 16_000_000, 160_000 * dead_percent);
+        let keys = format!("{:02x}-{:02x}", 4 * n, 4 * n + 3);
+        spanning(&keys, file(n, FileLevel::Base, size))
+    };
+    (0..32).map(loaded).collect()
+}
+
+#[test]
+fn young_files_are_merged_within_their_share_and_without_settled_pieces() {
+    let piece = file(1, FileLevel::Merged, (5 * MIB, 50_000, 0));
+    let mut files = vec![spanning("10-1f", piece)];
+    for (number, young) in fresh(31).into_iter().enumerate() {
+        files.push(spanning(if number < 16 { "00-3f" } else { "40-7f" }, young));
+    }
+    assert_eq!(planned_homes(&files, CompactionScope::Due), [[1; 16]]);
+    assert_eq!(planned_homes(&files, CompactionScope::Young), [[1; 16]]);
+    let asked = planned_homes(&files, CompactionScope::Asked);
+    assert_eq!(asked, [vec![1; 16], vec![5; 15]]);
+}
+
+#[test]
+fn a_request_does_not_merge_the_pieces_that_it_has_cut() {
+    let piece = |n: u64| {
+        let size = (4 * MIB, 50_000, 0);
+        spanning(&format!("{n}0-{n}f"), file(n, FileLevel::Merged, size))
+    };
+    let files: Vec<_> = (0..8).map(piece).collect();
+    assert!(planned_homes(&files, CompactionScope::Asked).is_empty());
+}
+
+#[test]
+fn each_owner_rewrites_one_whole_range_at_a_time() {
+    let due = |files: &[Arc<AddFile>]| planned_homes(files, CompactionScope::Due);
+    assert!(due(&loaded_ranges(22)).is_empty());
+    assert_eq!(due(&loaded_ranges(23)), [[0; 4], [4; 4]]);
+    assert_eq!(due(&loaded_ranges(40)), [[0; 4], [4; 4]]);
+    // Without the first range, its share waits for the threshold of the second.
+    assert_eq!(due(&loaded_ranges(23)[4..]), [[4; 4]]);
+    assert_eq!(due(&loaded_ranges(25)[4..]), [[1; 4], [4; 4]]);
+}
+
+#[test]
+fn only_many_overdue_rows_are_a_backlog() {
+    let has_backlog = |files: &[Arc<AddFile>]| {
+        let files = files.iter().map(|file| AddFile::clone(file)).collect();
+        dead_rows::has_backlog(&snapshot(files)).unwrap()
+    };
+    assert!(!has_backlog(&loaded_ranges(29)));
+    assert!(has_backlog(&loaded_ranges(31)));
+    assert!(!has_backlog(&loaded_ranges(90)[..1]));
+}
+
+#[test]
+fn tombstones_are_merged_within_their_share_and_its_memory() {
+    let keys: ArrayRef = Arc::new(Int64Array::from_iter_values(0..8));
+    let ranks = KeyRank::of(&[keys]).unwrap();
+    let boundaries = ranks[..7].iter().copied().collect();
+    let state = |rows: u64, ends: Option<(usize, usize)>| StateFile {
+        path: rows.to_string(),
+        rows,
+        bytes: 1000,
+        arrived_min_ms: 0,
+        arrived_max_ms: 0,
+        decoded_bytes: None,
+        keys: ends.map(|(first, last)| KeySpan {
+            first: ranks[first],
+            last: ranks[last],
+        }),
+    };
+    let files = vec![
+        state(1, None),
+        state(2, Some((3, 4))),
+        state(3, Some((0, 3))),
+        state(4, Some((1, 1))),
+        state(500_000, Some((4, 7))),
+        state(500_001, Some((4, 7))),
+        state(500_002, Some((4, 7))),
+    ];
+    let groups = share_planner(CompactionScope::Asked).states(StateManifest { files }, &boundaries);
+    let rows: Vec<Vec<u64>> = groups
+        .iter()
+        .map(|files| files.iter().map(|file| file.rows).collect())
+        .collect();
+    assert_eq!(rows, [[1, 2], [3, 4], [500_000, 500_001]]);
 }
