@@ -24,6 +24,8 @@ class Nodes:
         self.peers = [self.endpoints[name] for name in META]
         self.client = Cli(cli.binary, cli.cwd, TIDEGATE_ENDPOINT=",".join(self.peers))
         self.running = {}
+        # Additional variables for the nodes that start from now on.
+        self.settings = {}
 
     def start(self, name, binary, data=None):
         port, http_port = self.ports[name]
@@ -33,7 +35,7 @@ class Nodes:
             "TIDEGATE_SOURCES_DIRECTORIES": str(self.cli.cwd / "landing"),
             # Every batch of the load is then divided among the workers.
             "TIDEGATE_CLUSTER_BYTES_PER_WORKER": "8KiB",
-        }
+        } | self.settings
         self.cli.binary = binary
         self.running[name] = self.serve(*arguments, data=data or name, port=port, env=env, wait=False)
 
