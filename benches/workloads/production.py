@@ -22,6 +22,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from _cluster_processes import wait_for
 from _cluster_stores import TESTS, SeaweedStore, find_weed, seaweedfs
 from _privacy_in_production import SECRET, Customers
 from _production_cluster import METADATA_NODES, Cluster, CommandFailed, Faults
@@ -79,6 +80,7 @@ class Load:
         self.store = store
         self.seed = arguments.seed
         self.rows = arguments.rows
+        self.has_tiny_ranges = arguments.tiny_ranges
         self.latest = EventTable("latest", 1, self.rows, cluster.directory)
         self.history = EventTable("history", 2, self.rows, cluster.directory)
         self.people = MirroredTable(postgres, self.rows)
@@ -104,6 +106,19 @@ class Load:
         definition.write_text(self.pipeline())
         self.cluster.call("pipeline", "create", "-f", definition)
         self.await_mirror()
+        if self.has_tiny_ranges:
+            # Even a short run then starts on ranges, and its backfills split them.
+            for events in (self.latest, self.history):
+                _, path = events.write(random.Random(self.seed), self.rows // 4, delete_share=0)
+                self.cluster.call("apply", events.name, path)
+            for name in self.version_locks:
+                wait_for(f"the division of {name} into key ranges", partial(self.is_divided, name))
+
+    def is_divided(self, name: str) -> bool:
+        return self.count_ranges(name) > 1
+
+    def count_ranges(self, name: str) -> int:
+        return len(self.cluster.call("table", "describe", name).get("key_ranges", [])) or 1
 
     def run(self, seconds: float) -> None:
         faults = Faults(self.cluster, random.Random(f"{self.seed} faults"))
@@ -274,7 +289,8 @@ class Load:
                 self.cluster.call("verify", name, "--index")
             except CommandFailed as error:
                 self.problems.append(str(error))
-        return table(["Table", "Rows", "Missing", "Extra"], [[name, *counts] for name, counts in results.items()])
+        rows = [[name, *counts, self.count_ranges(name)] for name, counts in results.items()]
+        return table(["Table", "Rows", "Missing", "Extra", "Key ranges"], rows)
 
 
 def main() -> None:
@@ -283,6 +299,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1, help="determines the data, the jobs and the faults")
     parser.add_argument("--seconds", type=float, default=600, help="how long new work is submitted")
     parser.add_argument("--rows", type=int, default=100_000, help="the keys of each table")
+    parser.add_argument("--tiny-ranges", action="store_true", help="divide the tables into key ranges with owners")
     arguments = parser.parse_args()
     sys.path[:0] = [str(TESTS / "e2e"), str(TESTS / "e2e/postgres")]
 
@@ -294,6 +311,10 @@ def main() -> None:
         stack.callback(postgres.close)
         # Small inputs make many tasks.
         settings = {"TIDEGATE_CLUSTER_BYTES_PER_WORKER": "256KiB", "TIDEGATE_EXPORTS_PREFIXES": "s3://exports"}
+        if arguments.tiny_ranges:
+            settings["TIDEGATE_CLUSTER_KEYS_PER_RANGE"] = str(max(1, arguments.rows // 32))
+            # The index exceeds an eighth of such a cache, so that the smallest batches go to the owners too.
+            settings["TIDEGATE_STORES_CACHE_SIZE"] = f"{max(1, arguments.rows // 64)}KiB"
         cluster = Cluster(arguments.bin.resolve(), directory, store.create("lake"), store.variables | settings | SECRET)
         stack.callback(cluster.stop)
         cluster.start()
