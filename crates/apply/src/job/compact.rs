@@ -111,7 +111,10 @@ pub async fn compact(work: &CompactionWork, pool: Option<Arc<dyn Pool>>) -> Resu
     let mut tasks = Vec::new();
     let mut orders = Vec::new();
     for (task, owner) in Box::pin(owned_tasks(&job, work, &view)).await? {
-        let task = Arc::new(task);
+        let task = Arc::new(RewriteTask {
+            accepts_ranges: true,
+            ..task
+        });
         orders.push((Task::Rewrite(Arc::clone(&task)), owner));
         tasks.push(task);
     }

@@ -14,9 +14,11 @@ use tidegate_apply::compaction::{
 };
 use tidegate_apply::erasure::Erasures;
 use tidegate_apply::job::{self, CompactionWork};
-use tidegate_apply::{JobTable, TableRanges, is_index_damage};
+use tidegate_apply::{JobTable, RangeTarget, TableRanges, is_index_damage};
+use tidegate_change::spec::MaintenanceMode;
 use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
-use tidegate_delta::{DeltaLog, TableRoot};
+use tidegate_delta::actions::Action;
+use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tokio::sync::OwnedMutexGuard;
 
 use super::Coordinator;
@@ -94,6 +96,36 @@ impl Coordinator {
                 .map_err(|refusal| refusal.into_error(table))?;
             Ok(kept)
         })
+    }
+
+    /// The boundaries that a batch commits itself, because they need no rebuild only until the next batch crosses them.
+    pub(super) fn free_boundaries(
+        &self,
+        open: &OpenTry<'_>,
+        snapshot: &TableSnapshot,
+        actions: &[Action],
+    ) -> Result<Option<Action>> {
+        let name = &open.table.name;
+        let target = RangeTarget {
+            workers: self.parts.workers.range_workers(name).len(),
+            keys_per_range: self
+                .options
+                .keys_per_range
+                .unwrap_or(RangeTarget::KEYS_PER_RANGE),
+        };
+        let Some(action) = TableRanges::free_boundaries(snapshot, actions, target)? else {
+            return Ok(None);
+        };
+        let has_job = self
+            .parts
+            .consensus
+            .known_state()
+            .passing_key(open.id)
+            .is_some();
+        let is_frozen =
+            self.has_passed_job(open.id) || (has_job && super::JobRun::current().is_none());
+        let mode = resolved_spec(name, snapshot)?.spec.maintenance;
+        Ok((mode == MaintenanceMode::Auto && !is_frozen).then_some(action))
     }
 
     /// Runs one job on a table, if there is anything to do; None where there is not, or where what was

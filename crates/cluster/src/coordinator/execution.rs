@@ -214,6 +214,8 @@ impl Coordinator {
         tell_committing(request, &manifest);
         let archived = Box::pin(self.archive_ids(open)).await?;
         manifest.actions.extend(archived);
+        let boundaries = self.free_boundaries(open, &snapshot, &manifest.actions)?;
+        manifest.actions.extend(boundaries);
         let time_ms = self.commit_time(open.table);
         let warnings =
             super::warnings::of_batch(&snapshot, &manifest.warnings, &manifest.actions, time_ms)?;

@@ -133,6 +133,8 @@ pub struct CoordinatorOptions {
     pub limits: Limits,
     /// Whether a vacuum pauses while its table takes commits, because both use one file system.
     pub paces_vacuum: bool,
+    /// The least target number of keys in a key range, if not the default.
+    pub keys_per_range: Option<u64>,
     /// Sees each commit.
     pub observer: Option<Arc<dyn CommitObserver>>,
 }
@@ -143,6 +145,7 @@ impl Default for CoordinatorOptions {
             inline_bytes_max: INLINE_COMMIT_BYTES_MAX,
             limits: Limits::default(),
             paces_vacuum: false,
+            keys_per_range: None,
             observer: None,
         }
     }

@@ -252,6 +252,7 @@ impl Embedded {
                 threads: None,
             },
             paces_vacuum: lake.is_local(),
+            keys_per_range: options.keys_per_range,
             observer: Some(Arc::new(CommitLog)),
             ..CoordinatorOptions::default()
         };

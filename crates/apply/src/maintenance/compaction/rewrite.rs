@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{DataFileWriter, SPARSE_COLUMNS, WriterOptions};
 use tidegate_delta::names::{self, FileLevel};
@@ -43,6 +43,9 @@ pub struct RewriteTask {
     /// The key ranges whose runs it merges with its entries, if it moves enough of their rows.
     #[serde(default)]
     pub merged_ranges: Vec<usize>,
+    /// Whether its coordinator accepts a run for each range. An older one would drop them.
+    #[serde(default)]
+    pub accepts_ranges: bool,
 }
 
 /// Inputs of one partition, and the level of the files that replace them.
@@ -85,6 +88,10 @@ pub(crate) async fn rewrite(
     limits: &Limits,
     stage: &mut Stage,
 ) -> Result<RewriteOutcome> {
+    if table.ranges.is_divided() && !task.accepts_ranges {
+        let message = "a table with key ranges cannot be compacted until all nodes are upgraded";
+        return Err(Error::new(Code::Unsupported, message));
+    }
     let directory = SpillDirectory::new(limits, table.attempt);
     let mut rewriting = Rewriting {
         output: AttemptOutput::new(limits, &directory)?.on_own_thread(),
