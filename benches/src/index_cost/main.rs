@@ -185,7 +185,7 @@ impl Table {
             let mut changes = RunWriter::new();
             let file = changes.file(&FileRef::data(format!("new-{number}.parquet")));
             for (row, hash) in (0..).zip(hashes(&changed)) {
-                changes.push(hash, Entry::Live { file, row })?;
+                changes.push_unranked(hash, Entry::Live { file, row })?;
             }
             let mut names = names(number.cast_unsigned());
             index = index.with_manifest(index.commit(changes, &mut names, &present).await?);

@@ -1,14 +1,13 @@
-//! The runs of an index as layers, and the maintenance that they need. Pure.
+//! The runs of one key range as layers, and which of them are merged. Pure.
 //!
-//! A shard is a run of one key range. Consecutive shards with ascending ranges form a layer, in which a key has one run
-//! to search; any other run is a layer by itself. `tiers` merges layers by size.
-//!
-//! Entries hold no keys, so runs can be joined but not split. Shards are made from the table's rows instead.
+//! A shard is a run with a span. Consecutive shards with ascending spans form a layer, in which a key has one run to
+//! search; any other run is a layer by itself. `tiers` merges the layers of each range by size.
 
 use std::ops::Range;
 
-use tidegate_change::key::{KeyRank, KeySpan};
+use tidegate_change::key::KeySpan;
 
+use crate::boundaries::Boundaries;
 use crate::manifest::{IndexManifest, RunDescriptor};
 use crate::tiers;
 
@@ -16,88 +15,62 @@ use crate::tiers;
 const SHARD_ENTRIES_MIN: u64 = 1 << 20;
 /// Shards of a large index. Every commit lists them, which costs about 400 bytes each.
 const SHARDS_MAX: u64 = 128;
-/// An index is sharded again once one entry in this many is outside its shards.
-const UNSHARDED_ONE_IN: u64 = 8;
+/// A span is nearly empty while its runs have one of this many entries of the index.
+const NEARLY_EMPTY_ONE_IN: u64 = 8;
+/// A run with one of this many entries holds scattered changes, and does not show that its span has been loaded.
+const SCATTERED_ONE_IN: u64 = 8 * SHARDS_MAX;
 /// Joining shards is due once it removes this many.
 const JOINED_SHARDS_MIN: usize = 16;
 /// A load's next shard has one entry for this many that the index has.
 const LOADED_PER_SHARD_ENTRY: u64 = 16;
-/// Runs from which a commit adds no shards.
+/// Runs of a range from which a commit adds no shards.
 const RUNS_WITH_ROOM_MAX: usize = 512;
 
-/// Maintenance that an index needs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum IndexJob {
-    /// Each of these ranges of runs is merged into one run.
-    Merge(Vec<Range<usize>>),
-    /// All runs are replaced by shards that are built from the table's rows.
-    Shard,
-}
-
-/// The layers of some runs, oldest first.
-pub(crate) fn layers(runs: &[RunDescriptor]) -> Vec<Range<usize>> {
-    let follows = |a: &RunDescriptor, b: &RunDescriptor| {
-        a.keys.zip(b.keys).is_some_and(|(a, b)| a.last <= b.first)
-    };
-    let mut start = 0;
-    let range = |layer: &[RunDescriptor]| {
-        start += layer.len();
-        start - layer.len()..start
-    };
-    runs.chunk_by(follows).map(range).collect()
-}
-
-/// The shards of a layer that may hold a key. There are several only if their ends share its rank.
-pub(crate) fn shards_of(layer: &[RunDescriptor], rank: &KeyRank) -> Range<usize> {
-    let start = layer.partition_point(|run| run.keys.is_some_and(|keys| keys.last < *rank));
-    let holds = |run: &&RunDescriptor| run.keys.is_none_or(|keys| keys.first <= *rank);
-    start..start + layer.iter().skip(start).take_while(holds).count()
+/// The runs that may hold keys of one range, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RangeRuns<'a> {
+    pub(crate) runs: Vec<&'a RunDescriptor>,
+    /// Their positions in the manifest.
+    pub(crate) positions: Vec<usize>,
+    /// The number of runs up to the last one that crosses a boundary. Only a rebuild replaces them.
+    pub(crate) crossed: usize,
+    /// Smaller runs are layers by themselves. With boundaries every run has a span, so small commits of ascending keys
+    /// would otherwise form one layer that no commit merges.
+    shard_entries_min: u64,
 }
 
 impl RunDescriptor {
+    /// The ranks that its keys may have.
+    pub(crate) fn span(&self) -> KeySpan {
+        self.keys.unwrap_or(KeySpan::ALL)
+    }
+
     /// Whether it may hold a key of this span.
     pub(crate) fn may_overlap(&self, span: &KeySpan) -> bool {
-        self.keys
-            .is_none_or(|keys| keys.first <= span.last && span.first <= keys.last)
+        self.keys.as_ref().is_none_or(|keys| keys.overlaps(span))
     }
 }
 
 impl IndexManifest {
-    /// The maintenance that is due. An index is sharded from `shards_from` entries, or never.
-    ///
-    /// A commit merges small runs only, so that no batch pays for large ones. Without maintenance, a batch that finds
-    /// too many merges some.
-    #[must_use]
-    pub fn job_due(&self, shards_from: Option<u64>) -> Option<IndexJob> {
-        let is_sharded = shards_from.is_some_and(|entries| self.entries() >= entries);
-        let unsharded = self.runs.iter().filter(|run| run.keys.is_none());
-        let unsharded: u64 = unsharded.map(|run| run.entries).sum();
-        if is_sharded && unsharded > self.entries() / UNSHARDED_ONE_IN {
-            return Some(IndexJob::Shard);
+    /// The runs of each range.
+    pub(crate) fn by_range(&self, boundaries: &Boundaries) -> Vec<RangeRuns<'_>> {
+        let mut empty = RangeRuns::default();
+        if boundaries.is_divided() {
+            empty.shard_entries_min = tiers::LARGE_ENTRIES;
         }
-        let layers = layers(&self.runs);
-        if let Some(due) = tiers::runs_due(&self.sizes(&layers)) {
-            let runs = layers.get(due.start)?.start..layers.get(due.end - 1)?.end;
-            let merged = unsharded.max(self.entries_in(&runs));
-            return Some(
-                match is_sharded && merged > self.entries() / UNSHARDED_ONE_IN {
-                    true => IndexJob::Shard,
-                    false => IndexJob::Merge(Vec::from([runs])),
-                },
-            );
+        let mut ranges = vec![empty; boundaries.count()];
+        for (position, run) in self.runs.iter().enumerate() {
+            let touched = boundaries.ranges_of(run.keys);
+            let crosses = touched.len() > 1;
+            for range in ranges.get_mut(touched).unwrap_or_default() {
+                range.runs.push(run);
+                range.positions.push(position);
+                if crosses {
+                    range.crossed = range.runs.len();
+                }
+            }
         }
-        let joined: Vec<_> = layers
-            .into_iter()
-            .flat_map(|own| self.joined(own))
-            .collect();
-        let removed: usize = joined.iter().map(|runs| runs.len() - 1).sum();
-        (removed >= JOINED_SHARDS_MIN).then_some(IndexJob::Merge(joined))
-    }
-
-    /// Whether a commit may add a layer of large runs, so that maintenance merges it long before a commit has to.
-    #[must_use]
-    pub fn has_room_for_runs(&self) -> bool {
-        tiers::has_room(layers(&self.runs).len()) && self.runs.len() <= RUNS_WITH_ROOM_MAX
+        ranges
     }
 
     /// The entries of all runs that may hold a key of a span, including tombstones and removed keys.
@@ -110,11 +83,14 @@ impl IndexManifest {
     /// Whether a span has so few stored keys that a large batch for it is mostly inserts.
     #[must_use]
     pub fn is_nearly_empty_in(&self, span: &KeySpan) -> bool {
+        let entries = self.entries();
         let overlaps_shard = |run: &RunDescriptor| {
-            run.keys
-                .is_some_and(|keys| keys.first < span.last && span.first < keys.last)
+            let keys = run
+                .keys
+                .filter(|_| run.entries > entries / SCATTERED_ONE_IN);
+            keys.is_some_and(|keys| keys.first < span.last && span.first < keys.last)
         };
-        let entries_max = tiers::LARGE_ENTRIES.max(self.entries() / UNSHARDED_ONE_IN);
+        let entries_max = tiers::LARGE_ENTRIES.max(entries / NEARLY_EMPTY_ONE_IN);
         !self.runs.iter().any(overlaps_shard) && self.entries_near(span) <= entries_max
     }
 
@@ -129,15 +105,58 @@ impl IndexManifest {
     pub fn shards_for(keys: u64) -> usize {
         usize::try_from(keys.div_ceil(shard_entries(keys))).map_or(1, |count| count.max(1))
     }
+}
 
-    /// The first run that a commit merges with so many changes; None if it merges none. It keeps `kept` runs.
-    pub(crate) fn first_run_to_merge(&self, changes: u64, kept: usize) -> Option<usize> {
-        let layers = layers(&self.runs);
+impl RangeRuns<'_> {
+    /// Whether a commit may add a layer of large runs.
+    pub(crate) fn has_room(&self) -> bool {
+        tiers::has_room(self.layers().len()) && self.runs.len() <= RUNS_WITH_ROOM_MAX
+    }
+
+    /// The first run that a commit merges with so many changes, or the end. It keeps `kept` runs.
+    pub(crate) fn first_to_merge(&self, changes: u64, kept: usize) -> usize {
+        let layers = self.layers();
         let mut sizes = self.sizes(&layers);
         sizes.push(changes);
         let kept = layers.partition_point(|layer| layer.start < kept);
-        let first = layers.get(tiers::runs_to_merge(&sizes, kept)?);
-        Some(first.map_or(self.runs.len(), |layer| layer.start))
+        let first = tiers::runs_to_merge(&sizes, kept).and_then(|first| layers.get(first));
+        first.map_or(self.runs.len(), |layer| layer.start)
+    }
+
+    /// The groups of runs that maintenance merges, in an index of so many entries.
+    pub(crate) fn merges_due(&self, index_entries: u64) -> Vec<Range<usize>> {
+        let layers = self.layers();
+        if let Some(due) = tiers::runs_due(&self.sizes(&layers)) {
+            let runs = layers[due.start].start..layers[due.end - 1].end;
+            return Vec::from([runs]);
+        }
+        let joined: Vec<_> = layers
+            .into_iter()
+            .flat_map(|layer| self.joined(layer, shard_entries(index_entries)))
+            .collect();
+        let removed: usize = joined.iter().map(|runs| runs.len() - 1).sum();
+        if removed >= JOINED_SHARDS_MIN {
+            joined
+        } else {
+            Vec::new()
+        }
+    }
+
+    pub(crate) fn entries(&self) -> u64 {
+        self.entries_in(&(0..self.runs.len()))
+    }
+
+    fn layers(&self) -> Vec<Range<usize>> {
+        let follows = |a: &&RunDescriptor, b: &&RunDescriptor| {
+            a.entries.min(b.entries) >= self.shard_entries_min
+                && a.keys.zip(b.keys).is_some_and(|(a, b)| a.last <= b.first)
+        };
+        let mut start = 0;
+        let range = |layer: &[&RunDescriptor]| {
+            start += layer.len();
+            start - layer.len()..start
+        };
+        self.runs.chunk_by(follows).map(range).collect()
     }
 
     fn sizes(&self, layers: &[Range<usize>]) -> Vec<u64> {
@@ -150,8 +169,7 @@ impl IndexManifest {
     }
 
     /// The groups of several neighbours in a layer that fit in one shard.
-    fn joined(&self, layer: Range<usize>) -> Vec<Range<usize>> {
-        let entries_max = shard_entries(self.entries());
+    fn joined(&self, layer: Range<usize>, entries_max: u64) -> Vec<Range<usize>> {
         let mut groups: Vec<Range<usize>> = Vec::new();
         for run in layer {
             match groups.last_mut() {
@@ -168,91 +186,4 @@ impl IndexManifest {
 
 fn shard_entries(entries: u64) -> u64 {
     entries.div_ceil(SHARDS_MAX).max(SHARD_ENTRIES_MIN)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A run of so many entries, for the keys between two bytes.
-    fn run(entries: u64, keys: Option<(u8, u8)>) -> RunDescriptor {
-        let keys = keys.map(|(first, last)| {
-            serde_json::json!({"first": format!("{first:02x}"), "last": format!("{last:02x}")})
-        });
-        let run = serde_json::json!({"path": "run", "bytes": 0, "entries": entries, "live": 0,
-            "tombstones": 0, "level": 0, "first": "0", "last": "0", "keys": keys});
-        serde_json::from_value(run).unwrap()
-    }
-
-    fn layer(count: u8, entries: u64) -> Vec<RunDescriptor> {
-        let shard = |at: u8| run(entries, Some((2 * at, 2 * at + 1)));
-        (0..count).map(shard).collect()
-    }
-
-    fn index(layers: &[Vec<RunDescriptor>]) -> IndexManifest {
-        let mut manifest = IndexManifest::with_seed(0);
-        manifest.runs = layers.concat();
-        manifest
-    }
-
-    #[test]
-    fn a_key_is_sought_in_the_shards_that_span_it() {
-        let runs = [(1, 3), (3, 3), (3, 5), (8, 9), (2, 4)].map(|keys| run(1, Some(keys)));
-        assert_eq!(layers(&runs), [0..4, 4..5]);
-        let shards =
-            |key: &str| shards_of(&runs[..4], &serde_json::from_value(key.into()).unwrap());
-        assert_eq!(
-            ["00", "02", "03", "06", "09", "0a"].map(shards),
-            [0..0, 0..1, 0..3, 3..3, 3..4, 4..4]
-        );
-    }
-
-    #[test]
-    fn a_span_is_new_only_outside_every_shard() {
-        let span = |first, last| run(0, Some((first, last))).keys.unwrap();
-        let mut manifest = index(&[layer(20, 1 << 20)]);
-        assert_eq!(manifest.job_due(None), None);
-        assert_eq!(manifest.entries_near(&span(40, 50)), 0);
-        assert_eq!(manifest.entries_near(&span(39, 50)), 1 << 20);
-        assert!(!manifest.is_nearly_empty_in(&span(38, 50)));
-
-        manifest.runs.push(run(7, None));
-        assert_eq!(manifest.entries_near(&span(40, 50)), 7);
-        assert!(manifest.is_nearly_empty_in(&span(40, 50)));
-    }
-
-    #[test]
-    fn only_a_cluster_shards_an_index_and_only_a_large_one() {
-        let large = index(&[vec![run(100 << 20, None)]]);
-        assert_eq!(large.job_due(Some(8 << 20)), Some(IndexJob::Shard));
-        assert_eq!(large.job_due(None), None);
-        assert_eq!(
-            index(&[vec![run(4 << 20, None)]]).job_due(Some(8 << 20)),
-            None
-        );
-
-        let sharded =
-            |later| index(&[layer(100, 1 << 20), vec![run(later, None)]]).job_due(Some(8 << 20));
-        assert_eq!(sharded(10 << 20), None);
-        assert_eq!(sharded(20 << 20), Some(IndexJob::Shard));
-    }
-
-    #[test]
-    fn layers_are_merged_whole_and_commits_leave_large_ones_alone() {
-        let mut layers = vec![layer(100, 1 << 20)];
-        layers.extend((0..8).map(|_| layer(2, 600_000)));
-        let manifest = index(&layers);
-        let all_later = IndexJob::Merge(std::iter::once(100..116).collect());
-        assert_eq!(manifest.job_due(Some(8 << 20)), Some(all_later));
-        assert_eq!(manifest.first_run_to_merge(10, 0), None);
-    }
-
-    #[test]
-    fn small_shards_are_joined_with_their_neighbours() {
-        let manifest = index(&[layer(32, 1 << 16)]);
-        let joined = IndexJob::Merge(vec![0..16, 16..32]);
-        assert_eq!(manifest.job_due(None), Some(joined));
-        assert_eq!(index(&[layer(8, 1 << 16)]).job_due(Some(8 << 20)), None);
-        assert_eq!(IndexManifest::shards_for(10_000_000_000), 128);
-    }
 }

@@ -10,7 +10,8 @@
 //!   ones.
 //! - [`Index::locate`] finds many keys: a filter tells which runs may know one, its hash which block to read.
 //!   [`OpenIndexes`] keeps directories and filters in memory from batch to batch.
-//! - A run may be a shard, which holds one key range, so that a worker reads only its part (`layers`).
+//! - A large index has [`Boundaries`], which a [`Division`] chooses. Runs are then written and merged by key range, so
+//!   that a worker reads only its part. Each task returns an [`IndexEdit`].
 //! - [`rebuild`] makes an index from the table's rows, [`verify`] compares the two (invariant 4). A [`Checksum`] does
 //!   that in parts, without naming the keys that differ.
 //! - [`Index::purge_run`] removes erased keys from one run.
@@ -27,12 +28,17 @@
 
 #![deny(clippy::as_conversions)]
 
+mod boundaries;
 mod changes;
 mod checksum;
+mod division;
+mod edits;
 mod entry;
 mod error;
 mod format;
 mod hash_ranges;
+mod jobs;
+mod keys;
 mod layers;
 mod locate;
 mod manifest;
@@ -52,11 +58,15 @@ mod tiers;
 mod verify;
 mod writer;
 
+pub use boundaries::Boundaries;
 pub use changes::{Change, Changes};
 pub use checksum::Checksum;
+pub use division::{Division, RangeSize, RangeSplit, RangeTarget};
+pub use edits::{IndexEdit, MergePermits};
 pub use entry::{Entry, FileKind, FileOrdinal, FileRef, Located, Location, Presence};
 pub use error::{is_damage, is_said_twice};
-pub use layers::IndexJob;
+pub use jobs::{IndexJob, RunGroup};
+pub use keys::IndexKeys;
 pub use locate::{Index, OpenRun};
 pub use manifest::{IndexManifest, MergedRuns, RunDescriptor, RunNames};
 pub use marks::Mark;

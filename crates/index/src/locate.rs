@@ -1,5 +1,6 @@
-//! An index that is open: look-ups, and the commits that follow.
+//! An index that is open for lookups.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,21 +9,22 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use tidegate_change::key::{IndexHash, KeyRank, KeySpan};
 use tidegate_change::mutants::{Mutant, is_on};
+use tidegate_change::store::DiskCache;
 use tidegate_change::{Error, Result};
 use tokio::sync::OnceCell;
 
+use crate::boundaries::Boundaries;
 use crate::entry::{
     FileKind, FileRef, FileTable, GONE, Located, Location, Presence, PresenceOf, StoredHash,
     file_of,
 };
 use crate::format;
-use crate::layers::{layers, shards_of};
-use crate::manifest::{IndexManifest, MergedRuns, RunDescriptor, RunNames};
+use crate::manifest::{IndexManifest, RunDescriptor};
 use crate::marks::Marks;
 use crate::merge::{Merger, Source};
 use crate::run::{Hit, Probe, Run, TAIL_BYTES};
 use crate::sort::sort_by_hash;
-use crate::writer::{Order, RunWriter, Target, entries_of, missing, write_merged};
+use crate::writer::{Target, missing};
 
 /// Runs that are opened concurrently.
 const CONCURRENT_OPENS: usize = 10;
@@ -37,6 +39,7 @@ pub struct Index {
     manifest: IndexManifest,
     runs: Vec<Arc<Slot>>,
     marks: Marks,
+    boundaries: Boundaries,
 }
 
 /// A run that is open before an index names it.
@@ -60,6 +63,7 @@ impl Index {
             manifest,
             runs,
             marks: Marks::default(),
+            boundaries: Boundaries::default(),
         }
     }
 
@@ -73,12 +77,26 @@ impl Index {
         &self.marks
     }
 
+    /// The same index, whose runs are merged within these boundaries.
+    #[must_use]
+    pub fn with_boundaries(mut self, boundaries: Boundaries) -> Self {
+        self.boundaries = boundaries;
+        self
+    }
+
+    /// The boundaries at which new runs are cut.
+    #[must_use]
+    pub fn boundaries(&self) -> &Boundaries {
+        &self.boundaries
+    }
+
     /// The index of another version of the same table; runs that both name stay open.
     #[must_use]
     pub fn with_manifest(&self, manifest: IndexManifest) -> Self {
         let target = self.target.clone();
         Self::new(target.store, target.root, manifest)
             .with_marks(&self.marks)
+            .with_boundaries(self.boundaries.clone())
             .sharing(self)
     }
 
@@ -91,21 +109,56 @@ impl Index {
         near
     }
 
-    /// Whether some layer has several shards, among which a key's rank chooses.
+    /// Only the runs that may hold a key of some ranges.
     #[must_use]
-    pub fn has_divided_layer(&self) -> bool {
-        layers(&self.manifest.runs).len() < self.runs.len()
+    pub fn of_ranges(&self, ranges: Range<usize>) -> Self {
+        let touches = |run: &RunDescriptor| {
+            let touched = self.boundaries.ranges_of(run.keys);
+            touched.start.max(ranges.start) < touched.end.min(ranges.end)
+        };
+        let mut near = self.clone();
+        near.manifest.runs.retain(touches);
+        near.runs.retain(|slot| touches(&slot.descriptor));
+        near
+    }
+
+    /// Whether some runs do not overlap, so that a key's rank chooses among them.
+    #[must_use]
+    pub fn has_disjoint_runs(&self) -> bool {
+        let spans = self.manifest.runs.iter().filter_map(|run| run.keys);
+        spans.clone().map(|span| span.last).min() < spans.map(|span| span.first).max()
     }
 
     /// The same index with the runs that another one has open.
     pub(crate) fn sharing(mut self, other: &Self) -> Self {
+        let slots = other.runs.iter();
+        let by_path: HashMap<&str, &Arc<Slot>> = slots
+            .map(|slot| (slot.descriptor.path.as_str(), slot))
+            .collect();
         for slot in &mut self.runs {
-            let same = |known: &&Arc<Slot>| known.descriptor == slot.descriptor;
-            if let Some(known) = other.runs.iter().find(same) {
+            if let Some(known) = by_path.get(slot.descriptor.path.as_str()).copied()
+                && known.descriptor == slot.descriptor
+            {
                 *slot = Arc::clone(known);
             }
         }
         self
+    }
+
+    /// Closes the runs whose room the cache needs, and those that it has downloaded since they were opened.
+    pub(crate) fn close_runs_for(&mut self, cache: &dyn DiskCache) {
+        for slot in &mut self.runs {
+            let should_close = slot.open.get().is_some_and(|run| {
+                if run.asks_for_ranges() {
+                    cache.contains(run.path().as_ref())
+                } else {
+                    cache.wants_closed(run.path().as_ref())
+                }
+            });
+            if should_close {
+                *slot = Slot::new(slot.descriptor.clone());
+            }
+        }
     }
 
     /// Opens a run that is to join the index, and reads all that look-ups read of it where it is a file of this
@@ -235,33 +288,37 @@ impl Index {
     /// By run: the probes that a shard spans, or None if the run needs all of them.
     fn route(&self, probes: &[Probe], ranks: &[KeyRank]) -> Vec<Option<Vec<Probe>>> {
         let runs = &self.manifest.runs;
-        let mut routed = vec![None; runs.len()];
-        if ranks.len() != probes.len() {
+        let mut routed: Vec<Option<Vec<Probe>>> = vec![None; runs.len()];
+        let ends = ranks.iter().copied().min().zip(ranks.iter().copied().max());
+        let Some((first, last)) = ends.filter(|_| ranks.len() == probes.len()) else {
             return routed;
+        };
+        let sought = KeySpan { first, last };
+        let mut partial = Vec::new();
+        for (position, run) in runs.iter().enumerate() {
+            let shared = run.span().intersection(&sought);
+            if shared != Some(sought) {
+                routed[position] = Some(Vec::new());
+                partial.extend(shared.map(|span| (position, span)));
+            }
         }
-        let mut bounds = None;
-        for layer in layers(runs) {
-            let (shards, routed) = (&runs[layer.clone()], &mut routed[layer]);
-            if shards.iter().any(|run| run.keys.is_none()) {
-                continue;
+        // Each end of a span is a cell, and so is each gap between two. One search then finds all runs of a key.
+        let ends = partial.iter().flat_map(|(_, span)| [span.first, span.last]);
+        let ends: Boundaries = ends.collect();
+        let cell_of = |rank: &KeyRank| match ends.ranks().binary_search(rank) {
+            Ok(end) => 2 * end + 1,
+            Err(gap) => 2 * gap,
+        };
+        let mut cells: Vec<Vec<usize>> = vec![Vec::new(); 2 * ends.count()];
+        for (position, span) in partial {
+            let spanned = cells.get_mut(cell_of(&span.first)..=cell_of(&span.last));
+            for cell in spanned.unwrap_or_default() {
+                cell.push(position);
             }
-            routed.fill(Some(Vec::new()));
-            let bounds = bounds.get_or_insert_with(|| ranks.iter().min().zip(ranks.iter().max()));
-            let Some((least, greatest)) = *bounds else {
-                continue;
-            };
-            // The keys of a task are usually within one shard.
-            let near = shards_of(shards, least).start..shards_of(shards, greatest).end;
-            let (shards, routed) = (&shards[near.clone()], &mut routed[near]);
-            if let [only] = routed {
-                *only = None;
-                continue;
-            }
-            for probe in probes {
-                let spanning = shards_of(shards, &ranks[format::size(probe.place)]);
-                for own in routed[spanning].iter_mut().flatten() {
-                    own.push(*probe);
-                }
+        }
+        for probe in probes {
+            for position in &cells[cell_of(&ranks[format::size(probe.place)])] {
+                routed[*position].get_or_insert_default().push(*probe);
             }
         }
         routed
@@ -280,121 +337,6 @@ impl Index {
         Ok(())
     }
 
-    /// Writes the changes of a commit and returns the index of the version that the commit makes.
-    ///
-    /// Where small runs become many, the newest are merged in the same step, with the changes as their newest;
-    /// runs that the new manifest no longer names serve older versions and may go when those do.
-    /// `presence` speaks for the new version. Nothing is visible before the manifest is committed.
-    ///
-    /// # Errors
-    /// As [`Index::locate`], and `INTERNAL` when two changes are of one key.
-    pub async fn commit(
-        &self,
-        changes: RunWriter,
-        names: &mut RunNames,
-        presence: &(dyn Fn(&FileRef) -> Presence + Sync),
-    ) -> Result<IndexManifest> {
-        self.manifest.check()?;
-        if changes.is_empty() {
-            return Ok(self.manifest.clone());
-        }
-        let kept = self.marks.kept_in(&self.manifest);
-        let due = self.manifest.first_run_to_merge(entries_of(&changes), kept);
-        if let (None, Some(runs)) = (due, changes.as_runs()) {
-            let mut manifest = self.manifest.clone();
-            manifest.runs.extend_from_slice(runs);
-            return Ok(manifest);
-        }
-        let first = due.unwrap_or(self.runs.len());
-        let run = self
-            .merge(first..self.runs.len(), Some(changes), names, presence)
-            .await?;
-        let mut manifest = self.manifest.clone();
-        manifest.runs.truncate(first);
-        manifest.runs.extend(run);
-        Ok(manifest)
-    }
-
-    /// Merges a range of runs that is due ([`IndexManifest::job_due`]).
-    ///
-    /// Commits may come meanwhile: [`IndexManifest::with_merged`] puts the result into the index of whatever
-    /// version is the newest. `presence` speaks for the version of this index.
-    ///
-    /// # Errors
-    /// As [`Index::locate`].
-    pub async fn merge_runs(
-        &self,
-        range: Range<usize>,
-        names: &mut RunNames,
-        presence: &(dyn Fn(&FileRef) -> Presence + Sync),
-    ) -> Result<MergedRuns> {
-        self.manifest.check()?;
-        let replaced = self.manifest.runs.get(range.clone()).unwrap_or_default();
-        let run = self.merge(range, None, names, presence).await?;
-        Ok(MergedRuns {
-            replaced: replaced.to_vec(),
-            runs: run.into_iter().collect(),
-        })
-    }
-
-    /// Merges all runs into one and returns the index that has it.
-    ///
-    /// # Errors
-    /// As [`Index::locate`].
-    pub async fn compact(
-        &self,
-        names: &mut RunNames,
-        presence: &(dyn Fn(&FileRef) -> Presence + Sync),
-    ) -> Result<IndexManifest> {
-        self.manifest.check()?;
-        let mut manifest = self.manifest.clone();
-        if !self.runs.is_empty() {
-            let run = self
-                .merge(0..self.runs.len(), None, names, presence)
-                .await?;
-            manifest.runs = run.into_iter().collect();
-        }
-        Ok(manifest)
-    }
-
-    /// Writes one run that stands for those of a range, with changes on top; None when nothing is left.
-    async fn merge(
-        &self,
-        range: Range<usize>,
-        changes: Option<RunWriter>,
-        names: &mut RunNames,
-        presence: &PresenceOf<'_>,
-    ) -> Result<Option<RunDescriptor>> {
-        let merged = self.manifest.runs.get(range.clone()).unwrap_or_default();
-        let level = merged.iter().map(|run| run.level + 1).max();
-        let added = changes.as_ref().map_or(0, entries_of);
-        // Neighbours of one layer stay a shard.
-        let spans = merged.iter().filter_map(|run| run.keys);
-        let keys = spans.reduce(KeySpan::union);
-        let keys = keys.filter(|_| changes.is_none() && layers(merged).len() == 1);
-        let before = self.manifest.runs.get(..range.start).unwrap_or_default();
-        let is_apart = |run: &RunDescriptor| {
-            run.keys
-                .zip(keys)
-                .is_some_and(|(older, own)| older.last < own.first)
-        };
-        let order = Order {
-            path: names.next_path(),
-            keys,
-            level: level.unwrap_or(0),
-            entries_max: merged.iter().map(|run| run.entries).sum::<u64>() + added,
-            is_oldest: before.iter().all(is_apart),
-            inline_bytes_max: changes
-                .as_ref()
-                .map_or(0, |_| self.manifest.inline_bytes_max(range.start)),
-        };
-        let mut sources = self.sources(range).await?;
-        if let Some(changes) = changes {
-            sources.extend(changes.into_sources().await?);
-        }
-        write_merged(Merger::new(sources), &self.target, order, Some(presence)).await
-    }
-
     /// Where the table and its runs lie.
     pub(crate) fn target(&self) -> &Target {
         &self.target
@@ -403,12 +345,17 @@ impl Index {
     /// The entries of all keys, one for each.
     pub(crate) async fn merged(&self) -> Result<Merger> {
         self.manifest.check()?;
-        Ok(Merger::new(self.sources(0..self.runs.len()).await?))
+        let all = Vec::from_iter(0..self.runs.len());
+        Ok(Merger::new(self.sources(&all).await?))
     }
 
-    async fn sources(&self, range: Range<usize>) -> Result<Vec<Source>> {
-        let mut sources = Vec::with_capacity(range.len() + 1);
-        for slot in self.runs.get(range).unwrap_or_default() {
+    /// The entries of the runs at some positions.
+    pub(crate) async fn sources(&self, positions: &[usize]) -> Result<Vec<Source>> {
+        let mut sources = Vec::with_capacity(positions.len() + 1);
+        for position in positions {
+            let slot = self.runs.get(*position);
+            let slot =
+                slot.ok_or_else(|| Error::internal("index: a merge names an unknown run"))?;
             sources.push(Source::run(slot.run(&self.target).await?));
         }
         Ok(sources)

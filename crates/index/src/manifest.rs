@@ -1,15 +1,17 @@
 //! Which runs make up the index of a table version.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use serde::{Deserialize, Serialize};
 use tidegate_change::key::KeySpan;
 use tidegate_change::{AttemptId, Error, Random, Result};
+use tidegate_delta::names;
 
 use crate::error;
 use crate::format::footer::Footer;
 
 const FORMAT: u32 = 2;
-/// Where runs lie below the table's root.
-const DIRECTORY: &str = "_tidegate/index";
 /// Most bytes of one inline run, and of all of them: every commit stores them again.
 const INLINE_RUN_BYTES_MAX: u64 = 1_536;
 const INLINE_BYTES_MAX: u64 = 3_072;
@@ -139,16 +141,44 @@ impl IndexManifest {
     /// This index with merged runs in place of theirs; None where it does not have them any more.
     #[must_use]
     pub fn with_merged(&self, merged: &MergedRuns) -> Option<Self> {
+        let positions = self.positions_of(&merged.replaced)?;
+        let first = *positions.first()?;
+        let last = *positions.last()?;
         // Others may have put runs among older ones meanwhile.
-        let oldest = merged.replaced.first()?;
-        let start = self.runs.iter().position(|run| run == oldest)?;
-        let range = start..start + merged.replaced.len();
-        if self.runs.get(range.clone())? != merged.replaced {
+        let spans = merged.replaced.iter().map(RunDescriptor::span);
+        let span = spans.reduce(KeySpan::union)?;
+        let between = self.runs[first..=last].iter();
+        if between.filter(|run| run.may_overlap(&span)).count() > positions.len() {
             return None;
         }
         let mut manifest = self.clone();
-        manifest.runs.splice(range, merged.runs.iter().cloned());
+        manifest.remove_runs(&positions);
+        let place = last + 1 - positions.len();
+        manifest
+            .runs
+            .splice(place..place, merged.runs.iter().cloned());
         Some(manifest)
+    }
+
+    /// The positions of some runs, if the index has all of them in this order.
+    pub(crate) fn positions_of(&self, runs: &[RunDescriptor]) -> Option<Vec<usize>> {
+        let mut rest = self.runs.iter().enumerate();
+        let position = |run: &RunDescriptor| Some(rest.find(|(_, other)| *other == run)?.0);
+        runs.iter().map(position).collect()
+    }
+
+    pub(crate) fn runs_at(&self, positions: &[usize]) -> Vec<RunDescriptor> {
+        let runs = positions.iter().filter_map(|at| self.runs.get(*at));
+        runs.cloned().collect()
+    }
+
+    /// Removes the runs at ascending positions.
+    pub(crate) fn remove_runs(&mut self, positions: &[usize]) {
+        let mut seen = 0;
+        self.runs.retain(|_| {
+            seen += 1;
+            positions.binary_search(&(seen - 1)).is_err()
+        });
     }
 
     /// The text that a commit stores.
@@ -199,7 +229,7 @@ impl RunDescriptor {
     }
 }
 
-/// Consecutive runs of an index, and those that can replace them.
+/// Runs that are consecutive within their key ranges, and those that can replace them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergedRuns {
     /// The runs that were read.
@@ -208,11 +238,11 @@ pub struct MergedRuns {
     pub runs: Vec<RunDescriptor>,
 }
 
-/// Names the runs that an attempt writes.
+/// Names the runs that an attempt writes. Clones share one counter, so they never repeat a name.
 #[derive(Clone, Debug)]
 pub struct RunNames {
     attempt: AttemptId,
-    next: u32,
+    next: Arc<AtomicU32>,
 }
 
 impl RunNames {
@@ -222,15 +252,19 @@ impl RunNames {
     pub fn new(attempt: AttemptId, first: u32) -> Self {
         Self {
             attempt,
-            next: first,
+            next: Arc::new(AtomicU32::new(first)),
         }
     }
 
     /// A name that was not given before, relative to the table's root.
     pub fn next_path(&mut self) -> String {
-        let path = format!("{DIRECTORY}/{}-{}.run", self.attempt, self.next);
-        self.next += 1;
-        path
+        names::index_run(self.attempt, self.next_number())
+    }
+
+    /// A number that was not given before. The attempt's other files take theirs from here too.
+    #[must_use]
+    pub fn next_number(&self) -> u32 {
+        self.next.fetch_add(1, Ordering::Relaxed)
     }
 }
 

@@ -1,7 +1,10 @@
 //! What a manifest stores, and where merged runs go.
 
+use object_store::memory::InMemory;
+use object_store::path::Path;
+
 use super::*;
-use crate::Mark;
+use crate::{Index, IndexEdit};
 
 fn run(name: &str) -> RunDescriptor {
     RunDescriptor {
@@ -82,15 +85,23 @@ fn runs_take_their_places_among_those_of_other_jobs() {
     assert_eq!(put("a b new c d"), None);
     assert_eq!(put("a c d"), None);
 
-    let mark = Mark::at("c");
-    let put = |names: &str, merged: Option<&MergedRuns>| {
-        let merged = Vec::from_iter(merged.cloned());
-        of(names).with_runs_at(&mark, &merged, &[run("new")])
+    let index = Index::new(Arc::new(InMemory::new()), Path::default(), of("a b c"));
+    let mark = index.mark().unwrap();
+    let edit = IndexEdit {
+        added: vec![run("new")],
+        merged: Vec::new(),
     };
-    assert_eq!(put("a b c d", None), Some(of("a b c new d")));
-    assert_eq!(put("a bc d", Some(&merged)), Some(of("a bc new d")));
-    // The merge came to nothing.
-    assert_eq!(put("a b x c d", Some(&merged)), Some(of("a b x c new d")));
-    assert_eq!(put("a bcd", Some(&merged)), None);
-    assert_eq!(put("a bcd", None), None);
+    let put = |names: &str| {
+        let (manifest, unplaced) = index.with_manifest(of(names)).with_moves(&mark, &edit);
+        unplaced.is_empty().then_some(manifest)
+    };
+    assert_eq!(put("a b c d"), Some(of("a b c new d")));
+    assert_eq!(put("ab c d"), Some(of("ab c new d")));
+    assert_eq!(put("a b x c d"), Some(of("a b x c new d")));
+    assert_eq!(put("a bcd"), None);
+
+    let later = index.with_manifest(of("a b c d")).mark().unwrap();
+    assert!(put("a b c d").is_some());
+    later.reserve();
+    assert_eq!(put("a b c d"), None);
 }

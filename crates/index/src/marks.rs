@@ -1,88 +1,151 @@
 //! Ages of changes that are committed long after they were read.
 
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tidegate_change::key::KeySpan;
 use tidegate_change::mutants::{Mutant, is_on};
 
+use crate::edits::IndexEdit;
 use crate::locate::Index;
-use crate::manifest::{IndexManifest, MergedRuns, RunDescriptor};
+use crate::manifest::{IndexManifest, RunDescriptor};
 
 /// The marks on the indexes of a node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Marks(Arc<Mutex<Vec<String>>>);
+pub(crate) struct Marks(Arc<Mutex<Vec<Arc<MarkedRuns>>>>);
 
-/// The newest run that a job knew. While this value lives, commits merge neither it nor older runs with newer ones:
-/// a run of the job can still take its place between the two.
+/// The runs that a job knew. While this value lives, commits do not merge them with newer ones, so the runs of the job
+/// can still take their place between the two.
 #[derive(Debug)]
 pub struct Mark {
-    path: String,
+    known: Arc<MarkedRuns>,
     marks: Marks,
 }
 
+#[derive(Debug)]
+struct MarkedRuns {
+    runs: Vec<RunDescriptor>,
+    paths: HashSet<String>,
+    is_reserved: AtomicBool,
+}
+
 impl Marks {
-    fn paths(&self) -> MutexGuard<'_, Vec<String>> {
+    fn all(&self) -> MutexGuard<'_, Vec<Arc<MarkedRuns>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of oldest runs that stay apart from newer ones.
-    pub(crate) fn kept_in(&self, manifest: &IndexManifest) -> usize {
-        let paths = self.paths();
-        let is_marked = |run: &RunDescriptor| paths.contains(&run.path);
-        let newest = manifest.runs.iter().rposition(is_marked);
-        newest.map_or(0, |newest| newest + 1)
+    /// Marks the runs of a manifest, if it has any.
+    pub(crate) fn add(&self, manifest: &IndexManifest) -> Option<Mark> {
+        if manifest.runs.is_empty() {
+            return None;
+        }
+        let known = Arc::new(MarkedRuns {
+            runs: manifest.runs.clone(),
+            paths: manifest.runs.iter().map(|run| run.path.clone()).collect(),
+            is_reserved: AtomicBool::new(false),
+        });
+        self.all().push(Arc::clone(&known));
+        Some(Mark {
+            known,
+            marks: self.clone(),
+        })
+    }
+
+    /// The number of a range's oldest runs that stay apart from newer ones.
+    pub(crate) fn kept_in(&self, runs: &[&RunDescriptor]) -> usize {
+        let all = self.all();
+        let is_marked = |run: &&RunDescriptor| all.iter().any(|mark| mark.has(run));
+        runs.iter().rposition(is_marked).map_or(0, |at| at + 1)
+    }
+}
+
+impl MarkedRuns {
+    fn has(&self, run: &RunDescriptor) -> bool {
+        self.paths.contains(&run.path)
+    }
+}
+
+impl Mark {
+    /// Declares that the job merges marked runs. An earlier job then puts no run among them, which would void the merge.
+    pub fn reserve(&self) {
+        self.known.is_reserved.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether another job has reserved one of these runs.
+    fn is_under_reservation(&self, newer: &[RunDescriptor]) -> bool {
+        self.marks.all().iter().any(|mark| {
+            mark.is_reserved.load(Ordering::Relaxed) && newer.iter().any(|run| mark.has(run))
+        })
+    }
+
+    /// The spans of the marked runs that are gone, each with whether its entries are still older than the mark. They are
+    /// if a newer marked run that overlaps it is left, because no merge passes such a run.
+    fn lost_runs(&self, older: &[RunDescriptor]) -> Vec<(KeySpan, bool)> {
+        let present: HashSet<&str> = older.iter().map(|run| run.path.as_str()).collect();
+        let mut left: Vec<KeySpan> = Vec::new();
+        let mut lost = Vec::new();
+        for run in self.known.runs.iter().rev() {
+            if present.contains(run.path.as_str()) {
+                left.push(run.span());
+            } else {
+                lost.push((run.span(), left.iter().any(|span| run.may_overlap(span))));
+            }
+        }
+        lost
     }
 }
 
 impl Drop for Mark {
     fn drop(&mut self) {
-        let mut paths = self.marks.paths();
-        if let Some(own) = paths.iter().position(|path| *path == self.path) {
-            paths.swap_remove(own);
-        }
-    }
-}
-
-#[cfg(test)]
-impl Mark {
-    pub(crate) fn at(path: &str) -> Self {
-        Self {
-            path: path.to_owned(),
-            marks: Marks::default(),
-        }
+        let mut all = self.marks.all();
+        all.retain(|mark| !Arc::ptr_eq(mark, &self.known));
     }
 }
 
 impl Index {
-    /// Marks the newest run; None where there is no run.
+    /// Marks all runs; None where there is no run.
     #[must_use]
     pub fn mark(&self) -> Option<Mark> {
-        let marks = self.marks().clone();
-        let path = self.manifest().runs.last()?.path.clone();
-        marks.paths().push(path.clone());
-        Some(Mark { path, marks })
+        self.marks().add(self.manifest())
     }
-}
 
-impl IndexManifest {
-    /// This index with runs that are as old as a mark, so that newer runs override them. None if the marked run is
-    /// gone, unless it is among `merged`.
+    /// This index with the runs of a job at the age of its mark, so that newer runs override them. Also returns the runs
+    /// that have no such place any more, which need [`Self::with_standing_moves`].
     #[must_use]
-    pub fn with_runs_at(
-        &self,
-        mark: &Mark,
-        merged: &[MergedRuns],
-        runs: &[RunDescriptor],
-    ) -> Option<Self> {
-        let place = |path: &str| self.runs.iter().position(|run| run.path == path);
-        let is_marked = |run: &RunDescriptor| run.path == mark.path;
-        let merged = merged.iter().find(|own| own.replaced.iter().any(is_marked));
-        let marked = place(&mark.path).or_else(|| place(&merged?.runs.last()?.path))?;
-        let place = match is_on(Mutant::LateRunIsNewest) {
-            true => self.runs.len(),
-            false => marked + 1,
+    pub fn with_moves(&self, mark: &Mark, edit: &IndexEdit) -> (IndexManifest, Vec<RunDescriptor>) {
+        let runs = &self.manifest().runs;
+        let newest = runs.iter().rposition(|run| mark.known.has(run));
+        let (older, newer) = runs.split_at(newest.map_or(0, |at| at + 1));
+        let is_open = newest.is_some() && !mark.is_under_reservation(newer);
+        let lost = mark.lost_runs(older);
+        // Where no older run spans a key, newer runs may have dropped the entry of its removal.
+        let is_spanned =
+            |keys: KeySpan| older.iter().any(|run| run.span().union(keys) == run.span());
+        let has_place = |run: &RunDescriptor| {
+            is_open
+                && lost.iter().all(|(span, is_older)| {
+                    let shared = span.intersection(&run.span());
+                    shared.is_none_or(|keys| *is_older && is_spanned(keys))
+                })
         };
-        let mut manifest = self.clone();
-        manifest.runs.splice(place..place, runs.iter().cloned());
-        Some(manifest)
+        let (mut placed, mut unplaced): (Vec<_>, Vec<_>) =
+            edit.added.iter().cloned().partition(has_place);
+        // Shards in key order form a layer.
+        placed.sort_by_key(|run| run.keys.map(|keys| (keys.first, keys.last)));
+        let place = if is_on(Mutant::LateRunIsNewest) {
+            runs.len()
+        } else {
+            older.len()
+        };
+        let mut manifest = self.manifest().clone();
+        manifest.runs.splice(place..place, placed);
+        for merged in &edit.merged {
+            match manifest.with_merged(merged) {
+                Some(next) => manifest = next,
+                None => unplaced.extend(merged.runs.iter().cloned()),
+            }
+        }
+        (manifest, unplaced)
     }
 }

@@ -4,10 +4,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::ObjectStore;
 use object_store::path::Path;
+use tidegate_change::store::DiskCache;
 
 use crate::locate::Index;
 use crate::manifest::IndexManifest;
-use crate::marks::Marks;
+use crate::marks::{Mark, Marks};
 
 /// Indexes that stay open.
 const INDEXES_MAX: usize = 256;
@@ -25,6 +26,26 @@ impl OpenIndexes {
     #[must_use]
     pub fn open(&self, store: Arc<dyn ObjectStore>, root: Path, manifest: IndexManifest) -> Index {
         self.keep(Index::new(store, root, manifest).with_marks(&self.marks))
+    }
+
+    /// Marks the runs of a manifest, as [`Index::mark`].
+    #[must_use]
+    pub fn mark(&self, manifest: &IndexManifest) -> Option<Mark> {
+        self.marks.add(manifest)
+    }
+
+    /// Tells the disk cache which runs a table has, and closes the runs of all tables as it requires. Call it before
+    /// [`Self::open`].
+    pub fn sync_with_cache(&self, cache: &dyn DiskCache, root: &Path, manifest: &IndexManifest) {
+        let locations = manifest
+            .runs
+            .iter()
+            .map(|run| format!("{root}/{}", run.path));
+        cache.set_live_runs(root.as_ref(), locations.collect());
+        let mut indexes = self.indexes.lock().unwrap_or_else(PoisonError::into_inner);
+        for index in indexes.iter_mut() {
+            index.close_runs_for(cache);
+        }
     }
 
     /// Keeps the runs of an index open for those that follow it; returns it with the runs that were open before.

@@ -19,7 +19,9 @@ impl Index {
         runs.sort_by_key(|run| run.keys.map(|keys| (keys.first, keys.last)));
         let mut manifest = self.manifest().clone();
         let mut position = manifest.runs.len();
-        if let Some((end, span)) = continued_layer(&manifest, &runs)
+        // The node that commits to a divided index opens no run.
+        if !self.boundaries().is_divided()
+            && let Some((end, span)) = continued_layer(&manifest, &runs)
             && !self.shares_a_key(&runs, &span).await?
         {
             position = end;

@@ -1,17 +1,20 @@
 //! A run that is written before it is known which of its entries a commit may hold.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_change::Result;
 
-use crate::entry::{FileRef, RawEntry};
+use crate::edits::{IndexEdit, RunPlan};
+use crate::entry::{FileRef, Presence, RawEntry};
 use crate::locate::Index;
-use crate::manifest::{RunDescriptor, RunNames};
+use crate::manifest::{IndexManifest, RunDescriptor, RunNames};
 use crate::merge::{Merger, Source};
 use crate::run::Run;
-use crate::writer::{Order, RunWriter, entries_of, write_merged};
+use crate::writer::{Order, RunWriter, write_merged};
 
+/// Moved entries are merged with their range from this fraction of its entries. They would soon make that merge due.
+const MOVED_ONE_IN: u64 = 3;
 /// Bits of a word in which dead rows are noted.
 const WORD_BITS: u32 = u64::BITS;
 
@@ -46,56 +49,38 @@ impl DeadPlaces {
     }
 }
 
-/// The dead rows of a run's files, by the codes of the run.
+/// The dead rows of a run's files, by the codes of the run. None stands for all rows of a file.
 #[derive(Debug)]
-pub(crate) struct DeadEntries(Vec<Vec<u64>>);
+pub(crate) struct DeadEntries(Vec<Option<Vec<u64>>>);
 
 impl DeadEntries {
-    fn new(files: &[FileRef], dead: &DeadPlaces) -> Self {
-        let words = |file: &FileRef| dead.files.get(file).cloned().unwrap_or_default();
+    fn new(files: &[FileRef], written: &HashSet<FileRef>, dead: &DeadPlaces) -> Self {
+        let words = |file: &FileRef| {
+            let words = || dead.files.get(file).cloned().unwrap_or_default();
+            written.contains(file).then(words)
+        };
         Self(files.iter().map(words).collect())
     }
 
+    fn is_empty(&self) -> bool {
+        let mut files = self.0.iter();
+        files.all(|words| words.as_ref().is_some_and(Vec::is_empty))
+    }
+
+    /// Whether an entry names anything but a standing row of a written file.
     pub(crate) fn contains(&self, entry: &RawEntry) -> bool {
         let file = entry.code.checked_sub(1);
-        let words = file.and_then(|file| self.0.get(usize::try_from(file).ok()?));
-        let word = usize::try_from(entry.row / WORD_BITS).ok();
-        words
-            .and_then(|words| words.get(word?))
-            .is_some_and(|bits| bits & (1 << (entry.row % WORD_BITS)) != 0)
-    }
-}
-
-/// Runs that stand for changes of a commit, without those whose rows died since they were written.
-#[derive(Debug)]
-pub(crate) struct Prepared {
-    descriptors: Vec<RunDescriptor>,
-    runs: Vec<Arc<Run>>,
-    dead: DeadPlaces,
-}
-
-impl Prepared {
-    /// Entries of the runs; some of them may be dead.
-    pub(crate) fn len(&self) -> usize {
-        let entries: u64 = self.descriptors.iter().map(|run| run.entries).sum();
-        usize::try_from(entries).unwrap_or(usize::MAX)
-    }
-
-    /// The runs themselves, if a commit may name them as they are.
-    pub(crate) fn whole(&self) -> Option<&[RunDescriptor]> {
-        self.dead.is_empty().then_some(&self.descriptors)
-    }
-
-    pub(crate) fn sources(&self) -> Vec<Source> {
-        let source = |run: &Arc<Run>| {
-            Source::run(Arc::clone(run)).without(DeadEntries::new(run.files(), &self.dead))
-        };
-        self.runs.iter().map(source).collect()
+        let words = file.and_then(|file| self.0.get(usize::try_from(file).ok()?)?.as_ref());
+        let word = usize::try_from(entry.row / WORD_BITS).unwrap_or(usize::MAX);
+        words.is_none_or(|words| {
+            let bits = words.get(word);
+            bits.is_some_and(|bits| bits & (1 << (entry.row % WORD_BITS)) != 0)
+        })
     }
 }
 
 impl Index {
-    /// Writes changes as a run that no manifest names yet; None where there is no change.
+    /// Writes changes as runs that no manifest names yet, one for each touched range.
     ///
     /// # Errors
     /// What the store says; `INTERNAL` when two changes are of one key.
@@ -103,43 +88,90 @@ impl Index {
         &self,
         changes: RunWriter,
         names: &mut RunNames,
-    ) -> Result<Option<RunDescriptor>> {
-        if changes.is_empty() {
-            return Ok(None);
-        }
-        let order = Order {
-            path: names.next_path(),
-            keys: changes.keys(),
-            level: 0,
-            entries_max: entries_of(&changes),
-            is_oldest: match changes.keys() {
-                Some(span) => self.manifest().entries_near(&span) == 0,
-                None => self.manifest().runs.is_empty(),
-            },
-            inline_bytes_max: 0,
-        };
-        let merger = Merger::new(changes.into_sources().await?);
-        write_merged(merger, self.target(), order, None).await
+    ) -> Result<Vec<RunDescriptor>> {
+        let plans = self.plan_moves(changes, &[]);
+        Ok(self.write_runs(plans, names, None).await?.added)
     }
 
-    /// The changes of prepared runs, except those that place a key in a dead row.
+    /// As [`Self::prepare`], but merges the changes with all runs of those `ranges` in which much has moved, so that
+    /// their entries are written once. `presence` is not asked about the files that the changes name.
+    ///
+    /// # Errors
+    /// As [`Self::write_edit`].
+    pub async fn prepare_moves(
+        &self,
+        changes: RunWriter,
+        ranges: &[usize],
+        names: &mut RunNames,
+        presence: &(dyn Fn(&FileRef) -> Presence + Sync),
+    ) -> Result<IndexEdit> {
+        let written: HashSet<FileRef> = changes.files().iter().cloned().collect();
+        let presence = |file: &FileRef| {
+            if written.contains(file) {
+                Presence::Present
+            } else {
+                presence(file)
+            }
+        };
+        let plans = self.plan_moves(changes, ranges);
+        self.write_runs(plans, names, Some(&presence)).await
+    }
+
+    fn plan_moves(&self, changes: RunWriter, merged_ranges: &[usize]) -> Vec<RunPlan> {
+        let ranges = self.manifest().by_range(self.boundaries());
+        let mut plans = Vec::new();
+        for part in changes.into_ranges() {
+            let merged = part
+                .range_in(self.boundaries())
+                .filter(|range| merged_ranges.contains(range))
+                .and_then(|range| ranges.get(range))
+                .filter(|runs| {
+                    runs.crossed == 0 && part.entries() * MOVED_ONE_IN >= runs.entries()
+                });
+            plans.push(RunPlan {
+                replaced: merged.map_or_else(Vec::new, |runs| runs.positions.clone()),
+                changes: Some(part),
+                inline_bytes_max: 0,
+            });
+        }
+        plans
+    }
+
+    /// This index with the moves of prepared runs as its newest entries: those that name a row of the `written` files
+    /// which is not dead. A run that has other entries is written again without them.
     ///
     /// # Errors
     /// `CORRUPT` when a run's bytes are not what was written; storage failures.
-    pub async fn changes_of(
+    pub async fn with_standing_moves(
         &self,
-        descriptors: Vec<RunDescriptor>,
-        dead: DeadPlaces,
-    ) -> Result<RunWriter> {
+        mut runs: Vec<RunDescriptor>,
+        written: &HashSet<FileRef>,
+        dead: &DeadPlaces,
+        names: &mut RunNames,
+    ) -> Result<IndexManifest> {
+        self.manifest().check()?;
         let target = self.target();
-        let mut runs = Vec::with_capacity(descriptors.len());
-        for run in &descriptors {
-            runs.push(Arc::new(Run::open(&target.store, &target.root, run).await?));
+        let mut manifest = self.manifest().clone();
+        runs.sort_by_key(|run| run.keys.map(|keys| (keys.first, keys.last)));
+        for prepared in runs {
+            let run = Arc::new(Run::open(&target.store, &target.root, &prepared).await?);
+            let dead = DeadEntries::new(run.files(), written, dead);
+            if prepared.level == 0 && dead.is_empty() {
+                manifest.runs.push(prepared);
+                continue;
+            }
+            let order = Order {
+                path: names.next_path(),
+                keys: prepared.keys,
+                level: 0,
+                entries_max: prepared.entries,
+                is_oldest: false,
+                inline_bytes_max: 0,
+            };
+            let merger = Merger::new(vec![Source::run(run).without(dead)]);
+            let standing = Box::pin(write_merged(merger, target, order, None)).await?;
+            manifest.runs.extend(standing);
         }
-        Ok(RunWriter::of_prepared(Prepared {
-            descriptors,
-            runs,
-            dead,
-        }))
+        Ok(manifest)
     }
 }

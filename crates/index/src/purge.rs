@@ -102,10 +102,7 @@ impl IndexManifest {
     /// Whether no older run can have a key of this one.
     fn shadows_nothing(&self, run: &RunDescriptor) -> bool {
         let mut older = self.runs.iter().take_while(|other| other.path != run.path);
-        older.all(|other| {
-            let spans = other.keys.zip(run.keys);
-            spans.is_some_and(|(older, newer)| older.last < newer.first)
-        })
+        !older.any(|other| other.may_overlap(&run.span()))
     }
 
     /// Moves each bound of a shard that is one of these ranks outwards, to the nearest other bound.

@@ -497,8 +497,8 @@ mod tests {
             .map(|key| IndexHash::of_integer(key, 1))
             .collect();
         let mut changes = RunWriter::new();
-        let file = changes.file(&FileRef::data("a"));
-        changes.push_rows(file, 0, &hashes).unwrap();
+        let keys = crate::IndexKeys::unranked(hashes.clone());
+        changes.push_rows(&FileRef::data("a"), 0, &keys).unwrap();
         let order = Order {
             path: "a.run".into(),
             level: 0,

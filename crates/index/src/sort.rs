@@ -54,6 +54,8 @@ pub(crate) struct Sorter {
     pieces: Vec<Piece>,
     spilled: usize,
     is_alone: bool,
+    /// Tells its temporary files from those of other sorters in the same place.
+    number: usize,
 }
 
 /// Entries in hash order, in a temporary place.
@@ -83,10 +85,11 @@ impl Sorter {
         }
     }
 
-    /// A sorter with the same settings and no entries.
-    pub(crate) fn emptied(&self) -> Self {
+    /// An empty sorter with the same settings, whose temporary files carry a number.
+    pub(crate) fn sibling(&self, number: usize) -> Self {
         Self {
             is_alone: self.is_alone,
+            number,
             ..Self::new(self.spill.clone())
         }
     }
@@ -113,15 +116,28 @@ impl Sorter {
         self.entries.len() + self.spilled
     }
 
-    /// Whether memory holds as much as it may.
-    pub(crate) fn is_full(&self) -> bool {
-        let max = self.spill.as_ref().map(Spill::entries_max);
-        max.is_some_and(|max| self.entries.len() >= max)
+    /// The number of entries in memory.
+    pub(crate) fn held(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The number of entries that fills the memory.
+    pub(crate) fn held_max(&self) -> usize {
+        self.spill.as_ref().map_or(usize::MAX, Spill::entries_max)
+    }
+
+    /// Puts the entries in memory aside, and frees that memory for other sorters.
+    pub(crate) async fn release(&mut self) -> Result<()> {
+        self.put_aside().await?;
+        if self.held() == 0 {
+            self.entries = HashRanges::default();
+        }
+        Ok(())
     }
 
     /// Puts the entries in memory aside if they exceed it.
     pub(crate) async fn relieve(&mut self) -> Result<()> {
-        match self.is_full() {
+        match self.held() >= self.held_max() {
             true => self.put_aside().await,
             false => Ok(()),
         }
@@ -163,7 +179,7 @@ impl Sorter {
         let Some(spill) = &self.spill else {
             return Ok(());
         };
-        let name = format!("entries-{}", self.pieces.len());
+        let name = format!("entries-{}-{}", self.number, self.pieces.len());
         let path: Path = spill
             .prefix
             .parts()

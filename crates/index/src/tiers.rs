@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// Most runs of an index that maintenance looks after: small ones, and large ones that wait for it. Those newer than a
+/// Most runs of a key range that maintenance looks after: small ones, and large ones that wait for it. Those newer than a
 /// [`Mark`](crate::Mark) are counted on their own. Without maintenance some eight are added each time the index doubles.
 pub const RUNS_MAX: usize = SMALL_RUNS_MAX + LARGE_RUNS_MAX;
 /// Most small runs; a commit that would have more merges some.

@@ -1,5 +1,6 @@
 //! Writes runs: the changes of a commit, and merges.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
@@ -9,6 +10,7 @@ use tidegate_change::text::binary::write_base64;
 use tidegate_change::{Error, Result};
 use tidegate_delta::Upload;
 
+use crate::boundaries::Boundaries;
 use crate::entry::{
     Entry, FileKind, FileOrdinal, FileRef, FileTable, GONE, Presence, PresenceOf, RawEntry,
     StoredHash,
@@ -16,9 +18,9 @@ use crate::entry::{
 use crate::error;
 use crate::format::encoder::{RunEncoder, RunShape};
 use crate::format::wide;
+use crate::keys::IndexKeys;
 use crate::manifest::RunDescriptor;
 use crate::merge::{Doubles, Merged, Merger, Source};
-use crate::prepared::Prepared;
 use crate::run::path_below;
 use crate::sort::{Sorter, Spill};
 
@@ -32,14 +34,41 @@ pub(crate) struct Target {
     pub(crate) root: Path,
 }
 
-/// The changes of one commit: one entry for each key whose state or place changed.
+/// The changes of one commit: one entry for each key whose state or place changed. Each key range gets its own run.
 #[derive(Debug, Default)]
 pub struct RunWriter {
     files: FileTable,
+    /// The changes whose range is unknown, which are all changes of an index without boundaries.
     sorter: Sorter,
-    /// A run that stands for all changes.
-    prepared: Option<Prepared>,
+    /// Their span, if the caller has told it.
     keys: Option<KeySpan>,
+    ranges: BTreeMap<usize, (Sorter, KeySpan)>,
+}
+
+/// The changes that become one run.
+#[derive(Debug)]
+pub(crate) struct RangeChanges {
+    files: Arc<FileTable>,
+    sorter: Sorter,
+    pub(crate) span: Option<KeySpan>,
+}
+
+impl RangeChanges {
+    pub(crate) fn entries(&self) -> u64 {
+        wide(self.sorter.len())
+    }
+
+    /// The range that has all its keys, if there is one.
+    pub(crate) fn range_in(&self, boundaries: &Boundaries) -> Option<usize> {
+        let ranges = boundaries.ranges_of(self.span);
+        (ranges.len() == 1).then_some(ranges.start)
+    }
+
+    /// The changes as the newest source of a merge, which refuses two of one key.
+    pub(crate) async fn into_source(mut self) -> Result<Source> {
+        let sorted = self.sorter.finish().await?;
+        Ok(Source::sorted(sorted, &self.files, Doubles::Refused))
+    }
 }
 
 impl RunWriter {
@@ -71,33 +100,32 @@ impl RunWriter {
     #[must_use]
     pub fn take(&mut self) -> Self {
         let empty = Self {
-            sorter: self.sorter.emptied(),
+            sorter: self.sorter.sibling(0),
             ..Self::default()
         };
         std::mem::replace(self, empty)
     }
 
-    /// The changes of a run that is written already; no others join them.
-    pub(crate) fn of_prepared(prepared: Prepared) -> Self {
-        Self {
-            prepared: Some(prepared),
-            ..Self::default()
-        }
-    }
-
-    /// The runs that hold just these changes, if they are written already.
-    pub(crate) fn as_runs(&self) -> Option<&[RunDescriptor]> {
-        self.prepared.as_ref()?.whole()
-    }
-
-    /// Makes the prepared run a shard that spans these keys too. A caller that uses this must cover all its changes.
+    /// Makes a task's run in an index without boundaries a shard that spans these keys too. A caller that uses this must
+    /// cover all its changes.
     pub fn cover(&mut self, keys: Option<KeySpan>) {
         self.keys = self.keys.into_iter().chain(keys).reduce(KeySpan::union);
     }
 
-    /// The span of a shard.
-    pub(crate) fn keys(&self) -> Option<KeySpan> {
-        self.keys
+    /// Forgets what [`Self::cover`] was told, because other changes may have followed.
+    #[must_use]
+    pub fn uncovered(mut self) -> Self {
+        self.keys = None;
+        self
+    }
+
+    pub(crate) fn has_ranges(&self) -> bool {
+        !self.ranges.is_empty()
+    }
+
+    /// The files that the changes name.
+    pub(crate) fn files(&self) -> &[FileRef] {
+        self.files.files()
     }
 
     /// Makes room for this many more changes.
@@ -112,17 +140,16 @@ impl RunWriter {
 
     /// Says where a key's state is from this commit on. In any order, once for each key.
     ///
+    /// The range of the key is unknown, so an index with boundaries will need a rebuild.
+    ///
     /// # Errors
-    /// `INTERNAL` when the file is of the wrong kind, or a prepared run stands for the changes.
-    pub fn push(&mut self, hash: IndexHash, entry: Entry) -> Result<()> {
+    /// `INTERNAL` when the file is of the wrong kind.
+    pub fn push_unranked(&mut self, hash: IndexHash, entry: Entry) -> Result<()> {
         let (code, row, kind) = match entry {
             Entry::Live { file, row } => (file.0, row, Some(FileKind::Data)),
             Entry::Tombstone { file, row } => (file.0, row, Some(FileKind::State)),
             Entry::Gone => (GONE, 0, None),
         };
-        if self.prepared.is_some() {
-            return Err(Error::internal("index: a prepared run takes no changes"));
-        }
         if self.files.kind(code) != kind {
             return Err(Error::internal(
                 "index: an entry names a file of the wrong kind",
@@ -133,35 +160,49 @@ impl RunWriter {
         Ok(())
     }
 
-    /// Says that these keys are in rows of a data file that follow each other, as [`Self::push`] does one by one.
+    /// Says that these keys are in consecutive rows of a data or state file.
     ///
     /// # Errors
-    /// As [`Self::push`]; `INTERNAL` when a position exceeds 32 bits.
-    pub fn push_rows(&mut self, file: FileOrdinal, first: u32, hashes: &[IndexHash]) -> Result<()> {
-        let Some((last, rest)) = hashes.split_last() else {
-            return Ok(());
-        };
-        let behind = u32::try_from(rest.len())
-            .ok()
-            .and_then(|rows| first.checked_add(rows));
-        let row = behind.ok_or_else(|| Error::internal("index: a file of more than 2^32 rows"))?;
-        // What is checked of one holds for all.
-        self.push(*last, Entry::Live { file, row })?;
-        let entry = |(row, hash): (u32, &IndexHash)| RawEntry {
-            hash: StoredHash::of(*hash),
-            code: file.0,
-            row,
-        };
-        self.sorter.extend((first..).zip(rest).map(entry));
+    /// `INTERNAL` when a position exceeds 32 bits.
+    pub fn push_rows(&mut self, file: &FileRef, first: u32, keys: &IndexKeys) -> Result<()> {
+        if u64::from(first) + wide(keys.len()) > 1 << u32::BITS {
+            return Err(Error::internal("index: a file of more than 2^32 rows"));
+        }
+        let code = self.files.code(file);
+        self.push_keys(keys, code, first..=u32::MAX);
         Ok(())
+    }
+
+    /// Says that the table knows nothing of these keys any more.
+    pub fn push_gone(&mut self, keys: &IndexKeys) {
+        self.push_keys(keys, GONE, std::iter::repeat(0));
+    }
+
+    fn push_keys(&mut self, keys: &IndexKeys, code: u32, rows: impl Iterator<Item = u32>) {
+        for (range, span) in &keys.spans {
+            let empty = || (self.sorter.sibling(range + 1), *span);
+            let (_, known) = self.ranges.entry(*range).or_insert_with(empty);
+            *known = known.union(*span);
+        }
+        let mut entries = keys.hashes.iter().zip(rows).map(|(hash, row)| RawEntry {
+            hash: StoredHash::of(*hash),
+            code,
+            row,
+        });
+        for (range, count) in &keys.stretches {
+            let sorter = match range.and_then(|range| self.ranges.get_mut(&range)) {
+                Some((sorter, _)) => sorter,
+                None => &mut self.sorter,
+            };
+            sorter.extend(entries.by_ref().take(*count));
+        }
     }
 
     /// Number of changes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.prepared
-            .as_ref()
-            .map_or_else(|| self.sorter.len(), Prepared::len)
+        let ranges = self.ranges.values().map(|(sorter, _)| sorter.len());
+        self.sorter.len() + ranges.sum::<usize>()
     }
 
     /// Whether there is no change.
@@ -175,16 +216,45 @@ impl RunWriter {
     /// # Errors
     /// `STORAGE_FULL` or what else the temporary place says.
     pub async fn relieve(&mut self) -> Result<()> {
+        while let Some(sorter) = self.range_to_release() {
+            sorter.release().await?;
+        }
         self.sorter.relieve().await
     }
 
-    /// The changes as the newest sources of a merge, which refuses two of one key.
-    pub(crate) async fn into_sources(mut self) -> Result<Vec<Source>> {
-        if let Some(prepared) = &self.prepared {
-            return Ok(prepared.sources());
+    /// The range with the most changes in memory, if all ranges together fill it.
+    fn range_to_release(&mut self) -> Option<&mut Sorter> {
+        let held: usize = self.ranges.values().map(|(sorter, _)| sorter.held()).sum();
+        if held < self.sorter.held_max() {
+            return None;
         }
-        let sorted = self.sorter.finish().await?;
-        Ok(vec![Source::sorted(sorted, &self.files, Doubles::Refused)])
+        let sorters = self.ranges.values_mut().map(|(sorter, _)| sorter);
+        sorters.max_by_key(|sorter| sorter.held())
+    }
+
+    /// The changes of each touched range, in key order.
+    pub(crate) fn into_ranges(self) -> Vec<RangeChanges> {
+        let files = Arc::new(self.files);
+        let ranges = self.ranges.into_values();
+        ranges
+            .map(|(sorter, span)| (sorter, Some(span)))
+            .chain([(self.sorter, self.keys)])
+            .map(|(sorter, span)| RangeChanges {
+                files: Arc::clone(&files),
+                sorter,
+                span,
+            })
+            .filter(|changes| changes.entries() > 0)
+            .collect()
+    }
+
+    /// The changes of all ranges as the sources of one merge.
+    pub(crate) async fn into_sources(self) -> Result<Vec<Source>> {
+        let mut sources = Vec::new();
+        for changes in self.into_ranges() {
+            sources.push(changes.into_source().await?);
+        }
+        Ok(sources)
     }
 }
 
@@ -300,11 +370,6 @@ impl Coding<'_> {
         *slot = Some(code);
         Ok(code)
     }
-}
-
-/// The number of changes as a run counts them.
-pub(crate) fn entries_of(changes: &RunWriter) -> u64 {
-    wide(changes.len())
 }
 
 /// An entry of the index names a file that the table does not know.

@@ -15,7 +15,7 @@ use tidegate_merge::foreign::bury;
 
 use super::updates::select;
 use super::{Pass, TargetRows, failed, rules};
-use crate::merge::writing::slice_output::{Output, Placed};
+use crate::merge::writing::slice_output::Output;
 
 /// The keys that the statement releases.
 #[derive(Default)]
@@ -143,21 +143,18 @@ impl Pass<'_> {
     /// Removes the keys of stored rows from the index.
     pub(super) async fn forget(&mut self, rows: &RecordBatch) -> Result<()> {
         // Rows that another engine appended have no position and no index entry.
-        let hashes = match rows
+        let rows = match rows
             .column_by_name(hidden::POSITION)
             .and_then(|column| column.nulls())
         {
-            Some(indexed) => self.hashes(&select(rows, indexed.inner())?)?,
-            None => self.hashes(rows)?,
+            Some(indexed) => select(rows, indexed.inner())?,
+            None => rows.clone(),
         };
-        self.output
-            .take_places(
-                hashes
-                    .into_iter()
-                    .map(|hash| (hash, Placed::Gone))
-                    .collect(),
-            )
-            .await
+        let output = Output {
+            gone: vec![self.table.index_keys_of(&rows, self.hashes(&rows)?)?],
+            ..Output::default()
+        };
+        self.output.take(output).await
     }
 
     async fn leave_tombstones(&mut self, rows: &RecordBatch) -> Result<()> {

@@ -1,40 +1,182 @@
-//! Builds a table's index from its rows, as shards if the job has workers.
+//! Builds and maintains a table's index. Each key range is a task on its owner.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_delta::actions::AddFile;
-use tidegate_index::{IndexManifest, RunDescriptor};
+use tidegate_index::{IndexJob, IndexManifest, MergedRuns, RangeSplit, RunDescriptor, RunGroup};
 
+use super::pool::Peer;
 use super::scheduler::{Job, unexpected};
 use super::task::{Outcome, SampleTask, Task};
 use crate::events::ranges::key::KeyRange;
 use crate::maintenance::index_rebuild::IndexTask;
-use crate::maintenance::key_map::{FileRows, KeyMap};
+use crate::maintenance::key_map::{FileRows, KeyMap, RankMap, sort_columns};
+use crate::maintenance::verify::VerifyTask;
 use crate::resources::spill::batched;
+use crate::table::TableView;
 use crate::table::context::{COORDINATOR, JobTable};
 use crate::table::progress::index_of;
+use crate::table::ranges::{RangeChange, live_rows};
 
 /// Samples for each key range. A task reads about one interval too many at each end of its share of a file.
 const SAMPLES_PER_RANGE: usize = 32;
+/// Samples for each part of a split range. Parts then differ by about a tenth, even if all files overlap.
+const SAMPLES_PER_PART: u64 = 128;
 /// Samples of one task, and what opening a file costs in that unit.
 const TASK_SAMPLES: (usize, usize) = (256, 8);
 /// Tasks that sample at most.
 const SAMPLE_TASKS_MAX: usize = 256;
-/// Every shard reads all unsorted files and tombstones. That may cost this many times the table's keys.
+/// Without boundaries, every shard reads all unsorted files and tombstones. That may cost this many times the keys.
 const REREAD_FACTOR: u64 = 4;
+
+/// The result of an index job.
+#[derive(Debug, Default)]
+pub(crate) struct IndexUpkeep {
+    pub merged: Vec<MergedRuns>,
+    pub ranges: Option<RangeChange>,
+}
+
+/// Carries out the maintenance that is due on a version.
+///
+/// # Errors
+/// `CORRUPT` for a damaged run or file; failures of storage or of workers.
+pub(super) async fn maintain(job: &Job, table: &JobTable, due: &IndexJob) -> Result<IndexUpkeep> {
+    let view = table.view(COORDINATOR)?;
+    let mut upkeep = IndexUpkeep::default();
+    match due {
+        _ if view.ranges.is_divided() && !job.has_key_ranges() => tracing::warn!(
+            table = table.resolved.spec.name,
+            "the key ranges of the table are not maintained until all nodes are upgraded"
+        ),
+        IndexJob::Merge(groups) => upkeep.merged = Box::pin(merge(job, &view, groups)).await?,
+        IndexJob::Rebuild(group) => {
+            let manifest = view.index.manifest();
+            let ranges = due.ranges(manifest, view.ranges.boundaries());
+            let first = ranges.first().copied().unwrap_or(0);
+            upkeep.merged.push(MergedRuns {
+                replaced: group.runs(manifest),
+                runs: Box::pin(build_ranges(job, &view, first..first + ranges.len())).await?,
+            });
+        }
+        IndexJob::Divide(target) => upkeep.ranges = Some(RangeChange::Free(*target)),
+        IndexJob::Split(due) => upkeep.ranges = Some(Box::pin(split(job, &view, due)).await?),
+    }
+    Ok(upkeep)
+}
+
+async fn merge(job: &Job, table: &TableView, groups: &[RunGroup]) -> Result<Vec<MergedRuns>> {
+    let owners = job.owners(table)?;
+    let mut tasks = Vec::new();
+    for group in groups {
+        let span = group
+            .runs(table.index.manifest())
+            .pop()
+            .and_then(|run| run.keys);
+        let range = table.ranges.boundaries().ranges_of(span).start;
+        let owner = owners.as_ref().map(|owners| owners.of(range));
+        tasks.push((Task::MergeRuns(group.clone()), owner));
+    }
+    let outcomes = job.run_owned(tasks).await?.into_iter();
+    outcomes
+        .map(|outcome| match outcome {
+            Outcome::MergeRuns(merged) => Ok(merged),
+            _ => Err(unexpected()),
+        })
+        .collect()
+}
+
+async fn split(job: &Job, table: &TableView, split: &RangeSplit) -> Result<RangeChange> {
+    let rows = split.keys.min(live_rows(&table.snapshot));
+    let map = rank_map(job, table, rows / (split.parts as u64 * SAMPLES_PER_PART)).await?;
+    let span = table.ranges.boundaries().span_of(split.range);
+    Ok(RangeChange::Sampled {
+        version: Arc::clone(&table.snapshot),
+        ranges: table
+            .ranges
+            .after_split(split, map.quantiles(&span, split.parts)),
+    })
+}
+
+/// Builds one run for each of some ranges. Unless these are all ranges, no run of the index may cross their ends.
+async fn build_ranges(
+    job: &Job,
+    table: &TableView,
+    ranges: Range<usize>,
+) -> Result<Vec<RunDescriptor>> {
+    let owners = job.owners(table)?;
+    let owner = |range: usize| owners.as_ref().map(|owners| owners.of(range));
+    let rows = live_rows(&table.snapshot);
+    let samples = table.ranges.count() * SAMPLES_PER_RANGE;
+    let map = rank_map(job, table, rows / samples as u64).await?;
+    let expected = if ranges.len() == table.ranges.count() {
+        rows
+    } else {
+        indexed_rows(job, ranges.clone(), owner(ranges.start)).await?
+    };
+    let tasks = |map: Option<&RankMap>| {
+        let mut tasks = Vec::new();
+        for range in ranges.clone() {
+            let span = table.ranges.boundaries().span_of(range);
+            let mut task = IndexTask::of_span(table, span);
+            if let Some(map) = map {
+                let parts = map.rows_in(&span).into_iter();
+                task.files = parts.map(|part| (part.file, Some(part.rows))).collect();
+            }
+            tasks.push((task, owner(range)));
+        }
+        tasks
+    };
+    let runs = run(job, tasks(Some(&map))).await?;
+    // Ranks can contradict key order, so only the count proves that the tasks have seen every row.
+    if runs.iter().map(|run| run.live).sum::<u64>() == expected {
+        return Ok(runs);
+    }
+    tracing::warn!(
+        table = table.resolved.spec.name,
+        "key ranges of the index lack rows; building them from whole files"
+    );
+    for unused in runs {
+        table.root.delete(&unused.path).await?;
+    }
+    run(job, tasks(None)).await
+}
+
+/// The live rows that the index has in some ranges, or none if their runs are damaged.
+async fn indexed_rows(job: &Job, ranges: Range<usize>, owner: Option<Peer>) -> Result<u64> {
+    let task = Task::Verify(Arc::new(VerifyTask::Ranges(ranges)));
+    match job.run_owned(vec![(task, owner)]).await?.pop() {
+        Some(Outcome::Verify(findings)) => Ok(findings.indexed.live),
+        _ => Err(unexpected()),
+    }
+}
+
+async fn rank_map(job: &Job, table: &TableView, interval: u64) -> Result<RankMap> {
+    let interval = usize::try_from(interval).unwrap_or(usize::MAX).max(1);
+    let files: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
+    let samples = Box::pin(sample(job, &files, interval)).await?;
+    RankMap::new(samples, &sort_columns(table), interval)
+}
 
 /// Samples files for a job with so many key ranges.
 ///
 /// # Errors
 /// Failures of storage or of workers.
 pub(super) async fn key_map(job: &Job, files: &[Arc<AddFile>], ranges: usize) -> Result<KeyMap> {
+    let mut rows = 0;
+    for file in files {
+        rows += FileRows::whole(file)?.rows.len();
+    }
+    let interval = usize::div_ceil(rows, ranges.max(1) * SAMPLES_PER_RANGE).max(1);
+    sample(job, files, interval).await
+}
+
+async fn sample(job: &Job, files: &[Arc<AddFile>], interval: usize) -> Result<KeyMap> {
     let whole = files
         .iter()
         .map(FileRows::whole)
         .collect::<Result<Vec<_>>>()?;
-    let rows: usize = whole.iter().map(|own| own.rows.len()).sum();
-    let interval = rows.div_ceil(ranges.max(1) * SAMPLES_PER_RANGE).max(1);
     let (task_samples, file_samples) = TASK_SAMPLES;
     let cost = |own: &FileRows| own.rows.len() / interval + file_samples;
     let task_samples = task_samples.max(whole.iter().map(cost).sum::<usize>() / SAMPLE_TASKS_MAX);
@@ -58,16 +200,21 @@ pub(super) async fn key_map(job: &Job, files: &[Arc<AddFile>], ranges: usize) ->
     Ok(map)
 }
 
-/// The index of a version. It is sharded if `must_shard`, or if that divides the work among workers.
+/// The index of a version. It is cut at the boundaries, or else sharded if that divides the work among workers.
 ///
 /// # Errors
 /// `CORRUPT` when two live rows have one key or a file is damaged; failures of storage or of workers.
-pub(super) async fn build(job: &Job, table: &JobTable, must_shard: bool) -> Result<IndexManifest> {
+pub(super) async fn build(job: &Job, table: &JobTable) -> Result<IndexManifest> {
     let mut manifest = index_of(&table.snapshot).cleared();
     if table.resolved.columns.is_empty() {
         return Ok(manifest);
     }
-    let mut whole = IndexTask::whole(&table.view(COORDINATOR)?);
+    let view = Box::new(table.view(COORDINATOR)?);
+    if view.ranges.is_divided() && job.has_key_ranges() {
+        manifest.runs = Box::pin(build_ranges(job, &view, 0..view.ranges.count())).await?;
+        return Ok(manifest);
+    }
+    let whole = IndexTask::whole(&view);
     let files: Vec<Arc<AddFile>> = whole
         .files
         .iter()
@@ -101,8 +248,10 @@ pub(super) async fn build(job: &Job, table: &JobTable, must_shard: bool) -> Resu
                 .collect(),
             states: whole.states.clone(),
             shard: Some(keys),
+            ranks: None,
         };
-        manifest.runs = run(job, map.ranges(count).into_iter().map(task).collect()).await?;
+        let tasks = Vec::from_iter(map.ranges(count).into_iter().map(|keys| (task(keys), None)));
+        manifest.runs = run(job, tasks).await?;
         // A file that is not as sorted as its tag says would have rows that no task looked at.
         if manifest.runs.iter().map(|run| run.live).sum::<u64>() == live {
             return Ok(manifest);
@@ -112,15 +261,16 @@ pub(super) async fn build(job: &Job, table: &JobTable, must_shard: bool) -> Resu
             "shards of the index lack rows; building it as one run"
         );
     }
-    whole.shard = must_shard.then(KeyRange::default);
-    manifest.runs = run(job, vec![whole]).await?;
+    manifest.runs = run(job, vec![(whole, None)]).await?;
     Ok(manifest)
 }
 
-async fn run(job: &Job, tasks: Vec<IndexTask>) -> Result<Vec<RunDescriptor>> {
-    let tasks = tasks.into_iter().map(|task| Task::Index(Arc::new(task)));
+async fn run(job: &Job, tasks: Vec<(IndexTask, Option<Peer>)>) -> Result<Vec<RunDescriptor>> {
+    let tasks = tasks
+        .into_iter()
+        .map(|(task, owner)| (Task::Index(Arc::new(task)), owner));
     let mut runs = Vec::new();
-    for outcome in job.run_all(tasks.collect()).await? {
+    for outcome in job.run_owned(tasks.collect()).await? {
         let Outcome::Index(run) = outcome else {
             return Err(unexpected());
         };

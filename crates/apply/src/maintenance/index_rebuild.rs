@@ -14,7 +14,7 @@ use futures::stream::{self, Stream};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
-use tidegate_change::key::{CanonicalKeys, KeySpan};
+use tidegate_change::key::{CanonicalKeys, KeyRank, KeySpan};
 use tidegate_change::{Error, Result, hidden, history};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_file};
@@ -56,10 +56,13 @@ pub(crate) async fn rebuild(
 pub struct IndexTask {
     /// The data files that may have such keys, each with the positions that may; None for all of them.
     pub files: Vec<(Arc<AddFile>, Option<Range<u32>>)>,
-    /// All files of tombstones, oldest first.
+    /// The files of tombstones that may have such keys, oldest first.
     pub states: Vec<StateFile>,
     /// The keys of a shard; None for a run of all keys.
     pub shard: Option<KeyRange>,
+    /// Limits the run to the keys with these ranks. Only workers that know key ranges obey it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ranks: Option<KeySpan>,
 }
 
 impl IndexTask {
@@ -70,7 +73,17 @@ impl IndexTask {
             files: files.map(|file| (Arc::clone(file), None)).collect(),
             states: table.states.files.clone(),
             shard: None,
+            ranks: None,
         }
+    }
+
+    /// The keys with some ranks, from all data files and the files of tombstones that may have such keys.
+    pub(crate) fn of_span(table: &TableView, span: KeySpan) -> Self {
+        let mut task = Self::whole(table);
+        task.states
+            .retain(|file| file.keys.is_none_or(|keys| keys.overlaps(&span)));
+        task.ranks = Some(span);
+        task
     }
 
     /// Its keys with their positions, read on so many threads.
@@ -138,7 +151,7 @@ impl Rows {
     }
 
     fn new(table: &TableView, task: IndexTask, threads: usize) -> Self {
-        let keys = Arc::new(Keys::new(table, task.shard));
+        let keys = Arc::new(Keys::new(table, task.shard, task.ranks));
         let readers_count = threads.min(task.files.len());
         let files = Arc::new(Mutex::new(task.files.into_iter()));
         let (to, live) = mpsc::channel(readers_count.max(1));
@@ -200,10 +213,11 @@ struct Keys {
     columns: SchemaRef,
     seed: u64,
     shard: Option<KeyRange>,
+    ranks: Option<KeySpan>,
 }
 
 impl Keys {
-    fn new(table: &TableView, shard: Option<KeyRange>) -> Self {
+    fn new(table: &TableView, shard: Option<KeyRange>, ranks: Option<KeySpan>) -> Self {
         let columns = table.layout.key_columns();
         let columns: Vec<Field> = columns
             .map(|key| Field::new(&key.name, key.data_type.clone(), true))
@@ -215,6 +229,7 @@ impl Keys {
             columns: Arc::new(Schema::new(columns)),
             seed: table.index.seed(),
             shard,
+            ranks,
         }
     }
 
@@ -269,15 +284,23 @@ impl Keys {
             let inside = keys.iter().map(|key| Some(range.contains(key.data())));
             batch = retained(batch, &inside.collect())?;
         }
+        let mut span = None;
+        if self.shard.is_some() || self.ranks.is_some() {
+            let wanted = self.ranks.unwrap_or(KeySpan::ALL);
+            let is_wanted = |rank: &KeyRank| (wanted.first..=wanted.last).contains(rank);
+            let mut ranks = KeyRank::of(&self.keys(&batch.rows)?)?;
+            let inside = ranks.iter().map(|rank| Some(is_wanted(rank)));
+            batch = retained(batch, &inside.collect())?;
+            ranks.retain(is_wanted);
+            let ends = ranks.iter().min().zip(ranks.iter().max());
+            span = ends.map(|(&first, &last)| KeySpan { first, last });
+        }
         let keys = self.keys(&batch.rows)?;
         Ok(KeyRows {
             file,
             hashes: history::row_hashes(&CanonicalKeys::encode(&keys)?, &batch.rows, self.seed),
             rows: batch.positions,
-            keys: match self.shard {
-                Some(_) => KeySpan::of(&keys)?,
-                None => None,
-            },
+            keys: span,
         })
     }
 

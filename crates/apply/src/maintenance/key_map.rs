@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use arrow::row::Rows;
+use arrow::row::{RowConverter, Rows, SortField};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{ReadOptions, RowSelection, read_file};
+use tidegate_index::{IndexHash, KeyRank, KeySpan};
 use tidegate_merge::key_rows;
 
 use crate::events::ranges::key::{Key, KeyRange};
@@ -33,6 +34,15 @@ pub(crate) type FileSample = Vec<(u32, Key)>;
 /// The samples of some files.
 #[derive(Debug, Default)]
 pub(crate) struct KeyMap(Vec<SampledFile>);
+
+/// The samples of a table with keys, in the order of the index's ranks.
+#[derive(Debug)]
+pub(crate) struct RankMap {
+    /// The samples, with the bytes of ranks as keys.
+    files: KeyMap,
+    /// Ascending ranks, each with the live rows that it represents.
+    weighted: Vec<(KeyRank, u64)>,
+}
 
 #[derive(Debug)]
 struct SampledFile {
@@ -104,11 +114,12 @@ pub(crate) async fn sample(
     interval: usize,
 ) -> Result<FileSample> {
     let rows = FileRows::whole(file)?.rows;
-    let mut positions: Vec<u32> = rows
+    let regular = rows
         .clone()
-        .step_by(interval.max(1))
-        .chain(rows.last())
-        .collect();
+        .skip(first_sample(file, interval))
+        .step_by(interval.max(1));
+    let first = rows.clone().take(1);
+    let mut positions: Vec<u32> = first.chain(regular).chain(rows.last()).collect();
     positions.dedup();
     let options = ReadOptions::at(sort_columns(table), positions);
     let read = read_file(&table.root, &table.schema, file, &options).await?;
@@ -116,6 +127,74 @@ pub(crate) async fn sample(
     let keys = sort_keys(table, &batch.rows, table.keys_of(&batch.rows)?)?;
     let keys = keys.iter().map(|key| key.data().into());
     Ok(batch.positions.into_iter().zip(keys).collect())
+}
+
+/// Where the regular samples of a file start. It differs between files, so that many small files, whose ends are all
+/// alike, still show the keys between.
+fn first_sample(file: &AddFile, interval: usize) -> usize {
+    (IndexHash::of(file.path.as_bytes(), 0).0 % interval.max(1) as u128) as usize
+}
+
+impl RankMap {
+    /// Ranks samples of some key columns that were taken at an interval.
+    ///
+    /// # Errors
+    /// `INTERNAL` if they have other types.
+    pub(crate) fn new(mut files: KeyMap, columns: &Schema, interval: usize) -> Result<Self> {
+        let failed = |e| Error::internal("failed to decode sampled keys").with_source(e);
+        let fields = columns.fields().iter();
+        let fields = fields.map(|field| SortField::new(field.data_type().clone()));
+        let converter = RowConverter::new(fields.collect()).map_err(failed)?;
+        let parser = converter.parser();
+        let mut weighted = Vec::new();
+        for file in &mut files.0 {
+            let keys = file.sample.iter().map(|(_, key)| parser.parse(key));
+            let ranks = KeyRank::of(&converter.convert_rows(keys).map_err(failed)?)?;
+            file.is_sorted &= ranks.is_sorted();
+            let rows = u64::from(file.whole.rows.end).max(1);
+            let live = rows.saturating_sub(file.whole.file.deleted_count());
+            let first = first_sample(&file.whole.file, interval);
+            for ((position, key), rank) in file.sample.iter_mut().zip(ranks) {
+                *key = rank.unpadded().into();
+                if *position as usize % interval == first {
+                    weighted.push((rank, (interval as u64 * live).div_ceil(rows)));
+                }
+            }
+        }
+        weighted.sort_unstable();
+        Ok(Self { files, weighted })
+    }
+
+    /// The positions that have the keys of a span, provided that ranks ascend between the samples of sorted files.
+    pub(crate) fn rows_in(&self, span: &KeySpan) -> Vec<FileRows> {
+        let end = span.last.successor();
+        self.files.rows_in(&KeyRange {
+            start: span.first.unpadded().into(),
+            end: (end > span.last).then(|| end.unpadded().into()),
+        })
+    }
+
+    /// Inclusive ends that divide the rows of a span into at most so many similar parts.
+    pub(crate) fn quantiles(&self, span: &KeySpan, parts: usize) -> Vec<KeyRank> {
+        let start = self
+            .weighted
+            .partition_point(|(rank, _)| *rank < span.first);
+        let inside = &self.weighted[start..];
+        let inside = &inside[..inside.partition_point(|(rank, _)| *rank <= span.last)];
+        let total: u64 = inside.iter().map(|(_, rows)| rows).sum();
+        let part_at = |rows: u64| (rows * parts as u64 / total.max(1)).min(parts as u64 - 1);
+        let mut below = 0;
+        let mut ends = Vec::new();
+        for (rank, rows) in inside {
+            let is_last = inside.last().is_some_and(|(last, _)| last == rank);
+            if part_at(below + rows) > part_at(below) && !is_last {
+                ends.push(*rank);
+            }
+            below += rows;
+        }
+        ends.dedup();
+        ends
+    }
 }
 
 impl KeyMap {
@@ -204,6 +283,38 @@ mod tests {
         assert_eq!(rows(250, 500), [201..500, 0..1_000]);
         assert_eq!(rows(999, 1_001), [901..1_000, 0..100, 0..1_000]);
         assert_eq!(rows(1_000, 5_000), [0..1_000, 0..1_000]);
+    }
+
+    /// One sorted file, sampled at every row.
+    fn ranked(texts: &[String]) -> (RankMap, Vec<KeyRank>) {
+        let keys: [ArrayRef; 1] = [Arc::new(arrow::array::StringArray::from(texts.to_vec()))];
+        let mut file = file(0, true);
+        file.whole.rows.end = texts.len() as u32;
+        let rows = key_rows(&keys).unwrap();
+        file.sample = (0..)
+            .zip(rows.iter().map(|row| Key::from(row.data())))
+            .collect();
+        let columns = Schema::new(vec![Field::new("id", keys[0].data_type().clone(), true)]);
+        let map = RankMap::new(KeyMap(vec![file]), &columns, 1).unwrap();
+        (map, KeyRank::of(&keys).unwrap())
+    }
+
+    #[test]
+    fn a_span_is_split_at_its_quantiles_unless_its_keys_share_a_rank() {
+        let (map, ranks) = ranked(&Vec::from_iter((0..100).map(|n| format!("{n:02}"))));
+        assert_eq!(
+            map.quantiles(&KeySpan::ALL, 4),
+            [24, 49, 74].map(|n| ranks[n])
+        );
+        let span = KeySpan {
+            first: ranks[9].successor(),
+            last: ranks[29],
+        };
+        assert_eq!(map.quantiles(&span, 2), [ranks[19]]);
+        assert_eq!(map.rows_in(&span)[0].rows, 10..30);
+
+        let (map, _) = ranked(&Vec::from_iter((0..100).map(|n| format!("{n:070}"))));
+        assert!(map.quantiles(&KeySpan::ALL, 2).is_empty());
     }
 
     #[test]

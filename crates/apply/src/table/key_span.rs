@@ -1,9 +1,12 @@
 //! The span of keys in the index's ranks, which for sorted keys follows from the first and the last.
 
 use arrow::array::{Array, ArrayRef};
-use tidegate_change::Result;
-use tidegate_index::KeySpan;
+use tidegate_change::{Error, Result};
+use tidegate_index::{Boundaries, IndexHash, IndexKeys, KeyRank, KeySpan};
 use tidegate_merge::KeyOrder;
+
+/// Keys for each range from which searching sorted keys costs less than ranking them all.
+const SEARCHED_KEYS_MIN: usize = 256;
 
 /// The span of keys that may be known to be sorted; None if there are none.
 ///
@@ -29,6 +32,32 @@ pub(super) fn span_of_ends(keys: &[ArrayRef]) -> Result<Option<KeySpan>> {
     }
 }
 
+/// Notes the range of each key.
+///
+/// # Errors
+/// As [`span`]; `INTERNAL` unless each key has a hash.
+pub(super) fn cut(
+    keys: &[ArrayRef],
+    hashes: Vec<IndexHash>,
+    boundaries: &Boundaries,
+) -> Result<IndexKeys> {
+    let is_searched = hashes.len() >= SEARCHED_KEYS_MIN * boundaries.count()
+        && keys.iter().all(|key| key.len() == hashes.len())
+        && ranks_follow_key_order(keys)
+        && KeyOrder::of(keys)?.is_sorted();
+    if is_searched {
+        IndexKeys::ascending(hashes, boundaries, |row| rank_at(keys, row))
+    } else {
+        IndexKeys::ranked(hashes, boundaries, &KeyRank::of(keys)?)
+    }
+}
+
+fn rank_at(keys: &[ArrayRef], row: usize) -> Result<KeyRank> {
+    let columns: Vec<_> = keys.iter().map(|key| key.slice(row, 1)).collect();
+    let rank = KeyRank::of(&columns)?.pop();
+    rank.ok_or_else(|| Error::internal("a key has no columns"))
+}
+
 /// Ranks can contradict key order after a text that contains a zero byte, or after a NULL in a struct.
 fn ranks_follow_key_order(keys: &[ArrayRef]) -> bool {
     keys.split_last().is_some_and(|(last, leading)| {
@@ -42,12 +71,12 @@ fn ends(keys: &[ArrayRef]) -> Result<Option<KeySpan>> {
     let Some(last_row) = keys.first().and_then(|key| key.len().checked_sub(1)) else {
         return Ok(None);
     };
-    let span_at = |row| {
-        let columns: Vec<_> = keys.iter().map(|key| key.slice(row, 1)).collect();
-        KeySpan::of(&columns)
-    };
-    let ends = span_at(0)?.zip(span_at(last_row)?);
-    Ok(ends.map(|(first, last)| first.union(last)))
+    let first = rank_at(keys, 0)?;
+    let last = rank_at(keys, last_row)?;
+    Ok(Some(KeySpan {
+        first: first.min(last),
+        last: first.max(last),
+    }))
 }
 
 #[cfg(test)]

@@ -26,12 +26,13 @@ use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::{TableRoot, TableSchema, TableSnapshot};
 use tidegate_index::{
-    FileKind, FileRef, Index, IndexHash, IndexManifest, KeyRank, Located, OpenIndexes, Presence,
-    RunNames,
+    FileKind, FileRef, Index, IndexHash, IndexKeys, IndexManifest, KeyRank, Located, OpenIndexes,
+    Presence, RunNames,
 };
 use tidegate_merge::FileBounds;
 
 use crate::table::progress::{Progress, StateFile, StateManifest, sequence_from_json};
+use crate::table::ranges::TableRanges;
 
 pub(crate) use progress::index_seed;
 
@@ -62,9 +63,11 @@ pub(crate) struct TableView {
     pub states: StateManifest,
     /// The index before the batch.
     pub index: Index,
+    /// The key ranges before the batch.
+    pub ranges: TableRanges,
     /// Whether the index is not that of the version but one that the attempt rebuilt or merged.
     pub has_own_index: bool,
-    /// Names of the runs that the attempt writes.
+    /// Names of the runs that the attempt writes, and the numbers of all its files.
     pub run_names: RunNames,
     /// Tombstones that arrived before this moment are purged (R-G2).
     pub purged_before_ms: Option<i64>,
@@ -74,7 +77,6 @@ pub(crate) struct TableView {
     pub now_ms: i64,
     /// Names of the batch's sources.
     pub sources: Vec<Arc<str>>,
-    next_file: AtomicU32,
     /// Floors that may still go beside their data files.
     floors_left: AtomicU32,
 }
@@ -114,6 +116,12 @@ impl TableView {
         let progress: Progress = snapshot.domain(progress::PROGRESS)?;
         let manifest = progress::index_of(snapshot);
         let (store, place) = (Arc::clone(root.store()), root.path().clone());
+        let keyed_layout = (!resolved.spec.keys.is_empty()).then_some(&layout);
+        let ranges = TableRanges::read(snapshot, keyed_layout, &manifest);
+        if let Some(cache) = root.disk_cache() {
+            attempt.indexes.sync_with_cache(cache, &place, &manifest);
+        }
+        let index = attempt.indexes.open(store, place, manifest);
         let retention = resolved.spec.tombstone_retention.ms();
         // Deletes that a clock which was set back dates before the last purge would be purged unseen: the
         // table's time does not run backwards.
@@ -127,7 +135,8 @@ impl TableView {
             encoder: SequenceEncoder::new(&sequence)?,
             purged_before_ms: cutoff.max(progress.purged_before_ms),
             states: snapshot.domain(progress::STATE)?,
-            index: attempt.indexes.open(store, place, manifest),
+            index: index.with_boundaries(ranges.boundaries().clone()),
+            ranges,
             has_own_index: false,
             run_names: RunNames::new(attempt.id, attempt.first_file),
             root: root.clone(),
@@ -139,19 +148,17 @@ impl TableView {
             attempt: attempt.id,
             now_ms,
             sources: attempt.sources,
-            next_file: AtomicU32::new(attempt.first_file),
             floors_left: AtomicU32::new(LATER_FLOORS_MAX),
         })
     }
 
     /// A number for the next file of the attempt.
     pub(crate) fn next_file(&self) -> u32 {
-        self.next_file.fetch_add(1, Ordering::Relaxed)
+        self.run_names.next_number()
     }
 
     /// Continues the file numbers of an attempt that has used those below `first_file`.
     pub(crate) fn number_files_from(&mut self, first_file: u32) {
-        self.next_file = AtomicU32::new(first_file);
         self.run_names = RunNames::new(self.attempt, first_file);
     }
 
@@ -188,7 +195,7 @@ impl TableView {
             && let Some(span) = key_span::span_of_ends(keys)?
         {
             let near = self.index.within(&span);
-            if !near.has_divided_layer() {
+            if !near.has_disjoint_runs() {
                 return near.locate(hashes, &self.presence_of()).await;
             }
         }
@@ -205,6 +212,36 @@ impl TableView {
             true => KeyRank::of(keys),
             false => Ok(Vec::new()),
         }
+    }
+
+    /// Prepares keys, given with their index hashes, for a run writer.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` for a type that cannot be a key.
+    pub(crate) fn index_keys(
+        &self,
+        keys: &[ArrayRef],
+        hashes: Vec<IndexHash>,
+    ) -> Result<IndexKeys> {
+        if hashes.is_empty() || !self.ranges.is_divided() {
+            return Ok(IndexKeys::unranked(hashes));
+        }
+        key_span::cut(keys, hashes, self.ranges.boundaries())
+    }
+
+    /// As [`Self::index_keys`], for stored rows or tombstones.
+    ///
+    /// # Errors
+    /// `INTERNAL` when the rows lack a key column.
+    pub(crate) fn index_keys_of(
+        &self,
+        rows: &RecordBatch,
+        hashes: Vec<IndexHash>,
+    ) -> Result<IndexKeys> {
+        if !self.ranges.is_divided() {
+            return Ok(IndexKeys::unranked(hashes));
+        }
+        self.index_keys(&self.keys_of(rows)?, hashes)
     }
 
     /// Replaces the index by one that the attempt built.

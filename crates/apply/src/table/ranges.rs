@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
@@ -13,10 +14,10 @@ use tidegate_change::Result;
 use tidegate_change::spec::{ResolvedSpec, TableLayout};
 use tidegate_delta::actions::{Action, DomainMetadata, SPEC_DOMAIN};
 use tidegate_delta::{Domain, TableSnapshot};
-use tidegate_index::{Boundaries, IndexJob, IndexManifest, KeyRank};
+use tidegate_index::{Boundaries, Division, IndexJob, IndexManifest, KeyRank, RangeSplit};
 pub use tidegate_index::{RangeSize, RangeTarget};
 
-use super::progress::index_of;
+use super::progress::{INDEX, index_of};
 use super::rank_values;
 
 /// The domain that stores the boundaries.
@@ -46,9 +47,14 @@ pub struct TableRanges {
 
 /// New boundaries that maintenance has chosen.
 #[derive(Clone, Debug)]
-pub(crate) struct RangeChange {
-    before: Boundaries,
-    after: TableRanges,
+pub(crate) enum RangeChange {
+    /// The boundaries that are free in the newest version. Those of an earlier one may have been crossed since.
+    Free(RangeTarget),
+    /// Ranges from a sample of the rows of a version.
+    Sampled {
+        version: Arc<TableSnapshot>,
+        ranges: TableRanges,
+    },
 }
 
 impl TableRanges {
@@ -143,28 +149,59 @@ impl TableRanges {
     pub fn without(&self, removed: &BTreeSet<KeyRank>) -> Self {
         let ranks = self.boundaries.ranks().iter().copied();
         let kept = ranks.filter(|rank| !removed.contains(rank));
-        self.change(kept.collect(), BTreeMap::new()).after
+        self.with_boundaries(kept.collect())
     }
 
-    /// The change to other boundaries. If they are the same, it records the ranges that could not be split.
-    pub(crate) fn change(
-        &self,
-        boundaries: Boundaries,
-        indivisible: BTreeMap<usize, u64>,
-    ) -> RangeChange {
-        let mut after = Self {
-            key_types: self.key_types.clone(),
-            boundaries,
-            ..Self::default()
-        };
+    /// The ranges after sampling has found these boundaries. If it found none, the range is noted as indivisible.
+    pub(crate) fn after_split(&self, split: &RangeSplit, found: Vec<KeyRank>) -> Self {
+        let mut after = self.with_boundaries(self.boundaries.with(found));
         if after.boundaries == self.boundaries {
-            after.indivisible.clone_from(&self.indivisible);
-            after.indivisible.extend(indivisible);
+            after.indivisible.insert(split.range, split.keys);
         }
-        RangeChange {
-            before: self.boundaries.clone(),
-            after,
+        after
+    }
+
+    fn with_boundaries(&self, boundaries: Boundaries) -> Self {
+        // The note stays with a range whose ends stay.
+        let renumbered = |(range, keys): (&usize, &u64)| {
+            let span = self.boundaries.span_of(*range);
+            let range = boundaries.range_of(&span.last);
+            (boundaries.span_of(range) == span).then_some((range, *keys))
+        };
+        Self {
+            key_types: self.key_types.clone(),
+            indivisible: self.indivisible.iter().filter_map(renumbered).collect(),
+            boundaries,
+            sizes: Vec::new(),
         }
+    }
+
+    /// The action that a commit adds to its own to store the boundaries that its runs leave free. The next batch might
+    /// cross them.
+    ///
+    /// # Errors
+    /// Those of applying the actions to the version.
+    pub fn free_boundaries(
+        snapshot: &TableSnapshot,
+        actions: &[Action],
+        target: RangeTarget,
+    ) -> Result<Option<Action>> {
+        let mut is_large = false;
+        for action in actions.iter().filter(|_| target.workers > 1) {
+            match action {
+                // A commit may name a domain only once.
+                Action::Domain(set) if set.domain == DOMAIN => return Ok(None),
+                Action::Domain(set) if set.domain == INDEX => {
+                    let index = IndexManifest::stored(&set.configuration, 0);
+                    is_large = target.applies_to(&index, &Boundaries::default());
+                }
+                _ => {}
+            }
+        }
+        if !is_large {
+            return Ok(None);
+        }
+        RangeChange::Free(target).action(&snapshot.advance(snapshot.version.next(), actions)?)
     }
 
     /// The action that stores these ranges after a version, or None if it has them already.
@@ -190,16 +227,35 @@ impl TableRanges {
 }
 
 impl RangeChange {
-    /// The action for the newest version, or None if its boundaries have changed meanwhile.
+    /// The action for the newest version, or None if the change no longer applies.
     ///
     /// # Errors
     /// As [`TableRanges::action`].
     pub(crate) fn action(&self, snapshot: &TableSnapshot) -> Result<Option<Action>> {
-        if TableRanges::from_snapshot(snapshot).boundaries != self.before {
-            return Ok(None);
-        }
-        self.after.action(snapshot)
+        let ranges = match self {
+            Self::Free(target) => with_free_boundaries(snapshot, *target),
+            Self::Sampled { version, ranges } => {
+                // A sampled key must not outlive its erasure or masking.
+                let domains = [
+                    DOMAIN,
+                    SPEC_DOMAIN,
+                    Domain::Erasures,
+                    Domain::ErasureChanges,
+                ];
+                let is_same =
+                    |name: Domain| version.domains.get(name) == snapshot.domains.get(name);
+                domains.into_iter().all(is_same).then(|| ranges.clone())
+            }
+        };
+        ranges.map_or(Ok(None), |ranges| ranges.action(snapshot))
     }
+}
+
+fn with_free_boundaries(snapshot: &TableSnapshot, target: RangeTarget) -> Option<TableRanges> {
+    let index = index_of(snapshot);
+    let ranges = TableRanges::read(snapshot, Some(&keyed_layout(snapshot)?), &index);
+    let division = Division::new(&index, &ranges.boundaries, target, live_rows(snapshot))?;
+    Some(ranges.with_boundaries(division.free_change()?))
 }
 
 /// The maintenance that the index of a version needs. Without a target, the boundaries stay as they are.
@@ -207,15 +263,32 @@ pub(crate) fn index_job_due(
     snapshot: &TableSnapshot,
     target: Option<RangeTarget>,
 ) -> Option<IndexJob> {
-    let index = index_of(snapshot);
+    // The next batch rebuilds an index that is unreadable.
+    let index = IndexManifest::from_json(snapshot.domains.get(INDEX)?).ok()?;
     let ranges = TableRanges::with_stored_spec(snapshot, &index);
-    let due = |target| index.job_due(&ranges.boundaries, target, &ranges.indivisible);
-    let job = due(target)?;
-    // The files of a table without keys are not in the order of its index.
-    if job.changes_boundaries() && keyed_layout(snapshot).is_none() {
-        return due(None);
+    let boundaries = &ranges.boundaries;
+    if let Some(target) = target.filter(|target| target.applies_to(&index, boundaries))
+        // The files of a table without keys are not in the order of its index.
+        && keyed_layout(snapshot).is_some()
+        && let Some(division) = Division::new(&index, boundaries, target, live_rows(snapshot))
+    {
+        if division.free_change().is_some() {
+            return Some(IndexJob::Divide(target));
+        }
+        if let Some(split) = division.split(&ranges.indivisible) {
+            return Some(IndexJob::Split(split));
+        }
     }
-    Some(job)
+    index.job_due(boundaries)
+}
+
+/// The live rows of the files that have statistics.
+pub(crate) fn live_rows(snapshot: &TableSnapshot) -> u64 {
+    let live = snapshot.files.iter().map(|file| {
+        let rows = file.num_records().unwrap_or_default();
+        rows.saturating_sub(file.deleted_count())
+    });
+    live.sum()
 }
 
 /// The layout of a table with keys. An unreadable spec is reported by every job on the table.

@@ -60,7 +60,11 @@ fn read_column(
                 let member_type = columns[at].data_type().clone();
                 fields.push(Field::new(member.name(), member_type, true));
             }
-            return Ok(Arc::new(StructArray::try_new(fields.into(), columns, None)?));
+            return Ok(Arc::new(StructArray::try_new(
+                fields.into(),
+                columns,
+                None,
+            )?));
         }
         DataType::Decimal128(..) => {
             let values = rows.map(|row| i128::from_be_bytes(read_fixed(row)) ^ i128::MIN);

@@ -5,4 +5,5 @@
 mod damage;
 mod model;
 mod multipart;
+mod ranges;
 mod support;

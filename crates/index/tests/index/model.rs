@@ -1,6 +1,6 @@
 //! Random sequences of commits against a map, with merges, rebuilds and comparisons.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use object_store::memory::InMemory;
@@ -8,8 +8,8 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tidegate_change::Code;
 use tidegate_index::{
-    DeadPlaces, Entry, FileRef, IndexHash, IndexJob, IndexManifest, KeyRows, Location, OpenIndexes,
-    RUNS_MAX, RunWriter, rebuild, verify,
+    DeadPlaces, Entry, FileRef, IndexEdit, IndexHash, IndexJob, IndexManifest, KeyRows, Location,
+    OpenIndexes, RUNS_MAX, RunWriter, rebuild, verify,
 };
 
 use crate::support::{Model, Numbers, SEED, hash, names, present, spill, stream_of};
@@ -79,7 +79,9 @@ async fn large_runs_wait_for_maintenance() {
         let file = changes.file(&FileRef::data(format!("{version}.parquet")));
         for row in 0..rows {
             let entry = Entry::Live { file, row };
-            changes.push(hash(u64::from(row) + version), entry).unwrap();
+            changes
+                .push_unranked(hash(u64::from(row) + version), entry)
+                .unwrap();
         }
         let mut names = names(version);
         let committed = model.index.commit(changes, &mut names, &present).await;
@@ -87,7 +89,8 @@ async fn large_runs_wait_for_maintenance() {
     }
     // A commit of one row pays for no large run.
     assert_eq!(model.index.manifest().runs.len(), 10);
-    let Some(IndexJob::Merge(due)) = model.index.manifest().job_due(None) else {
+    let Some(IndexJob::Merge(due)) = model.index.manifest().job_due(model.index.boundaries())
+    else {
         panic!("no merge is due");
     };
     for merges in [true, false] {
@@ -110,14 +113,15 @@ async fn large_runs_wait_for_maintenance() {
             model.attempt = 100;
             let gone = BTreeMap::from([(200_000, None)]);
             model.commit(gone).await.unwrap();
-            let merged = before
-                .merge_runs(due[0].clone(), &mut names(99), &present)
-                .await;
+            let merged = before.merge_runs(&due[0], &mut names(99), &present).await;
             let merged = merged.unwrap();
             let manifest = model.index.manifest().with_merged(&merged).unwrap();
             assert_eq!(manifest.with_merged(&merged), None);
             model.advance(manifest);
-            assert_eq!(model.index.manifest().job_due(None), None);
+            assert_eq!(
+                model.index.manifest().job_due(model.index.boundaries()),
+                None
+            );
         }
     }
 }
@@ -133,19 +137,18 @@ async fn a_prepared_run_is_committed_without_the_rows_that_died() {
         let file = changes.file(&new);
         for row in 0..9_000 {
             let entry = Entry::Live { file, row };
-            changes.push(hash(u64::from(row)), entry).unwrap();
+            changes.push_unranked(hash(u64::from(row)), entry).unwrap();
         }
         let mut names = names(7);
         let run = model.index.prepare(changes, &mut names).await.unwrap();
-        let run = run.unwrap();
+        let run = run.into_iter().next().unwrap();
         let mut dead = DeadPlaces::default();
         died.iter().for_each(|row| dead.add(&new, *row));
-        let changes = model
+        let written = HashSet::from([new.clone()]);
+        let committed = model
             .index
-            .changes_of(vec![run.clone()], dead)
-            .await
-            .unwrap();
-        let committed = model.index.commit(changes, &mut names, &present).await;
+            .with_standing_moves(vec![run.clone()], &written, &dead, &mut names)
+            .await;
         let committed = committed.unwrap();
         let is_same = committed.runs.last() == Some(&run);
         assert_eq!(is_same, died.is_empty(), "written once more for dead rows");
@@ -173,18 +176,22 @@ async fn a_late_run_tells_nothing_that_newer_ones_contradict() {
         let file = changes.file(&new);
         for (row, key) in (0..).zip(before.keys()) {
             let entry = Entry::Live { file, row };
-            changes.push(hash(*key), entry).unwrap();
+            changes.push_unranked(hash(*key), entry).unwrap();
         }
         let run = model.index.prepare(changes, &mut names(1_000)).await;
-        let runs = [run.unwrap().unwrap()];
+        let edit = IndexEdit {
+            added: run.unwrap(),
+            merged: Vec::new(),
+        };
         for _ in 0..numbers.below(40) {
             model.commit_randomly(&mut numbers, 2_000).await.unwrap();
             // Eight small ones on each side of the mark.
             assert!(model.index.manifest().runs.len() <= 16);
         }
-        let manifest = model.index.manifest().with_runs_at(&mark, &[], &runs);
+        let (manifest, unplaced) = model.index.with_moves(&mark, &edit);
+        assert!(unplaced.is_empty());
         drop(mark);
-        model.advance(manifest.unwrap());
+        model.advance(manifest);
         for (row, (key, place)) in (0..).zip(&before) {
             if model.keys.get(key) == Some(place) {
                 model.keys.insert(*key, (new.clone(), row));
@@ -199,7 +206,8 @@ async fn a_late_run_tells_nothing_that_newer_ones_contradict() {
         // Where runs of the mark's age were merged with newer ones there is no such place.
         let mark = model.index.mark().unwrap();
         let merged = model.index.compact(&mut names(1_001), &present).await;
-        assert_eq!(merged.unwrap().with_runs_at(&mark, &[], &runs), None);
+        model.advance(merged.unwrap());
+        assert_eq!(model.index.with_moves(&mark, &edit).1, edit.added);
     }
 }
 
@@ -259,7 +267,7 @@ async fn an_index_of_another_format_is_damage_that_a_rebuild_mends() {
     let error = index.locate(&[hash(1)], &present).await.unwrap_err();
     assert!(tidegate_index::is_damage(&error), "{error}");
     let mut changes = RunWriter::new();
-    changes.push(hash(1), Entry::Gone).unwrap();
+    changes.push_unranked(hash(1), Entry::Gone).unwrap();
     let error = index.commit(changes, &mut names(5), &present).await;
     assert!(tidegate_index::is_damage(&error.unwrap_err()));
     let rows = stream_of(model.rows());
@@ -452,7 +460,7 @@ async fn two_changes_of_one_key_in_a_commit_are_refused() {
     for between in [0, 100] {
         let mut writer = RunWriter::with_spill(spill(30));
         for key in [1].into_iter().chain(2..2 + between).chain([1]) {
-            writer.push(hash(key), Entry::Gone).unwrap();
+            writer.push_unranked(hash(key), Entry::Gone).unwrap();
             writer.relieve().await.unwrap();
         }
         let committed = model.index.commit(writer, &mut names(1), &present).await;
@@ -468,7 +476,7 @@ async fn changes_beyond_memory_are_put_aside_and_make_one_run() {
     let file = writer.file(&FileRef::data("a.parquet"));
     for row in 0..60_000u32 {
         let entry = Entry::Live { file, row };
-        writer.push(hash(u64::from(row)), entry).unwrap();
+        writer.push_unranked(hash(u64::from(row)), entry).unwrap();
         writer.relieve().await.unwrap();
     }
     let kept: Vec<_> = futures::TryStreamExt::try_collect(aside.store.list(None))

@@ -127,7 +127,7 @@ async fn a_large_run_and_its_spilled_entries_are_uploaded_in_equal_parts() {
     let file = writer.file(&FileRef::data("a.parquet"));
     for row in 0..KEYS {
         let entry = Entry::Live { file, row };
-        writer.push(hash(row.into()), entry).unwrap();
+        writer.push_unranked(hash(row.into()), entry).unwrap();
         if row % 10_000 == 0 {
             writer.relieve().await.unwrap();
         }

@@ -126,7 +126,7 @@ impl Model {
                 }
                 None => Entry::Gone,
             };
-            writer.push(hash(*key), entry)?;
+            writer.push_unranked(hash(*key), entry)?;
             writer.relieve().await?;
         }
         assert_eq!(writer.len(), changes.len());

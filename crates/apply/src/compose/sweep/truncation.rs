@@ -109,6 +109,7 @@ pub(super) async fn sweep_file(
             refs: vec![StoredRef::Absent; positions.len()],
             tombstones: rows.slice(0, 0),
             late: 0,
+            keys,
             rows,
         };
         output

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use arrow::compute::concat_batches;
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use tidegate_change::{Error, Result, hidden};
 use tidegate_delta::data::ReadOptions;
@@ -11,7 +11,7 @@ use tidegate_merge::foreign::bury;
 
 use super::arrivals::{positions, read_old};
 use super::{Pass, rewritten};
-use crate::merge::writing::slice_output::{Output, Placed};
+use crate::merge::writing::slice_output::Output;
 
 /// Rows that are read of a file at once, and tombstones that are written as one file.
 const ROWS_AT_ONCE: usize = 64 << 10;
@@ -96,17 +96,14 @@ impl Pass<'_> {
             .map_err(|e| Error::internal("dead rows cannot be joined").with_source(e))?;
         let rows = self.with_event_keys(&rows)?;
         let buried = bury(&table.layout, &rows, table.now_ms)?;
-        let (mut remembered, mut output) = (Vec::new(), Output::default());
-        for (hash, stays) in self
-            .hashes(&rows)?
-            .into_iter()
-            .zip(buried.is_remembered.values())
-        {
-            match stays {
-                true => remembered.push(hash),
-                false => output.placed.push((hash, Placed::Gone)),
-            }
-        }
+        let is_gone = BooleanArray::from(!buried.is_remembered.values());
+        let gone = filter_record_batch(&rows, &is_gone)
+            .map_err(|e| Error::internal("failed to select removed keys").with_source(e))?;
+        let mut output = Output {
+            gone: vec![table.index_keys_of(&gone, self.hashes(&gone)?)?],
+            ..Output::default()
+        };
+        let remembered = self.hashes(&buried.tombstones)?;
         output
             .write_tombstones(table, &buried.tombstones, &remembered)
             .await?;

@@ -32,6 +32,8 @@ use crate::table::{TableView, state_files};
 /// Where the state of keys lies, and the rows of it that were read.
 #[derive(Debug)]
 pub(crate) struct Found {
+    /// The key columns.
+    pub keys: Vec<ArrayRef>,
     /// Index hashes of the keys.
     pub hashes: Vec<IndexHash>,
     /// Their places.
@@ -67,6 +69,7 @@ impl Found {
 /// Where the state of keys lies, before whole rows of it are read.
 #[derive(Debug)]
 pub(crate) struct Sought {
+    key_columns: Vec<ArrayRef>,
     hashes: Vec<IndexHash>,
     located: Located,
     refs: Vec<StoredRef>,
@@ -157,6 +160,7 @@ impl Sought {
         let tombstones = read_tombstones(table, self.tombstones, &mut refs).await?;
         let tombstones = with_floors(tombstones, self.floors, &mut refs)?;
         Ok(Found {
+            keys: self.key_columns,
             hashes: self.hashes,
             located: self.located,
             refs,
@@ -239,6 +243,7 @@ pub(crate) async fn seek(table: &TableView, keys: &[ArrayRef], need: Need<'_>) -
     }
     let floors = seek_floors(table, floored, &mut refs).await?;
     let mut sought = Sought {
+        key_columns: keys.to_vec(),
         hashes,
         located,
         refs,

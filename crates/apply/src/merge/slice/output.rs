@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use arrow::compute::concat_batches;
+use arrow::array::{RecordBatch, UInt32Array};
+use arrow::compute::{concat_batches, take_arrays};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Error, Result};
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use super::{MergedSlice, SliceMeans, SliceOutput};
 use crate::merge::lookup::Found;
 use crate::merge::writing::open_files::OpenFiles;
-use crate::merge::writing::slice_output::{Output, Placed};
+use crate::merge::writing::slice_output::Output;
 use crate::resources::threads::{died, start};
 use crate::table::TableView;
 use crate::table::state_files::write_file;
@@ -83,7 +83,7 @@ async fn write_all(
     let state = writing.join_next().await;
     placed?;
     if let Some(state) = state {
-        output.take_tombstones(state.map_err(died)??, &tombstones, &hashes)?;
+        output.take_tombstones(table, state.map_err(died)??, &tombstones, &hashes)?;
     }
     for (found, merged) in parts {
         output.counters.add(&merged.counters);
@@ -161,7 +161,11 @@ fn note_places(
         .filter(|key| !is_kept.get(**key as usize).copied().unwrap_or_default())
         .copied()
         .collect();
-    let gone = hashes_of(found, &gone)?.into_iter();
-    output.placed.extend(gone.map(|hash| (hash, Placed::Gone)));
+    if !gone.is_empty() {
+        let hashes = hashes_of(found, &gone)?;
+        let keys = take_arrays(&found.keys, &UInt32Array::from(gone), None)
+            .map_err(|e| Error::internal("failed to select removed keys").with_source(e))?;
+        output.gone.push(table.index_keys(&keys, hashes)?);
+    }
     Ok(())
 }

@@ -10,7 +10,7 @@ use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Counters, Error, Result};
 use tidegate_delta::actions::{AddFile, CdcFile};
 use tidegate_delta::{PartitionValues, cdc, names, path, split_by_partition};
-use tidegate_index::IndexHash;
+use tidegate_index::{FileRef, IndexHash, IndexKeys, RunWriter};
 
 use crate::merge::writing::open_files::OpenFiles;
 use crate::resources::allocated::allocated_bytes;
@@ -18,9 +18,9 @@ use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::table::digests::with_digests;
 use crate::table::progress::StateFile;
-use crate::table::state_files::{arrivals, write_file};
+use crate::table::state_files::{arrivals, recorded_span, write_file};
 
-/// The new state of a key, for the index.
+/// The new state of a key, as a worker sends it before key ranges are active.
 #[derive(Clone, Debug)]
 pub(crate) enum Placed {
     /// A row at a position of a data file.
@@ -31,15 +31,14 @@ pub(crate) enum Placed {
     Gone,
 }
 
-/// Keys whose rows follow each other in a data file.
+/// Keys whose rows follow each other in a file.
 #[derive(Clone, Debug)]
 pub(crate) struct PlacedRows {
     /// The file.
     pub path: Arc<str>,
     /// The position of the first row.
     pub first: u32,
-    /// Hashes of the keys.
-    pub hashes: Vec<IndexHash>,
+    pub keys: IndexKeys,
 }
 
 /// What one slice wrote, and what it found that others write.
@@ -55,8 +54,10 @@ pub(crate) struct Output {
     pub raised: BTreeMap<Arc<str>, Vec<(u32, SequenceBytes)>>,
     /// New rows of keys.
     pub placed_rows: Vec<PlacedRows>,
-    /// Other new places of keys.
-    pub placed: Vec<(IndexHash, Placed)>,
+    /// New tombstones of keys.
+    pub placed_tombstones: Vec<PlacedRows>,
+    /// Keys that have no state any more.
+    pub gone: Vec<IndexKeys>,
     /// Change rows.
     pub feed: Vec<RecordBatch>,
     /// Change files that are written already.
@@ -74,6 +75,31 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    /// Adds the new places of keys to the changes of the index.
+    ///
+    /// # Errors
+    /// `INTERNAL` for a file with too many rows.
+    pub(crate) fn index_into(&self, run: &mut RunWriter) -> Result<()> {
+        for rows in &self.placed_rows {
+            run.push_rows(
+                &FileRef::data(Arc::clone(&rows.path)),
+                rows.first,
+                &rows.keys,
+            )?;
+        }
+        for rows in &self.placed_tombstones {
+            run.push_rows(
+                &FileRef::state(Arc::clone(&rows.path)),
+                rows.first,
+                &rows.keys,
+            )?;
+        }
+        for keys in &self.gone {
+            run.push_gone(keys);
+        }
+        Ok(())
+    }
+
     /// Writes batches of rows in file schema, with the hashes of the rows' keys, to one file of each partition.
     ///
     /// # Errors
@@ -84,18 +110,17 @@ impl Output {
         files: &OpenFiles,
         batches: &[(&RecordBatch, Vec<IndexHash>)],
     ) -> Result<()> {
-        let mut partitions = BTreeMap::<PartitionValues, (Vec<RecordBatch>, Vec<IndexHash>)>::new();
+        let mut partitions = BTreeMap::<PartitionValues, (Vec<RecordBatch>, Vec<IndexKeys>)>::new();
         for (rows, hashes) in batches.iter().filter(|(rows, _)| rows.num_rows() > 0) {
             for (partition, part) in
                 split_by_partition(&table.schema, &numbered(&with_digests(table, rows)?)?)?
             {
                 let (part, numbers) = without_numbers(&part)?;
-                let (parts, own) = partitions.entry(partition).or_default();
+                let hash = |row: &u32| hashes.get(*row as usize).copied().ok_or_else(no_hash);
+                let part_hashes = numbers.values().iter().map(hash).collect::<Result<_>>()?;
+                let (parts, keys) = partitions.entry(partition).or_default();
+                keys.push(table.index_keys_of(&part, part_hashes)?);
                 parts.push(part);
-                for row in numbers.values() {
-                    let hash = hashes.get(*row as usize);
-                    own.push(*hash.ok_or_else(no_hash)?);
-                }
             }
         }
         let mut partitions = partitions.into_iter().peekable();
@@ -110,13 +135,15 @@ impl Output {
                 .collect();
             // All writes finish before a failure is returned, so that cleanup finds their files.
             let places = futures::future::join_all(writes).await;
-            for (place, (_, (_, hashes))) in places.into_iter().zip(some) {
+            for (place, (_, (_, parts))) in places.into_iter().zip(some) {
                 let place = place?;
-                self.placed_rows.push(PlacedRows {
-                    path: place.path,
-                    first: place.first,
-                    hashes,
-                });
+                let mut next = place.first as usize;
+                for keys in parts {
+                    let first = u32::try_from(next).map_err(|_| too_many())?;
+                    next += keys.len();
+                    let path = Arc::clone(&place.path);
+                    self.placed_rows.push(PlacedRows { path, first, keys });
+                }
                 self.take_files(place.ended)?;
             }
         }
@@ -185,7 +212,7 @@ impl Output {
         }
         let path = names::state_file(table.attempt, table.next_file());
         let bytes = write_file(&table.root, &path, tombstones).await?;
-        self.take_tombstones((path, bytes), tombstones, hashes)
+        self.take_tombstones(table, (path, bytes), tombstones, hashes)
     }
 
     /// Takes tombstones that were written to a file of so many bytes.
@@ -194,6 +221,7 @@ impl Output {
     /// `CORRUPT` when they do not say when they arrived.
     pub(crate) fn take_tombstones(
         &mut self,
+        table: &TableView,
         (path, bytes): (String, u64),
         tombstones: &RecordBatch,
         hashes: &[IndexHash],
@@ -213,13 +241,13 @@ impl Output {
                 .map(|_| allocated_bytes(tombstones.columns()) as u64),
             arrived_min_ms: min(arrived).unwrap_or_default(),
             arrived_max_ms: max(arrived).unwrap_or_default(),
+            keys: recorded_span(table, tombstones)?,
         });
-        let path: Arc<str> = path.into();
-        for (position, hash) in hashes.iter().enumerate() {
-            let position = u32::try_from(position).map_err(|_| too_many())?;
-            self.placed
-                .push((*hash, Placed::Tombstone(Arc::clone(&path), position)));
-        }
+        self.placed_tombstones.push(PlacedRows {
+            path: path.into(),
+            first: 0,
+            keys: table.index_keys_of(tombstones, hashes.to_vec())?,
+        });
         Ok(())
     }
 }
