@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +104,7 @@ impl IndexManifest {
             return Some(IndexJob::Rebuild(group));
         }
         let entries = self.entries();
-        let mut due = Vec::new();
+        let mut due: Vec<(usize, Range<usize>)> = Vec::new();
         for (range, runs) in ranges.iter().enumerate() {
             due.extend(
                 runs.merges_due(entries)

@@ -96,6 +96,15 @@ fn small_shards_are_joined_with_their_neighbours() {
 }
 
 #[test]
+fn small_runs_that_commits_could_not_merge_become_due() {
+    let mut layers = vec![run(MILLION, None)];
+    layers.extend((0..40).map(|_| run(5, None)));
+    let small = IndexJob::Merge(vec![group(1..41)]);
+    assert_eq!(index(&layers).job_due(&ends([])), Some(small));
+    assert_eq!(index(&layers[..20]).job_due(&ends([])), None);
+}
+
+#[test]
 fn older_workers_read_a_consecutive_group_as_a_range() {
     let text = serde_json::to_string(&(3..7)).unwrap();
     assert_eq!(serde_json::to_string(&group(3..7)).unwrap(), text);

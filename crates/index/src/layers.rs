@@ -126,7 +126,8 @@ impl RangeRuns<'_> {
     /// The groups of runs that maintenance merges, in an index of so many entries.
     pub(crate) fn merges_due(&self, index_entries: u64) -> Vec<Range<usize>> {
         let layers = self.layers();
-        if let Some(due) = tiers::runs_due(&self.sizes(&layers)) {
+        let sizes = self.sizes(&layers);
+        if let Some(due) = tiers::runs_due(&sizes).or_else(|| tiers::small_runs_due(&sizes)) {
             let runs = layers[due.start].start..layers[due.end - 1].end;
             return Vec::from([runs]);
         }

@@ -294,7 +294,7 @@ impl Index {
             return routed;
         };
         let sought = KeySpan { first, last };
-        let mut partial = Vec::new();
+        let mut partial: Vec<(usize, KeySpan)> = Vec::new();
         for (position, run) in runs.iter().enumerate() {
             let shared = run.span().intersection(&sought);
             if shared != Some(sought) {

@@ -79,17 +79,17 @@ impl Mark {
         })
     }
 
-    /// The spans of the marked runs that are gone, each with whether its entries are still older than the mark. They are
-    /// if a newer marked run that overlaps it is left, because no merge passes such a run.
-    fn lost_runs(&self, older: &[RunDescriptor]) -> Vec<(KeySpan, bool)> {
+    /// The spans of the marked runs that may have been merged with newer ones. That is ruled out while a later marked
+    /// run that overlaps them is left, because no merge passes such a run.
+    fn lost_spans(&self, older: &[RunDescriptor]) -> Vec<KeySpan> {
         let present: HashSet<&str> = older.iter().map(|run| run.path.as_str()).collect();
         let mut left: Vec<KeySpan> = Vec::new();
         let mut lost = Vec::new();
         for run in self.known.runs.iter().rev() {
             if present.contains(run.path.as_str()) {
                 left.push(run.span());
-            } else {
-                lost.push((run.span(), left.iter().any(|span| run.may_overlap(span))));
+            } else if !left.iter().any(|span| run.may_overlap(span)) {
+                lost.push(run.span());
             }
         }
         lost
@@ -118,17 +118,9 @@ impl Index {
         let newest = runs.iter().rposition(|run| mark.known.has(run));
         let (older, newer) = runs.split_at(newest.map_or(0, |at| at + 1));
         let is_open = newest.is_some() && !mark.is_under_reservation(newer);
-        let lost = mark.lost_runs(older);
-        // Where no older run spans a key, newer runs may have dropped the entry of its removal.
-        let is_spanned =
-            |keys: KeySpan| older.iter().any(|run| run.span().union(keys) == run.span());
-        let has_place = |run: &RunDescriptor| {
-            is_open
-                && lost.iter().all(|(span, is_older)| {
-                    let shared = span.intersection(&run.span());
-                    shared.is_none_or(|keys| *is_older && is_spanned(keys))
-                })
-        };
+        let lost = mark.lost_spans(older);
+        let has_place =
+            |run: &RunDescriptor| is_open && !lost.iter().any(|span| run.may_overlap(span));
         let (mut placed, mut unplaced): (Vec<_>, Vec<_>) =
             edit.added.iter().cloned().partition(has_place);
         // Shards in key order form a layer.

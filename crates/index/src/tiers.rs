@@ -91,6 +91,13 @@ pub(crate) fn runs_due(sizes: &[u64]) -> Option<Range<usize>> {
     }
 }
 
+/// The newest small runs, if commits have left too many. They do while one job after another marks all runs.
+pub(crate) fn small_runs_due(sizes: &[u64]) -> Option<Range<usize>> {
+    let last_large = sizes.iter().rposition(|size| *size > LARGE_ENTRIES);
+    let small = last_large.map_or(0, |last| last + 1)..sizes.len();
+    (small.len() > LARGE_RUNS_MAX).then_some(small)
+}
+
 /// The first of the newest runs that are merged so that at most `left` remain, none older than `from`.
 ///
 /// Always the newest ones, so that age stays the order of the list, and as few as leave an older neighbour that is
