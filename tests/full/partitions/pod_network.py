@@ -72,14 +72,16 @@ class Network:
         for setting, value in {"ip_forward": "1", "conf/all/rp_filter": "0", "conf/default/rp_filter": "0"}.items():
             Path("/proc/sys/net/ipv4", setting).write_text(value)
         network = self
+        stopped = threading.Event()
 
         class DnsHandler(socketserver.BaseRequestHandler):
             def handle(self) -> None:
                 query, connection = self.request
-                time.sleep(network.dns_delay)
-                connection.sendto(dns_response(query, network.names), self.client_address)
+                if not stopped.wait(network.dns_delay):
+                    connection.sendto(dns_response(query, network.names), self.client_address)
 
         self.serve(socketserver.ThreadingUDPServer((ROUTER, 53), DnsHandler))
+        stack.callback(stopped.set)
 
     def serve(self, server: socketserver.BaseServer) -> None:
         threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -125,12 +125,26 @@ def test_dns_answers_take_five_seconds(cluster):
     table.check_rows()
 
 
-@pytest.mark.parametrize("role", ["worker", "coordinator", "leader"])
-def test_a_node_is_cut_from_the_store(cluster, role):
+def test_a_worker_is_cut_from_the_store(cluster):
+    cluster.start(on_s3=True)
+    table = ModeledTable(cluster)
+    # Only one of the workers writes a small batch, and either may be that one.
+    for worker in cluster.workers:
+        worker.reaches_store.clear()
+        table.check_progress(cluster.metas)
+        cluster.wait_for_warning("STORE_UNREACHABLE", worker)
+        worker.reaches_store.set()
+        cluster.wait_until_ready()
+        cluster.eventually(lambda: not cluster.status()["warnings"])
+    table.check_rows()
+
+
+@pytest.mark.parametrize("role", ["coordinator", "leader"])
+def test_a_metadata_node_is_cut_from_the_store(cluster, role):
     cluster.start(on_s3=True)
     table = ModeledTable(cluster)
     leader, follower, _ = cluster.leader_first()
-    pod = {"worker": cluster.workers[0], "coordinator": follower, "leader": leader}[role]
+    pod = leader if role == "leader" else follower
     affected_first = sorted(cluster.metas, key=lambda other: other is not pod)
     pod.reaches_store.clear()
     table.check_progress(affected_first, as_job=role == "coordinator")

@@ -38,6 +38,8 @@ def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cl
         nodes[0].run("table", "acknowledge", "orders")
         eventually(lambda: not query(warned))
 
+        eventually(lambda: len(query('ALERTS{alertname="TidegateCertificateExpiring"}')) == len(nodes))
+
         no_quorum = 'ALERTS{alertname="TidegateNoQuorum", alertstate="firing"}'
         assert not query(no_quorum)
         # The leader survives, because it is the node that could go on believing that all is well.

@@ -34,6 +34,12 @@ impl Channels {
         self.options.clone()
     }
 
+    /// Makes the next call open a new connection, which presents the node's current certificate.
+    pub(crate) fn forget(&self, endpoint: &str) {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.remove(endpoint);
+    }
+
     /// The connection to an address.
     ///
     /// # Errors

@@ -84,10 +84,8 @@ impl DiagnosisSources {
         let reports = record.reports();
         let group = self.member.as_ref().map(|member| member.status());
         let warnings = cluster_warnings(&reports, group.as_ref(), &self.config.cluster, now_ms);
-        // A worker has no other node's report.
-        let local = reports
-            .into_iter()
-            .find(|report| group.as_ref().is_none_or(|group| group.node == report.node));
+        // This node's report comes first.
+        let local = reports.into_iter().next();
         Diagnosis {
             certificate,
             links: local.map(|report| report.links).unwrap_or_default(),
