@@ -18,7 +18,7 @@ from ._results import (
     TableVersion,
 )
 from ._statements import col, expr, struct
-from ._status import ClusterStatus, ClusterUpgrade, NodeStatus
+from ._status import ClusterStatus, ClusterUpgrade, ClusterWarning, NodeStatus
 
 __all__ = [
     "AlterResult",
@@ -29,6 +29,7 @@ __all__ = [
     "CleanResult",
     "ClusterStatus",
     "ClusterUpgrade",
+    "ClusterWarning",
     "Connection",
     "ExpectationCounts",
     "ExportResult",
