@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use tidegate_change::Result;
+use tidegate_index::RangeTarget;
 
 use super::key_changes::journal::Journal;
 use super::merged::Merged;
@@ -128,6 +129,17 @@ impl Merger {
         }
         let is_load = self.is_load(&backlog)?;
         lanes::run_range(means, backlog, is_load, &mut self.merged).await
+    }
+
+    /// Ends the task's shard if it could be a key range, so that a large load gets boundaries without a rebuild.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn end_full_shard(&mut self) -> Result<()> {
+        if self.merged.output.index_changes() >= RangeTarget::KEYS_PER_RANGE {
+            self.merged.output.write_shard(&self.table.view).await?;
+        }
+        Ok(())
     }
 
     /// Writes files as a small batch does: concurrently, and each in one piece. No key range may have been merged yet.

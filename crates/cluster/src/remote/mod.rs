@@ -20,6 +20,7 @@ use tidegate_change::{Code, Error, Result};
 use self::deadlines::Deadlines;
 use self::pool::JobPool;
 use crate::format::Feature;
+use crate::links::Verdict;
 use crate::metadata::NodeId;
 use crate::placement::{Placement, Placements, Seat};
 use crate::worker::{Worker, WorkerLinks};
@@ -181,7 +182,9 @@ impl Workers for RemoteWorkers {
         let now_ms = self.parts.clock.now_ms();
         let is_healthy = |seat: &Seat| {
             let exclusion = placement.excluded.get(&seat.node);
+            let record = self.parts.links.record();
             exclusion.is_none_or(|exclusion| exclusion.until_ms <= now_ms)
+                && !record.is_some_and(|record| record.holds(Verdict::Avoid(seat.node)))
         };
         let mut seats = placement.seats_for(table);
         // As in a job's pool, excluded workers get tasks only if there are no others.

@@ -154,11 +154,7 @@ async fn run(
     let decision = Box::pin(merging.finish_feed(&mut composer)).await?;
     let mut manifest = composer.compose(decision).await?;
     manifest.shape = Some(shape);
-    // Runs are numbered separately from the other files.
-    manifest.next_file = table
-        .view
-        .next_file()
-        .max(table.view.run_names.next_number());
+    manifest.next_file = table.view.next_file();
     manifest.next_writer = job.next_writer();
     Ok(manifest)
 }

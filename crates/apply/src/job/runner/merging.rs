@@ -342,6 +342,9 @@ impl Runner {
             {
                 merger.write_small_files();
             }
+            if is_shard && events.0.is_large() {
+                Box::pin(merger.end_full_shard()).await?;
+            }
             Box::pin(merger.merge_range(events, task.deletes, is_shard)).await?;
             done += 1;
             merger.report(WHOLE_SHARE.div_ceil(steps.len() as u64));

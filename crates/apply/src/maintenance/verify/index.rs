@@ -72,7 +72,7 @@ pub(super) async fn sum_ranges(
     let span = boundaries.span_of(ranges.start).union(last);
     let mut states = table.states.files.clone();
     states.retain(|file| file.keys.is_none_or(|keys| keys.overlaps(&span)));
-    let tombstones = tombstones_of(states, Some(vec![span]));
+    let tombstones = tombstones_of(states, Some(span));
     let index = table.index.within(&span);
     let all_hashes = IndexShare {
         number: 0,
@@ -81,7 +81,7 @@ pub(super) async fn sum_ranges(
     all_hashes.sum(table, &index, &tombstones, findings).await
 }
 
-fn tombstones_of(states: Vec<StateFile>, ranks: Option<Vec<KeySpan>>) -> IndexTask {
+fn tombstones_of(states: Vec<StateFile>, ranks: Option<KeySpan>) -> IndexTask {
     IndexTask {
         files: Vec::new(),
         states,
