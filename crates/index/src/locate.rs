@@ -1,7 +1,6 @@
 //! An index that is open for lookups.
 
 use std::collections::HashMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -106,19 +105,6 @@ impl Index {
         let mut near = self.clone();
         near.manifest.runs.retain(|run| run.may_overlap(span));
         near.runs.retain(|slot| slot.descriptor.may_overlap(span));
-        near
-    }
-
-    /// Only the runs that may hold a key of some ranges.
-    #[must_use]
-    pub fn of_ranges(&self, ranges: Range<usize>) -> Self {
-        let touches = |run: &RunDescriptor| {
-            let touched = self.boundaries.ranges_of(run.keys);
-            touched.start.max(ranges.start) < touched.end.min(ranges.end)
-        };
-        let mut near = self.clone();
-        near.manifest.runs.retain(touches);
-        near.runs.retain(|slot| touches(&slot.descriptor));
         near
     }
 

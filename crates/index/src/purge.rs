@@ -1,10 +1,10 @@
-//! Removes erased keys from the runs and bounds that have them. The other runs stay as they are.
+//! Removes erased keys from the runs that have them. The other runs stay as they are.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_change::Result;
-use tidegate_change::key::{IndexHash, KeyRank};
+use tidegate_change::key::IndexHash;
 
 use crate::entry::{FileRef, Presence, StoredHash};
 use crate::locate::{Index, probes};
@@ -103,45 +103,5 @@ impl IndexManifest {
     fn shadows_nothing(&self, run: &RunDescriptor) -> bool {
         let mut older = self.runs.iter().take_while(|other| other.path != run.path);
         !older.any(|other| other.may_overlap(&run.span()))
-    }
-
-    /// Moves each bound of a shard that is one of these ranks outwards, to the nearest other bound.
-    pub fn widen_bounds(&mut self, erased: &BTreeSet<KeyRank>) {
-        let spans = self.runs.iter().filter_map(|run| run.keys);
-        let others: BTreeSet<KeyRank> = spans
-            .flat_map(|span| [span.first, span.last])
-            .filter(|rank| !erased.contains(rank))
-            .collect();
-        for span in self.runs.iter_mut().filter_map(|run| run.keys.as_mut()) {
-            span.first = *others
-                .range(..=span.first)
-                .next_back()
-                .unwrap_or(&KeyRank::MIN);
-            span.last = *others.range(span.last..).next().unwrap_or(&KeyRank::MAX);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn an_erased_bound_moves_to_the_neighbouring_shard() {
-        let rank = |hex: &str| serde_json::from_value::<KeyRank>(hex.into()).unwrap();
-        let mut manifest = IndexManifest::with_seed(0);
-        for (first, last) in [("01", "03"), ("05", "07")] {
-            let run = json!({"path": first, "bytes": 0, "entries": 1, "live": 1, "tombstones": 0, "level": 0,
-                "first": "0", "last": "0", "keys": {"first": first, "last": last}});
-            manifest.runs.push(serde_json::from_value(run).unwrap());
-        }
-        manifest.widen_bounds(&["01", "05", "07"].map(rank).into());
-        let spans = manifest.runs.iter().filter_map(|run| run.keys);
-        assert_eq!(
-            Vec::from_iter(spans.map(|span| (span.first, span.last))),
-            [(KeyRank::MIN, rank("03")), (rank("03"), KeyRank::MAX)]
-        );
     }
 }

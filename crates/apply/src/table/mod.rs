@@ -9,7 +9,7 @@ pub(crate) mod key_span;
 pub(crate) mod masks;
 pub(crate) mod progress;
 pub(crate) mod ranges;
-mod rank_values;
+pub(crate) mod rank_values;
 pub(crate) mod reader_features;
 pub(crate) mod retention;
 pub(crate) mod state_files;

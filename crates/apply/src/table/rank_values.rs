@@ -35,7 +35,7 @@ pub(super) fn encoding(data_type: &DataType) -> String {
 ///
 /// # Errors
 /// `INTERNAL` for a type that cannot be a key.
-pub(super) fn values(ranks: &[KeyRank], types: &[DataType]) -> Result<Vec<ArrayRef>> {
+pub(crate) fn values(ranks: &[KeyRank], types: &[DataType]) -> Result<Vec<ArrayRef>> {
     let mut unread: Vec<&[u8]> = ranks.iter().map(KeyRank::unpadded).collect();
     let columns = types.iter().enumerate().map(|(at, data_type)| {
         read_column(&mut unread, data_type, types.len() - at - 1)
