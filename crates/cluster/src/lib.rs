@@ -35,4 +35,6 @@ pub use coordinator::{
     CoordinatorParts, JobRun, MemoryShare, Restored, VacuumReport,
 };
 pub use remote::RemoteWorkers;
-pub use workers::{JobKind, JobSize, LocalWorkers, Stores, Workers, with_pool};
+pub use workers::{
+    JobKind, JobSize, LocalWorkers, RangedBatch, Stores, Workers, with_pool, with_range_pool,
+};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use tidegate_apply::job::{Peer, Pool};
+use tidegate_apply::job::{Peer, Pool, Routing};
 use tidegate_apply::{LARGE_RUN_ENTRIES, Limits};
 use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Random, Result};
@@ -25,7 +25,7 @@ use tidegate_cluster::worker::grpc::{
     BeatClient, GrpcLinks, ReportExchange, WorkEndpoint, work_service,
 };
 use tidegate_cluster::worker::{Gates, KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
-use tidegate_cluster::{Consensus, JobSize, RemoteWorkers, Workers};
+use tidegate_cluster::{Consensus, JobSize, RangedBatch, RemoteWorkers, Workers};
 use tidegate_engine::embedded::WorkerCache;
 use tidegate_engine::export::export_gate;
 use tidegate_engine::input::{gate_of, object_gate_of};
@@ -65,6 +65,7 @@ pub(crate) struct NodeWork {
     endpoint: String,
     random: Arc<dyn Random>,
     bytes_per_worker: u64,
+    cache_bytes: u64,
     task_timeout: Duration,
     end_overdue_tasks: bool,
     lake_check: LakeCheck,
@@ -147,6 +148,7 @@ impl NodeWork {
             endpoint,
             random: Arc::clone(&options.random),
             bytes_per_worker: config.cluster.bytes_per_worker.0,
+            cache_bytes: config.stores.cache.size.0,
             task_timeout: config.cluster.task_timeout.duration(),
             end_overdue_tasks: config.cluster.end_overdue_tasks,
             lake_check,
@@ -211,6 +213,7 @@ impl NodeWork {
             task_timeout: self.task_timeout,
             end_overdue_tasks: self.end_overdue_tasks,
         })
+        .with_cache_bytes(self.cache_bytes)
     }
 
     /// Tells the leader for ever that this node works, unless it does not.
@@ -430,6 +433,12 @@ impl Workers for LateWorkers {
         self.0
             .get()
             .map_or_else(Vec::new, |workers| workers.range_workers(table))
+    }
+
+    fn routing(&self, batch: RangedBatch) -> Routing {
+        self.0
+            .get()
+            .map_or(Routing::BySize, |workers| workers.routing(batch))
     }
 
     fn count(&self) -> usize {
