@@ -227,7 +227,13 @@ impl Steward {
                 Some(Joined::No(error)) => match error.code() {
                     // It will never be otherwise.
                     Code::Fenced | Code::InvalidArgument => return Err(error),
-                    _ => tracing::debug!(endpoint, %error, "failed to join the cluster"),
+                    code => {
+                        if code == Code::PermissionDenied {
+                            // Only a new connection presents a corrected certificate.
+                            self.parts.channels.forget(&endpoint);
+                        }
+                        tracing::debug!(endpoint, %error, "failed to join the cluster");
+                    }
                 },
                 None => tracing::warn!(endpoint, "the join request timed out"),
             }

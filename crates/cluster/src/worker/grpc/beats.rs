@@ -184,7 +184,12 @@ impl BeatClient {
             Err(status) => {
                 self.give_up();
                 self.leader = leader_of(&status);
-                Err(error_of(&status))
+                let error = error_of(&status);
+                if error.code() == Code::PermissionDenied {
+                    // Only a new connection presents a corrected certificate.
+                    self.links.forget(&endpoint);
+                }
+                Err(error)
             }
         }
     }

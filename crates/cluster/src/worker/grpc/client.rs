@@ -48,6 +48,12 @@ impl GrpcLinks {
         self
     }
 
+    /// Makes the next call to an endpoint open a new connection.
+    pub(super) fn forget(&self, endpoint: &str) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        channels.remove(endpoint);
+    }
+
     /// A channel that connects when it is first used, and again whenever it must.
     pub(super) fn channel(&self, endpoint: &str) -> Called<Channel> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
