@@ -42,14 +42,14 @@ impl IndexShare {
             .get(start(self.number)..start(self.number + 1));
         let states = states.ok_or_else(|| Error::internal("invalid share of an index"))?;
         let tombstones = tombstones_of(states.to_vec(), None);
-        self.sum(table, &table.index, &tombstones, findings).await
+        self.sum(table, &table.index, tombstones, findings).await
     }
 
     async fn sum(
         self,
         table: &TableView,
         index: &Index,
-        tombstones: &IndexTask,
+        tombstones: IndexTask,
         findings: &mut Findings,
     ) -> Result<()> {
         let purged = purged_places(table).await?;
@@ -78,7 +78,7 @@ pub(super) async fn sum_ranges(
         number: 0,
         count: 1,
     };
-    all_hashes.sum(table, &index, &tombstones, findings).await
+    all_hashes.sum(table, &index, tombstones, findings).await
 }
 
 fn tombstones_of(states: Vec<StateFile>, ranks: Option<KeySpan>) -> IndexTask {
@@ -94,7 +94,7 @@ fn tombstones_of(states: Vec<StateFile>, ranks: Option<KeySpan>) -> IndexTask {
 async fn sum_tombstones(
     table: &TableView,
     index: &Index,
-    task: &IndexTask,
+    task: IndexTask,
     purged: &Purged,
     findings: &mut Findings,
 ) -> Result<()> {
