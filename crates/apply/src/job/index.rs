@@ -46,10 +46,10 @@ pub(super) async fn maintain(job: &Job, table: &JobTable, due: &IndexJob) -> Res
     let view = table.view(COORDINATOR)?;
     let mut upkeep = IndexUpkeep::default();
     match due {
-        _ if view.ranges.is_divided() && !job.has_key_ranges() => tracing::warn!(
-            table = table.resolved.spec.name,
-            "the key ranges of the table are not maintained until all nodes are upgraded"
-        ),
+        // A table that was adopted during an upgrade is divided again afterwards. Older workers cannot keep its ranges.
+        _ if view.ranges.is_divided() && !job.has_key_ranges() => {
+            upkeep.ranges = Some(RangeChange::Cleared);
+        }
         IndexJob::Merge(groups) => upkeep.merged = Box::pin(merge(job, &view, groups)).await?,
         IndexJob::Rebuild(group) => {
             let manifest = view.index.manifest();

@@ -61,10 +61,8 @@ impl IndexChanges {
     async fn next_manifest(mut self, table: &TableView) -> Result<IndexManifest> {
         let added = std::mem::take(&mut self.runs);
         let run = std::mem::take(&mut self.run).uncovered();
-        // Where tasks merge the ranges, this node only appends, so that it opens no run.
-        let tasks_merge =
-            !self.merged.is_empty() || (table.ranges.is_divided() && !added.is_empty());
-        let manifest = if tasks_merge || run.is_empty() {
+        // Only one writer of a commit may merge a range. Without changes of its own, this node opens no run.
+        let manifest = if run.is_empty() || !self.merged.is_empty() {
             self.run = run;
             let edit = self.write_edit(table, &MergePermits::default()).await?;
             table.index.manifest().with_edit(&edit)?
