@@ -1,5 +1,6 @@
 //! The results of a compaction's tasks, gathered on the node that commits them.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -151,7 +152,12 @@ impl Rewritten {
     ///
     /// # Errors
     /// `CORRUPT` if a file lacks rows.
-    pub(crate) fn complete(&self) -> Result<()> {
+    pub(crate) fn complete(&mut self) -> Result<()> {
+        // Each part enters the index before the previous one, and shards in key order form a layer.
+        self.parts.sort_by_cached_key(|part| {
+            let spans = part.edit.added.iter().filter_map(|run| run.keys);
+            Reverse(spans.map(|keys| keys.first).min())
+        });
         match self.inputs.iter().find(|input| !input.is_complete()) {
             None => Ok(()),
             Some(input) => Err(Error::corrupt(format!(
