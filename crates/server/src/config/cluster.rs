@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_apply::RangeTarget;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::remote::{BYTES_PER_WORKER_DEFAULT, TASK_TIMEOUT_DEFAULT};
 
@@ -26,8 +27,8 @@ pub struct Cluster {
     pub gone_after: Span,
     /// A batch, a compaction or an export uses one worker for each such amount of input.
     pub bytes_per_worker: Bytes,
-    /// Least target number of keys in a key range; 8 million if unset. The target grows with the table.
-    pub keys_per_range: Option<u64>,
+    /// Least target number of keys in a key range. The target grows with the table.
+    pub keys_per_range: u64,
     /// Time before a task that has not finished is repeated on another worker.
     pub task_timeout: Span,
     /// Whether a task that exceeds `cluster.task_timeout` fails if there is no other worker. Otherwise it logs a warning and continues.
@@ -44,7 +45,7 @@ impl Default for Cluster {
             election: Span::from_ms(900),
             gone_after: Span::from_ms(3_000),
             bytes_per_worker: Bytes(BYTES_PER_WORKER_DEFAULT),
-            keys_per_range: None,
+            keys_per_range: RangeTarget::KEYS_PER_RANGE,
             end_overdue_tasks: false,
             task_timeout: Span::from_ms(TASK_TIMEOUT_DEFAULT.as_secs() * 1_000),
             job_wait_timeout: Span::from_ms(3_600_000),
@@ -113,7 +114,7 @@ impl Config {
         if cluster.task_timeout.ms() == 0 {
             return Err(invalid("cluster.task_timeout", "must be positive"));
         }
-        if cluster.keys_per_range == Some(0) {
+        if cluster.keys_per_range == 0 {
             return Err(invalid("cluster.keys_per_range", "must be positive"));
         }
         if !self.is_clustered() {
@@ -192,7 +193,7 @@ mod tests {
     #[test]
     fn what_cannot_work_is_refused() {
         let refused: [fn(&mut Config); 12] = [
-            |config| config.cluster.keys_per_range = Some(0),
+            |config| config.cluster.keys_per_range = 0,
             |config| config.cluster.peers = vec!["https://127.0.0.1:7421".into()],
             |config| encrypt(config, "http", Some("c")),
             |config| encrypt(config, "https", None),

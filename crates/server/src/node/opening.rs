@@ -106,7 +106,7 @@ async fn open_among_others(
     let late = Arc::new(LateWorkers::default());
     let options = OpenOptions {
         workers: Arc::clone(&late) as Arc<dyn Workers>,
-        keys_per_range: config.cluster.keys_per_range,
+        keys_per_range: Some(config.cluster.keys_per_range),
         ..options
     };
     let embedded = Embedded::open_member(&config.data, options.clone(), &member).await?;
