@@ -12,10 +12,14 @@ TABLE = "shop.orders"
 
 
 @pytest.mark.core
-def test_ranges_show_their_keys_to_readers_and_their_owners_to_operators(request, cli, eventually):
+def test_ranges_show_their_keys_to_readers_and_their_owners_to_operators(request, free_port, eventually):
     rig = Rig(request)
-    cli.env["TIDEGATE_CLUSTER_KEYS_PER_RANGE"] = "20"
-    node, _ = rig.cluster(voters=1, workers=1)
+    port = free_port()
+    cluster = {"peers": [f"https://127.0.0.1:{port}"], "keys_per_range": 20}
+    config = {"tls": rig.tls, "auth": rig.auth, "lake": rig.directory / "lake", "cluster": cluster}
+    node = rig.node(port, **config)
+    other = rig.node(roles=["worker"], **config)
+    eventually(lambda: rig.is_ready(node) and rig.is_ready(other))
     node.create(spec(TABLE, keys=["note", "id"]))
     keys = [[f"planted-{number:03}", 2**60 + number] for number in range(100)]
 
