@@ -20,7 +20,7 @@ def assert_only_need_ends_the_wait(db: Mirror, eventually: Callable) -> None:
         return [table["table"] for table in status()["tables"] if table["lag_seconds"]]
 
     db.sql("CREATE TABLE costly (id int PRIMARY KEY, n int); CREATE TABLE people (id int PRIMARY KEY, email text)")
-    db.sql("INSERT INTO people VALUES (1, 'ann')")
+    db.sql("INSERT INTO people VALUES (1, 'ann'), (3, 'eve')")
     tables = [
         target(db, "costly", "costly", partition_by=["n"]),
         target(db, "people", "people"),
@@ -31,11 +31,12 @@ def assert_only_need_ends_the_wait(db: Mirror, eventually: Callable) -> None:
     db.sql("INSERT INTO costly VALUES " + ", ".join(f"({n}, {n})" for n in range(PARTITIONS)))
     with db.running():
         eventually(lambda: len(db.read("costly")) == PARTITIONS)
-        db.sql("INSERT INTO people VALUES (2, 'bob'), (3, 'eve')")
+        db.sql("INSERT INTO people VALUES (2, 'bob'); DELETE FROM people WHERE id = 3")
         eventually(lambda: lagging() == ["shop.people"])
 
+        # Without the spooled delete, it would warn that the source still has the row.
         receipt = db.cli.json("erase", "shop.people", "--where", "email = 'eve'")
-        assert (receipt["rows_deleted"], receipt["warnings"]) == (1, [])
+        assert (receipt["matched"], receipt["warnings"]) == (True, []), receipt
         assert (emails(db, "people"), lagging()) == (["ann", "bob"], [])
 
         db.sql("UPDATE people SET email = 'anne' WHERE id = 1")

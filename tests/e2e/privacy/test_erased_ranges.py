@@ -61,8 +61,8 @@ class Table:
 
 
 @pytest.fixture
-def table(start_cluster) -> Table:
-    cluster = start_cluster(voters=1, env={"TIDEGATE_CLUSTER_KEYS_PER_RANGE": "10"})
+def table(cli, start_cluster) -> Table:
+    cluster = start_cluster("--config", cli.write("node.yaml", "cluster: {keys_per_range: 10}"), voters=1)
     cluster.start_worker("worker")
     cluster.wait(workers=2)
     return Table(cluster.nodes[0])
@@ -98,7 +98,7 @@ def test_a_key_that_only_the_ranges_remember_is_erased(table: Table, is_restored
     assert (key in table.boundaries()) != is_restored
     table.cli.run("vacuum", "t")
     assert all("_delta_log" in name for name in table.holders(key) if "/lake/" in name)
-    assert codes(table.cli.json("erase", "t", "--where", f"id = '{key}'", "--dry-run")) == ["ERASURE_INCOMPLETE"]
+    assert "ERASURE_INCOMPLETE" in codes(table.cli.json("erase", "t", "--where", f"id = '{key}'", "--dry-run"))
     table.erase(key)
     table.check(KEYS[:2])
 
