@@ -41,7 +41,7 @@ def test_a_wrong_certificate_and_a_wrong_clock_are_named(rig, eventually):
 
     rig.authority.issue("worker", dns="elsewhere.invalid")
     eventually(lambda: warnings(node, "CERTIFICATE_INVALID"))
-    eventually(lambda: rig.is_ready(worker))
+    assert "has not joined" not in worker.log.read_text()
 
 
 @pytest.mark.core

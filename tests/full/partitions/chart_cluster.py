@@ -25,7 +25,8 @@ STORE_PORT = 9000
 def in_container(root: Path, mounts: dict[str, Path], command: list[str]) -> list[str]:
     """Wraps a command so that it sees only the system's programs and `mounts`, in a private mount namespace."""
     (root / "etc").mkdir(parents=True, exist_ok=True)
-    (root / "etc/resolv.conf").write_text(f"nameserver {ROUTER}\n")
+    # By default, the C library gives up on a query after exactly five seconds.
+    (root / "etc/resolv.conf").write_text(f"nameserver {ROUTER}\noptions timeout:10\n")
     (root / "etc/nsswitch.conf").write_text("hosts: dns\n")
     system = {path: Path(path) for path in SYSTEM_DIRECTORIES if Path(path).exists()}
     steps = []

@@ -219,7 +219,7 @@ fn slow_link(report: &Report, group: &GroupStatus, settings: &Cluster) -> Option
         report.endpoint
     );
     let hint = format!(
-        "on every node, set cluster.heartbeat: {heartbeat_ms}ms, cluster.election: {election_ms}ms and cluster.node_timeout: {timeout_seconds}s"
+        "unless a node is overloaded, give every node cluster.heartbeat: {heartbeat_ms}ms, cluster.election: {election_ms}ms and cluster.node_timeout: {timeout_seconds}s"
     );
     Some(ClusterWarning::new(
         WarningKind::SlowLink,
