@@ -34,8 +34,16 @@ const TOMBSTONES_MAX: u64 = 1 << 20;
 /// The files that may be merged with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum FileTier {
-    Young { share: usize },
-    Settled { range: usize },
+    Young {
+        share: usize,
+    },
+    Settled {
+        range: usize,
+    },
+    /// Small pieces of several ranges. Merging one with the bulk of a range would make that cross boundaries too.
+    Spanning {
+        range: usize,
+    },
 }
 
 /// Files that are due, if the job has room for them.
@@ -103,6 +111,8 @@ impl SharePlanner {
         if size.bytes < PIECE_BYTES / 2 || is_wide {
             let share = self.owners[range];
             FileTier::Young { share }
+        } else if touched.len() > 1 && size.bytes < 2 * PIECE_BYTES {
+            FileTier::Spanning { range }
         } else {
             FileTier::Settled { range }
         }
@@ -111,7 +121,7 @@ impl SharePlanner {
     fn threshold(&self, tier: FileTier, fractions: &[f64]) -> f64 {
         match tier {
             FileTier::Young { share } => fractions[share],
-            FileTier::Settled { range } => {
+            FileTier::Settled { range } | FileTier::Spanning { range } => {
                 let share = self.owners[range];
                 let first = self.owners.partition_point(|owner| *owner < share);
                 let end = self.owners.partition_point(|owner| *owner <= share);
@@ -144,7 +154,7 @@ impl SharePlanner {
         let candidate = |(tier, sizes)| Candidate {
             share: match tier {
                 FileTier::Young { share } => share,
-                FileTier::Settled { range } => self.owners[range],
+                FileTier::Settled { range } | FileTier::Spanning { range } => self.owners[range],
             },
             files: self.due_files(sizes, self.threshold(tier, fractions), dead_due),
         };

@@ -422,7 +422,9 @@ fn a_request_does_not_merge_the_pieces_that_it_has_cut() {
         let size = (4 * MIB, 50_000, 0);
         spanning(&format!("{n}0-{n}f"), file(n, FileLevel::Merged, size))
     };
-    let files: Vec<_> = (0..8).map(piece).collect();
+    let mut files: Vec<_> = (0..8).map(piece).collect();
+    let of_three_ranges = file(8, FileLevel::Merged, (5 * MIB, 50_000, 0));
+    files.push(spanning("00-2f", of_three_ranges));
     assert!(planned_homes(&files, CompactionScope::Asked).is_empty());
 }
 
