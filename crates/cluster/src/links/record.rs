@@ -7,7 +7,7 @@ use tidegate_change::{Code, Error, Result};
 use tokio::sync::watch;
 
 use super::report::{Certificate, Link, LinkMessage, Probe, ROUNDS_PER_TIMEOUT, Report, Timing};
-use super::roles::{Caution, Roster, Verdict, decide};
+use super::roles::{Roster, Verdict, decide};
 use crate::metadata::{Absence, NodeId, Presence, SetPresence};
 
 /// Workers that a metadata node calls without a reason to doubt them.
@@ -165,13 +165,7 @@ impl RecordState {
     /// Updates the streaks. A single missed round delays a verdict, but does not end one that is in effect.
     fn judge(&mut self) {
         let reports = self.reports();
-        let verdicts = |doubt_rounds| {
-            let caution = Caution {
-                doubt_rounds,
-                may_change_leader: self.rounds_since_transfer >= self.restraint_rounds,
-            };
-            decide(&reports, &self.roster, caution)
-        };
+        let verdicts = |doubt_rounds| decide(&reports, &self.roster, doubt_rounds);
         let mut current = verdicts(1);
         current.extend(&verdicts(ROUNDS_PER_TIMEOUT) & &self.lasting());
         self.streaks.retain(|verdict, _| current.contains(verdict));
@@ -187,6 +181,15 @@ impl RecordState {
             .iter()
             .filter(|(_, rounds)| **rounds > ROUNDS_PER_TIMEOUT);
         lasting.map(|(verdict, _)| *verdict).collect()
+    }
+
+    /// Raft may elect a node again that cannot serve at all, and commits must not wait long for that one.
+    fn may_transfer(&self) -> bool {
+        let is_urgent = self
+            .streaks
+            .contains_key(&Verdict::Relieve(self.identity.node));
+        self.rounds_since_transfer >= self.restraint_rounds
+            || (is_urgent && self.rounds_since_transfer >= RESTRAINT_ROUNDS_MIN)
     }
 
     fn note_transfer(&mut self) {
@@ -300,7 +303,7 @@ impl LinkRecord {
                 _ => None,
             });
         match transfer {
-            Some((successor, rounds)) if rounds > ROUNDS_PER_TIMEOUT => {
+            Some((successor, rounds)) if rounds > ROUNDS_PER_TIMEOUT && state.may_transfer() => {
                 state.note_transfer();
                 vec![RoleChange::Transfer(successor)]
             }
@@ -321,6 +324,19 @@ impl LinkRecord {
         if !state.callees.is_empty() && !state.callees.contains_key(&node) {
             state.keep_calling(node, endpoint);
         }
+    }
+
+    /// Whether a worker that still gets tasks fails to call this node.
+    #[must_use]
+    pub fn is_missed_by_a_worker(&self, node: NodeId) -> bool {
+        self.state()
+            .heard
+            .values()
+            .any(|HeardReport { report, .. }| {
+                report.is_worker
+                    && failing_callees(report).any(|callee| callee == node)
+                    && !self.holds(Verdict::Avoid(report.node))
+            })
     }
 
     /// Records the outcome of a call to a node.

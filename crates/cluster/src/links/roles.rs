@@ -174,27 +174,20 @@ impl LinkGraph {
     }
 }
 
-/// How readily roles move.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Caution {
-    /// The missed rounds that count against a node that would gain a role. Nodes notice a shared fault at different
-    /// times, so this can be fewer than make a link broken.
-    pub(super) doubt_rounds: u32,
-    pub(super) may_change_leader: bool,
-}
-
 /// The roles that should move. If leadership should, the other verdicts assume that it has.
-pub(super) fn decide(reports: &[Report], roster: &Roster, caution: Caution) -> BTreeSet<Verdict> {
+///
+/// `doubt_rounds` missed rounds count against a node that would gain a role. Nodes notice a shared fault at different
+/// times, so these can be fewer than make a link broken.
+pub(super) fn decide(reports: &[Report], roster: &Roster, doubt_rounds: u32) -> BTreeSet<Verdict> {
     let broken = LinkGraph::new(reports, roster, ROUNDS_PER_TIMEOUT);
-    let doubtful = LinkGraph::new(reports, roster, caution.doubt_rounds);
+    let doubtful = LinkGraph::new(reports, roster, doubt_rounds);
     let mut verdicts = BTreeSet::new();
     let Some(mut leader) = roster.leader.filter(|node| broken.voters.contains(node)) else {
         return verdicts;
     };
-    let may_change_leader = caution.may_change_leader && roster.voters.len() > 1;
     if roster.members.is_empty() {
         // Nodes of earlier releases send no reports, so a leader without the store can only let another try.
-        if may_change_leader && doubtful.without_store.contains(&leader) {
+        if roster.voters.len() > 1 && doubtful.without_store.contains(&leader) {
             verdicts.insert(Verdict::Lead(None));
         }
         return verdicts;
@@ -211,7 +204,6 @@ pub(super) fn decide(reports: &[Report], roster: &Roster, caution: Caution) -> B
         .filter(|(rank, _)| 2 * rank.linked_voters > roster.voters.len())
         .max();
     if let Some((rank, successor)) = best
-        && may_change_leader
         && rank > broken.rank(leader)
     {
         verdicts.insert(Verdict::Lead(Some(successor)));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidegate_change::Digest;
 
-use super::roles::{Caution, decide};
+use super::roles::decide;
 use super::*;
 use crate::metadata::{Absence, NodeId, Presence, SetPresence};
 
@@ -118,14 +118,7 @@ impl LinkMatrix {
             .into_iter()
             .map(|node| self.report(node))
             .collect();
-        decide(
-            &reports,
-            roster,
-            Caution {
-                doubt_rounds: 1,
-                may_change_leader: true,
-            },
-        )
+        decide(&reports, roster, 1)
     }
 }
 
@@ -312,10 +305,15 @@ fn shared_faults_brief_faults_and_silence_move_nothing() {
 
 #[test]
 fn a_node_that_keeps_leading_steps_aside_ever_more_rarely() {
-    let mut changes = Mesh::settled().run(&[(1, 0)], 120);
-    changes.retain(|change| matches!(change, RoleChange::Transfer(_)));
     // Pauses of 8, 16 and 32 rounds fit, and one of 64 more does not.
-    assert_eq!(changes.len(), 4);
+    let transfer = RoleChange::Transfer(Some(NodeId(3)));
+    assert_eq!(
+        Mesh::settled().run(&[(1, 4)], 100),
+        vec![transfer.clone(); 4]
+    );
+    // One that cannot serve tries every 8 rounds, and does not blame the nodes that cannot call it.
+    let uncallable = [(2, 1), (3, 1), (4, 1), (5, 1)];
+    assert_eq!(Mesh::settled().run(&uncallable, 36), vec![transfer; 4]);
 }
 
 #[test]

@@ -47,6 +47,15 @@ impl Backoff {
         period.is_some_and(|period| now_ms < period.until_ms)
     }
 
+    /// The workers that were left out, and whose time is over.
+    pub(super) fn returned(&self, now_ms: u64) -> Vec<Seat> {
+        let seats = self.workers.keys();
+        seats
+            .filter(|seat| !self.contains(seat, now_ms))
+            .cloned()
+            .collect()
+    }
+
     /// Forgets all other workers.
     pub(super) fn retain(&mut self, keeps: impl Fn(&Seat) -> bool) {
         self.workers.retain(|seat, _| keeps(seat));

@@ -244,6 +244,17 @@ impl JobPool {
             state.lost.retain(|seat| avoided.contains(&seat.node));
         }
         state.avoided = avoided;
+        // A worker that returned before the verdict on its link would get the other end lost too.
+        let now_ms = self.now_ms();
+        let record = self.cluster.parts.links.record();
+        for seat in state.lost.returned(now_ms) {
+            if !state.avoided.contains(&seat.node)
+                && state.has_substitute(&seat, now_ms)
+                && record.is_some_and(|record| record.is_missed_by_a_worker(seat.node))
+            {
+                state.lost.add(&seat, now_ms);
+            }
+        }
     }
 
     /// Lets a durable job wait for a while when it has no worker, and reports that as an outage.

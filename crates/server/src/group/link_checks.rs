@@ -8,8 +8,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::Error;
 use tidegate_cluster::links::{ROUNDS_PER_TIMEOUT, RoleChange, Roster};
-use tidegate_cluster::metadata::replicated::Member;
 use tidegate_cluster::metadata::replicated::transport::grpc::GrpcOptions;
+use tidegate_cluster::metadata::replicated::{GroupStatus, Member};
 use tidegate_cluster::metadata::{Entry, NodeId, Presence};
 use tidegate_cluster::worker::Worker;
 use tidegate_cluster::worker::grpc::ReportExchange;
@@ -67,7 +67,11 @@ impl LinkChecks {
         let mut has_work = self.worker.jobs_count() > 0;
         let mut roster = None;
         if let Some(member) = &self.member {
-            let status = member.status();
+            let mut status = member.status();
+            // A former leader that nobody can call never hears of its successor.
+            if status.leads() && !hears_majority(&status, self.node_timeout) {
+                status.leader = None;
+            }
             roster = Some(member.with_state(|state| Roster::new(&status, state)));
             has_work |= member.with_state(Coordinator::has_unfinished_work);
         }
@@ -117,6 +121,14 @@ impl LinkChecks {
     }
 }
 
+fn hears_majority(status: &GroupStatus, timeout: Duration) -> bool {
+    let voters = status.members.iter().filter(|member| member.is_voter);
+    let heard = voters.clone().filter(|voter| {
+        voter.node == status.node || voter.silence.is_some_and(|silence| silence < timeout)
+    });
+    2 * heard.count() > voters.count()
+}
+
 async fn call_node(
     exchange: ReportExchange,
     node: Option<NodeId>,
@@ -154,6 +166,6 @@ async fn change_role(member: Arc<Member>, change: RoleChange) {
         }
     };
     if let Err(error) = changed {
-        tracing::warn!(%error, "failed to move a role");
+        tracing::warn!(%error, "failed to confirm that a role has moved");
     }
 }
