@@ -74,7 +74,7 @@ impl Mirrored for Pipeline<'_> {
     }
 
     async fn end_wait(&self, position: i64) -> Result<()> {
-        let Some(client) = self.context.cluster() else {
+        let Some(client) = self.context.node()? else {
             return Ok(());
         };
         match client
