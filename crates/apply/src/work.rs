@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::temp_rows::HeldRows;
-use tidegate_change::{AttemptId, Code, Counters, Error, Result, Warning};
+use tidegate_change::{AttemptId, Code, Counters, Digest, Error, Result, Warning};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_index::OpenIndexes;
@@ -159,6 +159,8 @@ pub struct Work {
     pub location: String,
     /// The table as the batch must see it.
     pub snapshot: Arc<TableSnapshot>,
+    /// Digests of recent commits that `snapshot` builds on. A worker that has one of them need not read it again.
+    pub ancestors: Vec<Digest>,
     /// The spec as resolved at that version.
     pub resolved: ResolvedSpec,
     /// The attempt whose name every file carries.

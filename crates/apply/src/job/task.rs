@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{AttemptId, Result, TableVersion};
+use tidegate_change::{AttemptId, Digest, Result, TableVersion};
 use tidegate_decode::{FileFormat, FileOutline, FilePart, TextCount, TextRange};
 use tidegate_delta::actions::{AddFile, parse_commit};
 use tidegate_delta::{TableRoot, TableSnapshot};
@@ -78,6 +78,9 @@ pub struct TableAt {
     /// The node that serves this version as [`Fetched::Snapshot`]. An older worker ignores it, and replays the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served_by: Option<Peer>,
+    /// See [`crate::Work::ancestors`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Digest>,
     /// Set if the version is a job's branch, which only `served_by` has. The log may have another of that number.
     #[serde(default)]
     pub is_uncommitted: bool,
@@ -96,6 +99,7 @@ impl TableAt {
             location: table.location.clone(),
             version: table.snapshot.version,
             served_by,
+            ancestors: Vec::new(),
             is_uncommitted: false,
             pending: None,
             resolved: table.resolved.clone(),

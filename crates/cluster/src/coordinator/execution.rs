@@ -313,6 +313,7 @@ impl Coordinator {
         limits.memory_bytes = batch.memory_bytes;
         Ok(Work {
             role: BatchRole::Ordinary,
+            ancestors: self.snapshots.ancestors(open.id, &snapshot),
             source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),
             location: open.table.location.clone(),

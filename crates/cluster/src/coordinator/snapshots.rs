@@ -13,6 +13,8 @@ use crate::metadata::{Refusal, TableId, TableState};
 
 /// Commits up to which a cached snapshot is advanced instead of read anew.
 const ADVANCE_MAX: u64 = 64;
+/// Digests that every task of a batch carries. A few maintenance commits may lie between two batches.
+const ANCESTORS_MAX: usize = 8;
 
 /// Files of all snapshots that are kept, about a kilobyte each.
 const FILES_MAX: usize = 128 << 10;
@@ -47,6 +49,8 @@ struct KeptSnapshot {
     snapshot: Arc<TableSnapshot>,
     /// Digest of its commit. After a Delta log was rolled back, a version number can mean another commit.
     digest: Option<Digest>,
+    /// Digests of the snapshots that it was advanced from, newest first.
+    ancestors: Vec<Digest>,
     /// Number of its newest use.
     used: u64,
 }
@@ -91,11 +95,36 @@ impl SnapshotCache {
         Some((Arc::clone(&found.snapshot), found.digest))
     }
 
-    fn put(&self, id: &TableId, snapshot: &Arc<TableSnapshot>, digest: Option<Digest>) {
+    /// The digests of a snapshot's commit and of some before it, newest first; none unless the snapshot is cached.
+    pub(super) fn ancestors(&self, id: &TableId, snapshot: &Arc<TableSnapshot>) -> Vec<Digest> {
+        let kept = self.kept();
+        let found = kept.snapshots.get(id);
+        let Some(found) = found.filter(|found| Arc::ptr_eq(&found.snapshot, snapshot)) else {
+            return Vec::new();
+        };
+        let mut all: Vec<Digest> = found
+            .digest
+            .iter()
+            .chain(&found.ancestors)
+            .copied()
+            .collect();
+        all.dedup();
+        all.truncate(ANCESTORS_MAX);
+        all
+    }
+
+    fn put(
+        &self,
+        id: &TableId,
+        snapshot: &Arc<TableSnapshot>,
+        digest: Option<Digest>,
+        ancestors: Vec<Digest>,
+    ) {
         let mut kept = self.kept();
         let new = KeptSnapshot {
             snapshot: Arc::clone(snapshot),
             digest,
+            ancestors,
             used: kept.use_of(),
         };
         let drafted = kept.drafts.get(id);
@@ -172,15 +201,17 @@ impl SnapshotCache {
         (version, digest): (TableVersion, Option<Digest>),
     ) -> Result<Arc<TableSnapshot>> {
         let load = Box::pin(log.snapshot(Some(version)));
-        self.at_or_load(id, log, (version, digest), load).await
+        self.at_or_load(id, log, (version, digest), &[], load).await
     }
 
-    /// Like [`Self::at`], but awaits `load` if no cached snapshot is close to the version.
+    /// Like [`Self::at`], but awaits `load` if no cached snapshot is close to the version. A cached snapshot whose
+    /// digest is `confirmed` is not compared with the log.
     pub(crate) async fn at_or_load(
         &self,
         id: &TableId,
         log: &DeltaLog,
         (version, digest): (TableVersion, Option<Digest>),
+        confirmed: &[Digest],
         load: BoxFuture<'_, Result<TableSnapshot>>,
     ) -> Result<Arc<TableSnapshot>> {
         let known = || self.cached(id, version, digest?);
@@ -196,16 +227,19 @@ impl SnapshotCache {
             cached.version <= version && version.0 - cached.version.0 <= ADVANCE_MAX
         });
         let draft = digest.and_then(|digest| self.draft(id, version, digest));
+        let mut ancestors = Vec::new();
         let advanced = match cached {
             Some(cached) => {
+                ancestors = self.ancestors(id, &cached.0);
                 let is_published = self.published_bytes(id, (version, digest)).is_some();
-                advance(cached, log, version, draft, is_published).await?
+                advance(cached, log, version, draft, is_published, confirmed).await?
             }
             None => None,
         };
         let (snapshot, found) = match advanced {
             Some(advanced) => advanced,
             None => {
+                ancestors.clear();
                 let (found, snapshot) = futures::join!(digest_at(log, version), load);
                 let found = found?;
                 require(version, found, digest)?;
@@ -213,7 +247,7 @@ impl SnapshotCache {
             }
         };
         require(version, found, digest)?;
-        self.put(id, &snapshot, digest.or(found));
+        self.put(id, &snapshot, digest.or(found), ancestors);
         Ok(snapshot)
     }
 }
@@ -225,6 +259,7 @@ async fn advance(
     version: TableVersion,
     draft: Option<Arc<CommitDraft>>,
     is_published: bool,
+    confirmed: &[Digest],
 ) -> Result<Option<Identified>> {
     if let Some(draft) = draft.filter(|_| snapshot.version.next() == version)
         && (is_published || log.read_slot(version).await?.as_ref() == Some(&draft.bytes))
@@ -234,7 +269,8 @@ async fn advance(
             Some(draft.digest),
         )));
     }
-    if digest_at(log, snapshot.version).await? != digest {
+    let is_confirmed = digest.is_some_and(|digest| confirmed.contains(&digest));
+    if !is_confirmed && digest_at(log, snapshot.version).await? != digest {
         return Ok(None);
     }
     while snapshot.version < version {
@@ -343,11 +379,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn only_a_confirmed_snapshot_is_used_without_its_commit() {
+        let log = DeltaLog::new(TableRoot::new(Arc::new(InMemory::new()), Path::from("t")));
+        let digest = Digest::of(b"cached");
+        for (confirmed, is_used) in [([digest], true), ([Digest::of(b"another")], false)] {
+            let cached = (snapshot().await, Some(digest));
+            let advanced = advance(cached, &log, TableVersion(0), None, false, &confirmed).await;
+            assert_eq!(advanced.unwrap().is_some(), is_used);
+        }
+    }
+
+    #[tokio::test]
     async fn what_was_not_asked_for_longest_goes_first_and_the_newest_never() {
         let (cache, snapshot) = (SnapshotCache::default(), snapshot().await);
         let ids = ["a", "b", "c"].map(|id| TableId(id.into()));
         for id in &ids {
-            cache.put(id, &snapshot, None);
+            cache.put(id, &snapshot, None, Vec::new());
         }
         assert!(cache.get(&ids[0]).is_some());
         cache.kept().shrink(2 * TABLE_FILES);

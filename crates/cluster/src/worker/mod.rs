@@ -209,9 +209,13 @@ impl Worker {
             }
             let (id, log) = (TableId(table.id.clone()), DeltaLog::new(root.clone()));
             let uncached = Box::pin(self.load_snapshot(secret, table, &log));
-            let load = self
-                .snapshots
-                .at_or_load(&id, &log, (table.version, None), uncached);
+            let load = self.snapshots.at_or_load(
+                &id,
+                &log,
+                (table.version, None),
+                &table.ancestors,
+                uncached,
+            );
             let snapshot = runner.snapshot(load).await?;
             table.open(root, snapshot, self.indexes.clone())
         })

@@ -85,6 +85,7 @@ async fn run(
         work.source_bytes(),
     )
     .on(&context);
+    job.set_ancestors(&work.ancestors);
     if let BatchRole::Replay { first_writer, .. } = work.role {
         job.continue_on_branch(first_writer);
     }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidegate_change::{AttemptId, Code, Error, Result};
+use tidegate_change::{AttemptId, Code, Digest, Error, Result};
 use tidegate_delta::actions::{Action, to_bytes};
 
 use self::calls::Call;
@@ -193,6 +193,13 @@ impl Job {
         }
         self.table = Some(table.clone());
         self
+    }
+
+    /// Tells the workers which commits the version of [`Self::on`] builds on.
+    pub(super) fn set_ancestors(&mut self, ancestors: &[Digest]) {
+        if let Some(table) = &mut self.table_at {
+            Arc::make_mut(table).ancestors = ancestors.to_vec();
+        }
     }
 
     /// A part of the same attempt that reads so many bytes of the table, and has workers of its own.
