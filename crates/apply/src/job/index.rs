@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_delta::actions::AddFile;
-use tidegate_index::{IndexJob, IndexManifest, MergedRuns, RangeSplit, RunDescriptor, RunGroup};
+use tidegate_index::{
+    IndexJob, IndexManifest, KeySpan, MergedRuns, RangeSplit, RunDescriptor, RunGroup,
+};
 
 use super::pool::Peer;
 use super::scheduler::{Job, unexpected};
@@ -24,6 +26,8 @@ use crate::table::ranges::{RangeChange, live_rows};
 const SAMPLES_PER_RANGE: usize = 32;
 /// Samples for each part of a split range. Parts then differ by about a tenth, even if all files overlap.
 const SAMPLES_PER_PART: u64 = 128;
+/// An interval that exceeds every file, so that little more than its first and last key is read.
+const ENDS_INTERVAL: usize = u32::MAX as usize;
 /// Samples of one task, and what opening a file costs in that unit.
 const TASK_SAMPLES: (usize, usize) = (256, 8);
 /// Tasks that sample at most.
@@ -89,8 +93,9 @@ async fn merge(job: &Job, table: &TableView, groups: &[RunGroup]) -> Result<Vec<
 
 async fn split(job: &Job, table: &TableView, split: &RangeSplit) -> Result<RangeChange> {
     let rows = split.keys.min(live_rows(&table.snapshot));
-    let map = rank_map(job, table, rows / (split.parts as u64 * SAMPLES_PER_PART)).await?;
     let span = table.ranges.boundaries().span_of(split.range);
+    let interval = rows / (split.parts as u64 * SAMPLES_PER_PART);
+    let map = rank_map(job, table, span, interval).await?;
     Ok(RangeChange::Sampled {
         version: Arc::clone(&table.snapshot),
         ranges: table
@@ -109,7 +114,10 @@ async fn build_ranges(
     let owner = |range: usize| owners.as_ref().map(|owners| owners.of(range));
     let rows = live_rows(&table.snapshot);
     let samples = table.ranges.count() * SAMPLES_PER_RANGE;
-    let map = rank_map(job, table, rows / samples as u64).await?;
+    let boundaries = table.ranges.boundaries();
+    let last = boundaries.span_of(ranges.end.saturating_sub(1));
+    let covered = boundaries.span_of(ranges.start).union(last);
+    let map = rank_map(job, table, covered, rows / samples as u64).await?;
     let expected = if ranges.len() == table.ranges.count() {
         rows
     } else {
@@ -118,7 +126,7 @@ async fn build_ranges(
     let tasks = |map: Option<&RankMap>| {
         let mut tasks = Vec::new();
         for range in ranges.clone() {
-            let span = table.ranges.boundaries().span_of(range);
+            let span = boundaries.span_of(range);
             let mut task = IndexTask::of_span(table, span);
             if let Some(map) = map {
                 let parts = map.rows_in(&span).into_iter();
@@ -152,9 +160,16 @@ async fn indexed_rows(job: &Job, ranges: Range<usize>, owner: Option<Peer>) -> R
     }
 }
 
-async fn rank_map(job: &Job, table: &TableView, interval: u64) -> Result<RankMap> {
+/// Samples the files that may have keys of a span.
+async fn rank_map(job: &Job, table: &TableView, span: KeySpan, interval: u64) -> Result<RankMap> {
     let interval = usize::try_from(interval).unwrap_or(usize::MAX).max(1);
-    let files: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
+    let mut files: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
+    if span != KeySpan::ALL {
+        // A file's tag has its ends too, but in the key types from before any widening.
+        let ends = Box::pin(sample(job, &files, ENDS_INTERVAL)).await?;
+        let near = RankMap::new(ends, &sort_columns(table), ENDS_INTERVAL)?.rows_in(&span);
+        files = near.into_iter().map(|part| part.file).collect();
+    }
     let samples = Box::pin(sample(job, &files, interval)).await?;
     RankMap::new(samples, &sort_columns(table), interval)
 }
