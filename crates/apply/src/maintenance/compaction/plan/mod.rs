@@ -14,7 +14,7 @@ use tidegate_delta::actions::{AddFile, SPEC_DOMAIN};
 use tidegate_delta::data::ROW_GROUP_ROWS;
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::{TableSnapshot, path};
-use tidegate_index::{IndexJob, IndexManifest};
+use tidegate_index::{IndexJob, IndexManifest, RUNS_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::by_share::SharePlanner;
@@ -179,6 +179,12 @@ pub fn plan(
         index: is_alone.then(|| index_job(snapshot, bounds)).flatten(),
         ..CompactionPlan::default()
     };
+    if matches!(plan.index, Some(IndexJob::Split(_)))
+        && ranges.is_divided()
+        && let Some(overdue) = overdue_plan(snapshot, &ranges, scope, bounds)?
+    {
+        return Ok(overdue);
+    }
     let excludes_files = match &plan.index {
         None => false,
         // One process would merge the runs and then the files, and lose both if it dies meanwhile.
@@ -215,6 +221,25 @@ pub fn plan(
         plan.index = None;
     }
     Ok(plan)
+}
+
+/// The work that precedes a split. Ranges of uniform keys outgrow their target together, and splitting them one after
+/// another would otherwise suspend all other maintenance.
+fn overdue_plan(
+    snapshot: &TableSnapshot,
+    ranges: &TableRanges,
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Result<Option<CompactionPlan>> {
+    let bounds = CompactionBounds {
+        keeps_boundaries: true,
+        ..bounds
+    };
+    let routine = plan(snapshot, scope, bounds, &BTreeSet::new())?;
+    let has_many_runs = ranges.sizes().iter().any(|size| size.runs > RUNS_MAX / 2);
+    let is_overdue = (routine.index.is_some() && has_many_runs)
+        || (!routine.groups.is_empty() && dead_rows::has_backlog(snapshot)?);
+    Ok(is_overdue.then_some(routine))
 }
 
 /// Chooses at most one group in each partition, whatever the key ranges are.

@@ -4,12 +4,12 @@ use arrow::array::{ArrayRef, Int64Array};
 use futures::FutureExt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use tidegate_change::{TableVersion, WriterId};
-use tidegate_delta::TableRoot;
+use tidegate_change::{TableSpec, TableVersion, WriterId};
 use tidegate_delta::actions::{
     Action, DeletionVectorDescriptor, DomainMetadata, parse_commit, tags,
 };
 use tidegate_delta::dv::{self, DeletionVector};
+use tidegate_delta::{Domain, TableDefinition, TableRoot};
 use tidegate_index::{KeyRank, KeySpan, LARGE_ENTRIES, RunDescriptor};
 
 use super::*;
@@ -482,4 +482,51 @@ fn tombstones_are_merged_within_their_share_and_its_memory() {
         .map(|files| files.iter().map(|file| file.rows).collect())
         .collect();
     assert_eq!(rows, [[1, 2], [3, 4], [500_000, 500_001]]);
+}
+
+/// The plan for two ranges that have outgrown their target, of which the first has some newer runs.
+fn plan_of_oversized_ranges(dead_percent: u64, newer_runs: u64) -> CompactionPlan {
+    let spec = "{name: t, keys: [id], sequence_by: seq, schema: [{name: id, type: long}, {name: seq, type: long}]}";
+    let spec = ResolvedSpec::declared(TableSpec::from_yaml(spec).unwrap());
+    let keys: ArrayRef = Arc::new(Int64Array::from_iter_values(0..4));
+    let ranks = KeyRank::of(&[keys]).unwrap();
+    let run_in = |range: usize, number: u64, entries: u64| RunDescriptor {
+        keys: Some(KeySpan {
+            first: ranks[2 * range],
+            last: ranks[2 * range + 1],
+        }),
+        ..run(number, entries, 10)
+    };
+    let mut index = IndexManifest::with_seed(0);
+    index.runs = vec![run_in(0, 0, 256_000_000), run_in(1, 1, 256_000_000)];
+    let newer = (0..newer_runs).map(|number| run_in(0, 2 + number, 1_000_000));
+    index.runs.extend(newer);
+    let ranges = serde_json::json!({"key": ["integer"], "boundaries": [ranks[1]]});
+
+    let mut actions = TableDefinition::create(&spec, "t", 0).unwrap().actions();
+    actions.push(Action::Domain(
+        DomainMetadata::of(Domain::Index, &index).unwrap(),
+    ));
+    actions.push(Action::Domain(
+        DomainMetadata::of(Domain::Ranges, &ranges).unwrap(),
+    ));
+    for file in loaded_ranges(dead_percent) {
+        actions.push(Action::Add(AddFile::clone(&file)));
+    }
+    let snapshot = TableSnapshot::first(&actions).unwrap();
+    let bounds = share_planner(CompactionScope::Due).bounds;
+    plan(&snapshot, CompactionScope::Due, bounds, &BTreeSet::new()).unwrap()
+}
+
+#[test]
+fn a_split_waits_only_for_overdue_work() {
+    assert!(matches!(
+        plan_of_oversized_ranges(25, 10).index,
+        Some(IndexJob::Split(_))
+    ));
+    assert!(matches!(
+        plan_of_oversized_ranges(0, 25).index,
+        Some(IndexJob::Merge(_))
+    ));
+    assert!(!plan_of_oversized_ranges(40, 0).groups.is_empty());
 }
