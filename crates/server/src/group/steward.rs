@@ -199,7 +199,12 @@ impl Steward {
     /// Where the node cannot catch up, its members tell whether they still know it.
     async fn require_membership(&self, own: &Own, peers: &[Peer]) -> Result<()> {
         if self.member().status().leader.is_some() {
-            return Ok(());
+            // A node that was removed while it was down still remembers a leader.
+            match within(CONFIRM, self.member().confirm()).await {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(error)) if error.code() == Code::Fenced => return Err(error),
+                _ => {}
+            }
         }
         let known = peers.iter().filter(|peer| peer.answer.is_some());
         let known: Vec<String> = known.map(|peer| peer.endpoint.clone()).collect();
