@@ -200,10 +200,16 @@ pub(super) fn decide(reports: &[Report], roster: &Roster, doubt_rounds: u32) -> 
         .voters
         .iter()
         .filter(|voter| !doubtful.failing.contains(&(leader, **voter)))
-        .map(|voter| (doubtful.rank(*voter), *voter))
-        .filter(|(rank, _)| 2 * rank.linked_voters > roster.voters.len())
+        .map(|voter| {
+            (
+                doubtful.rank(*voter),
+                !roster.draining.contains(voter),
+                *voter,
+            )
+        })
+        .filter(|(rank, ..)| 2 * rank.linked_voters > roster.voters.len())
         .max();
-    if let Some((rank, successor)) = best
+    if let Some((rank, _, successor)) = best
         && rank > broken.rank(leader)
     {
         verdicts.insert(Verdict::Lead(Some(successor)));
