@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 from contextlib import ExitStack
 
 import pytest
@@ -162,8 +161,7 @@ def test_a_metadata_node_is_cut_from_the_store(cluster, role):
 def test_round_trips_of_200_ms_cause_a_warning(cluster):
     cluster.start()
     cluster.network.delay(0.2)
-    hint = cluster.wait_for_warning("SLOW_LINK")["hint"]
-    assert int(re.search(r"cluster.heartbeat: (\d+)ms", hint)[1]) >= 400
+    cluster.eventually(lambda: "cluster.heartbeat: 400ms" in cluster.wait_for_warning("SLOW_LINK")["hint"])
 
 
 def test_round_trips_of_200_ms_cause_no_election_with_the_documented_timers(cluster):
