@@ -114,19 +114,11 @@ impl Put {
         conclude_with_batch(&caller, &record);
         let batch_id = record.batch_id.0.clone();
         self.tell(PutAnswer::Taken { batch_id }).await;
-        let result = tokio::select! {
-            biased;
-            () = self.serving.cut_off() => {
-                // The batch must not run again when the link recovers. If it is prepared, the leader publishes it.
-                if record.job.is_none() {
-                    record.cancellation.cancel();
-                }
-                let message = "this node lost the store or the leader while it ran the batch";
-                return Err(Error::new(Code::OutcomeUnknown, message)
-                    .with_hint("send the same batch to another node; it is applied only once"));
-            }
-            result = self.follow(&record) => result?,
-        };
+        let result = Box::pin(self.follow(&record));
+        let result = self
+            .serving
+            .unless_cut_off(Code::OutcomeUnknown, result)
+            .await?;
         self.tell(PutAnswer::Result(result_to_json(&result)?)).await;
         Ok(())
     }

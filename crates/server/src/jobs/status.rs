@@ -161,8 +161,9 @@ pub(crate) async fn batch_result(serving: &Serving, job: &Job) -> Result<Option<
     let result = serving
         .embedded
         .coordinator
-        .result_of(&job.request.table_name, id)
-        .await?;
+        .result_of(&job.request.table_name, id);
+    // The batch has committed, so a client must not conclude that nothing was done.
+    let result = serving.unless_cut_off(Code::OutcomeUnknown, result).await?;
     Ok(result.filter(|result| result.version == *version))
 }
 

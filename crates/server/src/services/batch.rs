@@ -168,6 +168,9 @@ impl BatchApi {
         let (caller, own) = (Caller::of(&extensions).ok(), serving.clone());
         let since = jobs::retried_since(serving, &metadata);
         let accepted = serving.threads.run(Box::pin(async move {
+            // Only a refusal before the work begins can promise that no job was recorded.
+            own.unless_cut_off(Code::Unavailable, Box::pin(async { Ok(()) }))
+                .await?;
             let accepted = Box::pin(jobs::batch::accept(&own, asked, since));
             own.unless_cut_off(Code::OutcomeUnknown, accepted).await
         }));
@@ -335,7 +338,8 @@ impl BatchApi {
         request: Request<v1::GetBatchRequest>,
     ) -> Result<Response<v1::GetBatchResponse>, Status> {
         let (metadata, asked) = (request.metadata(), request.get_ref());
-        let work = self.find(&asked.table, &asked.batch_id, metadata);
+        let work = Box::pin(self.find(&asked.table, &asked.batch_id, metadata));
+        let work = self.serving.unless_cut_off(Code::Unavailable, work);
         let found = deadline::bounded(metadata, work).await;
         let batch = self
             .message(found.map_err(|e| status_of(&e))?, metadata)
@@ -348,7 +352,8 @@ impl BatchApi {
         request: Request<v1::WatchBatchRequest>,
     ) -> Result<Response<Answers<v1::WatchBatchResponse>>, Status> {
         let (metadata, asked) = (request.metadata(), request.get_ref());
-        let found = self.find(&asked.table, &asked.batch_id, metadata).await;
+        let found = Box::pin(self.find(&asked.table, &asked.batch_id, metadata));
+        let found = self.serving.unless_cut_off(Code::Unavailable, found).await;
         match found.map_err(|e| status_of(&e))? {
             Found::Here(submitted) => {
                 let ends_at_outage = !metadata.contains_key(WAIT_HEADER);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use tidegate_change::Error;
+use tidegate_change::{Code, Error};
 use tidegate_rpc::batch::error_message;
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
@@ -70,7 +70,9 @@ fn changes(serving: Serving, submitted: Submitted) -> Answers<v1::WatchBatchResp
                 {
                     return Some((Err(status_of(&Serving::stopping())), None));
                 }
-                let batch = match submitted.describe(&serving, &MetadataMap::new()).await {
+                let metadata = MetadataMap::new();
+                let described = Box::pin(submitted.describe(&serving, &metadata));
+                let batch = match serving.unless_cut_off(Code::Unavailable, described).await {
                     Ok(batch) => batch,
                     Err(error) => return Some((Err(status_of(&error)), None)),
                 };

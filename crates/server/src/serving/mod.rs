@@ -7,7 +7,6 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::links::Verdict;
@@ -119,7 +118,7 @@ impl Serving {
     }
 
     /// Waits until this node has lost the store or the leader, while another coordinator has both.
-    pub(crate) async fn cut_off(&self) {
+    async fn cut_off(&self) {
         let verdict = Verdict::TakeOver(self.embedded.member().node());
         match &self.work {
             Some(work) => work.own.record.wait_for(verdict).await,
@@ -130,20 +129,18 @@ impl Serving {
     /// Runs work that may be dropped.
     ///
     /// # Errors
-    /// The error of the work. `UNAVAILABLE` if this node is cut off, so that the client tries another, and
-    /// `interrupted` if that happens during the work.
+    /// The error of the work, or `code` once this node is cut off. `UNAVAILABLE` makes clients try another node, and
+    /// tells them that nothing was done.
     pub(crate) async fn unless_cut_off<T>(
         &self,
-        interrupted: Code,
+        code: Code,
         work: BoxFuture<'_, Result<T>>,
     ) -> Result<T> {
-        let code = match self.cut_off().now_or_never() {
-            Some(()) => Code::Unavailable,
-            None => tokio::select! {
-                result = work => return result,
-                () = self.cut_off() => interrupted,
-            },
-        };
+        tokio::select! {
+            biased;
+            () = self.cut_off() => {}
+            result = work => return result,
+        }
         Err(
             Error::new(code, "this node cannot reach the store or the leader")
                 .with_hint("use another node; `tidegate cluster status` shows the broken link"),
