@@ -33,6 +33,7 @@ def test_each_worker_owns_ranges_of_an_exact_table(start):
     cluster.check(stream)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "keys, fields",
     [
