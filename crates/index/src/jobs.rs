@@ -13,10 +13,13 @@ use crate::boundaries::Boundaries;
 use crate::division::{RangeSplit, RangeTarget};
 use crate::layers::RangeRuns;
 use crate::manifest::{IndexManifest, RunDescriptor};
+use crate::tiers::LARGE_ENTRIES;
 
 /// One job rewrites the oldest run of one range in this many. Ranges fill at the same rate, so all would be rewritten
 /// at once, and every cache would need room for its share twice.
 const REWRITTEN_ONE_IN: usize = 4;
+/// Entries for each stored row beyond which all ranges are merged. Updates alone rarely leave as many.
+const ENTRIES_PER_ROW_MAX: u64 = 4;
 
 /// Maintenance that an index needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +99,20 @@ impl IndexJob {
 }
 
 impl IndexManifest {
+    /// Merges of all ranges, if most entries are obsolete. A range that gets no more changes would otherwise keep its
+    /// deleted keys for ever. `stored_rows` includes dead rows and tombstones, so the merges leave at most so many entries.
+    #[must_use]
+    pub fn cleanup_due(&self, boundaries: &Boundaries, stored_rows: u64) -> Option<IndexJob> {
+        if self.entries() / ENTRIES_PER_ROW_MAX <= stored_rows.max(LARGE_ENTRIES) {
+            return None;
+        }
+        let mut ranges = self.by_range(boundaries);
+        ranges.retain(|range| !range.runs.is_empty());
+        let is_cut = ranges.iter().all(|range| range.crossed == 0);
+        let groups = ranges.iter().map(|range| RunGroup::of(&range.positions));
+        is_cut.then(|| IndexJob::Merge(groups.collect()))
+    }
+
     /// The rebuild or the merges that are due. [`Division`](crate::Division) decides about boundaries.
     #[must_use]
     pub fn job_due(&self, boundaries: &Boundaries) -> Option<IndexJob> {

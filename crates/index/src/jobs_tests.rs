@@ -125,6 +125,17 @@ fn ranges_take_turns_to_rewrite_their_oldest_runs() {
 }
 
 #[test]
+fn idle_ranges_are_merged_once_most_entries_are_obsolete() {
+    let manifest = index(&[layer(2, 4 * MILLION), layer(1, 4 * MILLION)]);
+    let boundaries = between_shards(3);
+    assert_eq!(manifest.job_due(&boundaries), None);
+    assert_eq!(manifest.cleanup_due(&boundaries, 4 * MILLION), None);
+    let all = IndexJob::Merge(vec![group([0, 2]), group([1])]);
+    assert_eq!(manifest.cleanup_due(&boundaries, MILLION), Some(all));
+    assert_eq!(manifest.cleanup_due(&ends([5]), MILLION), None);
+}
+
+#[test]
 fn only_the_ranges_under_a_crossing_run_are_rebuilt() {
     let due = |keys| index(&[layer(4, 100), run(5, keys)]).job_due(&between_shards(4));
     assert_eq!(due(Some(span(10, 19))), None);

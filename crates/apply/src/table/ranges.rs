@@ -17,7 +17,7 @@ use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_index::{Boundaries, Division, IndexJob, IndexManifest, KeyRank, RangeSplit};
 pub use tidegate_index::{RangeSize, RangeTarget};
 
-use super::progress::{INDEX, index_of};
+use super::progress::{INDEX, STATE, StateManifest, index_of};
 use super::rank_values;
 
 /// The domain that stores the boundaries.
@@ -270,6 +270,13 @@ pub(crate) fn index_job_due(
     let index = IndexManifest::from_json(snapshot.domains.get(INDEX)?).ok()?;
     let ranges = TableRanges::with_stored_spec(snapshot, &index);
     let boundaries = &ranges.boundaries;
+    // First, because obsolete entries distort the sizes of ranges.
+    if ranges.is_divided()
+        && let Some(rows) = stored_rows(snapshot)
+        && let Some(cleanup) = index.cleanup_due(boundaries, rows)
+    {
+        return Some(cleanup);
+    }
     if let Some(target) = target.filter(|target| target.applies_to(&index, boundaries))
         // The files of a table without keys are not in the order of its index.
         && keyed_layout(snapshot).is_some()
@@ -283,6 +290,14 @@ pub(crate) fn index_job_due(
         }
     }
     index.job_due(boundaries)
+}
+
+/// All rows of the data and state files, or None if their number is unknown.
+fn stored_rows(snapshot: &TableSnapshot) -> Option<u64> {
+    let states: StateManifest = snapshot.domain(STATE).ok()?;
+    let tombstones = states.files.iter().map(|file| Some(file.rows));
+    let rows = snapshot.files.iter().map(|file| file.num_records().ok());
+    rows.chain(tombstones).sum()
 }
 
 /// The live rows of the files that have statistics.
