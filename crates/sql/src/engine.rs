@@ -246,6 +246,14 @@ impl Context {
     pub(crate) async fn run(self, script: Vec<Located>) -> Result<Outcome> {
         let writes = script.iter().any(|located| located.statement.writes());
         let node = self.engine.host.node().filter(|_| writes).cloned();
+        // The script would wait for the link, and commit long after its client has given up.
+        if let Some(node) = &node
+            && node.is_cut_off(node.embedded().member().node())
+        {
+            let message = "this node cannot reach the store or the leader";
+            return Err(Error::new(Code::Unavailable, message)
+                .with_hint("use another node; `tidegate cluster status` shows the broken link"));
+        }
         let work = spawn(self.run_all(script).boxed());
         match node {
             Some(node) => node.run(work).await,
