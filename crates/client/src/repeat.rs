@@ -128,6 +128,11 @@ pub(crate) fn error_at(address: &str, status: &Status) -> Error {
             .with_hint("is `tidegate serve` running there?")
             .with_source(reason);
     }
+    if let Some(leader) = leader_of(status) {
+        return error_of(status).with_hint(format!(
+            "{address} redirects to {leader}; connect to a metadata node that you can reach"
+        ));
+    }
     error_of(status)
 }
 

@@ -1,6 +1,6 @@
 //! Keeps a node's view of certificates, links and clocks current, for `cluster status`, the metrics and the log.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use crate::config::Config;
 use crate::transport::tls::NodeTls;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// A measurement can hover at its threshold, so a warning is logged again only after it was absent for this long.
+const RELOG_AFTER: Duration = Duration::from_secs(600);
 
 /// The faults that leave a node ready, and the measurements behind them.
 #[derive(Debug, Default)]
@@ -41,10 +43,13 @@ pub(crate) struct DiagnosisSources {
 impl DiagnosisSources {
     /// Refreshes the diagnosis and logs each new warning, until the task is aborted.
     pub(crate) async fn watch(self, health: Arc<Health>) -> Result<()> {
-        let mut logged = BTreeSet::new();
+        let mut logged = BTreeMap::<(WarningKind, String), Duration>::new();
         loop {
             let diagnosis = self.diagnose();
-            let previous = std::mem::take(&mut logged);
+            logged.retain(|_, absent_for| {
+                *absent_for += REFRESH_INTERVAL;
+                *absent_for < RELOG_AFTER
+            });
             for warning in &diagnosis.warnings {
                 let key = (warning.kind, warning.endpoint.clone());
                 // The node whose call fails logs these, with the cause.
@@ -52,10 +57,9 @@ impl DiagnosisSources {
                     warning.kind,
                     WarningKind::BrokenLink | WarningKind::StoreUnreachable
                 );
-                if !is_failed_call && !previous.contains(&key) {
+                if !is_failed_call && logged.insert(key, Duration::ZERO).is_none() {
                     tracing::warn!(code = warning.kind.code(), hint = %warning.hint, "{}", warning.message);
                 }
-                logged.insert(key);
             }
             health.diagnosis.send_replace(Arc::new(diagnosis));
             pause(REFRESH_INTERVAL).await;

@@ -62,11 +62,13 @@ impl Resolver {
 
     fn refresh(&self, name: &str, query: BoxFuture<'static, DnsAnswer>) -> NameState {
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = names.get(name);
-        let previous = known.and_then(|state| state.lookup.peek().cloned());
-        if let Some(running) = known.filter(|_| previous.is_none()) {
-            return running.clone();
-        }
+        let previous = match names.get(name).map(|state| (state, state.lookup.peek())) {
+            None => None,
+            Some((running, None)) => return running.clone(),
+            // One lost query must not cut the node off until the next answer.
+            Some((state, Some(Err(_)))) => state.previous.clone(),
+            Some((_, Some(answer))) => Some(answer.clone()),
+        };
         let state = NameState {
             previous,
             lookup: query.shared(),
@@ -111,6 +113,9 @@ mod tests {
         let moved = resolver.resolve("a:1", ready(address(2)).boxed()).await;
         assert_eq!(moved.answer, address(2));
         assert!(moved.pending.is_none());
+
+        let failure = ready(Err("timeout".to_owned())).boxed();
+        assert!(resolver.resolve("a:1", failure).await.answer.is_err());
 
         let late = resolver.resolve("a:1", pending().boxed()).await;
         assert_eq!(late.answer, address(2));
