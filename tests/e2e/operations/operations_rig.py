@@ -48,7 +48,7 @@ class Authority:
         now, day = datetime.datetime.now(datetime.timezone.utc), datetime.timedelta(days=1)
         issuer, subject = (x509.Name.from_rfc4514_string(f"CN={text}") for text in (self.name, name))
         serial = x509.random_serial_number()
-        builder = x509.CertificateBuilder(issuer, subject, key.public_key(), serial, now - day, now + day)
+        builder = x509.CertificateBuilder(issuer, subject, key.public_key(), serial, now - 30 * day, now + day)
         certificate = builder.add_extension(extension, critical=True).sign(self.key, hashes.SHA256())
         return certificate.public_bytes(serialization.Encoding.PEM)
 

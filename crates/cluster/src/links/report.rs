@@ -71,6 +71,9 @@ pub struct Timing {
 /// What a node knows about its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
+    /// When it becomes valid, in milliseconds since the epoch.
+    #[serde(default)]
+    pub valid_from_ms: i64,
     /// When it expires, in milliseconds since the epoch.
     pub expires_ms: i64,
     /// Why other nodes would reject it.

@@ -95,9 +95,14 @@ pub(super) fn certificate_warning(
     now_ms: i64,
 ) -> Option<ClusterWarning> {
     let left_ms = certificate.expires_ms.saturating_sub(now_ms);
+    let lifetime_ms = certificate
+        .expires_ms
+        .saturating_sub(certificate.valid_from_ms);
     let (kind, state) = match (&certificate.problem, left_ms) {
         (Some(problem), _) => (WarningKind::CertificateInvalid, problem.clone()),
         (None, ..0) => (WarningKind::CertificateInvalid, "has expired".to_owned()),
+        // A short-lived certificate is usually renewed when a third of its lifetime is left.
+        (None, _) if left_ms > lifetime_ms / 4 => return None,
         (None, 0..DAY_MS) => (
             WarningKind::CertificateExpiring,
             "expires within a day".to_owned(),
@@ -310,15 +315,18 @@ mod tests {
 
     #[test]
     fn a_certificate_causes_a_warning_in_its_last_two_weeks() {
-        let kind = |days: i64| {
+        let kind = |days: i64, lifetime_days: i64| {
             let certificate = Certificate {
+                valid_from_ms: (days - lifetime_days) * DAY_MS,
                 expires_ms: days * DAY_MS,
                 problem: None,
             };
             certificate_warning("n1", &certificate, 0).map(|warning| warning.kind)
         };
-        assert_eq!(kind(15), None);
-        assert_eq!(kind(13), Some(WarningKind::CertificateExpiring));
-        assert_eq!(kind(-1), Some(WarningKind::CertificateInvalid));
+        assert_eq!(kind(15, 365), None);
+        assert_eq!(kind(3, 7), None);
+        assert_eq!(kind(1, 7), Some(WarningKind::CertificateExpiring));
+        assert_eq!(kind(13, 365), Some(WarningKind::CertificateExpiring));
+        assert_eq!(kind(-1, 365), Some(WarningKind::CertificateInvalid));
     }
 }

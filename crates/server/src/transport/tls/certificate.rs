@@ -39,25 +39,29 @@ impl NodeCertificate {
             return Some(status.clone());
         }
         let status = Certificate {
-            expires_ms: self.expires_ms()?,
+            valid_from_ms: self.validity_bound_ms(Duration::ZERO).unwrap_or_default(),
+            expires_ms: self.validity_bound_ms(Duration::MAX)?,
             problem: self.fault(endpoint, now_ms),
         };
         *checked = Some((now_ms, status.clone()));
         Some(status)
     }
 
-    /// webpki reveals the expiry only in the error for a later time.
-    fn expires_ms(&self) -> Option<i64> {
+    /// webpki reveals a bound of the validity only in the error for a time beyond it.
+    fn validity_bound_ms(&self, since_epoch: Duration) -> Option<i64> {
         let certificate = webpki::EndEntityCert::try_from(self.chain.first()?).ok()?;
-        let end_of_time = UnixTime::since_unix_epoch(Duration::MAX);
+        let time = UnixTime::since_unix_epoch(since_epoch);
         let usage = webpki::KeyUsage::server_auth();
         let error = certificate
-            .verify_for_usage(&[], &[], &[], end_of_time, usage, None, None)
+            .verify_for_usage(&[], &[], &[], time, usage, None, None)
             .err()?;
         match error {
-            webpki::Error::CertExpired { not_after, .. } => {
-                i64::try_from(not_after.as_secs() * 1_000).ok()
+            webpki::Error::CertExpired {
+                not_after: bound, ..
             }
+            | webpki::Error::CertNotValidYet {
+                not_before: bound, ..
+            } => i64::try_from(bound.as_secs() * 1_000).ok(),
             _ => None,
         }
     }
