@@ -116,22 +116,24 @@ class ChartCluster:
             values["env"] = [{"name": name, "value": value} for name, value in variables.items()]
             values["lake"] = {"url": "s3://lake/tables"}
         self.manifests = parse_manifests(render_chart(self.repo, values))
-        self.metas = self.start_pods("tidegate-meta", binary or self.cli.binary)
-        self.workers = self.start_pods("tidegate-worker", binary or self.cli.binary)
+        self.metas = self.create_pods("tidegate-meta", binary or self.cli.binary)
+        self.workers = self.create_pods("tidegate-worker", binary or self.cli.binary)
         self.pods = self.metas + self.workers
+        # Creating a pod rewrites the configuration file, which all pods share.
+        for pod in self.pods:
+            pod.start()
+            self.stack.callback(pod.kill)
         self.wait_until_ready()
 
-    def start_pods(self, stateful_set: str, binary: str) -> list[Pod]:
-        started = []
+    def create_pods(self, stateful_set: str, binary: str) -> list[Pod]:
+        created = []
         for machine in pods(self.manifests, stateful_set, self.cli):
             machine.mounts["/landing"] = self.landing
             pod = Pod(machine, self.network, self.cli.cwd, binary)
             if self.aws:
                 self.serve_store(pod)
-            pod.start()
-            self.stack.callback(pod.kill)
-            started.append(pod)
-        return started
+            created.append(pod)
+        return created
 
     def serve_store(self, pod: Pod) -> None:
         from werkzeug.serving import make_server
