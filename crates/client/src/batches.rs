@@ -268,7 +268,12 @@ impl Client {
             Err(Error::new(Code::TimedOut, message)
                 .with_hint("the batch continues; use `tidegate batch wait` to wait for it"))
         })?;
-        outcome_of(batch)
+        let outcome = outcome_of(batch);
+        // This node may be the only one that reaches no worker, so a resubmission goes to the next.
+        if matches!(&outcome, Err(error) if error.code() == Code::Unavailable) {
+            self.connection.leave(&self.options, &self.address())?;
+        }
+        outcome
     }
 
     async fn watch(
