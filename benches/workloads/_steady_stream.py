@@ -20,6 +20,8 @@ TENANTS = 1000
 DIGEST_MODULUS, WEIGHT_MODULUS = 65_521, 10_007
 # A generated file of the load has 2.5 million narrow rows, or fewer wide ones.
 LOAD_FILE_BYTES, NARROW_ROW_BYTES = 100_000_000, 40
+# Smaller batches get the encoding of an ordinary producer, because their size decides which node applies them.
+PACKED_ROWS_MIN = 500_000
 # Temporary arrays of this length stay in the processor's cache.
 CHECKSUM_KEYS = 1 << 16
 
@@ -60,6 +62,9 @@ class Batch:
 
     def write(self, path: Path) -> None:
         """Packed integers take a third of the CPU time of compressed ones, and less space."""
+        if len(self.numbers) < PACKED_ROWS_MIN:
+            pq.write_table(self.events, path, compression="zstd")
+            return
         integers = [field.name for field in self.events.schema if field.type == "int64"]
         pq.write_table(
             self.events,
