@@ -150,6 +150,7 @@ def test_a_metadata_node_is_cut_from_the_store(cluster, role):
     cluster.eventually(lambda: not pod.is_ready())
     table.check_progress(affected_first, as_job=role != "coordinator")
     cluster.wait_for_warning("STORE_UNREACHABLE", pod)
+    cluster.result(affected_first, "sql", "DELETE FROM t WHERE id = -1")
 
     # The requests that were held arrive late.
     pod.reaches_store.set()

@@ -94,7 +94,7 @@ impl Calls {
     fn note(&mut self, to: &str, error: Option<String>) {
         if error.is_none() {
             if self.probe.failure().is_some() {
-                tracing::info!(to, "a link has recovered");
+                tracing::info!(target: "tidegate::node", to, "a link has recovered");
             }
             *self = Self::default();
         } else if self.is_waiting {

@@ -74,6 +74,11 @@ impl LinkChecks {
             }
             roster = Some(member.with_state(|state| Roster::new(&status, state)));
             has_work |= member.with_state(Coordinator::has_unfinished_work);
+            // A pipeline can hang on the store before it has anything in the replicated state.
+            has_work |= member.with_state(|state| {
+                let mut pipelines = state.pipelines.values();
+                pipelines.any(|pipeline| !pipeline.is_paused && pipeline.owner == Some(status.node))
+            });
         }
         let callees = record.next_round(roster).into_iter();
         let mut callees: Vec<_> = callees.map(|(node, url)| (Some(node), url)).collect();
@@ -158,7 +163,7 @@ async fn change_role(member: Arc<Member>, change: RoleChange) {
         }
         RoleChange::Presence(entry) => {
             if entry.presence == Presence::LakeFound {
-                tracing::info!(node = %entry.node, "a coordinator takes work again");
+                tracing::info!(target: "tidegate::node", node = %entry.node, "a coordinator takes work again");
             } else {
                 tracing::warn!(node = %entry.node, "moving a coordinator's work to better connected nodes");
             }
