@@ -440,10 +440,25 @@ impl BackgroundUpkeep {
         first_jobs.unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether every runner of the lane has a table with a batch job. A divided table's long job waits for that, so
+    /// one runner must stay free, or some backfills would stop the compaction of all other tables.
+    fn is_filled_by_batch_jobs(&self, lane: &Lane) -> bool {
+        let busy = lane.waiting().busy.clone();
+        // With one worker, no long job waits.
+        let runners = self.embedded.jobs_at_once().max(2);
+        busy.len() >= runners && busy.iter().all(|table| self.embedded.has_batch_job(table))
+    }
+
     async fn run(self, lane: Lane) {
+        let [_, short] = &self.lanes;
         while let Some(turn) = lane.next() {
             let table = turn.1.clone();
-            let _turn = match lane.scope {
+            let job_lane = if self.is_filled_by_batch_jobs(&lane) {
+                short
+            } else {
+                &lane
+            };
+            let _turn = match job_lane.scope {
                 CompactionScope::Young => None,
                 _ => Some(
                     self.embedded
@@ -452,7 +467,7 @@ impl BackgroundUpkeep {
                         .await,
                 ),
             };
-            let compacted = self.compact(&table, &lane).await;
+            let compacted = self.compact(&table, job_lane).await;
             if self.embedded.note_compaction(&table, compacted) {
                 self.publish(&table);
                 // There may be more; other tables have their turn first.
