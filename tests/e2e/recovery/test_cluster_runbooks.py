@@ -80,6 +80,20 @@ def test_a_node_with_an_empty_disk_replaces_its_voter(cluster, tmp_path, eventua
     assert sorted(values(nodes[1])) == [0, 1]
 
 
+def test_a_replaced_voter_cannot_start_from_its_old_disk(cluster, tmp_path, eventually):
+    lost = node_id(cluster, 2)
+    stop(cluster.nodes[2])
+    old_disk = (tmp_path / "node2").rename(tmp_path / "old-disk")
+    successor = cluster.start(2)
+    eventually(lambda: lost not in [node["node_id"] for node in cluster.status()["nodes"]])
+    stop(successor)
+    shutil.rmtree(tmp_path / "node2")
+    old_disk.rename(tmp_path / "node2")
+    returned = cluster.start(2, wait=False)
+    assert returned.process.wait(90) == 1
+    assert "error[FENCED]" in returned.log.read_text()
+
+
 def test_replacing_a_node(cluster, tmp_path):
     nodes, ids = cluster.nodes, [node_id(cluster, n) for n in range(3)]
     logs = "".join(node.log.read_text() for node in nodes)
