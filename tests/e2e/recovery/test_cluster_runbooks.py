@@ -86,6 +86,7 @@ def test_a_replaced_voter_cannot_start_from_its_old_disk(cluster, tmp_path, even
     old_disk = (tmp_path / "node2").rename(tmp_path / "old-disk")
     successor = cluster.start(2)
     eventually(lambda: lost not in [node["node_id"] for node in cluster.status()["nodes"]])
+    successor.run("cluster", "remove", lost)
     stop(successor)
     shutil.rmtree(tmp_path / "node2")
     old_disk.rename(tmp_path / "node2")
@@ -105,6 +106,7 @@ def test_replacing_a_node(cluster, tmp_path):
     assert "would lose quorum" in error and str(ids[2]) in error
 
     nodes[0].run("cluster", "remove", ids[2])
+    assert "NOT_FOUND" in nodes[0].run("cluster", "remove", ids[2], code=None).stderr
     shutil.rmtree(tmp_path / "node2")
     cluster.start(2)
     cluster.wait()

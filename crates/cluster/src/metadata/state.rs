@@ -387,6 +387,9 @@ pub struct State {
     pub members: BTreeSet<NodeId>,
     /// Nodes that once were members: their ids are never taken again.
     pub removed: BTreeSet<NodeId>,
+    /// Removed nodes whose endpoint another member had taken over.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub replaced: BTreeSet<NodeId>,
     /// Current epochs.
     pub epochs: BTreeMap<NodeId, BTreeMap<Role, u64>>,
     /// The workers.
@@ -430,6 +433,7 @@ impl State {
             attempt_offset: 0,
             members: BTreeSet::new(),
             removed: BTreeSet::new(),
+            replaced: BTreeSet::new(),
             epochs: BTreeMap::new(),
             placement: Placement::default(),
             absent: BTreeMap::new(),

@@ -153,7 +153,7 @@ impl Admission {
         // The node may have been replaced just before an operator's script removes it.
         if self
             .member
-            .with_state(|state| state.removed.contains(&node))
+            .with_state(|state| state.replaced.contains(&node))
         {
             return Ok(());
         }

@@ -14,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend};
 use super::disk::Write;
 use super::stored::AppliedState;
 use super::writer::Writer;
+use crate::format::Feature;
 use crate::metadata::replicated::types::{
     LogId, RaftEntry, Snapshot, SnapshotMeta, StoredMembership, Types,
 };
@@ -79,6 +80,16 @@ impl Published {
                     EntryPayload::Membership(membership) => {
                         let members = membership.nodes().map(|(id, _)| *id).collect();
                         state.set_members(members);
+                        if Feature::VOTER_REPLACEMENT.is_in(state.protocol) {
+                            for (id, peer) in current.membership.nodes() {
+                                let is_taken = membership
+                                    .nodes()
+                                    .any(|(_, other)| other.endpoint == peer.endpoint);
+                                if is_taken && !state.members.contains(id) {
+                                    state.replaced.insert(*id);
+                                }
+                            }
+                        }
                         current.membership =
                             StoredMembership::new(Some(entry.log_id), membership.clone());
                         Outcome::Done

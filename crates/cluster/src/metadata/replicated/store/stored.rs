@@ -96,6 +96,8 @@ pub(crate) struct StateHead {
     attempt_offset: u64,
     members: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    replaced: BTreeSet<NodeId>,
     epochs: BTreeMap<NodeId, BTreeMap<Role, u64>>,
     #[serde(default)]
     placement: Placement,
@@ -131,6 +133,7 @@ impl StateHead {
             attempt_offset: state.attempt_offset,
             members: state.members.clone(),
             removed: state.removed.clone(),
+            replaced: state.replaced.clone(),
             epochs: state.epochs.clone(),
             placement: state.placement.clone(),
             absent: state.absent.clone(),
@@ -176,6 +179,7 @@ impl StateHead {
             attempt_offset: self.attempt_offset,
             members: self.members,
             removed: self.removed,
+            replaced: self.replaced,
             epochs: self.epochs,
             placement: self.placement,
             absent: self.absent,
