@@ -102,6 +102,7 @@ def test_a_coordinator_is_cut_from_the_workers(cluster):
     cluster.cut(coordinator, cluster.workers)
     table.check_progress([coordinator], as_job=True)
     table.check_progress([leader])
+    table.check_progress([coordinator, leader])
     table.check_rows()
 
 
