@@ -7,6 +7,7 @@
 //! Time is counted in a node's own rounds of calls, so a node that was paused does not blame its peers. All of this
 //! affects only availability: Raft and fencing decide every commit.
 
+mod probation;
 mod record;
 mod report;
 mod roles;

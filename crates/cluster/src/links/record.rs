@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::watch;
 
+use super::probation::Probations;
 use super::report::{Certificate, Link, LinkMessage, Probe, ROUNDS_PER_TIMEOUT, Report, Timing};
 use super::roles::{Roster, Verdict, decide};
 use crate::metadata::{Absence, NodeId, Presence, SetPresence};
@@ -53,6 +54,7 @@ struct RecordState {
     streaks: BTreeMap<Verdict, u32>,
     restraint_rounds: u32,
     rounds_since_transfer: u32,
+    probations: Probations,
 }
 
 /// Calls may overlap, and any success counts, so a slow link is not a broken one.
@@ -173,6 +175,8 @@ impl RecordState {
             let rounds = self.streaks.entry(verdict).or_default();
             *rounds = rounds.saturating_add(1);
         }
+        self.probations
+            .end_round(|node| !self.streaks.contains_key(&Verdict::Relieve(node)));
     }
 
     fn lasting(&self) -> BTreeSet<Verdict> {
@@ -201,15 +205,30 @@ impl RecordState {
         self.rounds_since_transfer = 0;
     }
 
+    fn has_report(&self, node: NodeId) -> bool {
+        node == self.identity.node || self.heard.contains_key(&node)
+    }
+
+    /// A coordinator's probation ends early if no other one takes work.
+    fn may_return(&self, node: NodeId) -> bool {
+        let roster = &self.roster;
+        let takes_work = |voter: &NodeId| {
+            self.has_report(*voter)
+                && !roster.relieved.contains(voter)
+                && !roster.draining.contains(voter)
+        };
+        self.has_report(node)
+            && (self.probations.has_passed(node) || !roster.voters.iter().any(takes_work))
+    }
+
     fn presence_change(&self, node: NodeId) -> Option<RoleChange> {
-        let has_report = node == self.identity.node || self.heard.contains_key(&node);
         let is_relieved = self.roster.relieved.contains(&node);
         let is_absent = is_relieved || self.roster.draining.contains(&node);
         let presence = match self.streaks.get(&Verdict::Relieve(node)) {
             Some(rounds) if *rounds > ROUNDS_PER_TIMEOUT && !is_absent => {
                 Presence::Absent(Absence::NoLake)
             }
-            None if is_relieved && has_report => Presence::LakeFound,
+            None if is_relieved && self.may_return(node) => Presence::LakeFound,
             _ => return None,
         };
         Some(RoleChange::Presence(SetPresence { node, presence }))
@@ -270,6 +289,9 @@ impl LinkRecord {
         });
         if let Some(roster) = roster {
             state.choose_callees(&roster);
+            for node in &roster.relieved - &state.roster.relieved {
+                state.probations.note_relieved(node);
+            }
             state.roster = roster;
         }
         state.store.end_round("the store");

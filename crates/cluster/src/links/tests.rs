@@ -362,3 +362,21 @@ fn a_node_refuses_a_message_for_the_former_owner_of_its_endpoint() {
     let message = mesh.records[&NodeId(1)].message_for(Some(NodeId(2)));
     assert!(mesh.records[&NodeId(3)].receive(message).is_err());
 }
+
+#[test]
+fn a_flapping_coordinator_returns_later_unless_it_is_needed() {
+    let mut mesh = Mesh::settled();
+    let mut rounds_until_return = |draining: &[NodeId]| {
+        mesh.run(&[], 1);
+        let roster = |node| Roster {
+            relieved: [NodeId(2)].into(),
+            draining: draining.iter().copied().collect(),
+            ..mesh.matrix.roster(node, NodeId(1))
+        };
+        (1..300).find(|_| !mesh.round(roster).is_empty()).unwrap()
+    };
+    for expected in [1, 16, 32] {
+        assert_eq!(rounds_until_return(&[]), expected);
+    }
+    assert_eq!(rounds_until_return(&[NodeId(1), NodeId(3)]), 1);
+}
