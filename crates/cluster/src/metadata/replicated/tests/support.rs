@@ -149,7 +149,7 @@ impl Group {
                 }
             }
             let (leader, votes) = votes.into_iter().max_by_key(|(_, votes)| *votes)?;
-            let voters = self.members.values().next()?.status().members.len();
+            let voters = self.members.values().next()?.status().voters_count();
             let number = self
                 .members()
                 .find(|(_, member)| member.node() == leader)?
