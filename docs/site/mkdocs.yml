@@ -75,6 +75,7 @@ nav:
           - cli.md
           - cloud-stores.md
           - cluster.md
+          - partial-failures.md
           - deployment.md
           - security.md
           - sizing.md
