@@ -41,7 +41,6 @@ def connect(node):
 
 @pytest.mark.parametrize("key", ["", ", PRIMARY KEY (id)"], ids=["keyless", "keyed"])
 @pytest.mark.sampled(2)
-@pytest.mark.core
 def test_merge_agrees_with_delta_for_spark(serve, key):
     sql, recorded = connect(serve()), json.loads(RECORDED.read_text())
     assert recorded.keys() == CASES.keys()
@@ -92,6 +91,7 @@ def test_a_violated_constraint_changes_nothing(cli, other_readers):
         assert sorted(row["v"] for row in rows) == ["a", "z"]
 
 
+@pytest.mark.core
 def test_dml_on_a_sequenced_table(cli):
     def events(value, sequence, ids):
         return cli.apply("t", [{"id": n, "v": value, "seq": sequence} for n in ids])
