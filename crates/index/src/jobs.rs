@@ -100,7 +100,7 @@ impl IndexJob {
 
 impl IndexManifest {
     /// Merges of all ranges, if most entries are obsolete. A range that gets no more changes would otherwise keep its
-    /// deleted keys for ever. `stored_rows` includes dead rows and tombstones, so the merges leave at most so many entries.
+    /// deleted keys forever. `stored_rows` includes dead rows and tombstones, so the merges leave at most so many entries.
     #[must_use]
     pub fn cleanup_due(&self, boundaries: &Boundaries, stored_rows: u64) -> Option<IndexJob> {
         if self.entries() / ENTRIES_PER_ROW_MAX <= stored_rows.max(LARGE_ENTRIES) {
@@ -129,7 +129,7 @@ impl IndexManifest {
                     .map(|group| (range, group)),
             );
         }
-        // The range with the most runs goes first, so that none waits for ever.
+        // The range with the most runs goes first, so that none waits forever.
         let rewrites = due.iter().filter(|(_, group)| group.start == 0);
         let turn = rewrites
             .min_by_key(|(range, _)| Reverse(ranges[*range].runs.len()))
