@@ -183,6 +183,32 @@ codes! {
     Internal = "INTERNAL", Internal;
 }
 
+impl Code {
+    /// Whether a request to storage or to another node failed or timed out, so that a retry may succeed.
+    #[must_use]
+    pub fn is_io_failure(self) -> bool {
+        matches!(self, Self::Io | Self::Unavailable | Self::TimedOut)
+    }
+
+    /// Whether the failure can end without a change to the request: an I/O failure, or full storage.
+    #[must_use]
+    pub fn is_outage(self) -> bool {
+        self.is_io_failure() || self == Self::StorageFull
+    }
+
+    /// Whether a write was not confirmed, because there was no leader or the response was lost.
+    #[must_use]
+    pub fn is_unconfirmed(self) -> bool {
+        matches!(self, Self::NotLeader | Self::OutcomeUnknown)
+    }
+
+    /// Whether the work was cancelled or taken over, so that its owner must stop.
+    #[must_use]
+    pub fn is_interruption(self) -> bool {
+        matches!(self, Self::Cancelled | Self::Fenced)
+    }
+}
+
 /// A failure: its code, a sentence that names the object, at most one hint, and the cause.
 ///
 /// `Display` prints the sentence only; the chain is walked by whoever logs it. Never holds row values.
