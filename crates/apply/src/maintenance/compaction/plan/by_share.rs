@@ -13,10 +13,9 @@ use tidegate_delta::actions::AddFile;
 use tidegate_delta::names::FileLevel;
 use tidegate_index::{Boundaries, IndexManifest};
 
-use super::{
-    Budget, CompactionBounds, CompactionScope, DEAD_ROWS_DUE, FileGroup, PIECE_BYTES, Size, choose,
-    crowded_states, group, may_be_due, overlapping,
-};
+use super::data_files::{Budget, Size, choose, group, overlapping};
+use super::state_files::crowded_states;
+use super::{CompactionBounds, CompactionScope, DEAD_ROWS_DUE, FileGroup, PIECE_BYTES, may_be_due};
 use crate::maintenance::compaction::dead_rows;
 use crate::maintenance::compaction::homes::{FileHomes, middle};
 use crate::resources::limits::FILE_ROWS;

@@ -1,5 +1,7 @@
 //! What a plan takes, and what it leaves alone.
 
+use std::collections::BTreeMap;
+
 use arrow::array::{ArrayRef, Int64Array};
 use futures::FutureExt;
 use object_store::memory::InMemory;
