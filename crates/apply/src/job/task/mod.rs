@@ -1,21 +1,25 @@
 //! What a coordinator asks of a worker and what it gets back, as data.
 
+mod merging;
+mod reading;
+mod table;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{AttemptId, Digest, Result, TableVersion};
-use tidegate_decode::{FileFormat, FileOutline, FilePart, TextCount, TextRange};
-use tidegate_delta::actions::{AddFile, parse_commit};
-use tidegate_delta::{TableRoot, TableSnapshot};
-use tidegate_index::{
-    IndexManifest, MergePermits, MergedRuns, OpenIndexes, RunDescriptor, RunGroup,
-};
+use tidegate_change::{AttemptId, Result};
+use tidegate_decode::{FileOutline, TextCount, TextRange};
+use tidegate_delta::actions::AddFile;
+use tidegate_index::{MergedRuns, RunDescriptor, RunGroup};
 
+pub(crate) use self::merging::{
+    Holder, LinkTask, Linked, LookupTask, MergeInput, MergeOutcome, MergeTask, Step,
+};
+pub(crate) use self::reading::{Access, HashTask, ReadTask, Segment, SplitTask, TaskSource};
+pub use self::table::TableAt;
 use super::copy::{Copied, CopyTask};
 use super::pool::Peer;
 use crate::compose::sweep::SweepTask;
@@ -28,22 +32,12 @@ use crate::maintenance::index_rebuild::IndexTask;
 use crate::maintenance::key_map::FileSample;
 use crate::maintenance::reshape::{ReshapeOutcome, ReshapeTask};
 use crate::maintenance::verify::{Findings, VerifyTask};
-use crate::merge::part::PartialManifest;
-use crate::merge::plan::{BatchTable, MergePlan};
 use crate::merge::snapshot::missing::Tally;
 use crate::merge::writing::attempt_output::OwnerFiles;
-use crate::merge::writing::feed_decision::FeedOutline;
 use crate::merge::writing::vectors::{VectorsTask, WrittenVectors};
-use crate::read::Partitioning;
-use crate::read::matches::Matches;
-use crate::read::settle::Settled;
-use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
-use crate::remote_object::ObjectVersion;
 use crate::resources::stage::RowKind;
-use crate::table::context::JobTable;
 use crate::table::guard::VersionSample;
-use crate::work::{FileStamp, SourceFile, SourceInput};
 
 /// Data files that one task names at most, with up to a few kilobytes of statistics each.
 const MESSAGE_FILES_MAX: usize = 20_000;
@@ -64,76 +58,6 @@ pub struct Order {
     pub is_urgent: bool,
     /// What to do.
     pub task: Task,
-}
-
-/// A [`JobTable`] for another node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TableAt {
-    /// The table's id.
-    pub id: String,
-    /// Its location.
-    pub location: String,
-    /// The version that the job builds on.
-    pub version: TableVersion,
-    /// The node that serves this version as [`Fetched::Snapshot`]. An older worker ignores it, and replays the log.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub served_by: Option<Peer>,
-    /// See [`crate::Work::ancestors`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ancestors: Vec<Digest>,
-    /// Set if the version is a job's branch, which only `served_by` has. The log may have another of that number.
-    #[serde(default)]
-    pub is_uncommitted: bool,
-    /// Actions that the job has yet to commit and its tasks must see, as the text of a commit.
-    pub(crate) pending: Option<String>,
-    pub(crate) resolved: ResolvedSpec,
-    pub(crate) attempt: AttemptId,
-    pub(crate) now_ms: i64,
-    pub(crate) sources: Vec<Arc<str>>,
-}
-
-impl TableAt {
-    pub(crate) fn of(table: &JobTable, served_by: Option<Peer>) -> Self {
-        Self {
-            id: table.snapshot.metadata.id.clone(),
-            location: table.location.clone(),
-            version: table.snapshot.version,
-            served_by,
-            ancestors: Vec::new(),
-            is_uncommitted: false,
-            pending: None,
-            resolved: table.resolved.clone(),
-            attempt: table.attempt,
-            now_ms: table.now_ms,
-            sources: table.sources.clone(),
-        }
-    }
-
-    /// The table on this node, given its version.
-    ///
-    /// # Errors
-    /// `CORRUPT` if the pending actions contradict the version.
-    pub fn open(
-        &self,
-        root: TableRoot,
-        mut snapshot: Arc<TableSnapshot>,
-        indexes: OpenIndexes,
-    ) -> Result<JobTable> {
-        if let Some(pending) = &self.pending {
-            let actions = parse_commit("pending actions", pending.as_bytes())?;
-            snapshot = Arc::new(snapshot.advance(self.version.next(), &actions)?);
-        }
-        Ok(JobTable {
-            root,
-            location: self.location.clone(),
-            snapshot,
-            resolved: self.resolved.clone(),
-            attempt: self.attempt,
-            now_ms: self.now_ms,
-            sources: self.sources.clone(),
-            indexes,
-        })
-    }
 }
 
 /// A unit of work. Each has the `Outcome` of the same name.
@@ -374,200 +298,6 @@ impl Task {
     }
 }
 
-/// A source, or a part of one.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TaskSource {
-    /// Its number among all sources of the batch.
-    pub number: u32,
-    pub name: String,
-    pub format: Option<FileFormat>,
-    /// The size of the whole source.
-    pub bytes: u64,
-    /// The path of a file, whose directories may fill partition columns.
-    pub path: Option<PathBuf>,
-    pub access: Access,
-    pub part: Option<FilePart>,
-}
-
-/// How a task gets the bytes of a source.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Access {
-    /// Every node has the file at its path.
-    Shared(Option<FileStamp>),
-    Object(ObjectVersion),
-    /// From the job's coordinator, which is None if the task runs there.
-    Served(Option<Peer>),
-}
-
-impl TaskSource {
-    /// A whole source.
-    pub(crate) fn new(number: u32, source: &SourceFile, coordinator: Option<&Peer>) -> Self {
-        let access = match &source.input {
-            SourceInput::Shared(path) if path.to_str().is_some() => Access::Shared(source.stamp),
-            SourceInput::Object(object) => Access::Object(object.version().clone()),
-            SourceInput::Shared(_)
-            | SourceInput::Path(_)
-            | SourceInput::Bytes(_)
-            | SourceInput::Rows(_) => Access::Served(coordinator.cloned()),
-        };
-        let path = source
-            .partition_path()
-            .map(|path| path.to_string_lossy().into_owned().into());
-        Self {
-            number,
-            name: source.name.clone(),
-            format: source.format,
-            bytes: source.input.bytes().unwrap_or_default(),
-            path,
-            access,
-            part: None,
-        }
-    }
-
-    /// The bytes that hold its records.
-    pub(crate) fn read_bytes(&self) -> u64 {
-        let part = self.part.as_ref();
-        part.map_or(self.bytes, |part| part.bytes.end - part.bytes.start)
-    }
-}
-
-/// A span of a BLAKE3 tree.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HashTask {
-    /// The context of the key derivation.
-    pub context: String,
-    /// The offset of the span in the whole input.
-    pub offset: u64,
-    pub segments: Vec<Segment>,
-    pub sources: Vec<TaskSource>,
-}
-
-/// Consecutive bytes of a hashed input.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Segment {
-    Literal(Key),
-    /// Of the task's source at this position.
-    Source(usize, Range<u64>),
-}
-
-/// A question about where the records of a source end.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SplitTask<T> {
-    pub spec: Arc<ReadSpec>,
-    pub source: TaskSource,
-    /// The size of a part, or the range to count.
-    pub asked: T,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ReadTask {
-    pub spec: Arc<ReadSpec>,
-    pub sources: Vec<TaskSource>,
-    /// None if one task on the same worker merges all events.
-    pub partitioning: Option<Arc<Partitioning>>,
-    /// Set only on the coordinator: whether it may merge a load while it reads.
-    #[serde(skip)]
-    pub(crate) may_load: bool,
-}
-
-/// The read tasks whose events one worker holds.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Holder {
-    pub worker: Peer,
-    pub reads: Vec<u32>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LinkTask {
-    pub plan: Arc<MergePlan>,
-    pub holders: Arc<Vec<Holder>>,
-}
-
-/// A question of a batch that needs the index, and so goes to the owner of its keys.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LookupTask<T> {
-    pub(crate) settled: Arc<Settled>,
-    pub(crate) rebuilt_index: Option<IndexManifest>,
-    pub(crate) asked: T,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MergeTask {
-    pub plan: Arc<MergePlan>,
-    pub input: MergeInput,
-    /// The merge tasks of the batch.
-    pub tasks: u32,
-    /// The deletes of the batch, of which each key range may keep its share for key changes.
-    pub deletes: u64,
-    /// Whether it may write its index entries as a run. In a table with several ranges it always does.
-    pub may_write_run: bool,
-    /// The ranges whose small runs it may merge. No two accepted tasks of a batch may have the same range.
-    #[serde(default, skip_serializing_if = "MergePermits::is_empty")]
-    pub(crate) permits: MergePermits,
-    /// The worker that should run it, and the estimated size of its events.
-    #[serde(skip)]
-    pub(crate) owner: Option<(Peer, u64)>,
-    /// Set if it repeats an accepted task only for the change rows, which were lost with their worker.
-    pub is_for_feed: bool,
-    /// Set if the task runs on the job's coordinator, which has the table open and may have matched a snapshot's rows.
-    #[serde(skip)]
-    pub(crate) local: Option<(BatchTable, Arc<Matches>)>,
-}
-
-impl MergeTask {
-    /// The keys of all its steps; every key if it has none.
-    pub(crate) fn keys(&self) -> KeyRange {
-        match &self.input {
-            MergeInput::Ranges { steps, .. } => {
-                KeyRange::covering(steps.iter().map(|step| &step.keys))
-            }
-            MergeInput::Own(_) => KeyRange::default(),
-        }
-    }
-}
-
-/// The events of a merge task.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum MergeInput {
-    /// All events of the batch, which the read task with this number left on the same worker.
-    Own(u32),
-    /// Consecutive key ranges, which are fetched and merged one by one.
-    Ranges {
-        holders: Arc<Vec<Holder>>,
-        steps: Vec<Step>,
-        linked: Linked,
-    },
-}
-
-/// A key range that is merged at once.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Step {
-    pub keys: KeyRange,
-    /// For a snapshot: the stored rows whose digests are compared before any values are fetched.
-    pub stored: Vec<(Arc<str>, Range<u32>)>,
-}
-
-/// The keys that key changes link, which have a task of their own.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Linked {
-    Except(Arc<BTreeSet<Key>>),
-    Only(Arc<BTreeSet<Key>>),
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct MergeOutcome {
-    /// Set if it stopped after so many steps, because the events on this worker could not be fetched.
-    pub stopped: Option<(usize, Peer)>,
-    pub outline: FeedOutline,
-    pub manifest: PartialManifest,
-    /// Whether it holds change rows until all tasks together have decided whether they are needed (R-C8).
-    pub holds_feed: bool,
-}
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SampleTask {
     pub files: Vec<Arc<AddFile>>,
@@ -587,7 +317,7 @@ pub enum Fetched {
     Output(u32, RowKind),
     /// Bytes of the source with this number, from the job's coordinator.
     Source(u32, Range<u64>),
-    /// The chunks of the job's [`TableSnapshot`], from its coordinator.
+    /// The chunks of the job's [`tidegate_delta::TableSnapshot`], from its coordinator.
     Snapshot,
 }
 
