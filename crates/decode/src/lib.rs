@@ -7,6 +7,7 @@
 //!   [`evolve`] makes the next spec of them (R-E1, R-E2).
 //! - `flat` reads JSON lines and CSV, `parquet_file` Parquet, `debezium` the envelope of Debezium.
 //! - `cdc` reads the other change formats and `avro` Avro; `order` derives sequences from source positions.
+//! - [`routing`] finds the table of a record, so that a pipeline can choose its plan.
 //!
 //! Formats: event-formats document. Rules: R-K8, R-K9, R-N5, R-T6, R-X6.
 #![deny(clippy::indexing_slicing)]
@@ -32,6 +33,7 @@ mod parquet_file;
 mod paths;
 mod plan;
 mod records;
+pub mod routing;
 mod rows;
 mod sample;
 mod scan;

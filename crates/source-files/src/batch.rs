@@ -5,8 +5,8 @@ use std::path::Path;
 
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
+use tidegate_decode::routing::DumpedTombstones;
 use tidegate_stream::host::{backoff, blocking};
-use tidegate_stream::routing::DumpedTombstones;
 use tidegate_stream::run::{Event, Failure};
 use tidegate_stream::session::Delivery;
 

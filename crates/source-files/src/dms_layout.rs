@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 
 use tidegate_change::spec::SourceFormat;
+use tidegate_decode::routing::names_its_table;
 use tidegate_decode::{FileFormat, is_change_file, is_load_file, is_transaction_file};
-use tidegate_stream::routing::names_its_table;
 use tidegate_stream::spec::StreamSpec;
 
 use crate::listing::{Landed, table_directories};

@@ -7,8 +7,8 @@ use arrow::datatypes::DataType;
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Code, Digest, Error, Result, Snapshot, Warning, WarningCode};
 use tidegate_decode::FileFormat;
+use tidegate_decode::routing::names_its_table;
 use tidegate_stream::host::blocking;
-use tidegate_stream::routing::names_its_table;
 use tidegate_stream::session::Delivery;
 use tidegate_stream::spec::{Export, ExportNames, Target};
 

@@ -21,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use tidegate_change::Result;
+use tidegate_decode::routing::{DumpedTombstones, TopicTables};
 use tidegate_delta::SidePath;
 use tidegate_stream::checkpoint::Lag;
 use tidegate_stream::host::{Host, blocking};
-use tidegate_stream::routing::{DumpedTombstones, TopicTables};
 use tidegate_stream::run::{Event, Failure};
 use tidegate_stream::session::Session;
 use tidegate_stream::session::backup::PIPELINES_LOCATION;

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
-use tidegate_decode::{FileFormat, Input, is_transaction_file, json_lines, transaction_records};
-use tidegate_stream::routing::{
+use tidegate_decode::routing::{
     DumpedTombstones, Route, Router, altered_table, key_columns, routed_members,
 };
+use tidegate_decode::{FileFormat, Input, is_transaction_file, json_lines, transaction_records};
 use tidegate_stream::staging::source_file;
 
 /// Records of a table that are searched for its key columns.

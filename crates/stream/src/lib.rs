@@ -2,8 +2,7 @@
 //!
 //! A module imports only those above it in this list:
 //!
-//! - [`run`] has the options and the report of a run, [`routing`] finds the table of a record, and [`staging`] writes
-//!   rows to temporary files.
+//! - [`run`] has the options and the report of a run, and [`staging`] writes rows to temporary files.
 //! - [`spec`] parses the pipeline file.
 //! - [`host`] is the process that runs pipelines.
 //! - [`checkpoint`] is the pipeline's own progress, with that of each source.
@@ -19,7 +18,6 @@
 pub mod checkpoint;
 pub mod host;
 mod listing;
-pub mod routing;
 pub mod run;
 pub mod session;
 pub mod source;

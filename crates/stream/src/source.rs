@@ -131,7 +131,7 @@ pub struct Inventory {
 
 impl Inventory {
     pub fn add(&mut self, source: &str, keys: Vec<String>, records: Option<u64>) {
-        if crate::routing::altered_table(source).is_some() {
+        if tidegate_decode::routing::altered_table(source).is_some() {
             return;
         }
         let (known, count) = self.tables.entry(source.to_owned()).or_default();

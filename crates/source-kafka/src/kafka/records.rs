@@ -11,7 +11,7 @@ use tidegate_apply::SourceInput;
 use tidegate_change::json::write_string;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
-use tidegate_stream::routing::{
+use tidegate_decode::routing::{
     Owners, Route, Router, altered_table, is_delete, key_columns, names_its_table, routed_members,
 };
 use xxhash_rust::xxh3::xxh3_64;

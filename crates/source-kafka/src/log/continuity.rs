@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_stream::routing::altered_table;
+use tidegate_decode::routing::altered_table;
 
 use super::driver::Driver;
 use super::{Batch, Offsets, Partition, positions};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_apply::SourceInput;
 use tidegate_change::Result;
 use tidegate_decode::FileFormat;
-use tidegate_stream::routing::altered_table;
+use tidegate_decode::routing::altered_table;
 use tidegate_stream::session::{Delivery, Session};
 use tidegate_stream::staging::source_file;
 

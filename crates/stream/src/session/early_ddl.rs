@@ -5,10 +5,10 @@
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_decode::routing::altered_table;
 use tidegate_decode::{FileFormat, compact_ddl};
 
 use super::Session;
-use crate::routing::altered_table;
 use crate::staging::source_file;
 
 /// The records are saved with every checkpoint, so they stay few.

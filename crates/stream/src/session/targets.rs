@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tidegate_change::spec::{SOURCE_TABLE, SourceFormat, TableMode};
 use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
+use tidegate_decode::routing::{altered_table, names_its_table};
 
 use super::{BATCH, Session, producer};
-use crate::routing::{altered_table, names_its_table};
 use crate::run::Event;
 use crate::spec::{Content, Target};
 

@@ -6,10 +6,10 @@ use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
 use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Code, Result, TableSpec, yaml};
+use tidegate_decode::routing::names_its_table;
 
 use super::table_names::Spelling;
 use super::{Content, ExportNames, Layers, PollSpec, StreamSpec, Target, invalid};
-use crate::routing::names_its_table;
 
 /// Fields of a table spec.
 pub(super) type Fields = Map<String, Value>;

@@ -5,10 +5,10 @@ use tidegate_change::spec::{
     ColumnSpec, OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, TableMode,
 };
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
+use tidegate_decode::routing::names_its_table;
 
 use super::rules::{Fields, expand, overlay, parse};
 use super::{ExportNames, Layers, PollSpec, invalid, keep_hidden};
-use crate::routing::names_its_table;
 
 /// A table that a source table is written to.
 #[derive(Clone, Debug)]

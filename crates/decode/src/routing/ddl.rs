@@ -17,8 +17,8 @@ pub(super) fn named_tables(format: SourceFormat, record: &Members<'_>) -> Option
             let source = members(record.get("source")?.get())?;
             let changes = json("tableChanges").unwrap_or_default();
             let changes = changes.as_array().into_iter().flatten();
-            let ids =
-                changes.flat_map(|change| ["id", "previousId"].map(|name| change[name].as_str()));
+            let ids = changes
+                .flat_map(|change| ["id", "previousId"].map(|name| change.get(name)?.as_str()));
             let paths: Vec<_> = ids.flatten().flat_map(names_in).collect();
             let qualifiers = [text(&source, "db"), text(&source, "schema")];
             (
@@ -38,7 +38,7 @@ pub(super) fn named_tables(format: SourceFormat, record: &Members<'_>) -> Option
                     .is_some_and(|sql| drops_database(&names_in(sql)));
             is_ddl.then_some(())?;
             let path = |definition: Value| {
-                let parts = ["database", "table"].map(|name| definition[name].as_str());
+                let parts = ["database", "table"].map(|name| definition.get(name)?.as_str());
                 parts
                     .into_iter()
                     .map(|part| part.map(str::to_owned))
@@ -154,8 +154,8 @@ mod tests {
         let debezium =
             |table: &str, ddl: &str| json!({"source": {"db": "d", "table": table}, "ddl": ddl});
         let flat = |kind: &str, table: &str, sql: &str| json!({"type": kind, "database": "d", "table": table, "sql": sql});
-        let mut oracle = json!({"source": {"db": "D", "schema": "S", "table": "B"}, "ddl": null});
-        oracle["tableChanges"] = json!([{"id": r#""D"."S"."A","D"."S"."B""#}]);
+        let changes = json!([{"id": r#""D"."S"."A","D"."S"."B""#}]);
+        let oracle = json!({"source": {"db": "D", "schema": "S", "table": "B"}, "ddl": null, "tableChanges": changes});
         let swap = "/* x */ RENAME TABLE `a` TO e.`b`, c TO a";
         for (format, record, expected) in [
             (Debezium, debezium("a", "DROP TABLE a"), Some("d.a")),

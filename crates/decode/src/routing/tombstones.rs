@@ -6,7 +6,7 @@ use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{physical_table, unquoted};
+use super::{after_match, physical_table, unquoted};
 
 /// The source tables of each topic.
 pub type TopicTables = BTreeMap<String, BTreeSet<String>>;
@@ -41,7 +41,9 @@ impl<'a> Owners<'a> {
 /// Whether a Debezium event, which a dump may have stored as a string, is a delete.
 pub fn is_delete(record: &[u8]) -> bool {
     memchr::memmem::find_iter(record, b"\"op").any(|at| {
-        let mut rest = record[at + 3..]
+        let mut rest = record
+            .get(at + 3..)
+            .unwrap_or_default()
             .iter()
             .filter(|byte| !b"\\ ".contains(byte));
         b"\":\"d\"".iter().all(|byte| rest.next() == Some(byte))
@@ -81,10 +83,10 @@ impl DumpedTombstones {
 
     /// Notes the topic of a change.
     pub fn add_change(&mut self, record: &[u8], table: &str) {
-        let Some(at) = self.finder.find(record) else {
+        let Some(rest) = after_match(&self.finder, record) else {
             return;
         };
-        let rest = serde_json::Deserializer::from_slice(&record[at + self.finder.needle().len()..]);
+        let rest = serde_json::Deserializer::from_slice(rest);
         let name = rest.into_iter::<&str>().next().and_then(|name| name.ok());
         let known = name.and_then(|name| self.topics.get(name));
         // The match may also be a column of the row.

@@ -1,4 +1,7 @@
 //! Finds the source table and the key columns of a JSON record without decoding its rows.
+//!
+//! Routing accepts more than decoding does. A record that is nested too deeply to decode still has a table, and must
+//! fail only that one, so records are not parsed with the decoder's scanner here.
 
 mod ddl;
 mod tombstones;
@@ -99,9 +102,9 @@ impl Router {
 
     /// The fast path, for an envelope with exactly one member named `source` and no escapes in its names.
     fn search(&mut self, record: &[u8]) -> Option<()> {
-        let rest = &record[self.source.find(record)? + self.source.needle().len()..];
+        let rest = after_match(&self.source, record)?;
         let block = rest.trim_ascii_start().strip_prefix(b"{")?;
-        let block = &block[..memchr::memchr(b'}', block)?];
+        let block = block.get(..memchr::memchr(b'}', block)?)?;
         // A schema change has a source too, but no operation.
         if self.source.find(rest).is_some()
             || memchr::memchr(b'{', block).is_some()
@@ -111,13 +114,11 @@ impl Router {
         }
         let mut names = [None; 3];
         for (name, finder) in names.iter_mut().zip(&self.parts) {
-            if let Some(at) = finder.find(block) {
-                let value = block[at + finder.needle().len()..]
-                    .trim_ascii_start()
-                    .strip_prefix(b"\"")?;
+            if let Some(value) = after_match(finder, block) {
+                let value = value.trim_ascii_start().strip_prefix(b"\"")?;
                 let end = value.iter().position(|b| matches!(b, b'"' | b'\\'))?;
-                (value[end] == b'"').then_some(())?;
-                *name = Some(std::str::from_utf8(&value[..end]).ok()?);
+                (*value.get(end)? == b'"').then_some(())?;
+                *name = Some(std::str::from_utf8(value.get(..end)?).ok()?);
             }
         }
         self.set_table(names)
@@ -186,6 +187,11 @@ impl Router {
     }
 }
 
+/// The bytes after the first match.
+fn after_match<'a>(finder: &Finder<'_>, bytes: &'a [u8]) -> Option<&'a [u8]> {
+    bytes.get(finder.find(bytes)? + finder.needle().len()..)
+}
+
 fn is_control(record: &Members<'_>) -> bool {
     let has = |name: &str| record.contains_key(name);
     match text(record, "op") {
@@ -222,7 +228,7 @@ fn physical_table(key: &[u8]) -> Option<String> {
         "__dbz__physicalTableIdentifier",
     )?;
     let (start, _) = topic.rmatch_indices('.').nth(1).unwrap_or_default();
-    Some(topic[start..].to_owned())
+    Some(topic.get(start..)?.to_owned())
 }
 
 /// The value inside a dumped record, or the payload beside a Connect schema.
