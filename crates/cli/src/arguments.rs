@@ -160,7 +160,7 @@ pub(crate) enum Command {
     /// Delete files and log entries that are past their retention period.
     Vacuum(maintenance::VacuumArguments),
     /// Remove keys from all files of a table, for good, and print a receipt.
-    Erase(crate::commands::erase::Arguments),
+    Erase(crate::commands::privacy::erase::Arguments),
     /// Return a table to an earlier version, undoing the batches after it.
     Restore(crate::commands::recovery::RestoreArguments),
     /// Register all tables of the lake after metadata was lost or restored from a backup.

@@ -81,7 +81,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Optimize(arguments) => {
                 commands::maintenance::optimize(context, arguments).await
             }
-            Command::Erase(arguments) => commands::erase::run(context, arguments).await,
+            Command::Erase(arguments) => commands::privacy::erase::run(context, arguments).await,
             Command::Restore(arguments) => commands::recovery::restore(context, arguments).await,
             Command::Recover => commands::recovery::recover(context).await,
             Command::Vacuum(arguments) => commands::maintenance::vacuum(context, arguments).await,

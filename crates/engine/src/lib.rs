@@ -13,23 +13,22 @@
 //! - [`reader`] describes tables, and reads their rows and changes;
 //! - [`embedded`] commits batches and statements, and runs the maintenance that follows them;
 //! - [`lineage`] records what a derived table has read, and [`view_state`] names the private tables of views;
-//! - [`erasure`] and [`export`](mod@export) are jobs on whole tables, and [`cascaded`] records what a cascade has done.
+//! - [`privacy`] erases keys and hides columns, and [`export`](mod@export) copies whole tables.
 //!
 //! In a data directory, `lake/` has the tables, and `raft/` the log, the lock and the catalog. `spool/` has streamed input,
 //! and `spill/` and `work-spill/` what does not fit in memory; those three are empty between batches.
 
 pub mod access;
 pub mod batches;
-pub mod cascaded;
 pub mod config;
 pub mod embedded;
-pub mod erasure;
 pub mod export;
 pub mod input;
 mod lake;
 pub mod lineage;
 pub mod memory;
 pub mod monitoring;
+pub mod privacy;
 pub mod reader;
 pub mod runtime;
 pub mod spool;

@@ -29,14 +29,14 @@ mod transport;
 pub use config::Config;
 pub use node::{HostedAccess, HostedNode, LocalSocket, Node, NodeEnd};
 pub use tidegate_cluster::grpc_methods;
-pub use tidegate_engine::erasure::{ErasedValues, require_reached};
 pub use tidegate_engine::export::{Exported, export};
+pub use tidegate_engine::privacy::{ErasedValues, require_reached};
 pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogKind, CatalogStatus,
     ConflictCounts, Embedded, ErasureSearch, Error, FileFormat, HistoryLine, IcebergStatus,
     KeyRangeInfo, Lake, Limits, LocalFile, LocalInput, LocalStream, OpenOptions, Opened, Optimized,
     ProducerSequence, RangeReader, Reader, RecoveredTable, RemoteStores, Restored, Result, Sink,
     SourceArgument, StagedRange, TableBatch, TableCheck, TableCondition, TableDescription,
-    TableListing, VacuumReport, VerifyOptions, cascaded, iceberg_name, lineage, local_files,
-    memory, open_ticket, redacted_message, statements, stores, view_state, with_column_change,
+    TableListing, VacuumReport, VerifyOptions, iceberg_name, lineage, local_files, memory,
+    open_ticket, redacted_message, statements, stores, view_state, with_column_change,
 };

@@ -16,7 +16,8 @@ use tidegate_pipeline::Host;
 use tidegate_pipeline::derived::Dependents;
 use tidegate_server::{HistoryLine, with_column_change};
 
-use super::{connect, hide, sources, warnings};
+use super::privacy::hide;
+use super::{connect, sources, warnings};
 use crate::context::Context;
 use crate::render;
 

@@ -4,18 +4,14 @@ pub(crate) mod apply;
 pub mod checkpoints;
 pub(crate) mod columns;
 mod entrance;
-pub(crate) mod erased_keys;
 pub(crate) mod host_node;
 pub mod origin;
 mod paced;
 pub(crate) mod recovery;
 mod replay;
 mod retry;
-pub(crate) mod scrub;
-mod secrets;
 pub(crate) mod sink;
 pub mod statements;
-pub(crate) mod table_inputs;
 #[cfg(test)]
 mod tests;
 mod tracked;
@@ -41,7 +37,6 @@ use tidegate_cluster::{
 use tidegate_delta::store::StepHook;
 use tidegate_expression::check_conditions;
 
-use crate::cascaded::ViewRefresher;
 use crate::config::RAFT_DIRECTORY;
 use crate::embedded::checkpoints::CheckpointReader;
 use crate::embedded::upkeep::Upkeep;
@@ -49,6 +44,7 @@ use crate::embedded::upkeep::optimize::Scheduling;
 use crate::lake::Lake;
 use crate::memory::{MemoryBudget, MemoryPlan, MemorySettings};
 use crate::monitoring::CommitLog;
+use crate::privacy::cascaded::ViewRefresher;
 use crate::reader::Reader;
 use crate::reader::description::{HistoryLine, TableDescription, TableListing};
 use crate::spool::{RangeReader, Spool};
@@ -56,8 +52,6 @@ use crate::stores::RemoteStores;
 
 pub use apply::{IdentifiedBatch, Submission, check_options};
 pub use entrance::Entrance;
-pub use erased_keys::AnchoredTable;
-pub use scrub::{WorkerCache, follow};
 pub use upkeep::optimize::BackgroundUpkeep;
 
 /// Directory of input that came by stream.
@@ -174,7 +168,7 @@ pub struct Embedded {
     /// The tables and selections of erasures whose jobs have not started, latest first. No job stores its keys.
     pub(crate) selections: Mutex<Vec<(String, tidegate_apply::erasure::Selection)>>,
     /// The lineage that erasures have read.
-    pub(crate) table_inputs: table_inputs::InputsCache,
+    pub(crate) table_inputs: crate::privacy::table_inputs::InputsCache,
     /// The SQL engine, which holds this value itself.
     pub(crate) view_refresher: OnceLock<Weak<dyn ViewRefresher>>,
     memory: MemoryBudget,
@@ -271,7 +265,7 @@ impl Embedded {
             scrubbing: tokio::sync::Mutex::default(),
             paced_runs: paced::PacedRuns::default(),
             selections: Mutex::default(),
-            table_inputs: table_inputs::InputsCache::default(),
+            table_inputs: crate::privacy::table_inputs::InputsCache::default(),
             view_refresher: OnceLock::new(),
             memory: MemoryBudget::new(plan),
         };

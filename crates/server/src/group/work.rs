@@ -26,9 +26,9 @@ use tidegate_cluster::worker::grpc::{
 };
 use tidegate_cluster::worker::{Gates, KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
 use tidegate_cluster::{Consensus, JobSize, RangedBatch, RemoteWorkers, Workers};
-use tidegate_engine::embedded::WorkerCache;
 use tidegate_engine::export::export_gate;
 use tidegate_engine::input::{gate_of, object_gate_of};
+use tidegate_engine::privacy::WorkerCache;
 use tidegate_engine::runtime::{WorkThreads, pause, within};
 use tidegate_engine::spool::{StagedFiles, copy_gate};
 use tidegate_engine::{Lake, OpenOptions};

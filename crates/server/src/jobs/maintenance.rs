@@ -12,10 +12,10 @@ use tidegate_cluster::metadata::{
     Job, JobFailure, JobOutcome, JobRequest, JobType, Passage, WORK_BYTES_MAX,
 };
 use tidegate_engine::VerifyOptions;
-use tidegate_engine::erasure::{Order, require_reached};
 use tidegate_engine::export::{Export, ExportPieces};
 use tidegate_engine::input::DigestKeys;
 use tidegate_engine::memory::Demand;
+use tidegate_engine::privacy::{Order, require_reached};
 use tidegate_engine::reader::tickets::version_from;
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::ExportRequest;

@@ -88,7 +88,7 @@ impl Startup {
         install(&node, &mut extensions)?;
         tasks.spawn(crate::jobs::supervise(serving.clone()));
         let embedded = &serving.embedded;
-        tasks.spawn(tidegate_engine::embedded::follow(Arc::clone(embedded)));
+        tasks.spawn(tidegate_engine::privacy::follow(Arc::clone(embedded)));
         if self.config.is_clustered() {
             tasks.spawn(probes::watch_quorum(
                 Arc::clone(&self.health),

@@ -12,10 +12,10 @@ use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId
 
 use super::downstream::Downstream;
 use super::shared_rejects;
-use crate::cascaded::Cascaded;
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::CheckpointReader;
 use crate::embedded::origin::{Relation, SourceOrigin, SourcedTable};
+use crate::privacy::cascaded::Cascaded;
 
 /// The tries to read the lineage. A table that is dropped while it is read looks damaged.
 const LINEAGE_TRIES: u32 = 3;

@@ -22,7 +22,7 @@ use tidegate_change::{Code, Result, Warning, WarningCode};
 use super::plan::{self, Step};
 use super::values::{Carried, ErasedValues, cast_to, columns_of, failed};
 use crate::embedded::Embedded;
-use crate::erasure::downstream::Downstream;
+use crate::privacy::downstream::Downstream;
 
 /// For each column of the condition, a derived table's copy of it, if it has one.
 type ConditionCopy = Vec<Option<String>>;

@@ -10,9 +10,9 @@ use tidegate_change::{Code, Result};
 use tidegate_cluster::metadata::State;
 
 use super::consumers::Pipelines;
-pub(super) use crate::embedded::table_inputs::VIEW_DEFINITION;
-use crate::embedded::table_inputs::{InputsCache, TableInputs};
 use crate::lineage::{Copies, Lineage};
+pub(super) use crate::privacy::table_inputs::VIEW_DEFINITION;
+use crate::privacy::table_inputs::{InputsCache, TableInputs};
 use crate::reader::{Reader, resolved_spec};
 
 /// Starts the name of the empty table that stores a permanent view.

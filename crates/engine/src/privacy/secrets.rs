@@ -9,7 +9,7 @@ use tidegate_change::{Code, Result, TableSpec};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Job;
 
-use super::Embedded;
+use crate::embedded::Embedded;
 use crate::input::DigestKeys;
 use crate::reader::resolved_spec;
 
@@ -68,7 +68,7 @@ impl Embedded {
     }
 
     /// None if the log is invalid. The batch then fails too, and quarantines the table.
-    pub(super) async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
+    pub(crate) async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
         let is_outage = |code| matches!(code, Code::Io | Code::Unavailable | Code::TimedOut);
         let snapshot = match self.coordinator.known_snapshot(table).await {
             // Stale metadata can name a version that has expired.

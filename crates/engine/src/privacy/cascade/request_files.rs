@@ -9,7 +9,7 @@ use tidegate_delta::TableRoot;
 
 use super::request::Request;
 use crate::embedded::Embedded;
-use crate::erasure::Order;
+use crate::privacy::Order;
 
 /// How often a directory is listed if its files are replaced while they are read.
 const LISTING_TRIES: u32 = 8;

@@ -14,8 +14,8 @@ use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, War
 use tidegate_cluster::coordinator::changes_key;
 use tidegate_cluster::format::Feature;
 
-use super::Embedded;
-use super::origin::{Relation, SourceAnchor, SourceOrigin, SourcedTable};
+use crate::embedded::Embedded;
+use crate::embedded::origin::{Relation, SourceAnchor, SourceOrigin, SourcedTable};
 use crate::lineage::Lineage;
 use crate::reader::resolved_spec;
 
@@ -133,7 +133,7 @@ fn path_of(table: &str) -> String {
 
 impl Embedded {
     /// Saves the erased keys of a table that is about to be dropped, if a pipeline or flow could load it again.
-    pub(super) async fn save_erased_keys(&self, table: &str) -> Result<()> {
+    pub(crate) async fn save_erased_keys(&self, table: &str) -> Result<()> {
         if !Feature::TARGETED_ERASURES.is_in(self.member().protocol()) {
             return Ok(());
         }
@@ -156,7 +156,7 @@ impl Embedded {
     }
 
     /// Deletes the requests of a dropped table, except those that its full refresh needs.
-    pub(super) async fn prune_requests(&self, table: &str) -> Result<()> {
+    pub(crate) async fn prune_requests(&self, table: &str) -> Result<()> {
         let lake = self.lake().top();
         let directory = requests_of(table);
         for file in lake.list(&directory).await? {
@@ -439,7 +439,7 @@ impl Embedded {
     }
 
     /// Creates a table with the erased keys that were saved under its name.
-    pub(super) async fn create_with_erased_keys(
+    pub(crate) async fn create_with_erased_keys(
         &self,
         spec: TableSpec,
         location: &str,

@@ -8,8 +8,8 @@ use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, SourceFormat};
 use tidegate_change::types::widens_to;
 
-use crate::erasure::downstream::{Downstream, Link, Table, VIEW_DEFINITION};
 use crate::lineage::{Copies, column_id};
+use crate::privacy::downstream::{Downstream, Link, Table, VIEW_DEFINITION};
 
 /// Columns that together copy the erased table's identifying columns, in their order.
 pub(super) type Carrier = Vec<String>;

@@ -8,8 +8,8 @@ use serde_json::Value;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_client::v1;
 
-use super::explain::parse_key;
-use super::job::Detach;
+use crate::commands::explain::parse_key;
+use crate::commands::job::Detach;
 use crate::context::Context;
 use crate::render;
 

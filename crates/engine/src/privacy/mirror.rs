@@ -9,8 +9,8 @@ use tidegate_change::{Code, Result, TableSpec, Warning, WarningCode};
 use super::report::Receipt;
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::MirrorState;
-use crate::embedded::erased_keys::share_columns;
 use crate::embedded::origin::SourceAnchor;
+use crate::privacy::erased_keys::share_columns;
 
 /// The most tables that one warning names.
 const NAMES_MAX: usize = 20;

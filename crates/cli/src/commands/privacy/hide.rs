@@ -5,7 +5,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_client::v1;
 
 use super::erase::submit;
-use super::job::Detach;
+use crate::commands::job::Detach;
 use crate::context::Context;
 
 /// Arguments of `table hide`.

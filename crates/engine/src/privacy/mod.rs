@@ -6,16 +6,21 @@
 //! job run again.
 
 mod cascade;
+pub(crate) mod cascaded;
 mod consumers;
 mod downstream;
+mod erased_keys;
 mod hide;
 mod history;
 mod mirror;
 mod remains;
 mod report;
 mod resume;
+mod scrub;
+mod secrets;
 mod shared_rejects;
 mod staged;
+pub(crate) mod table_inputs;
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -35,7 +40,10 @@ use tidegate_rpc::v1;
 
 use self::cascade::Request;
 pub use self::cascade::{ErasedValues, require_reached};
+pub use self::cascaded::{Cascaded, ViewRefresher, is_erasure};
+pub use self::erased_keys::AnchoredTable;
 use self::report::{Cost, Receipt};
+pub use self::scrub::{WorkerCache, follow};
 use crate::embedded::Embedded;
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;

@@ -14,8 +14,8 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::Cascade;
 use super::values::Carried;
-use crate::cascaded::{Cascaded, is_erasure};
 use crate::lineage::changes_rows;
+use crate::privacy::cascaded::{Cascaded, is_erasure};
 
 impl Cascade<'_, '_> {
     /// Records the versions before the start of a table's history that its readers do not need.

@@ -30,9 +30,9 @@ pub(super) use self::request::Request;
 use self::request_files::RequestFiles;
 pub use self::values::ErasedValues;
 use super::{Order, is_missing_match, report};
-use crate::cascaded::{self, Cascaded};
 use crate::embedded::Embedded;
 use crate::monitoring::redacted_message;
+use crate::privacy::cascaded::{self, Cascaded};
 
 /// The tries of a step. It can lose a race, for example to the drop of a view's state.
 const STEP_TRIES: u32 = 3;

@@ -7,8 +7,8 @@ use tidegate_change::Result;
 use tidegate_cluster::heads::Head;
 use tidegate_cluster::metadata::{State, TableId};
 
-use crate::cascaded::Cascaded;
 use crate::lineage::Lineage;
+use crate::privacy::cascaded::Cascaded;
 use crate::reader::{Reader, resolved_spec};
 
 /// The property that holds the query of a view.

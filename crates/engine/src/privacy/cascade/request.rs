@@ -21,15 +21,15 @@ use super::request_files::{self, RequestFile};
 use super::unfollowed::{Search, Unfollowed};
 use super::values::ErasedValues;
 use crate::embedded::Embedded;
-use crate::embedded::erased_keys::requests_of;
-use crate::erasure::Order;
 use crate::input::DigestKeys;
+use crate::privacy::Order;
+use crate::privacy::erased_keys::requests_of;
 use crate::reader::Reader;
 
 /// It identifies rows only by hashes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::erasure) struct Request {
+pub(in crate::privacy) struct Request {
     pub(super) values: ErasedValues,
     /// By table id: the keys in the derived tables that have the same key. They are recorded even without a row.
     pub(super) selections: BTreeMap<String, Selection>,
@@ -70,7 +70,7 @@ impl Request {
         Some(Warning::new(WarningCode::ErasureIncomplete, message))
     }
 
-    pub(in crate::erasure) async fn read(lake: &TableRoot, path: &str) -> Result<Option<Self>> {
+    pub(in crate::privacy) async fn read(lake: &TableRoot, path: &str) -> Result<Option<Self>> {
         let bytes = lake.read_if_there(path).await?;
         let parsed = bytes
             .map(|bytes| serde_json::from_slice(&bytes))
@@ -79,7 +79,7 @@ impl Request {
             .map_err(|e| Error::corrupt(format!("{path}: invalid erasure request")).with_source(e))
     }
 
-    pub(in crate::erasure) async fn write(&self, lake: &TableRoot, path: &str) -> Result<()> {
+    pub(in crate::privacy) async fn write(&self, lake: &TableRoot, path: &str) -> Result<()> {
         lake.write(path, json!(self).to_string().into_bytes()).await
     }
 }
@@ -110,7 +110,7 @@ impl Reader {
 
 impl Embedded {
     /// Adds to an order what a cascade or a full refresh needs, now or later. Changes nothing.
-    pub(in crate::erasure) async fn trace_order(
+    pub(in crate::privacy) async fn trace_order(
         &self,
         table: &str,
         work: &VerifyWork,
