@@ -12,11 +12,11 @@ use futures::future::BoxFuture;
 use tidegate_change::variant::stored_schema;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::format::Feature;
+use tidegate_engine::OpenOptions;
+use tidegate_engine::access::Caller;
+use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Rows;
 use tidegate_rpc::sql::SqlTicket;
-use tidegate_server::OpenOptions;
-use tidegate_server::access::Caller;
-use tidegate_server::statements::ViewCounts;
 use tokio::sync::OnceCell;
 
 use crate::error::{at, invalid, unsupported};

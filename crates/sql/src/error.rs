@@ -114,7 +114,7 @@ fn tolerant_function(error: &DataFusionError) -> Option<&'static str> {
 
 /// A pipeline stores its errors, beyond any erasure or mask.
 pub(crate) fn without_value(error: Error) -> Error {
-    let message = tidegate_server::redacted_message(&error);
+    let message = tidegate_engine::redacted_message(&error);
     if message == error.to_string() {
         return error;
     }

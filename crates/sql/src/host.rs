@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
+use tidegate_engine::statements::QueryFiles;
+use tidegate_engine::{Embedded, OpenOptions, Reader, RemoteStores};
 use tidegate_pipeline::ExternalTable;
 use tidegate_server::extension::NodeHandle;
-use tidegate_server::statements::QueryFiles;
-use tidegate_server::{Embedded, OpenOptions, Reader, RemoteStores};
 use tokio::sync::OnceCell;
 
 use crate::error::unsupported;

@@ -10,9 +10,9 @@ use globset::GlobBuilder;
 use serde_json::json;
 use tidegate_change::Result;
 use tidegate_change::types::{list_of, map_of, timestamp_utc};
+use tidegate_engine::access::Permission;
+use tidegate_engine::{HistoryLine, Reader};
 use tidegate_query::Rows;
-use tidegate_server::access::Permission;
-use tidegate_server::{HistoryLine, Reader};
 
 use crate::ddl::column_comment;
 use crate::engine::Context;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{Expectation, OnViolation};
 use tidegate_change::{Code, Error, Result, Warning};
-use tidegate_server::Reader;
+use tidegate_engine::Reader;
 
 use crate::settings::Settings;
 use crate::syntax::statement::{Statement, TableDefinition, ViewDefinition};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_change::Warning;
-use tidegate_server::statements::ViewCounts;
+use tidegate_engine::statements::ViewCounts;
 
 /// Clones share their warnings. Those that a query finds while it runs are complete once its rows are read.
 #[derive(Clone, Debug, Default)]

@@ -5,8 +5,8 @@ use serde_json::json;
 use tidegate_apply::CLUSTERING_COLUMNS;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_server::Embedded;
-use tidegate_server::access::Permission;
+use tidegate_engine::Embedded;
+use tidegate_engine::access::Permission;
 
 use super::change_spec;
 use super::spec::find_name;

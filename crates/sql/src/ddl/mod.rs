@@ -9,10 +9,10 @@ use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, TableVersion, Warning, WarningCode};
+use tidegate_engine::access::Permission;
+use tidegate_engine::{Embedded, Reader};
 use tidegate_pipeline::Host;
 use tidegate_pipeline::derived::Dependents;
-use tidegate_server::access::Permission;
-use tidegate_server::{Embedded, Reader};
 
 use crate::dml::{self, NewTable};
 use crate::engine::Context;

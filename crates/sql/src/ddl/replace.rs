@@ -4,7 +4,7 @@ use futures::FutureExt;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_server::access::Permission;
+use tidegate_engine::access::Permission;
 
 use super::APPEND_ONLY;
 use crate::dml::{self, NewTable};

@@ -12,9 +12,9 @@ use roaring::RoaringTreemap;
 use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
 use tidegate_change::{BatchResult, Result, TableSpec};
 use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_engine::lineage::Lineage;
+use tidegate_engine::statements::Edit;
 use tidegate_query::{Rows, Scan};
-use tidegate_server::lineage::Lineage;
-use tidegate_server::statements::Edit;
 
 use super::edits::{EditQuery, Matches};
 use super::target::{Target, as_stored};

@@ -4,7 +4,7 @@ use datafusion::common::Column;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use tidegate_change::Result;
-use tidegate_server::lineage::LineageInput;
+use tidegate_engine::lineage::LineageInput;
 
 use super::target::Target;
 use crate::error::from_datafusion;

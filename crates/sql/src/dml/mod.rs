@@ -21,10 +21,10 @@ use serde_json::json;
 use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
 use tidegate_change::{BatchResult, Result, TableSpec};
 use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::Lineage;
+use tidegate_engine::statements::{Edit, ViewCounts};
 use tidegate_query::Scan;
-use tidegate_server::access::Permission;
-use tidegate_server::lineage::Lineage;
-use tidegate_server::statements::{Edit, ViewCounts};
 
 use crate::engine::Context;
 use crate::error::{from_datafusion, invalid};

@@ -3,7 +3,7 @@
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
-use tidegate_server::access::Caller;
+use tidegate_engine::access::Caller;
 use tidegate_server::extension::{ReadOnlySql, SqlCall};
 
 use super::{Service, collect};

@@ -9,8 +9,8 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::{Command, CommandGetPrimaryKeys, CommandGetTables};
 use tidegate_change::{Error, Result};
-use tidegate_server::Reader;
-use tidegate_server::access::Permission;
+use tidegate_engine::Reader;
+use tidegate_engine::access::Permission;
 
 use super::{not_offered, server_info};
 use crate::engine::Context;

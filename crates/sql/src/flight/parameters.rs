@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use datafusion::sql::sqlparser::dialect::DatabricksDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use tidegate_change::{Result, types};
-use tidegate_server::access::Permission;
+use tidegate_engine::access::Permission;
 
 use crate::engine::Context;
 use crate::error::invalid;

@@ -10,9 +10,9 @@ use datafusion::datasource::MemTable;
 use futures::FutureExt;
 use serde_json::Value;
 use tidegate_change::{BatchResult, Error, Result, Snapshot, TableSpec, json, types};
+use tidegate_engine::statements::ViewCounts;
+use tidegate_engine::{ApplyOptions, ProducerSequence, SourceArgument};
 use tidegate_query::output::{OutputFormat, row_writer};
-use tidegate_server::statements::ViewCounts;
-use tidegate_server::{ApplyOptions, ProducerSequence, SourceArgument};
 use tidegate_stream::host::record_inputs;
 
 use super::continuous::uses_feed;

@@ -11,9 +11,9 @@ use arrow::compute::filter_record_batch;
 use futures::StreamExt;
 use tidegate_apply::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Error, Result, Warning, WarningCode};
+use tidegate_engine::erasure::ErasedValues;
 use tidegate_pipeline::TransformInput;
 use tidegate_query::Rows;
-use tidegate_server::ErasedValues;
 
 use crate::ddl::find_column;
 use crate::error::from_arrow;

@@ -2,7 +2,7 @@
 
 use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::Result;
-use tidegate_server::lineage::LineageInput;
+use tidegate_engine::lineage::LineageInput;
 
 use crate::plan::Planner;
 use crate::plan::lineage::{key_columns, united_tables};

@@ -18,7 +18,7 @@ use futures::FutureExt;
 use tidegate_change::{
     BatchResult, Counters, ExpectationCounts, ExpectationReport, Result, TableSpec,
 };
-use tidegate_server::access::Permission;
+use tidegate_engine::access::Permission;
 
 use crate::ddl::{alter_table, without_effect};
 use crate::engine::Context;

@@ -10,11 +10,11 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
+use tidegate_engine::Reader;
+use tidegate_engine::access::Caller;
+use tidegate_engine::statements::ViewCounts;
 use tidegate_pipeline::{ROW_NUMBER, TransformInput, Transformer};
 use tidegate_query::Rows;
-use tidegate_server::Reader;
-use tidegate_server::access::Caller;
-use tidegate_server::statements::ViewCounts;
 use tidegate_stream::host::{DirectBatch, Views, record_inputs, record_transform};
 
 use super::lineage::inputs_of;

@@ -15,7 +15,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_change::spec::{Expectation, OnViolation};
 use tidegate_change::{Code, Error, ExpectationCounts, Result};
-use tidegate_server::statements::ViewCounts;
+use tidegate_engine::statements::ViewCounts;
 
 use super::Planner;
 use super::incremental::scans;

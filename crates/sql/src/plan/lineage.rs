@@ -10,8 +10,8 @@ use datafusion::logical_expr::{Distinct, Expr, JoinType, LogicalPlan, Operator, 
 use tidegate_change::Result;
 use tidegate_change::spec::{ColumnChange, ResolvedSpec};
 use tidegate_delta::actions::{DomainMetadata, SPEC_DOMAIN};
+use tidegate_engine::lineage::{DOMAIN, Lineage, LineageInput, column_id};
 use tidegate_query::Scan;
-use tidegate_server::lineage::{DOMAIN, Lineage, LineageInput, column_id};
 
 use super::Planner;
 use crate::error::from_datafusion;

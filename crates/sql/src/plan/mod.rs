@@ -39,8 +39,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::ast;
 use futures::future::BoxFuture;
 use tidegate_change::Result;
+use tidegate_engine::Reader;
 use tidegate_query::Scan;
-use tidegate_server::Reader;
 
 use crate::engine::Context;
 use crate::session::{Namespace, View};

@@ -10,8 +10,8 @@ use datafusion::sql::sqlparser::ast::{Expr, TableVersion as AsOf};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tidegate_change::{Code, Error, Result, TableVersion, types};
+use tidegate_engine::access::Permission;
 use tidegate_query::Scan;
-use tidegate_server::access::Permission;
 
 use super::Planner;
 use super::external::{is_location, location};

@@ -13,8 +13,8 @@ use datafusion::sql::sqlparser::ast::{
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::access::Permission;
 use tidegate_query::{FeedBounds, Rows, changes};
-use tidegate_server::access::Permission;
 
 use super::Planner;
 use super::relations::{Provider, milliseconds};

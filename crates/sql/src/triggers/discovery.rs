@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, SharedMap};
 use tidegate_cluster::metadata::{State, TableId, TableState, TableStatus};
+use tidegate_engine::lineage::trigger;
 use tidegate_pipeline::Host;
-use tidegate_server::lineage::trigger;
 
 use crate::views::{DEFINITION, VIEW_PREFIX};
 

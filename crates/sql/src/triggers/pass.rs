@@ -10,11 +10,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::metadata::State;
+use tidegate_engine::access::Caller;
+use tidegate_engine::lineage::{Lineage, trigger};
 use tidegate_pipeline::derived::{MirroredTable, Point, mirrored_table};
 use tidegate_pipeline::{Failure, Host};
 use tidegate_query::Scan;
-use tidegate_server::access::Caller;
-use tidegate_server::lineage::{Lineage, trigger};
 use tidegate_stream::host::{ViewReport, backoff};
 
 use super::choice::{Choice, Input, Versions};

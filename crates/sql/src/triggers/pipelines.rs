@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
+use tidegate_engine::access::Caller;
 use tidegate_pipeline::Host;
-use tidegate_server::access::Caller;
 use tidegate_stream::host::{ViewReport, Views};
 
 use super::discovery::Discovery;

@@ -5,8 +5,8 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 use roaring::RoaringTreemap;
 use tidegate_change::Result;
+use tidegate_engine::lineage::Lineage;
 use tidegate_query::Scan;
-use tidegate_server::lineage::Lineage;
 
 use super::query::{definition_digest, select_columns};
 use super::step::Step;

@@ -7,10 +7,10 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::{FutureExt, TryStreamExt};
 use tidegate_change::spec::{Dialect, OnViolation};
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::lineage::Lineage;
 use tidegate_expression::Compiled;
 use tidegate_expression::spark::AnsiMode;
 use tidegate_query::Scan;
-use tidegate_server::lineage::Lineage;
 
 use super::approximate::ApproximateRows;
 use super::query::{Planned, ViewQuery, definition_digest};

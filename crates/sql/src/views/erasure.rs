@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
-use tidegate_server::access::Caller;
-use tidegate_server::cascaded::ViewRefresher;
-use tidegate_server::lineage::Lineage;
+use tidegate_engine::access::Caller;
+use tidegate_engine::cascaded::ViewRefresher;
+use tidegate_engine::lineage::Lineage;
 
 use super::query::ViewQuery;
 use super::refresh::{Request, run, scan_table};
@@ -22,7 +22,7 @@ impl Engine {
     ///
     /// # Errors
     /// If the directory cannot be opened.
-    pub async fn tables(self: &Arc<Self>) -> Result<Arc<tidegate_server::Embedded>> {
+    pub async fn tables(self: &Arc<Self>) -> Result<Arc<tidegate_engine::Embedded>> {
         let tables = self.host.writer().await?;
         tables.refresh_views_with(self);
         Ok(tables)

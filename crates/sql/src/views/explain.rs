@@ -4,9 +4,9 @@ use arrow::datatypes::DataType;
 use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::Result;
+use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::Lineage;
 use tidegate_query::Rows;
-use tidegate_server::access::Permission;
-use tidegate_server::lineage::Lineage;
 
 use super::Materialization;
 use super::query::ViewQuery;

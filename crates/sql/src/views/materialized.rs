@@ -9,10 +9,10 @@ use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_engine::Embedded;
+use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::TRIGGER;
 use tidegate_expression::spark::AnsiMode;
-use tidegate_server::Embedded;
-use tidegate_server::access::Permission;
-use tidegate_server::lineage::TRIGGER;
 
 use super::columns::TYPED_COLUMNS;
 use super::refresh::{self, Request};

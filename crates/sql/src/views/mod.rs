@@ -28,8 +28,8 @@ use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_server::Reader;
-use tidegate_server::access::Permission;
+use tidegate_engine::Reader;
+use tidegate_engine::access::Permission;
 
 use crate::ddl::{parse_spec, warn_of_dependents};
 use crate::engine::Context;

@@ -1,7 +1,7 @@
 //! The `REFRESH POLICY` and `TRIGGER ON UPDATE` clauses, which are stored as table properties.
 
 use tidegate_change::TableSpec;
-use tidegate_server::lineage::TRIGGER;
+use tidegate_engine::lineage::TRIGGER;
 
 const POLICY: &str = "view.refreshPolicy";
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, TableVersion};
+use tidegate_engine::lineage::{Lineage, LineageInput, trigger};
+use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Scan;
-use tidegate_server::lineage::{Lineage, LineageInput, trigger};
-use tidegate_server::statements::ViewCounts;
 
 use super::columns::{Columns, match_columns};
 use super::incremental::Strategy;

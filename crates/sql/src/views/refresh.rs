@@ -12,10 +12,10 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{BatchResult, Code, Error, Result, TableVersion};
+use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::{Lineage, LineageInput, RefreshRecord, trigger};
+use tidegate_engine::view_state;
 use tidegate_query::Scan;
-use tidegate_server::access::Permission;
-use tidegate_server::lineage::{Lineage, LineageInput, RefreshRecord, trigger};
-use tidegate_server::view_state;
 
 use super::compare::compare;
 use super::incremental::{StateTable, is_stateful};

@@ -3,9 +3,9 @@
 use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::{Counters, Result, Warning, WarningCode};
+use tidegate_engine::lineage::{Lineage, LineageInput};
 use tidegate_pipeline::Host;
 use tidegate_query::Scan;
-use tidegate_server::lineage::{Lineage, LineageInput};
 
 use super::incremental::has_changed_since;
 use super::{StoredView, appended};

@@ -9,8 +9,8 @@ use futures::{FutureExt, StreamExt};
 use tidegate_change::spec::{OnViolation, ResolvedSpec};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
+use tidegate_engine::lineage::Lineage;
 use tidegate_query::{Rows, Scan};
-use tidegate_server::lineage::Lineage;
 
 use super::appended;
 use super::columns::Columns;

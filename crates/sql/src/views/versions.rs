@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_engine::lineage::{Lineage, trigger};
 use tidegate_pipeline::derived::mirrored_table;
-use tidegate_server::lineage::{Lineage, trigger};
 use tidegate_stream::host::sleep;
 
 use super::StoredView;

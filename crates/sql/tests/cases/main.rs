@@ -6,7 +6,7 @@ use std::path::Path;
 
 use sqllogictest::harness::{Arguments, Failed, Trial, glob, run};
 use sqllogictest::{Normalizer, Runner};
-use tidegate_server::OpenOptions;
+use tidegate_engine::OpenOptions;
 use tidegate_sql::Engine;
 
 use connection::Connection;

@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
 };
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
-use tidegate_server::statements::ViewCounts;
+use tidegate_engine::statements::ViewCounts;
 
 use super::versions::conformed;
 use crate::error::from_datafusion;

@@ -8,8 +8,8 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableScan, cast,
 use tidegate_change::spec::ColumnChange;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
+use tidegate_engine::lineage::Lineage;
 use tidegate_query::{FeedBounds, Scan};
-use tidegate_server::lineage::Lineage;
 use tidegate_stream::host::FeedRange;
 
 use super::StreamSource;

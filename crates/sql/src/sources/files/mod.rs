@@ -23,9 +23,9 @@ use tidegate_change::source::InvalidEvent;
 use tidegate_change::variant::has_variant;
 use tidegate_change::{Code, Error, Result, SourceBatch, WarningCode, types};
 use tidegate_decode::{Chunks, DecodePlan, Decoded, FileFormat, Input};
+use tidegate_engine::statements::QueryFiles;
 use tidegate_expression::spark::{CastMode, read_variants};
 use tidegate_server::extension::NodeHandle;
-use tidegate_server::statements::QueryFiles;
 
 use super::StreamedRows;
 use super::partitions::Part;

@@ -16,8 +16,8 @@ use futures::{StreamExt, stream};
 use tidegate_change::Error;
 use tidegate_change::variant::stored_schema;
 use tidegate_delta::diff::{ChangeColumns, ChangeReader, RowChange};
+use tidegate_engine::lineage::Lineage;
 use tidegate_query::Rows;
-use tidegate_server::lineage::Lineage;
 
 use super::rows::{Change, conform, nullable, numbered};
 use super::state::read_as;

@@ -13,8 +13,8 @@ use tidegate_change::{Result, TableVersion};
 use tidegate_delta::actions::{Action, parse_commit};
 use tidegate_delta::diff::{self, ChangedRows, FileChange};
 use tidegate_delta::{DeltaLog, TableSnapshot, names};
+use tidegate_engine::lineage::changes_rows;
 use tidegate_query::Scan;
-use tidegate_server::lineage::changes_rows;
 
 use super::{Attempt, Stop};
 use crate::dml::live_rows;
