@@ -26,6 +26,7 @@ RUST_OUTSIDE_CORE = (
     "simulation/main faults::disks::a_disk_that_refuses",
     "simulation/main faults::iceberg::interruptions::",
     "simulation/main faults::iceberg::scenarios::files_and_metadata",
+    "simulation/main faults::ranges::",
     "simulation/main faults::vacuum::a_kill",
     "simulation/main histories::commits_survive::a_job",
     "simulation/main histories::commits_survive::nothing_is_lost",

@@ -23,6 +23,8 @@ pub enum Fault {
     Kill(usize, Side),
     /// That step and all later ones fail; deleting still works, as it does on a full disk.
     FailFrom(usize, io::ErrorKind),
+    /// Only that step fails, so a commit can follow an error that was ignored.
+    FailOnce(usize),
 }
 
 /// A step that a hook saw.
@@ -85,6 +87,7 @@ impl StepHook for FaultHook {
             Some(Fault::FailFrom(at, kind)) if number >= at && step.kind != StepKind::Delete => {
                 Err(kind.into())
             }
+            Some(Fault::FailOnce(at)) if at == number => Err(io::Error::other("a simulated fault")),
             _ => Ok(()),
         }
     }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
 use tidegate_apply::job::{
-    CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Runner, Watcher,
+    CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Runner, Task, Watcher,
 };
 use tidegate_apply::{Limits, SourceFile};
 use tidegate_change::clock::SystemClock;
@@ -23,6 +23,7 @@ use tidegate_cluster::worker::{
     Fetch, Gates, WorkToken, Worker, WorkerLink, WorkerLinks, WorkerParts,
 };
 use tidegate_cluster::{JobSize, Workers};
+use tidegate_delta::store::StepHook;
 use tidegate_server::Lake;
 use tokio::sync::watch;
 
@@ -47,9 +48,34 @@ pub struct FaultCounts {
     pub discarded: AtomicU64,
 }
 
+/// The tries of the tasks that maintain key ranges.
+#[derive(Debug, Default)]
+pub struct TaskCounts {
+    /// Tasks that write deletion vectors.
+    pub vectors: AtomicU64,
+    /// Tasks that rebuild a part of the index, as a split does.
+    pub rebuilds: AtomicU64,
+    /// Tasks that compact files.
+    pub rewrites: AtomicU64,
+}
+
+impl TaskCounts {
+    fn add(&self, task: &Task) {
+        let count = match task {
+            Task::Vectors(_) => &self.vectors,
+            Task::Index(_) => &self.rebuilds,
+            Task::Rewrite(_) => &self.rewrites,
+            _ => return,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 /// A cluster in this process.
 #[derive(Debug)]
 pub struct SimulatedWorkers {
+    /// What the workers were asked to run.
+    pub tasks: TaskCounts,
     this: Weak<Self>,
     workers: Vec<Arc<Worker>>,
     dice: Dice,
@@ -65,7 +91,7 @@ pub struct SimulatedWorkers {
 }
 
 impl SimulatedWorkers {
-    /// Two to five workers on a data directory.
+    /// Two to five workers on a data directory. The hook sees their durable steps.
     ///
     /// # Errors
     /// If the directory's lake cannot be opened.
@@ -74,8 +100,9 @@ impl SimulatedWorkers {
         seed: u64,
         memory_bytes: u64,
         counts: Arc<FaultCounts>,
+        hook: Option<Arc<dyn StepHook>>,
     ) -> Result<Arc<Self>> {
-        let (dice, lake) = (Dice::new(seed), Arc::new(Lake::new(data, None)?));
+        let (dice, lake) = (Dice::new(seed), Arc::new(Lake::new(data, hook)?));
         Ok(Arc::new_cyclic(|this| {
             let worker = |node: usize| {
                 Worker::new(WorkerParts {
@@ -99,6 +126,7 @@ impl SimulatedWorkers {
                 })
             };
             Self {
+                tasks: TaskCounts::default(),
                 this: Weak::clone(this),
                 workers: (0..dice.between(2, 5)).map(worker).collect(),
                 dice,
@@ -216,6 +244,7 @@ impl WorkerLink for Link {
     ) -> Called<(Reply, Capacity)> {
         let executing = self.cluster.executing.lock().await;
         self.reach(token.secret)?;
+        self.cluster.tasks.add(&order.task);
         let reply = self.worker.run(token, order, is_background, watcher).await;
         drop(executing);
         // No time passes while the coordinator waits for this task, which only one worker can run.

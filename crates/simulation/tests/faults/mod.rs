@@ -12,5 +12,6 @@ mod crashes;
 mod disks;
 mod iceberg;
 mod lost_index;
+mod ranges;
 mod table;
 mod vacuum;

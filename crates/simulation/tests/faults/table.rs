@@ -27,7 +27,7 @@ pub(crate) const TABLE: &str = "t";
 
 /// A table and four batches; the third is the one that faults meet: it inserts, updates, deletes, brings a
 /// tombstone, a reject, change data, a deletion vector and an index run.
-fn scenario() -> Scenario {
+pub(crate) fn scenario() -> Scenario {
     let event =
         |id: u64, op: &str, seq: u64, v: &str| json!({"id": id, "op": op, "seq": seq, "v": v});
     let history = json!({
@@ -56,17 +56,20 @@ pub(crate) const FAULTED: usize = 2;
 
 /// Writes the input files of all batches and brings the table to the state before the faulted batch.
 pub(crate) fn prepare(directory: &Path) {
-    let scenario = scenario();
+    load(&open(directory, None).unwrap(), directory, &scenario());
+}
+
+/// Like [`prepare`], for an open directory and any scenario.
+pub(crate) fn load(embedded: &Embedded, directory: &Path, scenario: &Scenario) {
     for (index, batch) in scenario.batches.iter().enumerate() {
         write_batch(&input(directory, index), &scenario.spec, batch).unwrap();
     }
-    let embedded = open(directory, None).unwrap();
     // The faulted batch writes a checkpoint too.
     let mut spec = scenario.table_spec(TABLE).unwrap();
     spec.checkpoint.commits = FAULTED as u64 + 1;
     runtime().block_on(embedded.create_table(spec)).unwrap();
     for index in 0..FAULTED {
-        apply(&embedded, directory, index).unwrap();
+        apply(embedded, directory, index).unwrap();
     }
 }
 
@@ -117,15 +120,22 @@ fn open_with(
     let options = OpenOptions {
         memory_bytes,
         clock: Arc::new(SetClock::new(now_ms)) as Arc<dyn Clock>,
+        ..options(hook)
+    };
+    let data = directory.join("data");
+    let opened = Embedded::open(&data, options);
+    runtime().block_on(opened)
+}
+
+pub(crate) fn options(hook: Option<Arc<FaultHook>>) -> OpenOptions {
+    OpenOptions {
+        clock: Arc::new(SetClock::new(NOW_MS)),
         random: Arc::new(Dice::new(seed())),
         // A child that another test is just starting holds the lock until it is its own program.
         wait_lock: true,
         step_hook: hook.map(|hook| hook as Arc<dyn StepHook>),
         ..OpenOptions::new(Arc::new(LocalWorkers))
-    };
-    let data = directory.join("data");
-    let opened = Embedded::open(&data, options);
-    runtime().block_on(opened)
+    }
 }
 
 /// Another one for each opening, in this process and its children: a log that begins anew must not issue ids
@@ -213,22 +223,37 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 /// the next batch goes in, and that no file is left that no version needs.
 pub(crate) fn rerun_and_check(directory: &Path, what: &str) {
     let embedded = open(directory, None).unwrap_or_else(|e| panic!("{what}: reopening: {e:?}"));
-    let result = apply(&embedded, directory, FAULTED)
+    rerun(&embedded, directory, &scenario(), what);
+    drop(embedded);
+    drop(open(directory, None).unwrap());
+    let left = left_behind(directory);
+    assert!(
+        left.is_empty(),
+        "{what}: files that no version needs: {left:?}"
+    );
+    let left = temporary_files(directory);
+    assert!(left.is_empty(), "{what}: temporary files: {left:?}");
+}
+
+/// Applies the faulted batch and the next one, and checks their versions and rows.
+pub(crate) fn rerun(embedded: &Embedded, directory: &Path, scenario: &Scenario, what: &str) {
+    let result = apply(embedded, directory, FAULTED)
         .unwrap_or_else(|e| panic!("{what}: applying again: {e:?}"));
     let versions = runtime().block_on(embedded.history(TABLE, None)).unwrap();
-    let compactions = versions.iter().filter(|line| line.operation == "OPTIMIZE");
+    let compactions = versions
+        .iter()
+        .filter(|line| line.operation == "OPTIMIZE" && line.version < result.version);
     let version = TableVersion((FAULTED + 1 + compactions.count()) as u64);
     assert_eq!(result.version, version, "{what}: version");
-    let scenario = scenario();
-    let mut oracle = Oracle::new(&scenario).unwrap();
+    let mut oracle = Oracle::new(scenario).unwrap();
     for batch in &scenario.batches[..=FAULTED] {
         oracle.apply(batch).unwrap();
     }
-    assert_eq!(rows(&embedded, &oracle), oracle.rows(), "{what}: rows");
-    apply(&embedded, directory, FAULTED + 1).unwrap_or_else(|e| panic!("{what}: going on: {e:?}"));
+    assert_eq!(rows(embedded, &oracle), oracle.rows(), "{what}: rows");
+    apply(embedded, directory, FAULTED + 1).unwrap_or_else(|e| panic!("{what}: going on: {e:?}"));
     oracle.apply(&scenario.batches[FAULTED + 1]).unwrap();
     assert_eq!(
-        rows(&embedded, &oracle),
+        rows(embedded, &oracle),
         oracle.rows(),
         "{what}: rows of the next batch"
     );
@@ -240,15 +265,6 @@ pub(crate) fn rerun_and_check(directory: &Path, what: &str) {
     ids.sort();
     let expected: Vec<String> = (0..=FAULTED + 1).map(|i| format!("batch-{i}")).collect();
     assert_eq!(ids, expected, "{what}: one version a batch");
-    drop(embedded);
-    drop(open(directory, None).unwrap());
-    let left = left_behind(directory);
-    assert!(
-        left.is_empty(),
-        "{what}: files that no version needs: {left:?}"
-    );
-    let left = temporary_files(directory);
-    assert!(left.is_empty(), "{what}: temporary files: {left:?}");
 }
 
 fn rows(embedded: &Embedded, oracle: &Oracle) -> Vec<Row> {

@@ -34,7 +34,7 @@ fn run_histories(
         let memory = seed.is_multiple_of(3).then_some(200_000);
         let driver = EmbeddedDriver::with_workers(&history, seed, memory, |data| {
             let bytes = memory.unwrap_or(256 << 20);
-            Ok(SimulatedWorkers::start(data, seed, bytes, Arc::clone(&counts)).unwrap())
+            Ok(SimulatedWorkers::start(data, seed, bytes, Arc::clone(&counts), None).unwrap())
         });
         let mut driver = driver.and_then(prepare).unwrap();
         if let Err(failure) = check(&history, &mut driver) {
@@ -77,7 +77,8 @@ fn workers_hash_like_one_process() {
         let bytes: Vec<u8> = (0..length).map(|_| dice.roll().to_le_bytes()[0]).collect();
         let (first, rest) = bytes.split_at(dice.below(length));
         let input = [first, rest].map(|own| HashInput::Literal(own.to_vec()));
-        let workers = SimulatedWorkers::start(directory.path(), seed, 1 << 20, Arc::default());
+        let workers =
+            SimulatedWorkers::start(directory.path(), seed, 1 << 20, Arc::default(), None);
         let size = JobSize {
             table: "t",
             bytes: length as u64,
