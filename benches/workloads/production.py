@@ -289,6 +289,9 @@ class Load:
                 self.cluster.call("verify", name, "--index")
             except CommandFailed as error:
                 self.problems.append(str(error))
+        if self.has_tiny_ranges:
+            undivided = [name for name in self.version_locks if not self.is_divided(name)]
+            self.problems += [f"table {name} has lost its key ranges" for name in undivided]
         rows = [[name, *counts, self.count_ranges(name)] for name, counts in results.items()]
         return table(["Table", "Rows", "Missing", "Extra", "Key ranges"], rows)
 
@@ -313,6 +316,8 @@ def main() -> None:
         settings = {"TIDEGATE_CLUSTER_BYTES_PER_WORKER": "256KiB", "TIDEGATE_EXPORTS_PREFIXES": "s3://exports"}
         if arguments.tiny_ranges:
             settings["TIDEGATE_CLUSTER_KEYS_PER_RANGE"] = str(max(1, arguments.rows // 32))
+            # The owners write the deletion vectors only if those of the table exceed an eighth of this.
+            settings["TIDEGATE_CLUSTER_BYTES_PER_WORKER"] = "16KiB"
             # The index exceeds an eighth of such a cache, so that the smallest batches go to the owners too.
             settings["TIDEGATE_STORES_CACHE_SIZE"] = f"{max(1, arguments.rows // 64)}KiB"
         cluster = Cluster(arguments.bin.resolve(), directory, store.create("lake"), store.variables | settings | SECRET)
