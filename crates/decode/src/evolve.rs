@@ -5,7 +5,6 @@ mod ddl;
 pub(crate) mod defaults;
 mod definition;
 mod fills;
-mod hidden_defaults;
 pub(crate) mod memory;
 pub(crate) mod mistyped;
 mod statement;

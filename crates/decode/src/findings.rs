@@ -8,14 +8,15 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, SourceBatch, types};
+use tidegate_privacy::guard::samples::{FieldSample, merge_samples};
 
 use crate::evolve::announced::Announcements;
 use crate::evolve::defaults::FieldDefault;
-use crate::hidden::samples::{FieldSample, Sampler, merge_samples};
 use crate::members;
 use crate::names::{fold, same_name};
 use crate::paths::PathValue;
 use crate::plan::DecodePlan;
+use crate::privacy::samples::Sampler;
 use crate::rows::Rows;
 use crate::scan::{Quoted, Raw, Scanned, Scanner};
 use crate::seen::{FIELDS_MAX, Seen, wider};
@@ -115,7 +116,7 @@ impl Findings {
         merge_fields(&mut self.mistyped, other.mistyped);
         self.lacking.extend(other.lacking);
         for order in other.column_orders {
-            crate::hidden::push_order(&mut self.column_orders, order);
+            crate::privacy::push_order(&mut self.column_orders, order);
         }
         merge_samples(&mut self.samples, other.samples);
         self.unlisted.extend(other.unlisted);

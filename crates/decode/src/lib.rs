@@ -8,6 +8,7 @@
 //! - `flat` reads JSON lines and CSV, `parquet_file` Parquet, `debezium` the envelope of Debezium.
 //! - `cdc` reads the other change formats and `avro` Avro; `order` derives sequences from source positions.
 //! - [`routing`] finds the table of a record, so that a pipeline can choose its plan.
+//! - `privacy` keeps hidden values out of digests and defaults, and samples the facts that show a rename.
 //!
 //! Formats: event-formats document. Rules: R-K8, R-K9, R-N5, R-T6, R-X6.
 #![deny(clippy::indexing_slicing)]
@@ -21,7 +22,6 @@ mod encoding;
 mod evolve;
 mod findings;
 mod flat;
-mod hidden;
 mod input;
 mod lines;
 mod members;
@@ -32,6 +32,7 @@ mod order;
 mod parquet_file;
 mod paths;
 mod plan;
+mod privacy;
 mod records;
 pub mod routing;
 mod rows;
@@ -58,7 +59,6 @@ pub use evolve::memory::{BatchRows, DdlMemory};
 pub use evolve::mistyped::DoubleConversion;
 pub use findings::{Findings, FoundAt, SeenField};
 pub use flat::{DetectedExport, detect_text_export, numbered_column};
-pub use hidden::samples::{FieldSample, MIGRATION_ROWS_MIN, ValueForm};
 pub use input::{FileFormat, Input};
 pub use lines::{json_lines, transaction_records};
 pub use metadata::metadata_columns;
@@ -69,6 +69,6 @@ pub use order::{
 pub use parquet_file::LegacyCalendar;
 pub use paths::{is_data_file, partitions_above};
 pub use plan::{DecodePlan, Decoded};
-pub use rows::{HAS_UNAVAILABLE, NANOSECONDS};
+pub use rows::NANOSECONDS;
 pub use sample::{Sampled, sample};
 pub use tidegate_change::{Error, Result};

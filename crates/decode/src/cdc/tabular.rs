@@ -10,7 +10,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::by_name::field_positions;
 use tidegate_change::json::Encoder;
-use tidegate_change::source::{InvalidEvent, Place, SourceOperation};
+use tidegate_change::source::{HAS_UNAVAILABLE, InvalidEvent, Place, SourceOperation};
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, SourceBatch, Warning, WarningCode};
@@ -288,7 +288,7 @@ impl Reader<'_> {
                     && let Some(field) = fields.get_mut(index)
                 {
                     let metadata = Arc::make_mut(field).metadata_mut();
-                    metadata.insert(crate::HAS_UNAVAILABLE.into(), String::new());
+                    metadata.insert(HAS_UNAVAILABLE.into(), String::new());
                 }
                 mask = Some(mask.map_or_else(|| available.clone(), |mask| &mask & &available));
             }

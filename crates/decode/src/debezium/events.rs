@@ -77,7 +77,7 @@ impl Decoder<'_> {
         if self.plan.notes_field_order
             && let Some(row) = &record.after
         {
-            crate::hidden::observe_order(&mut self.fields.column_orders, &row.slots);
+            crate::privacy::observe_order(&mut self.fields.column_orders, &row.slots);
         }
         if let Some((sampler, row)) = self.fields.sampler.as_mut().zip(record.after.as_ref()) {
             sampler.add_json(&row.slots);

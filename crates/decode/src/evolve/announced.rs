@@ -16,7 +16,7 @@ use crate::plan::DecodePlan;
 /// What some schema change records announce.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Announcements {
-    pub(super) columns: Vec<Announced>,
+    pub(crate) columns: Vec<Announced>,
     pub(super) tables: Vec<AnnouncedTable>,
     /// Whether the stream also has truncate events.
     pub(crate) has_truncates: bool,
@@ -39,10 +39,10 @@ pub(super) struct AnnouncedTable {
 
 /// A column change that the source announced.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Announced {
+pub(crate) struct Announced {
     pub change: ColumnChange,
     pub fill: Option<Fill>,
-    pub origin: Origin,
+    pub(super) origin: Origin,
     pub time_ms: Option<i64>,
     pub at: FoundAt,
 }
@@ -150,7 +150,7 @@ pub fn compact_ddl(line: &str, is_hidden: impl Fn(&str) -> bool) -> Option<Strin
             .values_mut()
             .filter(|value| value.as_str() == Some(record.sql))
         {
-            *statement = super::hidden_defaults::without_defaults(record.sql).into();
+            *statement = crate::privacy::defaults::without_defaults(record.sql).into();
         }
     }
     let outer = levels.first()?.as_object()?.iter();

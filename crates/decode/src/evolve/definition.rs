@@ -70,7 +70,7 @@ impl Retyped {
 
 /// A value other than NULL in the rows that predate a column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Fill {
+pub(crate) struct Fill {
     family: Family,
     /// None if the database computes it.
     pub literal: Option<String>,

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidegate_change::source::Place;
 use tidegate_change::{Result, Warning, WarningCode, json};
+use tidegate_privacy::guard::samples::ValueForm;
 
 use super::layout::{CsvLayout, describe};
 use crate::chunk::Chunk;
 use crate::column::normalize;
 use crate::findings::FieldOrder;
-use crate::hidden::samples::ValueForm;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::CsvTexts;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows, Syntax};

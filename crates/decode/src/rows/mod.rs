@@ -21,7 +21,9 @@ use arrow::array::{ArrayRef, Int32Array, RecordBatch, RecordBatchOptions};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::position::FROM_FILE_NAME;
-use tidegate_change::source::{InvalidEvent, Origin, OtherRecords, SourceOperation};
+use tidegate_change::source::{
+    HAS_UNAVAILABLE, InvalidEvent, Origin, OtherRecords, SourceOperation,
+};
 use tidegate_change::spec::AbsentFields;
 use tidegate_change::text::Failure;
 use tidegate_change::{Error, Result, SourceBatch};
@@ -53,9 +55,6 @@ use crate::seen::Seen;
 
 /// Most events in a batch, about: halves of a key change are not cut apart.
 pub(crate) const BATCH_EVENTS: usize = 1 << 16;
-
-/// Field metadata that marks a column in which some event has an unavailable value (R-K6).
-pub const HAS_UNAVAILABLE: &str = "tidegate.has_unavailable";
 
 /// The batch so far.
 #[derive(Debug)]

@@ -4,7 +4,6 @@ mod column_names;
 mod differences;
 pub mod duration;
 mod exports;
-mod hiding;
 mod notify;
 mod polling;
 mod relocation;
@@ -30,7 +29,6 @@ use tidegate_change::{Code, Error, Result, yaml};
 
 pub use differences::changed_fields;
 pub use exports::{Export, ExportNames};
-pub use hiding::{Layers, keep_hidden};
 pub use notify::{NotifyFormat, NotifySpec};
 pub use polling::{PollSpec, VerifySpec};
 pub use relocation::{Relocated, is_location, local_path, resolve_path};
@@ -40,6 +38,7 @@ pub use section::{
     Content, ReadSettings, Section, SourceChoice, SourceFields, Unspecified, check_event_format,
 };
 pub use target::{Target, is_merged, is_plain};
+pub use tidegate_privacy::pipeline::{Layers, keep_hidden};
 pub use views::ViewSpec;
 
 use rules::{Fields, Rule, SourcePattern};

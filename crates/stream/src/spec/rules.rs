@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Code, Result, TableSpec, yaml};
 use tidegate_decode::routing::names_its_table;
+use tidegate_privacy::pipeline::masks_of;
 
 use super::table_names::Spelling;
 use super::{Content, ExportNames, Layers, PollSpec, StreamSpec, Target, invalid};
@@ -130,6 +131,14 @@ impl StreamSpec {
     pub fn fails_on_invalid(&self) -> bool {
         let policy = self.defaults.get("on_invalid").and_then(Value::as_str);
         policy.is_none_or(|policy| policy == "fail")
+    }
+
+    /// Whether `defaults` or an entry has a mask.
+    #[must_use]
+    pub fn hides_columns(&self) -> bool {
+        let entries = self.rules.iter().map(|rule| &rule.fields);
+        let mut masks = entries.chain([&self.defaults]).filter_map(masks_of);
+        masks.any(|masks| !masks.is_empty())
     }
 
     /// Whether the source tables are named by their directories.

@@ -1,6 +1,7 @@
 //! What decoding does for a table with hidden columns: it keeps their values out of stored digests, and notes the order
 //! of fields, which shows a rename that reuses a name.
 
+pub(crate) mod defaults;
 pub(crate) mod samples;
 
 use tidegate_change::Digest;

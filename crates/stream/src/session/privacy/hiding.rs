@@ -3,11 +3,11 @@
 use tidegate_change::spec::{RETIRED, ResolvedSpec};
 use tidegate_change::{Result, Warning, WarningCode};
 
-use super::Session;
+use crate::session::Session;
 
 impl Session {
     /// Warns once about each name that `defaults` or an earlier entry hides, and the table does not.
-    pub(super) async fn check_overridden_hiding(&mut self, table: &str) -> Result<()> {
+    pub(in crate::session) async fn check_overridden_hiding(&mut self, table: &str) -> Result<()> {
         let is_checked = self.progress(table).has_checked_hiding;
         let Some(target) = self
             .target(table)
@@ -35,7 +35,10 @@ impl Session {
     }
 
     /// Warns about the columns that stay hidden although an edited file does not hide them.
-    pub(super) async fn check_kept_hiding(&mut self, stored: &ResolvedSpec) -> Result<()> {
+    pub(in crate::session) async fn check_kept_hiding(
+        &mut self,
+        stored: &ResolvedSpec,
+    ) -> Result<()> {
         let table = &stored.spec.name;
         let Some(target) = self.target(table).filter(|_| stored.spec.hides_columns()) else {
             return Ok(());

@@ -3,7 +3,7 @@
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_engine::embedded::origin::{SourceOrigin, SourcedTable};
 
-use super::Session;
+use crate::session::Session;
 
 impl Session {
     /// Records the identity of the source. This precedes the first batch of a run.
@@ -29,7 +29,7 @@ impl Session {
     }
 
     /// Runs before a target's first batch.
-    pub(super) async fn inherit_erasures(&mut self, table: &str) -> Result<()> {
+    pub(in crate::session) async fn inherit_erasures(&mut self, table: &str) -> Result<()> {
         if self.checkpoint.origin.is_empty() {
             return Ok(());
         }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tidegate_change::TableSpec;
 use tidegate_change::spec::{Hiding, Mask, ResolvedSpec, SourceFormat};
 
-use super::StreamSpec;
-use super::rules::Fields;
+/// The settings of `defaults` or of one entry in a pipeline file.
+type Fields = Map<String, Value>;
 
 /// What `defaults` and the entries of one target hide, including what a later entry overrides.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,8 @@ pub struct Layers {
     pub required: BTreeSet<String>,
 }
 
-fn masks_of(fields: &Fields) -> Option<&Fields> {
+/// The setting `mask`, by column.
+pub fn masks_of(fields: &Fields) -> Option<&Fields> {
     fields.get("mask")?.as_object()
 }
 
@@ -31,7 +32,7 @@ fn has_mask(spec: &TableSpec, name: &str) -> bool {
 
 impl Layers {
     /// Adds `defaults` or an entry. An empty `mask` discards the earlier masks.
-    pub(super) fn with(mut self, fields: &Fields, is_for_one_table: bool) -> Self {
+    pub fn with(mut self, fields: &Fields, is_for_one_table: bool) -> Self {
         if masks_of(fields).is_some_and(Fields::is_empty) {
             self.masks.clear();
         }
@@ -54,7 +55,8 @@ impl Layers {
         self
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether neither `defaults` nor an entry hides a column.
+    pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
@@ -68,7 +70,7 @@ impl Layers {
     }
 
     /// The names that a later entry does not repeat.
-    pub(crate) fn overridden(&self, settings: &TableSpec) -> Vec<String> {
+    pub fn overridden(&self, settings: &TableSpec) -> Vec<String> {
         let is_private = !self.masks.is_empty()
             || settings.mask_secret.is_some()
             || settings.source.format == SourceFormat::Postgres;
@@ -96,15 +98,5 @@ pub fn keep_hidden(spec: &mut TableSpec, stored: &ResolvedSpec) {
                 .get_or_insert_default()
                 .push(name.clone());
         }
-    }
-}
-
-impl StreamSpec {
-    /// Whether `defaults` or an entry has a mask.
-    #[must_use]
-    pub fn hides_columns(&self) -> bool {
-        let entries = self.rules.iter().map(|rule| &rule.fields);
-        let mut masks = entries.chain([&self.defaults]).filter_map(masks_of);
-        masks.any(|masks| !masks.is_empty())
     }
 }

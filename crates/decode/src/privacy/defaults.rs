@@ -42,7 +42,7 @@ fn value_length(sql: &str) -> usize {
 }
 
 /// A statement whose defaults other than NULL look computed, so that a table reports them as not filled.
-pub(super) fn without_defaults(sql: &str) -> String {
+pub(crate) fn without_defaults(sql: &str) -> String {
     let mut result = String::new();
     let mut copied = 0;
     let is_name_part = |character: char| character.is_alphanumeric() || "_`\"".contains(character);
