@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_change::pipeline::split_member;
+use tidegate_change::pipeline::MirrorName;
 use tidegate_change::{LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 use tidegate_rpc::v1;
@@ -166,7 +166,7 @@ fn written_tables(checkpoint: &Checkpoint) -> BTreeSet<String> {
         .iter()
         .filter(|(_, state)| state.written_to.is_some());
     written
-        .map(|(member, _)| split_member(member).0.to_owned())
+        .map(|(member, _)| MirrorName::parse(member).table.to_owned())
         .chain(checkpoint.tables.keys().cloned())
         .collect()
 }
@@ -188,7 +188,7 @@ fn forget_dropped(checkpoint: &mut Checkpoint, exists: impl Fn(&TableId) -> bool
     let mut unused: BTreeSet<_> = states.map(|(source, _)| source.to_owned()).collect();
     checkpoint
         .states
-        .retain(|member, _| !dropped.contains(split_member(member).0));
+        .retain(|member, _| !dropped.contains(MirrorName::parse(member).table));
     checkpoint
         .tables
         .retain(|table, _| !dropped.contains(table));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use serde_json::Value;
-use tidegate_capture::mirror::split_member;
+use tidegate_capture::mirror::MirrorName;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineRecord, State};
 use tidegate_engine::embedded::checkpoints::MirrorState;
@@ -43,7 +43,7 @@ pub fn probe_mirror<'a>(
             let checkpoint = spec::empty_checkpoint().with_record(record)?;
             mirror.reads_log |= DatabaseSpec::reads_log(&checkpoint);
             mirror.lacks_rows |= checkpoint.states.iter().any(|(member, source)| {
-                split_member(member).0 == table
+                MirrorName::parse(member).table == table
                     && matches!(
                         source.kind,
                         StateKind::Copying | StateKind::NotFollowed | StateKind::Failed
@@ -141,7 +141,7 @@ fn add_cursors(record: &PipelineRecord, table: &str, cursors: &mut BTreeSet<Stri
     for (name, text) in record.parts.saved() {
         if name
             .strip_prefix("table/")
-            .is_some_and(|member| split_member(member).0 == table)
+            .is_some_and(|member| MirrorName::parse(member).table == table)
         {
             let part: Value = serde_json::from_str(text).map_err(|e| {
                 Error::corrupt(format!("invalid part {name} of a pipeline checkpoint"))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use tidegate_change::pipeline::{member_name, split_member};
+use tidegate_change::pipeline::{MirrorName, member_name};
 use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PartChanges, PipelineParts, PipelineRecord, State};
@@ -313,7 +313,7 @@ pub fn of_table(parts: &Parts, table: &str) -> Parts {
 pub fn table_names(parts: &Parts) -> impl Iterator<Item = &str> {
     let parts = parts.iter_from(TABLE_PREFIX);
     let names = parts.map_while(|(name, _)| name.strip_prefix(TABLE_PREFIX));
-    names.filter(|name| split_member(name).1.is_none())
+    names.filter(|name| !MirrorName::parse(name).is_member())
 }
 
 /// Checks that mirrored tables of so many bytes fit beside the checkpoints of all pipelines but `replaced`.

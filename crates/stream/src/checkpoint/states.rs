@@ -1,7 +1,7 @@
 //! The stored state of each table of a source database. Status, `verify`, exit codes, events and metrics all read it.
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::pipeline::{member_name, split_member};
+use tidegate_change::pipeline::{MirrorName, member_name};
 use tidegate_change::{Code, Error};
 use tidegate_cluster::metadata::TableId;
 use tidegate_rpc::time::timestamp;
@@ -123,7 +123,7 @@ impl Checkpoint {
     /// The states of all source tables, as gRPC messages.
     pub(crate) fn state_messages(&self) -> Vec<v1::PipelineSourceTable> {
         let message = |(name, state): (&String, &SourceState)| {
-            let (table, source) = split_member(name);
+            let MirrorName { table, source } = MirrorName::parse(name);
             v1::PipelineSourceTable {
                 source: source.unwrap_or_default().to_owned(),
                 table: table.to_owned(),

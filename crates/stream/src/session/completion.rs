@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_change::SharedMap;
-use tidegate_change::pipeline::split_member;
+use tidegate_change::pipeline::MirrorName;
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{State, TableId, TableState};
 
@@ -31,7 +31,9 @@ impl Visited {
         let written = self.tables.diff(&state.tables);
         let written = written.filter_map(|(_, old, new)| Some(&new.or(old)?.name));
         let names = written.chain(checkpoint.changed_tables(&self.checkpoint));
-        names.map(|name| split_member(name).0.to_owned()).collect()
+        names
+            .map(|name| MirrorName::parse(name).table.to_owned())
+            .collect()
     }
 }
 
@@ -98,7 +100,7 @@ impl Session {
         }
         let obstacles: BTreeMap<_, _> = obstacles
             .into_iter()
-            .map(|(name, obstacle)| (split_member(&name).0.to_owned(), obstacle))
+            .map(|(name, obstacle)| (MirrorName::parse(&name).table.to_owned(), obstacle))
             .collect();
         let earlier = self.basis.partial.take();
         let (visited, were_blocked) =

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_change::pipeline::{members_of, split_member};
+use tidegate_change::pipeline::{MirrorName, members_of};
 use tidegate_change::{Code, Error, Result, SharedMap, TableVersion};
 use tidegate_cluster::metadata::{
     Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
@@ -349,11 +349,6 @@ impl Session {
         targets.map(|own| own.name.clone()).collect()
     }
 
-    /// How far a table had followed its source database at the last save.
-    pub fn saved_position(&self, table: &str) -> Option<i64> {
-        self.saved.source_position(table)
-    }
-
     pub fn progress(&mut self, table: &str) -> &mut TableProgress {
         self.checkpoint.table_mut(table)
     }
@@ -439,7 +434,7 @@ impl Session {
 
     /// Records the failure of a table or member, and schedules its retry.
     pub fn fail(&mut self, name: &str, error: &Error) {
-        let (table, source) = split_member(name);
+        let MirrorName { table, source } = MirrorName::parse(name);
         let mut failure = table_failure(table, error);
         if let Some(source) = source.filter(|own| !failure.message.contains(own)) {
             failure.message = format!("{} (source {source})", failure.message);
@@ -461,7 +456,7 @@ impl Session {
         if !self.recovery.is_missing(name) && self.retries.remove(name).is_some() {
             self.observations.changed.insert(name.to_owned());
         }
-        self.show_failure(split_member(name).0);
+        self.show_failure(MirrorName::parse(name).table);
     }
 
     /// Makes a table's error its own, or else that of its first failing member, of its settings or of a stale source.

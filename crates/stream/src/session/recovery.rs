@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use tidegate_change::pipeline::split_member;
+use tidegate_change::pipeline::MirrorName;
 use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind, TableState};
@@ -41,7 +41,7 @@ pub(super) struct Recovery {
 impl Recovery {
     /// Whether the files of a table, or of a member's table, are missing.
     pub(super) fn is_missing(&self, name: &str) -> bool {
-        self.missing.contains(split_member(name).0)
+        self.missing.contains(MirrorName::parse(name).table)
     }
 }
 

@@ -6,7 +6,7 @@ mod decision;
 
 use std::collections::BTreeSet;
 
-use tidegate_change::pipeline::{member_name, split_member};
+use tidegate_change::pipeline::{MirrorName, member_name};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind, TableId};
 
 use self::decision::{Facts, Presence, Selection, decide};
@@ -61,7 +61,7 @@ impl Session {
         let mut reports = Vec::new();
         let mut stale_tables = BTreeSet::new();
         for name in self.outdated_states() {
-            let (table, Some(source)) = split_member(&name) else {
+            let Some((table, source)) = MirrorName::parse(&name).member() else {
                 continue;
             };
             let earlier = self.checkpoint.states.get(&name);
@@ -151,7 +151,7 @@ impl Session {
         }
         let (mut members, tables): (BTreeSet<_>, BTreeSet<_>) = changed
             .into_iter()
-            .partition(|name| split_member(name).1.is_some());
+            .partition(|name| MirrorName::parse(name).is_member());
         for table in tables {
             let progress = checkpoints
                 .iter()
