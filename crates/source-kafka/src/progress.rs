@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use tidegate_engine::monitoring::PartitionLagView;
 use tidegate_rpc::v1;
-use tidegate_stream::checkpoint::{Checkpoint, Progress, StoredFields, TableProgress};
+use tidegate_stream::checkpoint::{
+    Checkpoint, PartitionStatus, Progress, StoredFields, TableProgress,
+};
 
 /// How far the topics have been read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -133,6 +135,12 @@ impl Progress for LogProgress {
         Some(Box::<LogTableProgress>::default())
     }
 
+    fn partition_status(&self) -> Option<&dyn PartitionStatus> {
+        Some(self)
+    }
+}
+
+impl PartitionStatus for LogProgress {
     fn is_behind(&self, table: &TableProgress) -> bool {
         !table.log().behind.is_empty()
     }

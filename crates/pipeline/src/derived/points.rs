@@ -52,9 +52,9 @@ pub fn mirrored_table(state: &State, table: &str) -> Result<Option<MirroredTable
         let has_same_name_only =
             last_batch.is_none() && progress.id.as_ref().is_some_and(|known| known != id);
         let kind = checkpoint.state_of(table);
-        let is_logged = checkpoint.is_exact(table);
-        let is_mirrored =
-            is_logged || kind.is_some() || checkpoint.source_position(table).is_some();
+        let status = checkpoint.table_status(table);
+        let is_logged = status.is_exact;
+        let is_mirrored = is_logged || kind.is_some() || status.source_position.is_some();
         if has_same_name_only || !is_mirrored {
             continue;
         }

@@ -6,6 +6,7 @@
 pub mod parts;
 mod progress;
 pub mod published;
+mod source_status;
 mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,8 @@ use tidegate_change::{Digest, LastingWarnings, SharedMap, TableVersion};
 use tidegate_cluster::metadata::TableId;
 use tidegate_engine::embedded::origin::SourceOrigin;
 
-pub use progress::{BySource, Progress, RetainedLog, StoredFields};
+pub use progress::{BySource, Progress, StoredFields};
+pub use source_status::{MirrorStatus, MirroredTableStatus, PartitionStatus, RetainedLog};
 pub use states::{SourceState, StateKind};
 pub use tidegate_change::pipeline::Lag;
 
@@ -148,18 +150,7 @@ impl Checkpoint {
     /// How far a table has followed its source database; none until its copy has ended.
     #[must_use]
     pub fn source_position(&self, table: &str) -> Option<i64> {
-        let progress = self.tables.get(table);
-        let mut sources = self.by_source.iter();
-        sources.find_map(|source| source.source_position(table, progress))
-    }
-
-    /// The lag of a table.
-    #[must_use]
-    pub fn lag(&self, table: &str) -> Lag {
-        let progress = self.tables.get(table);
-        let mut sources = self.by_source.iter();
-        let shared = sources.find_map(|source| source.lag(table, progress));
-        shared.or_else(|| Some(progress?.lag)).unwrap_or_default()
+        self.table_status(table).source_position
     }
 
     /// The names of a table's sources, and the ids of those that have one.
@@ -170,11 +161,9 @@ impl Checkpoint {
             .get(table)
             .into_iter()
             .flat_map(|progress| &progress.sources);
-        let ids = names.clone().filter_map(|name| {
-            self.by_source
-                .iter()
-                .find_map(|kind| kind.source_id(table, name))
-        });
+        let ids = names
+            .clone()
+            .filter_map(|name| self.mirror_status()?.source_id(table, name));
         names.cloned().chain(ids).collect()
     }
 

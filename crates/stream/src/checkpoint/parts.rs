@@ -155,7 +155,7 @@ impl Checkpoint {
         let mut tables = BTreeMap::new();
         for (name, progress) in &self.tables {
             let progress = TableProgress {
-                lag: self.lag(name),
+                lag: self.table_status(name).shared_lag.unwrap_or(progress.lag),
                 ..progress.clone()
             };
             tables.insert(

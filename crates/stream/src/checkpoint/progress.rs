@@ -6,10 +6,8 @@ use std::fmt::Debug;
 use dyn_clone::DynClone;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidegate_engine::monitoring::PartitionLagView;
-use tidegate_rpc::v1;
 
-use super::{Checkpoint, Lag, StateKind, TableProgress};
+use super::{Checkpoint, MirrorStatus, PartitionStatus, TableProgress};
 
 /// A struct whose fields are stored in the same JSON object as those of the core and of the other sources.
 ///
@@ -63,18 +61,9 @@ where
     }
 }
 
-/// The log that a source's server keeps for the pipeline.
-#[derive(Clone, Copy, Debug)]
-pub struct RetainedLog {
-    /// The bytes that the server cannot remove.
-    pub retained_bytes: u64,
-    /// The bytes that may be written before the server gives up the pipeline's position; none without a limit.
-    pub safe_bytes: Option<u64>,
-}
-
-/// The progress of one kind of source, and what the core needs to know of it.
+/// How the progress of one kind of source is stored.
 ///
-/// Every pipeline has a value of every kind, so one that was never used must answer as the defaults do.
+/// The stored JSON has fields of every kind, so a checkpoint also has the default value of the kinds that it never used.
 pub trait Progress: StoredFields {
     /// What the source keeps about a table that is new, if it keeps anything.
     fn new_table(&self) -> Option<Box<dyn StoredFields>> {
@@ -126,78 +115,14 @@ pub trait Progress: StoredFields {
     /// Forgets what no longer applies to a table that was dropped or restored.
     fn rewind(&self, _table: &mut TableProgress) {}
 
-    /// Whether the source has transactions, and so reports itself when all tables have completed a batch.
-    fn has_transactions(&self) -> bool {
-        false
-    }
-
-    /// Whether a table lacks batches that the other tables have.
-    fn is_behind(&self, _table: &TableProgress) -> bool {
-        false
-    }
-
-    /// Whether the source no longer writes a table, which then has no version in a complete batch.
-    fn has_left(&self, _name: &str, _table: &TableProgress) -> bool {
-        false
-    }
-
-    /// Whether a table has exactly the transactions before the position of a complete batch.
-    fn is_exact(&self, _name: &str) -> bool {
-        false
-    }
-
-    /// The lag of a table, if that in its progress is not kept current.
-    fn lag(&self, _name: &str, _table: Option<&TableProgress>) -> Option<Lag> {
+    /// The status, if this kind of source is a database.
+    fn mirror_status(&self) -> Option<&dyn MirrorStatus> {
         None
     }
 
-    /// How far a table has followed its source, if that is one number.
-    fn source_position(&self, _name: &str, _table: Option<&TableProgress>) -> Option<i64> {
+    /// The status, if this kind of source has partitions.
+    fn partition_status(&self) -> Option<&dyn PartitionStatus> {
         None
-    }
-
-    /// Whether a table is copying, comparing or following one of its sources; none if it has not started to.
-    fn activity(&self, _name: &str, _source: &str, _table: &TableProgress) -> Option<StateKind> {
-        None
-    }
-
-    /// Whether a table keeps the rows of each source apart. In any other, a new source replaces all rows.
-    fn merges_sources(&self, _table: &TableProgress) -> bool {
-        false
-    }
-
-    /// What identifies a source table even after a rename.
-    fn source_id(&self, _table: &str, _source: &str) -> Option<String> {
-        None
-    }
-
-    /// The rows that an unfinished copy has committed to a table.
-    fn copied_rows(&self, _name: &str) -> Option<u64> {
-        None
-    }
-
-    /// The latest scheduled comparison of a table with its source.
-    fn verification(
-        &self,
-        _table: &TableProgress,
-        _now_ms: i64,
-    ) -> Option<v1::PipelineVerification> {
-        None
-    }
-
-    /// The log that the server keeps for the pipeline, as last measured.
-    fn retained_log(&self) -> Option<RetainedLog> {
-        None
-    }
-
-    /// The partitions of the source, with the tables that are behind in each.
-    fn partitions(&self, _checkpoint: &Checkpoint) -> Vec<v1::PipelinePartition> {
-        Vec::new()
-    }
-
-    /// A table's lag in each partition that feeds it.
-    fn partition_lags(&self, _table: &TableProgress) -> Vec<PartitionLagView> {
-        Vec::new()
     }
 }
 

@@ -112,12 +112,9 @@ impl Checkpoint {
     /// Whether a table keeps the rows of several tables of a database apart.
     #[must_use]
     pub fn merges_sources(&self, table: &str) -> bool {
-        let progress = self.tables.get(table);
-        progress.is_some_and(|progress| {
-            self.by_source
-                .iter()
-                .any(|kind| kind.merges_sources(progress))
-        })
+        self.mirror_status()
+            .zip(self.tables.get(table))
+            .is_some_and(|(mirror, progress)| mirror.merges_sources(progress))
     }
 
     /// The states of all source tables, as gRPC messages.

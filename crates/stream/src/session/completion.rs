@@ -56,14 +56,6 @@ impl Basis {
     }
 }
 
-impl Checkpoint {
-    /// Whether a table follows the log of a database, and so can have exactly the transactions before a position.
-    #[must_use]
-    pub fn is_exact(&self, table: &str) -> bool {
-        self.by_source.iter().any(|source| source.is_exact(table))
-    }
-}
-
 /// A position in the log of a database, as a number and in the database's notation.
 type Position = (i64, String);
 
@@ -138,13 +130,14 @@ impl Session {
     /// The same for a source without transactions, between two of its batches.
     pub(super) fn note_batch_end(&mut self) {
         self.note_pending_views();
-        let sources = &self.checkpoint.by_source;
-        if sources.iter().any(|source| source.has_transactions()) || self.checkpoint.error.is_some()
+        let mirror = self.checkpoint.mirror_status();
+        if mirror.is_some_and(|mirror| mirror.has_transactions()) || self.checkpoint.error.is_some()
         {
             return;
         }
+        let partitions = self.checkpoint.partition_status();
         let obstacle = self.checkpoint.tables.iter().find_map(|(table, own)| {
-            let is_behind = sources.iter().any(|source| source.is_behind(own));
+            let is_behind = partitions.is_some_and(|source| source.is_behind(own));
             let is_behind = is_behind.then_some("is behind the other tables");
             let obstacle = own.error.as_ref().map(|_| "has an error").or(is_behind)?;
             Some(format!("table {table} {obstacle}"))
@@ -212,11 +205,8 @@ impl Session {
         else {
             return Ok(None);
         };
-        let sources = &checkpoint.by_source;
-        if sources
-            .iter()
-            .any(|source| source.has_left(table, progress))
-        {
+        let status = checkpoint.table_status(table);
+        if status.has_left {
             return Ok(None);
         }
         let batch = |own: &TableState| {
@@ -233,7 +223,7 @@ impl Session {
             Some(version) => Ok(Some(CompletedTable {
                 id: id.clone(),
                 version,
-                is_exact: checkpoint.is_exact(table),
+                is_exact: status.is_exact,
             })),
             None => Err(format!("table {table} was dropped or restored")),
         }

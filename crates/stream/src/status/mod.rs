@@ -105,14 +105,12 @@ impl<'a> Status<'a> {
 
     /// What the server retained when a run last measured it.
     pub fn last_retention(&self) -> Option<RetainedLog> {
-        let mut sources = self.checkpoint.by_source.iter();
-        sources.find_map(|source| source.retained_log())
+        self.checkpoint.mirror_status()?.retained_log()
     }
 
     /// The progress of a table that is being copied from a database.
     pub fn copied_rows(&self, table: &str) -> Option<u64> {
-        let mut sources = self.checkpoint.by_source.iter();
-        sources.find_map(|source| source.copied_rows(table))
+        self.checkpoint.table_status(table).copied_rows
     }
 
     /// The status without partitions.
@@ -153,8 +151,8 @@ impl<'a> Status<'a> {
 
     /// The status with partitions.
     pub fn detailed(&self, now_ms: i64) -> v1::Pipeline {
-        let sources = self.checkpoint.by_source.iter();
-        let partitions = sources.flat_map(|source| source.partitions(&self.checkpoint));
+        let source = self.checkpoint.partition_status().into_iter();
+        let partitions = source.flat_map(|source| source.partitions(&self.checkpoint));
         let partitions = partitions.map(|partition| v1::PipelinePartition {
             end_offset: partition.end_offset.filter(|_| self.is_measured),
             ..partition
@@ -183,11 +181,12 @@ impl<'a> Status<'a> {
     }
 
     fn table(&self, name: &str, progress: &TableProgress, now_ms: i64) -> v1::PipelineTable {
-        let lag = self.checkpoint.lag(name);
+        let mirrored = self.checkpoint.table_status(name);
+        let lag = mirrored.shared_lag.unwrap_or(progress.lag);
         let state = self.checkpoint.state_of(name);
         // A mirror's backlog stays a lower bound, but its absence is known only while the database is watched.
         // Other stopped pipelines show the lag at the end of their last run, which scheduled scripts check.
-        let is_mirror = state.is_some() || self.checkpoint.source_position(name).is_some();
+        let is_mirror = state.is_some() || mirrored.source_position.is_some();
         let is_stopped_mirror = is_mirror && self.idle == Some("stopped");
         let is_watched = !is_stopped_mirror && state.is_none_or(StateKind::is_active);
         let is_known = self.is_measured && (is_watched || lag.pending > 0);
@@ -209,12 +208,11 @@ impl<'a> Status<'a> {
                     .map(|since| now_ms.saturating_sub(since).max(0) as f64 / 1000.0),
             },
             pending_count: lag.pending,
-            source_position: self.checkpoint.source_position(name),
+            source_position: mirrored.source_position,
             verification: self
                 .checkpoint
-                .by_source
-                .iter()
-                .find_map(|source| source.verification(progress, now_ms)),
+                .mirror_status()
+                .and_then(|mirror| mirror.verification(progress, now_ms)),
             error: progress.error.clone().map(Into::into),
             error_since: self.history.failing_since_ms(Some(name)).map(timestamp),
             warnings: Vec::new(),
@@ -227,10 +225,9 @@ impl<'a> Status<'a> {
         let Some(progress) = progress.filter(|_| self.is_measured) else {
             return Vec::new();
         };
-        let sources = self.checkpoint.by_source.iter();
-        sources
-            .flat_map(|source| source.partition_lags(progress))
-            .collect()
+        self.checkpoint
+            .partition_status()
+            .map_or_else(Vec::new, |source| source.partition_lags(progress))
     }
 }
 

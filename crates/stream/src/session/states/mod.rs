@@ -192,8 +192,9 @@ impl Session {
         };
         let progress = self.checkpoint.tables.get(table);
         let activity = progress.and_then(|progress| {
-            let mut kinds = self.checkpoint.by_source.iter();
-            kinds.find_map(|kind| kind.activity(table, source, progress))
+            self.checkpoint
+                .mirror_status()?
+                .activity(table, source, progress)
         });
         let presence = match listing {
             Some(listing) => match listing.omitted.get(source) {
