@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result, SharedMap, WriterId};
-use tidegate_delta::store::{Step, StepHook, StepKind};
+use tidegate_delta::store::{StepHook, StepKind};
 
-use crate::journal::{self, Journal};
+use crate::journal::{self, Journal, step};
 use crate::metadata::{State, TableId, TableState, TableStatus};
 
 const FORMAT: u32 = 1;
@@ -189,19 +189,4 @@ impl Catalog {
         run().map_err(|e| Error::io(path.display(), e))?;
         Ok(bytes.len())
     }
-}
-
-/// Runs a durable step between the two calls of the hook.
-pub(crate) fn step(
-    hook: Option<&Arc<dyn StepHook>>,
-    kind: StepKind,
-    path: &Path,
-    bytes: u64,
-    run: impl FnOnce() -> io::Result<()>,
-) -> io::Result<()> {
-    let Some(hook) = hook else { return run() };
-    let step = Step { kind, path, bytes };
-    hook.before(&step)?;
-    run()?;
-    hook.after(&step)
 }

@@ -6,9 +6,11 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidegate_delta::store::{Step, StepHook, StepKind};
 
 /// A file below this size is not worth appending to.
 const APPENDED_BYTES_MIN: usize = 16 << 10;
@@ -79,6 +81,21 @@ pub fn parse<T: DeserializeOwned, C: DeserializeOwned>(
             .map(serde_json::from_slice)
             .collect::<Result<_, _>>()?,
     ))
+}
+
+/// Runs a durable step between the two calls of the hook.
+pub(crate) fn step(
+    hook: Option<&Arc<dyn StepHook>>,
+    kind: StepKind,
+    path: &Path,
+    bytes: u64,
+    run: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    let Some(hook) = hook else { return run() };
+    let step = Step { kind, path, bytes };
+    hook.before(&step)?;
+    run()?;
+    hook.after(&step)
 }
 
 #[cfg(test)]

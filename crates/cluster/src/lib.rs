@@ -1,7 +1,7 @@
 //! How batches become table versions, exactly once.
 //!
 //! - [`metadata`]: the commit state machine, pure, and the log that replicates it.
-//! - [`consensus`]: the log as the rest sees it.
+//! - [`Consensus`]: the log as the rest sees it.
 //! - [`coordinator`]: drives batches and schema changes through the protocol.
 //! - [`workers`]: the seams to execution and storage.
 //! - [`placement`]: which workers there are, and which coordinator runs which pipeline.
@@ -14,7 +14,6 @@
 
 pub mod cancellation;
 pub mod catalog;
-pub mod consensus;
 pub mod coordinator;
 pub mod format;
 pub mod grpc;
@@ -24,17 +23,17 @@ pub mod links;
 pub mod metadata;
 pub mod placement;
 pub mod remote;
-pub mod shuffle;
 pub mod worker;
 pub mod workers;
 
 pub use cancellation::Cancellation;
-pub use consensus::{Applied, Consensus};
 pub use coordinator::{
     BatchRequest, Compacted, CompactionJob, ConflictCounts, Coordinator, CoordinatorOptions,
     CoordinatorParts, JobRun, MemoryShare, Restored, VacuumReport,
 };
+pub use metadata::consensus::{Applied, Consensus};
 pub use remote::RemoteWorkers;
+pub use worker::shuffle;
 pub use workers::{
     JobKind, JobSize, LocalWorkers, RangedBatch, Stores, Workers, with_pool, with_range_pool,
 };

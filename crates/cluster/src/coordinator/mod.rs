@@ -83,7 +83,7 @@ use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{AttemptId, Result};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
-use crate::consensus::{Applied, Consensus};
+use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::limits::INLINE_COMMIT_BYTES_MAX;
 use crate::metadata::{
     BatchKey, CommitKind, Entry, NodeId, OpenAttempt, Outcome, Refusal, State, TableId, TableState,

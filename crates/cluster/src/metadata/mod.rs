@@ -12,6 +12,7 @@ mod abort;
 mod adopt;
 mod catch_up;
 mod collected;
+pub mod consensus;
 mod create_table;
 mod drop_table;
 mod expire;
@@ -69,7 +70,7 @@ pub use pipeline::{
 };
 pub use pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
 pub use pipeline_parts::{PartChanges, PipelineParts};
-pub use place::{Drain, Exclude, Place};
+pub use place::{Drain, Exclude, Exclusion, Place, PlacedWorker, Placement};
 pub use prepare::{OffsetRange, Prepare, PreparePart};
 pub use presence::{Absence, Presence, SetPresence};
 pub(crate) use producers::remember;

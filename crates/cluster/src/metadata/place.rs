@@ -6,7 +6,46 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{ENDPOINT_BYTES_MAX, NODES_MAX};
 use super::{NodeId, Outcome, Refusal, State};
-use crate::placement::{Exclusion, PlacedWorker, Placement};
+
+/// The workers of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Placement {
+    /// Rises with every change.
+    pub epoch: u64,
+    /// Workers by node.
+    pub workers: BTreeMap<NodeId, PlacedWorker>,
+    /// Endpoints of dead workers. Only reported; no decision reads them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dead: BTreeMap<NodeId, String>,
+    /// Workers on which tasks failed that succeeded elsewhere. A change to them does not raise the epoch.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub excluded: BTreeMap<NodeId, Exclusion>,
+}
+
+/// Why a worker's process is left out. It remains until a task succeeds there, or the process ends.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Exclusion {
+    /// The process.
+    pub incarnation: u64,
+    /// The latest error.
+    pub reason: String,
+    /// Consecutive exclusions. Each lasts twice as long as the one before.
+    pub count: u32,
+    /// When the worker is tried again, in milliseconds.
+    pub until_ms: i64,
+}
+
+/// A worker of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PlacedWorker {
+    /// Where it is reached.
+    pub endpoint: String,
+    /// Random id of its process: another one knows nothing of what this one did.
+    pub incarnation: u64,
+    /// Whether it gets no more work; what it does may end.
+    #[serde(default)]
+    pub is_draining: bool,
+}
 
 /// How long a worker is left out the first time, and at most.
 const EXCLUSION_MS_MIN: i64 = 30_000;

@@ -11,10 +11,10 @@ use tidegate_change::{AttemptId, BatchId, Code, Digest, Error, SharedMap, TableV
 use super::gc_floor::Vacuumed;
 use super::log_progress::LogProgress;
 use super::pipeline::PipelineRecord;
+use super::place::Placement;
 use super::presence::Absence;
 use super::producers::Producers;
 use super::refusal::Refusal;
-use crate::placement::Placement;
 
 /// Id of a table: the UUID of its Delta metadata.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Result};
 
 use super::{Beat, PlacedWorker, Placement, Registry};
-use crate::consensus::Consensus;
 use crate::format::Release;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::{
     Absence, ClusterId, Drain, Entry, NodeId, Outcome, Place, Presence, SetPresence,
 };

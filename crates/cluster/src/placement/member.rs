@@ -4,8 +4,8 @@ use async_trait::async_trait;
 use tidegate_change::Result;
 
 use super::{LeaderAt, MetadataView, Placement, Placements};
-use crate::consensus::Consensus;
 use crate::format::Feature;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::Member;
 use crate::metadata::{ClusterId, Entry, Exclude};
 

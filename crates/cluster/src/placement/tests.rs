@@ -1,5 +1,7 @@
 //! Owners are even, stay where they can, and the leader's view of workers follows what it hears.
 
+use std::collections::BTreeMap;
+
 use super::*;
 
 fn placed(incarnation: u64) -> PlacedWorker {

@@ -10,6 +10,7 @@ pub mod grpc;
 mod host;
 mod jobs;
 mod link;
+pub mod shuffle;
 mod slots;
 mod snapshot;
 #[cfg(test)]
@@ -39,7 +40,6 @@ use self::slots::{Priority, Slots};
 use crate::coordinator::SnapshotCache;
 use crate::metadata::{NodeId, TableId};
 use crate::placement::Seat;
-use crate::shuffle;
 use crate::workers::Stores;
 
 pub use host::{CopyGate, ExportGate, Gates, ObjectGate, SourceGate};

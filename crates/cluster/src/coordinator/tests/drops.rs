@@ -14,11 +14,11 @@ use tidegate_delta::{DeltaLog, TableRoot, names};
 
 use super::races::lake;
 use super::support::{FakeWorkers, OneStore, TABLE, check, member, objects, parts, request, spec};
-use crate::consensus::{Applied, Consensus};
 use crate::coordinator::hold::Hold;
 use crate::coordinator::{
     BatchRequest, Coordinator, CoordinatorOptions, STATE_PREFIX, Watch, removal,
 };
+use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::replicated::Member;
 use crate::metadata::{Entry, NodeId, State};
 use crate::workers::Stores;

@@ -9,8 +9,8 @@ use object_store::memory::InMemory;
 use tidegate_change::{Code, Error, Result, TableVersion, WriterId};
 
 use super::support::{FakeWorkers, TABLE, check, member, parts, request, spec};
-use crate::consensus::{Applied, Consensus};
 use crate::coordinator::{Coordinator, CoordinatorOptions};
+use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::replicated::Member;
 use crate::metadata::{Entry, Epoch, Grant, NodeId, Role, State};
 

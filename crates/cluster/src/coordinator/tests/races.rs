@@ -94,7 +94,7 @@ async fn an_aborted_attempt_cannot_commit() {
     let member = Arc::clone(&lake.member);
     *lake.workers.during.lock().unwrap() = Some(Box::new(move || {
         Box::pin(async move {
-            use crate::consensus::Consensus;
+            use crate::metadata::consensus::Consensus;
             use crate::metadata::{Abort, Entry};
             let state = member.state();
             let (id, table) = state.table_named(TABLE).unwrap();

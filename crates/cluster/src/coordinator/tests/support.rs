@@ -19,8 +19,8 @@ use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::{DeltaLog, Domain, TableRoot};
 
 use crate::cancellation::Cancellation;
-use crate::consensus::Consensus;
 use crate::coordinator::{BatchRequest, Coordinator, CoordinatorOptions, CoordinatorParts};
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::{Member, MemberOptions};
 use crate::metadata::{BatchKey, NodeId};
 use crate::workers::{Stores, Workers};

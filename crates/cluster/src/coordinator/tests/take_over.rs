@@ -6,8 +6,8 @@ use tidegate_change::TableVersion;
 
 use super::races::lake;
 use super::support::{TABLE, check, objects, request, spec};
-use crate::consensus::Consensus;
 use crate::coordinator::Watch;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::{CreateTable, DropStage, DropTable, Entry, Grant, NodeId, Outcome, Role};
 
 const GONE: NodeId = NodeId(7);

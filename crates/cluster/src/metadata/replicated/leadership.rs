@@ -15,7 +15,7 @@ use tidegate_change::{Code, Error, Result};
 use super::store::{AppliedState, FailureCell, Published};
 use super::transport::Refused;
 use super::types::{Raft, Types};
-use crate::consensus::Applied;
+use crate::metadata::consensus::Applied;
 use crate::metadata::{Entry, State};
 
 /// This member as a leader, if it is one.

@@ -20,7 +20,7 @@ use super::store::{Identity, OpenedStore, Store, StoreOptions};
 use super::transport::link::Links;
 use super::transport::{CallError, Inbox, Refused, Request, Response, from_bytes, to_bytes};
 use super::types::{Peer, Raft, Types};
-use crate::consensus::{Applied, Consensus};
+use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::{ClusterId, Entry, Found, NodeId, State, TableId, TableState};
 
 /// How long to wait before asking again who leads.

@@ -19,7 +19,7 @@ use super::messages::{from_json, progress_from, seat_to, to_json, token_to};
 use crate::links::LinkRecord;
 use crate::metadata::replicated::transport::grpc::GrpcOptions;
 use crate::placement::Seat;
-use crate::shuffle::{self, MESSAGE_BYTES_MAX};
+use crate::worker::shuffle::{self, MESSAGE_BYTES_MAX};
 use crate::worker::{Fetch, WorkToken, WorkerLink, WorkerLinks};
 
 /// Reaches workers over gRPC and Flight.

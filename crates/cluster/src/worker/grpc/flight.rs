@@ -18,8 +18,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::service::fetched;
 use crate::grpc_methods;
-use crate::shuffle::{MESSAGE_BYTES_MAX, fetch_of};
 use crate::worker::Worker;
+use crate::worker::shuffle::{MESSAGE_BYTES_MAX, fetch_of};
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
 

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::messages::{from_json, progress_to, seat_from, to_json, token_from};
 use crate::grpc_methods;
-use crate::shuffle::{self, MESSAGE_BYTES_MAX};
+use crate::worker::shuffle::{self, MESSAGE_BYTES_MAX};
 use crate::worker::{Fetch, Worker, WorkerLink};
 
 /// Answers of a call that wait for the caller.

@@ -11,7 +11,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::{StepHook, StepKind};
 
 use super::backend::HookedFile;
-use crate::catalog::step;
+use crate::journal::step;
 
 const LOG_FILE: &str = "raft.redb";
 const NEW_LOG_FILE: &str = "raft.redb.new";

@@ -8,8 +8,7 @@ use tidegate_change::{Error, Result, WriterId};
 
 use super::super::types::{LogId, StoredMembership, Vote};
 use super::items::{Items, without_parts};
-use crate::metadata::{Absence, ClusterId, NodeId, PipelineRecord, Role, State};
-use crate::placement::Placement;
+use crate::metadata::{Absence, ClusterId, NodeId, PipelineRecord, Placement, Role, State};
 
 /// Positions of the log, written with every transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

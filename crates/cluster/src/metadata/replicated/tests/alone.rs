@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error};
 use tidegate_delta::store::{Step, StepHook};
 
 use super::support::{directory, grant, granted};
-use crate::consensus::Consensus;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::types::Types;
 use crate::metadata::replicated::{Member, MemberOptions};
 use crate::metadata::{NodeId, Outcome, State};

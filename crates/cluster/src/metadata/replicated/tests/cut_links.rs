@@ -5,9 +5,9 @@ use std::time::Duration;
 use openraft::type_config::TypeConfigExt;
 
 use super::support::{Group, grant, granted, insist, until};
-use crate::consensus::Consensus;
 use crate::links::tests::{LinkMatrix, Mesh};
 use crate::links::{RoleChange, Roster};
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::Member;
 use crate::metadata::replicated::transport::memory::LinkFault;
 use crate::metadata::replicated::types::Types;

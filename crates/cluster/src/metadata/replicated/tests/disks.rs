@@ -8,7 +8,7 @@ use tidegate_change::Code;
 use tidegate_delta::store::{Step, StepHook, StepKind};
 
 use super::support::{Group, grant, granted, insist};
-use crate::consensus::Consensus;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::Member;
 
 /// A disk whose syncs fail from some time on.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidegate_change::Code;
 
 use super::support::{Fate, Group, fate, grant, granted, insist, read, until};
-use crate::consensus::Consensus;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::transport::memory::LinkFault;
 use crate::metadata::replicated::transport::{Address, Request};
 use crate::metadata::{ClusterId, NodeId};

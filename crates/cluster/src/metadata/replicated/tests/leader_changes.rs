@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::type_config::TypeConfigExt;
 
 use super::support::{Fate, Group, fate, grant, granted, insist, read, until};
-use crate::consensus::Consensus;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::types::Types;
 
 /// Proposals that go through between two changes.

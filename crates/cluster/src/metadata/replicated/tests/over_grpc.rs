@@ -10,8 +10,8 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 
 use super::support::{PATIENCE, directory, grant, granted, insist, settled, until};
-use crate::consensus::Consensus;
 use crate::metadata::NodeId;
+use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::transport::grpc::{GrpcOptions, GrpcTransport, peer_service};
 use crate::metadata::replicated::transport::{Address, CallError, Request, Response, Transport};
 use crate::metadata::replicated::{Member, MemberOptions, NewDirectory, Peer};

@@ -9,7 +9,7 @@ use openraft::type_config::TypeConfigExt;
 use tidegate_change::clock::SystemRandom;
 use tidegate_change::{Code, Error, Result};
 
-use crate::consensus::{Applied, Consensus};
+use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::replicated::transport::memory::MemoryNetwork;
 use crate::metadata::replicated::types::Types;
 use crate::metadata::replicated::{Member, MemberOptions, NewDirectory, Peer};

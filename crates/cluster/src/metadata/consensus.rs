@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tidegate_change::{Result, WriterId};
 
-use crate::metadata::{Entry, Outcome, State, TableId, TableState};
+use super::{Entry, Outcome, State, TableId, TableState};
 
 /// An entry that is durable on a quorum and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
