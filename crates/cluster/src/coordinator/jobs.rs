@@ -70,7 +70,7 @@ impl JobRun {
     }
 
     /// Runs work that may be dropped, until the calling task's run is stopped.
-    pub(super) async fn guard<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn guard<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
         let cancellation = Self::current()
             .map(|run| run.cancellation)
             .unwrap_or_default();

@@ -24,55 +24,22 @@
 //! A coordinator holds no state that a decision needs: another one on the same log can continue at any
 //! point. Its locks only keep its own tasks from working against each other on one table.
 
-mod adopt;
-pub mod answer;
-mod arrival;
-mod attempt;
-mod background;
-mod batch_ids;
-mod cascades;
-mod catch_up;
-mod checkpoint;
-mod clean_up;
+mod access;
+mod batch;
+mod commit;
 mod compaction;
-mod draft;
-mod erasure;
-mod execution;
-mod fairness;
-mod foreign;
-mod hiding;
-mod hold;
-mod integration;
 mod jobs;
-mod marks;
-mod observer;
-mod old_files;
+mod notes;
 mod passing;
-mod publish;
-mod recover;
-mod references;
-mod release;
-mod remedy;
-mod removal;
-mod replacement;
-mod replay;
-mod reshape;
+mod privacy;
+mod reconcile;
+mod recovery;
 mod restore;
-mod rewrite_feed;
-mod right;
 mod schema;
-mod snapshots;
-mod sources;
-mod submit;
-mod submit_all;
-mod take_over;
 #[cfg(test)]
 mod tests;
 mod vacuum;
-mod view_counts;
-mod warnings;
-mod watermark;
-mod writer;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -90,22 +57,23 @@ use crate::metadata::{
 };
 use crate::workers::{Stores, Workers};
 
+pub(crate) use access::snapshots::SnapshotCache;
+pub use batch::replacement::{Replacement, changes_key};
+pub use batch::replay::CommittedBatch;
+pub use batch::submit::BatchRequest;
+pub use batch::view_counts::ViewCounts;
+pub use commit::answer;
+pub use commit::observer::CommitObserver;
 pub use compaction::{Compacted, CompactionJob};
-pub use integration::ConflictCounts;
 pub use jobs::JobRun;
-pub use observer::CommitObserver;
+pub use notes::sources::sources_of;
 pub use passing::PASSING_BYTES_MAX;
-pub use replacement::{Replacement, changes_key};
-pub use replay::CommittedBatch;
+pub use reconcile::integration::ConflictCounts;
+pub use recovery::take_over::Watch;
 pub use restore::{Restored, is_undone, restore_versions};
 pub use schema::{DeriveSpec, STATE_PREFIX};
-pub(crate) use snapshots::SnapshotCache;
-pub use sources::sources_of;
-pub use submit::BatchRequest;
-pub use take_over::Watch;
 pub use vacuum::VacuumReport;
-pub use view_counts::ViewCounts;
-pub use writer::MemoryShare;
+pub use writers::writer::MemoryShare;
 
 /// What a coordinator works with.
 #[derive(Clone, Debug)]
@@ -156,16 +124,16 @@ impl Default for CoordinatorOptions {
 pub struct Coordinator {
     parts: CoordinatorParts,
     options: CoordinatorOptions,
-    right: right::Right,
+    right: access::right::Right,
     snapshots: SnapshotCache,
-    batch_ids: batch_ids::ArchiveCache,
+    batch_ids: batch::batch_ids::ArchiveCache,
     indexes: OpenIndexes,
-    conflicts: integration::Conflicts,
-    background: background::Background,
+    conflicts: reconcile::integration::Conflicts,
+    background: writers::background::Background,
     locks: TableLocks,
     /// Held by a batch job, which releases the other lock while it works on a branch.
     job_locks: TableLocks,
-    tickets: writer::Tickets,
+    tickets: writers::writer::Tickets,
 }
 
 /// A lock for each table.
@@ -203,15 +171,15 @@ impl Coordinator {
         Self {
             parts,
             options,
-            right: right::Right::default(),
+            right: access::right::Right::default(),
             snapshots: SnapshotCache::default(),
-            batch_ids: batch_ids::ArchiveCache::default(),
+            batch_ids: batch::batch_ids::ArchiveCache::default(),
             indexes: OpenIndexes::default(),
-            conflicts: integration::Conflicts::default(),
-            background: background::Background::default(),
+            conflicts: reconcile::integration::Conflicts::default(),
+            background: writers::background::Background::default(),
             locks: TableLocks::default(),
             job_locks: TableLocks::default(),
-            tickets: writer::Tickets::default(),
+            tickets: writers::writer::Tickets::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use tidegate_change::{Result, TableVersion};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{DeltaLog, Domain, TableSnapshot};
 
-use crate::coordinator::watermark::domain;
+use crate::coordinator::batch::watermark::domain;
 
 /// The domain of [`Branches`]. It describes the log, so a restore or a replacement keeps it.
 const DOMAIN: Domain = Domain::Branches;
@@ -31,7 +31,7 @@ pub(super) fn record(base: TableVersion, head: &TableSnapshot) -> Result<Action>
 }
 
 /// The start of the branch that has replaced a version, if one up to `head` has.
-pub(in crate::coordinator) async fn base_around(
+pub(crate) async fn base_around(
     log: &DeltaLog,
     head: &TableSnapshot,
     version: TableVersion,

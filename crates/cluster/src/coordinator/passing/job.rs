@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use tidegate_apply::job::Activity;
 use tidegate_apply::passing::{Branch, KeptInput};
 use tidegate_apply::{Manifest, OpenIndexes, Reshape, Work, is_index_damage};
@@ -18,12 +18,12 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 use super::history::{BranchPlan, Change, PassingBatch, group_len};
 use super::rules::{OrderEffect, allows_branch};
 use super::{PASSING_BYTES_MAX, branches};
-use crate::coordinator::attempt::OpenTry;
-use crate::coordinator::execution::Executed;
-use crate::coordinator::removal::CONCURRENT_READS;
-use crate::coordinator::replacement::StartingVersion;
-use crate::coordinator::submit::{Submitted, Try, resolved_spec};
-use crate::coordinator::writer::{Stake, Writer};
+use crate::coordinator::batch::execution::Executed;
+use crate::coordinator::batch::replacement::StartingVersion;
+use crate::coordinator::batch::submit::{Submitted, Try, resolved_spec};
+use crate::coordinator::commit::attempt::OpenTry;
+use crate::coordinator::schema::removal::CONCURRENT_READS;
+use crate::coordinator::writers::writer::{Stake, Writer};
 use crate::coordinator::{Coordinator, JobRun};
 use crate::metadata::{Entry, JobChange, Refusal, TableState};
 
@@ -34,7 +34,7 @@ const LAST_REPLAY_BYTES: u64 = 64 << 20;
 
 /// The calling task's job, if later batches may pass it.
 #[derive(Debug)]
-pub(in crate::coordinator) struct PassableJob {
+pub(crate) struct PassableJob {
     run: JobRun,
     key: Digest,
     effect: OrderEffect,
@@ -43,7 +43,7 @@ pub(in crate::coordinator) struct PassableJob {
 
 impl PassableJob {
     /// The warning for a job that is applied after the batches that passed it.
-    pub(in crate::coordinator) fn reordered(&self) -> Option<Warning> {
+    pub(crate) fn reordered(&self) -> Option<Warning> {
         let message = "a batch job was applied after batches that were submitted later, because it failed to replay \
             them; ties and source positions may be resolved differently";
         (self.first_passed.is_some() && self.effect != OrderEffect::None)
@@ -67,7 +67,7 @@ struct CatchUp<'a> {
 }
 
 impl Coordinator {
-    pub(in crate::coordinator) fn passable_job(&self, spec: &TableSpec) -> Option<PassableJob> {
+    pub(crate) fn passable_job(&self, spec: &TableSpec) -> Option<PassableJob> {
         let run = JobRun::current().filter(|_| allows_branch(spec))?;
         let state = self.parts.consensus.known_state();
         let job = state.jobs.active(run.job)?;
@@ -80,7 +80,7 @@ impl Coordinator {
     }
 
     /// Executes a job on a branch. A long job releases its table meanwhile, and has it again if its commit is ready.
-    pub(in crate::coordinator) fn run_on_branch<'a>(
+    pub(crate) fn run_on_branch<'a>(
         &'a self,
         open: &'a OpenTry<'_>,
         batch: &'a Submitted<'_>,

@@ -8,7 +8,7 @@
 //! The waits of [`State::job_ahead`](crate::metadata::State::job_ahead) only keep a job from starting again. Its commit is
 //! safe because it has examined every version since its branch began, and `Prepare` expects the last of them.
 
-pub(super) mod branches;
+pub(crate) mod branches;
 mod history;
 mod job;
 mod rules;
@@ -19,8 +19,8 @@ use tidegate_change::{Digest, Result};
 use tidegate_delta::actions::{Action, DomainMetadata};
 
 use self::history::PassingNote;
-use super::attempt::OpenTry;
-use super::submit::{Submitted, resolved_spec};
+use super::batch::submit::{Submitted, resolved_spec};
+use super::commit::attempt::OpenTry;
 use super::{Coordinator, JobRun};
 use crate::metadata::{Entry, JobChange, Passage, TableState, WriterPlace};
 
@@ -29,7 +29,7 @@ pub const PASSING_BYTES_MAX: u64 = 64 << 20;
 
 /// What a table's unfinished jobs mean for one try of a batch.
 #[derive(Debug)]
-pub(super) enum Clearance {
+pub(crate) enum Clearance {
     /// It commits as if there were none.
     Free,
     /// It keeps its input for them, under this key.
@@ -45,7 +45,7 @@ impl Submitted<'_> {
     }
 
     /// Its place among the jobs of its table.
-    pub(super) fn place(&self, passage: Passage) -> WriterPlace {
+    pub(crate) fn place(&self, passage: Passage) -> WriterPlace {
         let key = &self.request.key;
         let numbered = key.sequence.iter().map(|sequence| &sequence.source);
         let job = JobRun::current().map(|run| run.job);
@@ -62,7 +62,7 @@ impl Submitted<'_> {
 }
 
 impl Coordinator {
-    pub(super) async fn clearance(
+    pub(crate) async fn clearance(
         &self,
         batch: &Submitted<'_>,
         table: &TableState,
@@ -97,7 +97,7 @@ impl Coordinator {
     }
 
     /// Keeps the input of a batch that was executed at `now_ms`, and returns the note for its commit.
-    pub(super) async fn leave_note(
+    pub(crate) async fn leave_note(
         &self,
         open: &OpenTry<'_>,
         batch: &Submitted<'_>,

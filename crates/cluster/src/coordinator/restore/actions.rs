@@ -8,8 +8,8 @@ use tidegate_delta::stored::OnRestore;
 use tidegate_delta::{Domain, TableDefinition, TableSnapshot};
 
 use super::history::Restores;
-use crate::coordinator::adopt::{NO_OFFSET, progress_of};
-use crate::coordinator::sources;
+use crate::coordinator::notes::sources;
+use crate::coordinator::reconcile::adopt::{NO_OFFSET, progress_of};
 use crate::metadata::{LogProgress, Producers};
 
 /// The actions of a restore, and the table's progress after it.

@@ -5,7 +5,7 @@ use tidegate_change::{Result, TableVersion};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
 
-use crate::coordinator::watermark::domain;
+use crate::coordinator::batch::watermark::domain;
 
 /// The domain of [`Restores`]. A restore does not rewind it.
 const DOMAIN: Domain = Domain::Restores;

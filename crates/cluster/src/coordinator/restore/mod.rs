@@ -16,11 +16,13 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::feed::record_changes;
 
 use super::Coordinator;
-use super::attempt::{OpenTry, Progress};
-use super::rewrite_feed::RewriteFeed;
-use super::submit::resolved_spec;
+use super::batch::submit::resolved_spec;
+use super::commit::attempt::{OpenTry, Progress};
+use super::commit::rewrite_feed::RewriteFeed;
+use super::notes::warnings;
 use crate::metadata::{CommitKind, TableId, TableState};
-pub(super) use history::{Restores, target_of};
+
+pub(crate) use history::{Restores, target_of};
 pub use history::{is_undone, restore_versions};
 
 /// The operation in the table's history; other engines use the same name.
@@ -72,7 +74,7 @@ impl Coordinator {
     }
 
     /// Commits a restore on the head of `table`; None if another commit was first.
-    pub(super) async fn commit_restore(
+    pub(crate) async fn commit_restore(
         &self,
         id: &TableId,
         table: &TableState,
@@ -114,12 +116,7 @@ impl Coordinator {
                 RewriteFeed::write(name, open.log, (&current, &target), attempt, &actions).await?;
             actions.extend(feed.change_files);
             if let Some(warning) = feed.warning {
-                actions.extend(super::warnings::of_batch(
-                    &current,
-                    &[warning],
-                    &[],
-                    now_ms,
-                )?);
+                actions.extend(warnings::of_batch(&current, &[warning], &[], now_ms)?);
             }
         }
         let count =

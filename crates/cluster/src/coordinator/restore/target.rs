@@ -9,9 +9,9 @@ use tidegate_delta::{DeltaLog, TableDefinition, TableSnapshot};
 use super::OPERATION;
 use super::actions::only_in;
 use crate::coordinator::Coordinator;
-use crate::coordinator::foreign::{self, Tail};
-use crate::coordinator::references::files_of_version;
-use crate::coordinator::submit::resolved_spec;
+use crate::coordinator::batch::submit::resolved_spec;
+use crate::coordinator::commit::references::files_of_version;
+use crate::coordinator::reconcile::foreign::{self, Tail};
 use crate::metadata::{TableId, TableState};
 
 /// Files whose existence is checked concurrently.
@@ -19,7 +19,7 @@ const CONCURRENT_CHECKS: usize = 16;
 
 impl Coordinator {
     /// Reads a version and checks that it can be restored.
-    pub(in crate::coordinator) async fn restore_target(
+    pub(crate) async fn restore_target(
         &self,
         id: &TableId,
         table: &TableState,
@@ -61,7 +61,7 @@ impl Coordinator {
     /// The version to which another engine restored the table after `before`, if `after` still equals it.
     ///
     /// Such a restore brings back the rows but not Tidegate's domains, so a restore of our own completes it.
-    pub(in crate::coordinator) async fn foreign_restore(
+    pub(crate) async fn foreign_restore(
         &self,
         id: &TableId,
         table: &TableState,

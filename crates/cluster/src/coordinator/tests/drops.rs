@@ -14,7 +14,7 @@ use tidegate_delta::{DeltaLog, TableRoot, names};
 
 use super::races::lake;
 use super::support::{FakeWorkers, OneStore, TABLE, check, member, objects, parts, request, spec};
-use crate::coordinator::hold::Hold;
+use crate::coordinator::access::hold::Hold;
 use crate::coordinator::{
     BatchRequest, Coordinator, CoordinatorOptions, STATE_PREFIX, Watch, removal,
 };

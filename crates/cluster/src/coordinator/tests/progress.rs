@@ -6,7 +6,7 @@ use tidegate_delta::names::{self, FileLevel};
 
 use super::races::{lake, put_commit};
 use super::support::{TABLE, objects, request};
-use crate::coordinator::attempt::OpenTry;
+use crate::coordinator::commit::attempt::OpenTry;
 use crate::metadata::{Abort, CommitKind, Entry, OffsetRange, Quarantine};
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::races::lake;
 use super::support::{Lake, TABLE, check, request};
-use crate::coordinator::writer::{NO_SHARE, Writer};
+use crate::coordinator::writers::writer::{NO_SHARE, Writer};
 use crate::coordinator::{MemoryShare, Watch};
 use crate::metadata::NodeId;
 

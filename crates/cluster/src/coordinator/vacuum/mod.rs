@@ -15,6 +15,7 @@
 //!
 //! Whatever is left by a crash is found by the next vacuum.
 
+mod checkpoint;
 mod pace;
 mod rules;
 
@@ -29,19 +30,18 @@ use tidegate_delta::log::{CommitOrigin, LogCleanup, classify};
 use tidegate_delta::{DeltaLog, TableSnapshot, names, properties};
 use tidegate_iceberg::Expiry;
 
+use self::pace::Pace;
+use self::rules::Rules;
 use super::Coordinator;
-use super::erasure::erased_before;
-use super::foreign::{self, Tail};
-use super::hold::Hold;
+use super::access::hold::Hold;
+use super::batch::submit::resolved_spec;
 use super::passing::branches;
-use super::removal::{FILES_AT_ONCE_MAX, below, delete_all};
+use super::privacy::erasure::erased_before;
+use super::reconcile::foreign::{self, Tail};
 use super::restore::Restores;
-use super::submit::resolved_spec;
-use super::writer::{NO_SHARE, Writer};
+use super::schema::removal::{FILES_AT_ONCE_MAX, below, delete_all};
+use super::writers::writer::{NO_SHARE, Writer};
 use crate::metadata::{Entry, Expire, GcFloor, Job, Refusal, TableId, TableState};
-
-use pace::Pace;
-use rules::Rules;
 
 /// Files that a dry run lists at most.
 const FILES_MAX: usize = 100_000;
@@ -85,7 +85,7 @@ impl Coordinator {
     }
 
     /// With `first`, deletes all versions before that one, which must have a checkpoint, whatever the retention.
-    pub(super) async fn vacuum_before(
+    pub(crate) async fn vacuum_before(
         &self,
         name: &str,
         dry_run: bool,
@@ -421,7 +421,7 @@ impl Coordinator {
 
     /// The attempt of the first own commit of a range: later versions are of later attempts, and so are their
     /// files. None where the range has no own commit.
-    pub(super) async fn first_attempt(
+    pub(crate) async fn first_attempt(
         &self,
         log: &DeltaLog,
         (base, head): (TableVersion, TableVersion),

@@ -1,0 +1,79 @@
+//! What the queries of a batch report to its commit: the expectations of their views, warnings, and the tables read.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tidegate_change::{ExpectationCounts, ExpectationReport, Result, Warning, Warnings};
+use tidegate_delta::TableSnapshot;
+use tidegate_delta::actions::{Action, DomainMetadata};
+
+type DeriveLineage = Arc<dyn Fn(&TableSnapshot) -> Result<DomainMetadata> + Send + Sync>;
+
+/// What the expectations of views found, by `view.rule`, and the lineage of the batch. Clones share both.
+#[derive(Clone, Default)]
+pub struct ViewCounts(Arc<Mutex<Reported>>);
+
+#[derive(Default)]
+struct Reported {
+    expectations: ExpectationReport,
+    warnings: Warnings,
+    lineage: Option<DeriveLineage>,
+}
+
+impl ViewCounts {
+    /// Counts rows for a rule.
+    pub fn add(&self, rule: String, counts: ExpectationCounts) {
+        self.lock()
+            .expectations
+            .entry(rule)
+            .or_default()
+            .add(counts);
+    }
+
+    /// The counts so far.
+    #[must_use]
+    pub fn report(&self) -> ExpectationReport {
+        self.lock().expectations.clone()
+    }
+
+    /// Adds a warning to the result of the batch.
+    pub fn warn(&self, warning: Warning) {
+        self.lock().warnings.push(warning);
+    }
+
+    /// The warnings so far.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.lock().warnings.clone().into_vec()
+    }
+
+    /// Counts from zero, because the views are read again.
+    pub fn clear(&self) {
+        self.lock().expectations.clear();
+    }
+
+    /// Sets the function that derives the commit's lineage from the version that the commit builds on.
+    pub fn set_lineage(
+        &self,
+        derive: impl Fn(&TableSnapshot) -> Result<DomainMetadata> + Send + Sync + 'static,
+    ) {
+        self.lock().lineage = Some(Arc::new(derive));
+    }
+
+    pub(crate) fn lineage_action(&self, base: &TableSnapshot) -> Result<Option<Action>> {
+        let derive = self.lock().lineage.clone();
+        derive
+            .map(|derive| derive(base).map(Action::Domain))
+            .transpose()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Reported> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for ViewCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ViewCounts").field(&self.report()).finish()
+    }
+}

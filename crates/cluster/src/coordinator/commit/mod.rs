@@ -1,0 +1,11 @@
+//! The commit protocol. Once an attempt is prepared, only the content of its slot decides its outcome.
+
+pub mod answer;
+pub(super) mod attempt;
+pub(super) mod clean_up;
+pub(super) mod draft;
+pub(super) mod marks;
+pub(super) mod observer;
+mod publish;
+pub(super) mod references;
+pub(super) mod rewrite_feed;

@@ -1,0 +1,161 @@
+//! A table's lasting warnings. They are stored in its log, so they commit with the batch that caused them.
+
+use futures::future::BoxFuture;
+use tidegate_change::{
+    Error, LastingWarning, LastingWarnings, Result, TableSpec, TableVersion, Warning,
+};
+use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
+use tidegate_iceberg::shared_location_warning;
+
+use super::old_files;
+use crate::coordinator::Coordinator;
+use crate::metadata::TableId;
+
+/// The action that adds a batch's warnings to the table's, and withdraws any that its actions resolve.
+pub(crate) fn of_batch(
+    snapshot: &TableSnapshot,
+    warnings: &[Warning],
+    actions: &[Action],
+    time_ms: i64,
+) -> Result<Option<Action>> {
+    let old_files = old_files::warnings(snapshot, actions);
+    let mut lasting = warnings
+        .iter()
+        .filter(|warning| warning.is_lasting())
+        .chain(&old_files)
+        .peekable();
+    let ended = Vec::from_iter(tidegate_apply::progress::ended_warning(actions)?);
+    if lasting.peek().is_none() && ended.is_empty() {
+        return Ok(None);
+    }
+    let before: LastingWarnings = snapshot.domain(Domain::Warnings)?;
+    let mut stored = before.clone();
+    ended.iter().for_each(|warning| stored.withdraw(warning));
+    for warning in lasting {
+        stored.record(warning, time_ms);
+    }
+    (stored != before).then(|| store(&stored)).transpose()
+}
+
+/// Adds to a commit's actions the warning that its spec raises or ends. A new table has no `previous` version and spec.
+pub(crate) fn follow_spec(
+    actions: &mut Vec<Action>,
+    previous: Option<(&TableSnapshot, &TableSpec)>,
+    spec: &TableSpec,
+    time_ms: i64,
+) -> Result<()> {
+    let ended = previous.and_then(|(_, spec)| shared_location_warning(spec));
+    let raised = shared_location_warning(spec);
+    if ended == raised {
+        return Ok(());
+    }
+    let is_warnings = |action: &Action| matches!(action, Action::Domain(domain) if domain.domain == Domain::Warnings);
+    let pending = actions
+        .iter()
+        .position(is_warnings)
+        .map(|at| actions.remove(at));
+    let mut stored: LastingWarnings = match (pending, previous) {
+        (Some(Action::Domain(domain)), _) => serde_json::from_str(&domain.configuration)
+            .map_err(|e| Error::internal("failed to parse a commit's warnings").with_source(e))?,
+        (_, Some((snapshot, _))) => snapshot.domain(Domain::Warnings)?,
+        (_, None) => LastingWarnings::default(),
+    };
+    if let Some(ended) = ended {
+        stored.withdraw_if(|warning| warning.code == ended.code);
+    }
+    if let Some(raised) = raised {
+        stored.record(&raised, time_ms);
+    }
+    actions.push(store(&stored)?);
+    Ok(())
+}
+
+fn store(warnings: &LastingWarnings) -> Result<Action> {
+    DomainMetadata::of(Domain::Warnings, warnings).map(Action::Domain)
+}
+
+impl Coordinator {
+    /// Records a warning that belongs to no batch, as a new version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub fn warn<'a>(
+        &'a self,
+        name: &'a str,
+        warning: &'a Warning,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let now_ms = self.parts.clock.now_ms();
+            let record = |stored: &mut LastingWarnings| stored.record(warning, now_ms);
+            Ok(self.edit_warnings(name, "WARN", record).await?.0)
+        })
+    }
+
+    /// Removes and returns the warnings with one of the codes, or all if no code is given.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub fn acknowledge<'a>(
+        &'a self,
+        name: &'a str,
+        codes: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
+        Box::pin(async move {
+            let remove = |stored: &mut LastingWarnings| stored.acknowledge(codes);
+            Ok(self
+                .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
+                .await?
+                .1)
+        })
+    }
+
+    /// Removes warnings whose cause has ended.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub fn withdraw<'a>(
+        &'a self,
+        name: &'a str,
+        has_ended: &'a (dyn Fn(&Warning) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let remove = |stored: &mut LastingWarnings| stored.withdraw_if(has_ended);
+            let edited = self
+                .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
+                .await;
+            edited.map(drop)
+        })
+    }
+
+    async fn edit_warnings<T>(
+        &self,
+        name: &str,
+        operation: &'static str,
+        edit: impl Fn(&mut LastingWarnings) -> T,
+    ) -> Result<(TableVersion, T)> {
+        let (id, _) = self.table_named(name).await?;
+        let one_try = || self.try_edit_warnings(&id, name, operation, &edit);
+        self.retry_beside_jobs(&id, name, one_try).await
+    }
+
+    /// Returns none if another commit was first.
+    async fn try_edit_warnings<T>(
+        &self,
+        id: &TableId,
+        name: &str,
+        operation: &'static str,
+        edit: &impl Fn(&mut LastingWarnings) -> T,
+    ) -> Result<Option<(TableVersion, T)>> {
+        let (table, snapshot) = self.writable_head(id, name).await?;
+        let before: LastingWarnings = snapshot.domain(Domain::Warnings)?;
+        let mut after = before.clone();
+        let outcome = edit(&mut after);
+        if after == before {
+            return Ok(Some((snapshot.version, outcome)));
+        }
+        let actions = vec![store(&after)?];
+        let version = self.commit_schema(id, &table, operation, actions).await?;
+        Ok(version.map(|version| (version, outcome)))
+    }
+}

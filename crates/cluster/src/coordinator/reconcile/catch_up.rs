@@ -1,0 +1,162 @@
+//! Metadata that is older than the lake, because it was restored from a backup.
+//!
+//! Every commit is prepared in the metadata log before it is published. A commit with this log's writer id
+//! that is neither decided nor prepared therefore proves a rollback, and the Delta log is the authority.
+
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use tidegate_change::{AttemptId, Code, Digest, Error, Kind, Result, TableVersion};
+use tidegate_delta::error::storage;
+use tidegate_delta::{DeltaLog, names};
+
+use crate::coordinator::Coordinator;
+use crate::coordinator::commit::references::attempt_of_commit;
+use crate::coordinator::writers::writer::{NO_SHARE, Writer};
+use crate::metadata::{CatchUp, Entry, Pending, TableId, TableState};
+
+impl Coordinator {
+    /// Brings a table's metadata up to date with its Delta log, as the next batch would, and returns its version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED` or the cause of a new quarantine, or a storage error.
+    pub fn synchronize<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let (id, table) = self.table_named(name).await?;
+            table
+                .require_active()
+                .map_err(|refusal| refusal.into_error(name))?;
+            let mut writer = Writer::new(self, NO_SHARE);
+            writer.lock(&id).await?;
+            let follow = || async {
+                self.resolve(&id).await?;
+                self.follow_log(&id).await
+            };
+            Ok(writer.refresh(&id, follow).await?.head.unwrap_or_default())
+        })
+    }
+
+    /// Catches up with commits that this metadata log has lost, if there are any, and returns whether it did.
+    ///
+    /// # Errors
+    /// `COMMIT_CONFLICT` if `table` is no longer current, or a storage error.
+    pub(crate) async fn catch_up(&self, id: &TableId, table: &TableState) -> Result<bool> {
+        let log = self.log(table)?;
+        let latest = log.latest_version().await?;
+        let Some(latest) = latest.filter(|latest| Some(*latest) > table.head) else {
+            return Ok(false);
+        };
+        let writer = self.parts.consensus.writer();
+        let last = last_own_commit(&log, table.next_version(), latest).await?;
+        let Some((version, _)) = last.filter(|(_, attempt)| attempt.writer == writer) else {
+            return Ok(false);
+        };
+        let snapshot = log.snapshot(Some(version)).await?;
+        if snapshot.metadata.id != id.0 {
+            return Ok(false);
+        }
+        let found = self
+            .read_table(&log, &snapshot, &table.name, &table.location)
+            .await?;
+        let entry = CatchUp {
+            expected: table.head,
+            found,
+        };
+        self.require(&table.name, Entry::CatchUp(Box::new(entry)))
+            .await?;
+        tracing::warn!(table = table.name, %version, "metadata was stale and caught up with the Delta log");
+        Ok(true)
+    }
+
+    /// The highest attempt number of this metadata log in a table's file names and its last commit.
+    pub(crate) async fn highest_attempt(&self, log: &DeltaLog, head: TableVersion) -> Result<u64> {
+        let (root, writer) = (log.root(), self.parts.consensus.writer());
+        let number = |attempt: Option<AttemptId>| {
+            attempt
+                .filter(|attempt| attempt.writer == writer)
+                .map_or(0, |attempt| attempt.index)
+        };
+        let last = last_own_commit(log, TableVersion(0), head).await?;
+        let mut highest = number(last.map(|(_, attempt)| attempt));
+        let mut objects = root.store().list(Some(root.path()));
+        while let Some(object) = objects
+            .try_next()
+            .await
+            .map_err(|e| storage(root.path(), e))?
+        {
+            let path = object.location.as_ref().strip_prefix(root.path().as_ref());
+            highest = highest.max(number(
+                path.and_then(|path| names::attempt_of(path.trim_start_matches('/'))),
+            ));
+        }
+        Ok(highest)
+    }
+
+    /// Fails with `COMMIT_CONFLICT` unless `table` has the current head and nothing is prepared.
+    pub(crate) async fn require_current(&self, id: &TableId, table: &TableState) -> Result<()> {
+        let current = self.table(id).await?;
+        if current.head == table.head && current.pending.is_none() {
+            return Ok(());
+        }
+        Err(Error::new(
+            Code::CommitConflict,
+            format!("table {}: changed by a concurrent commit", table.name),
+        ))
+    }
+}
+
+/// The latest Tidegate commit in a range of versions.
+pub(crate) async fn last_own_commit(
+    log: &DeltaLog,
+    first: TableVersion,
+    last: TableVersion,
+) -> Result<Option<(TableVersion, AttemptId)>> {
+    for version in (first.0..=last.0).rev().map(TableVersion) {
+        let Some(commit) = log.read_commit_if_there(version).await? else {
+            break;
+        };
+        if let Some(attempt) = attempt_of_commit(&commit) {
+            return Ok(Some((version, attempt)));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the Delta log contains the commit that the metadata records as the head.
+pub(crate) async fn has_head(table: &TableState, log: &DeltaLog) -> Result<bool> {
+    let Some(head) = table.head else {
+        return Ok(false);
+    };
+    let slot = log.read_slot(head).await?;
+    Ok(slot.is_some_and(|slot| {
+        table
+            .head_digest
+            .is_none_or(|known| known == Digest::of(&slot))
+    }))
+}
+
+/// Whether the location holds a table with another id. A corrupt log is no evidence of that.
+pub(crate) async fn is_replaced(id: &TableId, log: &DeltaLog) -> Result<bool> {
+    match Box::pin(log.snapshot(None)).await {
+        Ok(snapshot) => Ok(snapshot.metadata.id != id.0),
+        Err(error) if error.kind() == Kind::Unavailable => Err(error),
+        Err(_) => Ok(false),
+    }
+}
+
+/// Whether a prepared commit must not be published: its version has expired, or its table was replaced.
+pub(crate) async fn is_obsolete(
+    id: &TableId,
+    table: &TableState,
+    pending: &Pending,
+    log: &DeltaLog,
+) -> Result<bool> {
+    if has_head(table, log).await? {
+        return Ok(false);
+    }
+    // ORDER: a slot that is empty after a later version was listed has been cleaned up.
+    let is_passed = log.latest_version().await? > Some(pending.version);
+    if is_passed && log.read_slot(pending.version).await?.is_none() {
+        return Ok(true);
+    }
+    is_replaced(id, log).await
+}

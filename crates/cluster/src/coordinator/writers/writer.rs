@@ -1,0 +1,425 @@
+//! The right to write tables: their locks in this process, and a [turn](crate::metadata::Turn) in the cluster.
+//!
+//! Long work takes a turn before it starts, so that no other commit can make it start again. Short work tries without
+//! one, and takes a turn if it loses the race or finds one ahead of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures::future::{BoxFuture, pending, ready};
+use tidegate_apply::job::Activity;
+use tidegate_change::{Code, Error, Kind, Result};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::coordinator::commit::attempt::TRIES_MAX;
+use crate::coordinator::{Coordinator, JobRun};
+use crate::format::Feature;
+use crate::metadata::{
+    Arrival, Entry, NodeId, Outcome, Passage, Refusal, Role, State, TableId, Ticket, Turn,
+    TurnChange, WriterPlace,
+};
+
+/// A batch's share of its node's memory.
+///
+/// A batch returns its share before it waits for a table. Otherwise the batches that wait for long jobs would keep other
+/// tables from running, and two nodes could each hold the memory that the other's writer needs.
+pub trait MemoryShare: Send + Sync {
+    /// Waits for the share unless it is held, and returns its size in bytes.
+    fn acquire(&self) -> BoxFuture<'_, Result<u64>>;
+
+    /// Returns the share until the next [`Self::acquire`].
+    fn release(&self) {}
+
+    /// Lets the batches behind this one leave its node's queue. It has a place in the cluster, and waits for a job.
+    fn leave_queue(&self) {}
+
+    /// Completes when the batch must stop waiting, for example because its node shuts down.
+    fn interrupted(&self) -> BoxFuture<'_, Error> {
+        Box::pin(pending())
+    }
+}
+
+/// A share of so many bytes that nobody else needs.
+impl MemoryShare for u64 {
+    fn acquire(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(ready(Ok(*self)))
+    }
+}
+
+/// The share of work that is not admitted as a batch.
+pub(crate) const NO_SHARE: &dyn MemoryShare = &0_u64;
+
+/// What it would cost to lose a race.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stake {
+    /// Nothing, because the work does not commit.
+    None,
+    /// A short execution.
+    Low,
+    /// A long execution, or a second lost race.
+    High,
+}
+
+/// The numbers of the turns that this coordinator's writers hold or wait for.
+#[derive(Debug, Default)]
+pub(crate) struct Tickets {
+    next: AtomicU64,
+    in_use: Mutex<BTreeSet<u64>>,
+}
+
+impl Tickets {
+    pub(crate) fn next_number(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn in_use(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One piece of work that writes tables. If it is dropped without [`Self::finish`], its turn remains until
+/// [`Coordinator::release_abandoned_turns`].
+pub(crate) struct Writer<'a> {
+    coordinator: &'a Coordinator,
+    memory: &'a dyn MemoryShare,
+    /// A paused writer holds none of them.
+    locks: BTreeMap<TableId, Option<OwnedMutexGuard<()>>>,
+    ticket: Option<Ticket>,
+    /// Keeps later writers behind this one while it waits for a job.
+    reservation: Option<Ticket>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(coordinator: &'a Coordinator, memory: &'a dyn MemoryShare) -> Self {
+        Self {
+            coordinator,
+            memory,
+            locks: BTreeMap::new(),
+            ticket: None,
+            reservation: None,
+        }
+    }
+
+    /// Adds a table that the next try locks. It locks them by ascending id, so writers cannot deadlock.
+    pub(crate) fn add_table(&mut self, table: &TableId) {
+        self.locks.insert(table.clone(), None);
+    }
+
+    /// Takes the lock of a table. Callers lock tables by ascending id, and before the first turn.
+    pub(crate) async fn lock(&mut self, table: &TableId) -> Result<()> {
+        let locks = &self.coordinator.locks;
+        let guard = match locks.of(table).try_lock_owned() {
+            Ok(guard) => guard,
+            Err(_) => {
+                self.without_memory(async { Ok(locks.of(table).lock_owned().await) })
+                    .await?
+            }
+        };
+        self.locks.insert(table.clone(), Some(guard));
+        Ok(())
+    }
+
+    /// Releases the tables until the next try.
+    pub(crate) async fn pause(&mut self) {
+        if let Some(ticket) = self.forget_turn() {
+            self.coordinator.release_turn(ticket).await;
+        }
+        self.locks.values_mut().for_each(|guard| *guard = None);
+    }
+
+    /// Takes the locks that it does not hold.
+    pub(crate) async fn relock(&mut self) -> Result<()> {
+        let released = self.locks.iter().filter(|(_, guard)| guard.is_none());
+        let released: Vec<TableId> = released.map(|(table, _)| table.clone()).collect();
+        for table in &released {
+            self.lock(table).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until this writer may commit to some of its tables.
+    pub(crate) async fn take_tables(
+        &mut self,
+        tables: &BTreeSet<TableId>,
+        stake: Stake,
+    ) -> Result<()> {
+        self.relock().await?;
+        if self.lacks_turn(tables, stake) {
+            self.take_turn(tables).await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::take_tables`] for one table, once no job is ahead of this writer.
+    pub(crate) fn take_table_in_order<'b>(
+        &'b mut self,
+        place: &'b WriterPlace,
+        stake: Stake,
+    ) -> BoxFuture<'b, Result<()>> {
+        Box::pin(async move {
+            let tables = BTreeSet::from([place.table.clone()]);
+            let consensus = &self.coordinator.parts.consensus;
+            loop {
+                if consensus.known_state().must_wait(place) {
+                    self.wait_for_jobs(place).await?;
+                }
+                self.take_tables(&tables, stake).await?;
+                // A later job may have started a branch meanwhile.
+                if !consensus.known_state().must_wait(place) {
+                    return Ok(());
+                }
+            }
+        })
+    }
+
+    /// Keeps later writers of all its tables behind this one, until it finishes.
+    pub(crate) async fn reserve(&mut self, place: &WriterPlace) -> Result<()> {
+        // A job has its place already, and a compaction has none.
+        if self.reservation.is_some() || place.job.is_some() || place.arrival == Arrival::default()
+        {
+            return Ok(());
+        }
+        let ticket = self.new_ticket().await?;
+        self.reservation = Some(ticket);
+        let tables = self.locks.keys().cloned().collect();
+        self.request(ticket, tables, Some(place.arrival)).await
+    }
+
+    /// Waits until no job is ahead of this writer. It holds nothing meanwhile that those jobs need.
+    pub(crate) async fn wait_for_jobs(&mut self, place: &WriterPlace) -> Result<()> {
+        self.reserve(place).await?;
+        self.memory.leave_queue();
+        self.pause().await;
+        self.without_memory(self.watch_jobs(place)).await
+    }
+
+    async fn watch_jobs(&self, place: &WriterPlace) -> Result<()> {
+        let coordinator = self.coordinator;
+        let mut reported = None;
+        loop {
+            let state = coordinator.state().await?;
+            if !state.must_wait(place) {
+                return Ok(());
+            }
+            // A reservation ahead of this writer waits for the first job.
+            let first_job = || state.writing_jobs(&place.table).next();
+            let job = state.job_ahead(place).or_else(first_job).cloned();
+            if let Some(job) = job.filter(|job| Some(job.number) != place.job) {
+                let request = &job.request;
+                // A batch without a job needs the workers too, so it fails immediately if there are none.
+                if place.job.is_none()
+                    && place.passage != Passage::Edit
+                    && let Some(outage) = state.batch_outage(&place.table)
+                    && outage.failure.code == Code::Unavailable.as_str()
+                {
+                    let context = format!("the earlier job {} cannot run", request.id);
+                    return Err(outage.failure.to_error().context(context));
+                }
+                if reported.replace(job.number) != Some(job.number) {
+                    Activity::note_job_ahead(job.number.0);
+                    tracing::info!(
+                        table = request.table_name,
+                        job = request.id,
+                        "a writer waits for a job"
+                    );
+                }
+            }
+            drop(state);
+            // Nothing else releases an abandoned reservation of a node without peers.
+            coordinator.release_abandoned_turns().await;
+            let may_start = |state: &State| !state.must_wait(place);
+            coordinator.parts.consensus.pause_until(&may_start).await;
+        }
+    }
+
+    /// Waits until a try on these locked tables may start, and returns its memory in bytes.
+    pub(crate) fn begin_try<'b>(
+        &'b mut self,
+        tables: &'b BTreeSet<TableId>,
+        stake: Stake,
+    ) -> BoxFuture<'b, Result<u64>> {
+        Box::pin(async move {
+            self.take_tables(tables, stake).await?;
+            self.memory.acquire().await
+        })
+    }
+
+    /// Runs a step that brings a locked table's state up to date. That needs no turn, unless a commit of another node
+    /// comes between its reads. The turn ends with the step.
+    pub(crate) async fn refresh<T, F>(&mut self, table: &TableId, step: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let tables = BTreeSet::from([table.clone()]);
+        let mut result = Box::pin(step()).await;
+        for _ in 1..TRIES_MAX {
+            if !matches!(&result, Err(error) if error.kind() == Kind::Conflict) {
+                break;
+            }
+            result = match self.begin_try(&tables, Stake::High).await {
+                Ok(_) => Box::pin(step()).await,
+                Err(error) => Err(error),
+            };
+        }
+        if let Some(ticket) = self.forget_turn() {
+            self.coordinator.release_turn(ticket).await;
+        }
+        result
+    }
+
+    /// Ends the work, so that the next writer can start.
+    pub(crate) async fn finish(mut self) {
+        if let Some(ticket) = &self.reservation {
+            self.coordinator.release_turn(*ticket).await;
+        }
+        self.pause().await;
+    }
+
+    fn lacks_turn(&self, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
+        let state = self.coordinator.parts.consensus.known_state();
+        match self.ticket.and_then(|ticket| state.turn(ticket)) {
+            Some(turn) => state.turn_before(turn).is_some(),
+            None => needs_turn(&state, self.coordinator.parts.node, tables, stake),
+        }
+    }
+
+    async fn new_ticket(&self) -> Result<Ticket> {
+        let tickets = &self.coordinator.tickets;
+        let ticket = Ticket {
+            epoch: self.coordinator.live_epoch().await?,
+            number: tickets.next_number(),
+        };
+        tickets.in_use().insert(ticket.number);
+        Ok(ticket)
+    }
+
+    async fn request(
+        &self,
+        ticket: Ticket,
+        tables: BTreeSet<TableId>,
+        reserved_at: Option<Arrival>,
+    ) -> Result<()> {
+        let request = Entry::Turn(TurnChange::Request(Turn {
+            ticket,
+            tables,
+            job: JobRun::current().map(|run| run.job),
+            reserved_at,
+        }));
+        match self.coordinator.propose_idempotent(request).await? {
+            Outcome::Refused(refusal) => Err(turn_refused(&refusal)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn take_turn(&mut self, tables: &BTreeSet<TableId>) -> Result<()> {
+        let coordinator = self.coordinator;
+        self.forget_turn();
+        let ticket = self.new_ticket().await?;
+        self.ticket = Some(ticket);
+        self.request(ticket, tables.clone(), None).await?;
+        let consensus = &coordinator.parts.consensus;
+        if is_waiting(&consensus.known_state(), ticket) {
+            tracing::debug!(turn = ticket.number, "waiting for another writer");
+            let granted = async {
+                while is_waiting(&*coordinator.state().await?, ticket) {
+                    let has_ended = |state: &State| !is_waiting(state, ticket);
+                    consensus.pause_until(&has_ended).await;
+                }
+                Ok(())
+            };
+            self.without_memory(granted).await?;
+        }
+        if consensus.known_state().turn(ticket).is_none() {
+            return Err(turn_refused(&Refusal::EpochDead));
+        }
+        Ok(())
+    }
+
+    async fn without_memory<T>(&self, wait: impl Future<Output = Result<T>>) -> Result<T> {
+        self.memory.release();
+        tokio::select! {
+            biased;
+            waited = JobRun::guard(Activity::wait_for_table(wait)) => waited,
+            error = self.memory.interrupted() => Err(error),
+        }
+    }
+
+    fn forget_turn(&mut self) -> Option<Ticket> {
+        let ticket = self.ticket.take()?;
+        self.coordinator.tickets.in_use().remove(&ticket.number);
+        Some(ticket)
+    }
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        self.forget_turn();
+        if let Some(ticket) = &self.reservation {
+            self.coordinator.tickets.in_use().remove(&ticket.number);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Releases this coordinator's turns that no writer uses: their work was dropped, or their release was lost. Other
+    /// coordinators wait until then, so a node of a cluster calls this regularly.
+    pub fn release_abandoned_turns(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let epoch = *self.right.0.lock().await;
+            // The state is read first, because a writer marks its ticket as used before it requests the turn.
+            let abandoned: Vec<Ticket> = {
+                let state = self.parts.consensus.known_state();
+                let in_use = self.tickets.in_use();
+                let tickets = state.turns_and_reservations().map(|turn| turn.ticket);
+                tickets
+                    .filter(|ticket| Some(ticket.epoch) == epoch)
+                    .filter(|ticket| !in_use.contains(&ticket.number))
+                    .collect()
+            };
+            for ticket in abandoned {
+                self.release_turn(ticket).await;
+            }
+        })
+    }
+
+    /// A failure does not fail the work, which may have committed: the turn is released later as an abandoned one.
+    async fn release_turn(&self, ticket: Ticket) {
+        let release = Entry::Turn(TurnChange::Release(ticket));
+        if let Err(error) = self.propose(release).await {
+            tracing::debug!(turn = ticket.number, %error, "failed to release a turn");
+        }
+    }
+}
+
+/// Whether work on `node` must take a turn before it starts.
+fn needs_turn(state: &State, node: NodeId, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
+    if !Feature::TURNS.is_in(state.protocol) {
+        return false;
+    }
+    match stake {
+        Stake::None => false,
+        Stake::Low => state
+            .live_turns()
+            .any(|turn| turn.ticket.epoch.node != node && !turn.tables.is_disjoint(tables)),
+        Stake::High => {
+            let coordinators = state
+                .epochs
+                .iter()
+                .filter(|(_, roles)| roles.contains_key(&Role::Coordinator))
+                .map(|(node, _)| node);
+            coordinators
+                .chain(&state.members)
+                .any(|other| *other != node)
+        }
+    }
+}
+
+fn is_waiting(state: &State, ticket: Ticket) -> bool {
+    let turn = state.turn(ticket);
+    turn.is_some_and(|turn| state.turn_before(turn).is_some())
+}
+
+fn turn_refused(refusal: &Refusal) -> Error {
+    Error::new(refusal.code(), refusal.sentence()).context("failed to get a turn to write")
+}
