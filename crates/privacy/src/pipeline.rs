@@ -100,3 +100,63 @@ pub fn keep_hidden(spec: &mut TableSpec, stored: &ResolvedSpec) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn table(mut settings: Value) -> TableSpec {
+        settings["name"] = json!("t");
+        TableSpec::from_json(&settings.to_string()).unwrap()
+    }
+
+    #[test]
+    fn the_masks_of_defaults_and_an_entry_add_up() {
+        let defaults = json!({"mask": {"email": "hash"}});
+        let is_for_one_table = false;
+        // The entry's masks, those of the existing table, the result, and the names that are overridden.
+        for (masks, existing, expected, overridden) in [
+            (
+                json!({"ssn": "null"}),
+                None,
+                json!({"email": "hash", "ssn": "null"}),
+                "",
+            ),
+            (json!({"EMAIL": "null"}), None, json!({"EMAIL": "null"}), ""),
+            (json!({}), None, json!({}), ""),
+            (
+                json!({"ssn": "null"}),
+                Some(json!({})),
+                json!({"ssn": "null"}),
+                "email",
+            ),
+        ] {
+            let entry = json!({"mask": masks});
+            let layers = Layers::default()
+                .with(defaults.as_object().unwrap(), is_for_one_table)
+                .with(entry.as_object().unwrap(), is_for_one_table);
+            let existing = existing.map(|masks| table(json!({"mask": masks})));
+            let mut spec = table(entry);
+            layers.add_masks(&mut spec, existing.as_ref());
+            assert_eq!(json!(spec.mask), expected, "{masks}");
+            assert_eq!(layers.overridden(&spec).join(" "), overridden, "{masks}");
+        }
+    }
+
+    #[test]
+    fn an_edited_file_cannot_weaken_a_stored_mask() {
+        for (stored, edited, expected) in [
+            ("hash", json!({}), Mask::Hash),
+            ("hash", json!({"email": "null"}), Mask::Null),
+            ("null", json!({"email": "hash"}), Mask::Null),
+        ] {
+            let schema = json!([{"name": "email", "type": "string"}]);
+            let stored = table(json!({"schema": schema, "mask": {"email": stored}}));
+            let mut spec = table(json!({"mask": edited}));
+            keep_hidden(&mut spec, &ResolvedSpec::declared(stored));
+            assert_eq!(spec.mask["email"], expected, "{edited}");
+        }
+    }
+}
