@@ -142,7 +142,7 @@ impl Task {
         let Err(error) = node.run(work).await else {
             return;
         };
-        if matches!(error.code(), Code::Fenced | Code::Cancelled) {
+        if error.code().is_interruption() {
             tracing::debug!(pipeline = self.name, %error, "pipeline stopped");
             return;
         }

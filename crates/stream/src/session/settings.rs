@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
-use tidegate_change::{Code, Result, Warning, WarningCode};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use super::{Session, table_failure};
 use crate::checkpoint::StateKind;
@@ -41,7 +41,7 @@ impl Session {
             }
             match self.apply_settings_to(&table).await {
                 Ok(()) => self.set_settings_error(&table, None),
-                Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+                Err(error) if error.code().is_interruption() => {
                     return Err(error);
                 }
                 // A table without a source has nothing left to stop.

@@ -139,7 +139,7 @@ impl Notifier {
                 }
             }
         };
-        let code = code.filter(|code| !matches!(code, Code::Cancelled | Code::Fenced));
+        let code = code.filter(|code| !code.is_interruption());
         if let Err(error) = Box::pin(self.send_last(code)).await {
             self.warn(&error);
         }
