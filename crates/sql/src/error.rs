@@ -9,8 +9,7 @@ use tidegate_change::{Code, Error, HIDDEN_PREFIX};
 use tidegate_expression::with_sql_types;
 use tidegate_rpc::status::{causes_of, error_from};
 
-use crate::settings::ANSI;
-use crate::sources::RESCUED_DATA;
+use crate::names::{ANSI, RESCUED_DATA};
 use crate::wording::in_sql_terms;
 
 pub(crate) const MEMORY_HINT: &str =

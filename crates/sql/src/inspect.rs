@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use arrow::datatypes::DataType::{Boolean, Int64, Utf8};
 use arrow::datatypes::Schema;
-use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use futures::{FutureExt, StreamExt, stream};
 use globset::GlobBuilder;
 use serde_json::json;
 use tidegate_change::Result;
-use tidegate_change::types::{list_of, map_of, timestamp_utc};
+use tidegate_change::types::list_of;
+use tidegate_engine::Reader;
 use tidegate_engine::access::Permission;
-use tidegate_engine::{HistoryLine, Reader};
 use tidegate_query::Rows;
 
-use crate::ddl::column_comment;
-use crate::engine::Context;
+use crate::catalog::spec::column_comment;
+use crate::catalog::{history, table_of};
+use crate::context::Context;
 use crate::error::invalid;
 use crate::outcome::{Outcome, rows_of};
 use crate::plan::Planner;
@@ -23,7 +23,7 @@ use crate::session::{DEFAULT_CATALOG, Namespace};
 use crate::syntax::statement::{Inspection, Name, PRIVATE};
 use crate::syntax::types::sql_name;
 use crate::syntax::{Fragment, quote_name};
-use crate::views::{VIEW_PREFIX, explain, table_of};
+use crate::views::{VIEW_PREFIX, explain};
 
 /// Tables whose properties `SHOW TABLES` reads at once.
 const CONCURRENT_READS: usize = 16;
@@ -198,31 +198,4 @@ async fn detail(reader: &Reader, table: &str) -> Result<Rows> {
             found.bytes
         ])],
     )
-}
-
-pub(crate) async fn history(reader: &Reader, table: &str, limit: Option<u64>) -> Result<Rows> {
-    reader.check(table).await?;
-    let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-    let mut rows = Vec::new();
-    for entry in reader.log(table)?.history(limit).await? {
-        let metrics = json!(entry.info.operation_metrics);
-        let line = HistoryLine::of(entry)?;
-        let time =
-            timestamp_ms_to_datetime(line.timestamp_ms).map(|time| time.and_utc().to_rfc3339());
-        rows.push(json!([
-            line.version,
-            time,
-            line.operation,
-            line.batch_id,
-            metrics
-        ]));
-    }
-    let columns = [
-        ("version", Int64),
-        ("timestamp", timestamp_utc()),
-        ("operation", Utf8),
-        ("batchId", Utf8),
-        ("operationMetrics", map_of(Utf8, Utf8)),
-    ];
-    rows_of(&columns, &rows)
 }

@@ -13,9 +13,10 @@
 //! Async trait methods are written out and delegate to a plain function. Under the lifetime bounds that the
 //! attribute macro adds, the compiler proves again for each method that DataFusion's types are `Send`.
 
+mod catalog;
+mod context;
 mod ddl;
 mod dml;
-mod engine;
 mod error;
 mod execution;
 mod flight;
@@ -23,8 +24,10 @@ mod flows;
 mod functions;
 mod host;
 mod inspect;
+mod names;
 mod outcome;
 mod plan;
+mod privacy;
 mod repetition;
 mod script;
 mod session;
@@ -32,15 +35,17 @@ mod settings;
 mod sources;
 mod syntax;
 mod triggers;
+mod versions;
 mod views;
 mod warnings;
 mod wording;
 
-pub use engine::{Engine, ParsedScript, configure, in_directory, query_warnings, split};
+pub use context::Engine;
 pub use flight::install;
 pub use flows::transformer;
 pub use outcome::Outcome;
 pub use script::check::CheckReport;
+pub use script::run::{ParsedScript, configure, in_directory, query_warnings, split};
 pub use script::{ScriptFile, ScriptPart, is_complete};
-pub use views::modification_warning;
+pub use versions::modification_warning;
 pub use warnings::StatementWarnings;

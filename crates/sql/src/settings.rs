@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use tidegate_expression::spark::AnsiMode;
 
-pub(crate) const ANSI: &str = "spark.sql.ansi.enabled";
-pub(crate) const FILE_RULES: &str = "tidegate.fileRules";
-
 /// The default is the behaviour of the definitions that store no settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

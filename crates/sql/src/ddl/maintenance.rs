@@ -9,10 +9,10 @@ use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
 
 use super::change_spec;
-use super::spec::find_name;
-use crate::engine::Context;
+use crate::catalog::spec::find_name;
+use crate::context::Context;
 use crate::outcome::{Outcome, rows_of};
-use crate::script::settings::CHECKS_RETENTION;
+use crate::session::settings::CHECKS_RETENTION;
 
 const HOUR_MS: u64 = 3_600_000;
 

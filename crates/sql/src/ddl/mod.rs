@@ -3,31 +3,24 @@
 mod maintenance;
 mod primary_key;
 mod replace;
-mod spec;
 
 use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Result, TableSpec, TableVersion, Warning, WarningCode};
+use tidegate_change::{Result, TableSpec, TableVersion};
 use tidegate_engine::access::Permission;
 use tidegate_engine::{Embedded, Reader};
-use tidegate_pipeline::Host;
-use tidegate_pipeline::derived::Dependents;
 
+use crate::catalog::spec::{columns_of, parse_spec, without_effect};
+use crate::catalog::{alter_table, change_spec, check_no_view, exists, warn_of_dependents};
+use crate::context::Context;
 use crate::dml::{self, NewTable};
-use crate::engine::Context;
 use crate::error::invalid;
 use crate::flows;
 use crate::outcome::Outcome;
 use crate::plan::Planner;
-use crate::session::exists;
-use crate::syntax::statement::{CreateTable, Name, TableCommand, TableDefinition};
-use crate::views::check_no_view;
+use crate::syntax::statement::{CreateTable, Name, TableCommand};
 use maintenance::{cluster_by, optimize, vacuum};
-pub(crate) use spec::{
-    APPEND_ONLY, column_comment, columns_of, declared_columns, find_column, is_not_null,
-    parse_spec, without_effect,
-};
 
 pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<Outcome> {
     let (writer, reader) = (
@@ -183,34 +176,6 @@ pub(crate) async fn manage(
     }
 }
 
-pub(crate) async fn alter_table(
-    writer: &Embedded,
-    table: &str,
-    changes: &TableDefinition,
-) -> Result<Outcome> {
-    let derive = |stored: &ResolvedSpec| {
-        let mut spec = stored.spec.clone();
-        if !changes.columns.is_empty() {
-            let columns = stored.columns.iter().map(|known| known.column.clone());
-            spec.schema = Some(columns.collect());
-            if let Some(kept) = &mut spec.column_list {
-                kept.extend(changes.columns.iter().map(|column| column.name.clone()));
-            }
-        }
-        changes.apply_to(spec)
-    };
-    change_spec(writer, table, &derive).await
-}
-
-async fn change_spec(
-    writer: &Embedded,
-    table: &str,
-    derive: &(dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync),
-) -> Result<Outcome> {
-    let version = writer.alter_table_with(table, derive).await?;
-    Outcome::status(format!("table {table} is at version {version}"))
-}
-
 /// As in Databricks, a table with a location of its own is external and keeps its files.
 async fn drop_table(
     context: &Context,
@@ -228,17 +193,6 @@ async fn drop_table(
         ""
     };
     Outcome::status(format!("dropped table {table}{note}"))
-}
-
-/// Warns of the views and flows that read a table or view which is about to be dropped.
-pub(crate) async fn warn_of_dependents(context: &Context, name: &str) -> Result<()> {
-    let host = Host::embedded(context.engine.host.writer().await?);
-    if let Some(message) = Dependents::load(&host).await?.warning(name) {
-        context
-            .warnings
-            .add(Warning::new(WarningCode::InputDropped, message));
-    }
-    Ok(())
 }
 
 async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {

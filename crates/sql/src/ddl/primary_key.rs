@@ -3,8 +3,8 @@
 use tidegate_change::spec::{OnViolation, ResolvedSpec, TableMode};
 use tidegate_change::{Code, Error, Result};
 
+use crate::context::Context;
 use crate::dml::{self, NewTable};
-use crate::engine::Context;
 use crate::outcome::Outcome;
 use crate::session::Namespace;
 use crate::syntax::statement::TableDefinition;

@@ -6,9 +6,9 @@ use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_engine::access::Permission;
 
-use super::APPEND_ONLY;
+use crate::catalog::spec::APPEND_ONLY;
+use crate::context::Context;
 use crate::dml::{self, NewTable};
-use crate::engine::Context;
 use crate::outcome::Outcome;
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Dml, DmlKind, InsertColumns};

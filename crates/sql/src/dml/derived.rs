@@ -19,7 +19,7 @@ use tidegate_query::{Rows, Scan};
 use super::edits::{EditQuery, Matches};
 use super::target::{Target, as_stored};
 use super::{NewTable, Unmatched};
-use crate::engine::Context;
+use crate::context::Context;
 use crate::execution::spawn;
 use crate::functions::assign;
 use crate::plan::{Executor, Planner};

@@ -6,8 +6,8 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::variant::stored_type;
 use tidegate_change::{Result, TableSpec, types};
 
-use crate::ddl::parse_spec;
-use crate::engine::Context;
+use crate::catalog::spec::parse_spec;
+use crate::context::Context;
 use crate::plan::Planner;
 use crate::syntax::statement::{Action, Merge, Values};
 

@@ -14,7 +14,7 @@ use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_query::Scan;
 
-use crate::ddl::{APPEND_ONLY, find_column, is_not_null};
+use crate::catalog::spec::{APPEND_ONLY, find_column, is_not_null};
 use crate::error::{from_arrow, from_datafusion, invalid, unknown_column};
 use crate::execution::Deadline;
 use crate::functions::Function;

@@ -7,8 +7,8 @@ use tidegate_engine::access::Caller;
 use tidegate_server::extension::{ReadOnlySql, SqlCall};
 
 use super::{Service, collect};
-use crate::engine::parse;
 use crate::error::at;
+use crate::script::run::parse;
 
 impl ReadOnlySql for Service {
     fn query<'a>(

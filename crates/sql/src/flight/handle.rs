@@ -16,10 +16,11 @@ use tidegate_change::{Code, Error, Result, json, types};
 use tidegate_query::Rows;
 use tidegate_server::extension::FlightMessages;
 
-use crate::engine::{Context, parse};
+use crate::context::Context;
 use crate::error::{from_arrow, from_datafusion, unsupported};
 use crate::functions::{convert, sql_type, table_type};
 use crate::outcome::single;
+use crate::script::run::parse;
 use crate::syntax::{Fragment, Located};
 
 /// A script and its parameters; without a script, the result of one that has run.

@@ -13,7 +13,7 @@ use tidegate_engine::Reader;
 use tidegate_engine::access::Permission;
 
 use super::{not_offered, server_info};
-use crate::engine::Context;
+use crate::context::Context;
 use crate::error::from_arrow;
 use crate::session::{DEFAULT_CATALOG, DEFAULT_SCHEMA, Namespace};
 

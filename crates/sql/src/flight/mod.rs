@@ -37,8 +37,8 @@ use tidegate_server::extension::{
     Extensions, FlightMessages, FlightSql, NodeHandle, SqlCall, is_sql_command,
 };
 
+use crate::context::{Context, Engine};
 use crate::dml::AFFECTED_ROWS;
-use crate::engine::{Context, Engine};
 use crate::error::{from_arrow, unsupported};
 use crate::execution::{Deadline, session_state};
 use crate::triggers::schedule;

@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use tidegate_change::{Result, types};
 use tidegate_engine::access::Permission;
 
-use crate::engine::Context;
+use crate::context::Context;
 use crate::error::invalid;
 use crate::session::Namespace;
 

@@ -18,11 +18,11 @@ use tidegate_stream::host::record_inputs;
 use super::continuous::uses_feed;
 use super::feeds::warn_of_ignored_changes;
 use super::target::{Events, Target};
-use crate::engine::Context;
+use crate::catalog::exists;
+use crate::context::Context;
 use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
 use crate::functions::convert;
 use crate::plan::{Planner, first_column};
-use crate::session::exists;
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Flow, FlowKind};
 

@@ -12,7 +12,7 @@ use tidegate_change::types::widens_to;
 
 use super::target::{Events, Target, event_name};
 use crate::error::{from_arrow, invalid};
-use crate::script::settings::MIXED_FLOWS;
+use crate::session::settings::MIXED_FLOWS;
 use crate::session::{Namespace, Session};
 use crate::syntax::statement::{Choice, FlowKind, Statement};
 use crate::syntax::types::sql_name;

@@ -4,7 +4,7 @@ use tidegate_change::Result;
 use tidegate_stream::host::DirectBatch;
 
 use super::target::{Events, Target};
-use crate::engine::Context;
+use crate::context::Context;
 use crate::settings::FileRules;
 use crate::sources::{FileOptions, Files};
 

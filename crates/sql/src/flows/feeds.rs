@@ -6,7 +6,7 @@ use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 
 use super::target::event_name;
-use crate::engine::Context;
+use crate::context::Context;
 use crate::error::from_datafusion;
 use crate::plan::Planner;
 use crate::plan::streams::StreamSource;

@@ -8,7 +8,6 @@ mod batches;
 mod common_form;
 mod continuous;
 mod direct;
-mod erased;
 mod feeds;
 mod lineage;
 mod target;
@@ -20,10 +19,10 @@ use tidegate_change::{
 };
 use tidegate_engine::access::Permission;
 
-use crate::ddl::{alter_table, without_effect};
-use crate::engine::Context;
+use crate::catalog::spec::without_effect;
+use crate::catalog::{alter_table, exists};
+use crate::context::Context;
 use crate::outcome::{Outcome, expectation_notes};
-use crate::session::exists;
 use crate::syntax::statement::{Flow, FlowKind, Name, TableDefinition, ViewDefinition};
 use crate::views::{self, Materialization};
 pub(crate) use common_form::mixed_targets;

@@ -15,17 +15,19 @@ use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 use tidegate_expression::spark::AnsiMode;
 
 use super::common_form;
-use crate::ddl::{columns_of, declared_columns, find_column, parse_spec};
-use crate::engine::Context;
+use crate::catalog::spec::{columns_of, declared_columns, find_column, parse_spec};
+use crate::catalog::{check_no_view, exists};
+use crate::context::Context;
 use crate::error::{invalid, unsupported};
-use crate::session::{Session, exists};
-use crate::sources::{FEED_COLUMNS, RESCUED_DATA};
+use crate::names::RESCUED_DATA;
+use crate::session::Session;
+use crate::sources::FEED_COLUMNS;
 use crate::syntax::statement::{
     CdcClauses, Choice, ColumnDefinition, Flow, FlowKind, TableDefinition,
 };
 use crate::syntax::types::sql_name;
 use crate::syntax::{Fragment, quote_name};
-use crate::views::{DEFINITION, StoredView, check_no_view, move_timed_rules};
+use crate::views::{DEFINITION, StoredView, move_timed_rules};
 
 /// The expectation that a flow's `WHERE` clause becomes.
 const WHERE_RULE: &str = "WHERE";

@@ -17,13 +17,14 @@ use tidegate_pipeline::{ROW_NUMBER, TransformInput, Transformer};
 use tidegate_query::Rows;
 use tidegate_stream::host::{DirectBatch, Views, record_inputs, record_transform};
 
+use super::direct;
 use super::lineage::inputs_of;
-use super::{direct, erased};
-use crate::engine::{Context, Engine};
+use crate::context::{Context, Engine};
 use crate::error::{at, from_datafusion, invalid, unsupported, without_value};
 use crate::execution::{session_state, spawn};
 use crate::plan::streams::{Role, Streams};
 use crate::plan::{Destination, Planner};
+use crate::privacy::erased;
 use crate::session::Variable;
 use crate::settings::Settings;
 use crate::sources::{FileOptions, Files, Inference, StreamedRows};

@@ -42,7 +42,7 @@ use tidegate_change::Result;
 use tidegate_engine::Reader;
 use tidegate_query::Scan;
 
-use crate::engine::Context;
+use crate::context::Context;
 use crate::session::{Namespace, View};
 use crate::settings::Settings;
 use crate::syntax::Fragment;

@@ -16,11 +16,11 @@ use tidegate_query::Scan;
 use super::Planner;
 use super::external::{is_location, location};
 use super::rewrite::Relation;
+use crate::catalog::{history, table_of};
 use crate::error::{at, from_datafusion, invalid, unsupported};
 use crate::session::find_view;
 use crate::sources::{StreamedRows, TableRows, inserts_only, with_variants};
 use crate::syntax::HISTORY;
-use crate::{inspect, views};
 
 /// Relations of one statement, those of its views included.
 const RELATIONS_MAX: usize = 500;
@@ -48,8 +48,7 @@ impl Planner<'_> {
         let view = find_view(&self.views, &relation.name).filter(|_| !is_call);
         let view = view.map(|(name, view)| (name.clone(), view.clone()));
         let name = self.namespace.table(&relation.name, &self.reader);
-        let stored_view =
-            views::table_of(&self.reader, &name).filter(|_| !is_call && view.is_none());
+        let stored_view = table_of(&self.reader, &name).filter(|_| !is_call && view.is_none());
         let is_view = view.is_some() || stored_view.is_some();
         let is_stream = !is_view && self.streams.selects(&relation);
         let is_table = !is_view && !is_call;
@@ -131,7 +130,7 @@ impl Planner<'_> {
         self.is_repeatable = false;
         let table = self.namespace.table(name, &self.reader);
         self.context.caller.require(Permission::Inspect(&table))?;
-        let mut rows = Box::pin(inspect::history(&self.reader, &table, None)).await?;
+        let mut rows = Box::pin(history(&self.reader, &table, None)).await?;
         self.remember(rows.schema());
         let versions = rows.next_batch().await?;
         let open = move || stream::iter(versions.clone().map(Ok)).boxed();

@@ -20,7 +20,7 @@ use super::Planner;
 use super::relations::{Provider, milliseconds};
 use crate::error::{from_datafusion, invalid, unsupported};
 use crate::outcome::rows_of;
-use crate::script::settings::{HASHES, RESCUES_DATA};
+use crate::session::settings::{HASHES, RESCUES_DATA};
 use crate::sources::{FileOptions, Files, Inference, StreamedRows, scan_of};
 use crate::syntax::{Call, Fragment};
 use crate::views::{self, StoredView};

@@ -6,7 +6,7 @@ use tidegate_change::variant::VARIANT;
 use tidegate_change::{Code, Error, Result};
 
 use super::Planner;
-use crate::engine::Context;
+use crate::context::Context;
 use crate::error::{from_arrow, invalid, unsupported};
 use crate::functions::convert;
 use crate::outcome::Outcome;

@@ -10,8 +10,9 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec};
 
 use super::{Script, ScriptPart, Step, alternatives};
-use crate::ddl::{new_spec, parse_spec};
-use crate::engine::Context;
+use crate::catalog::spec::parse_spec;
+use crate::context::Context;
+use crate::ddl::new_spec;
 use crate::error::at;
 use crate::flows;
 use crate::plan::Planner;

@@ -1,13 +1,13 @@
 //! A script as the statements to run, in their order.
 //!
-//! `scanner` cuts the text into statements and substitutes the parameters that `settings` holds, `order` moves
-//! definitions before their readers, and `check` lists what cannot run.
+//! `scanner` cuts the text into statements and substitutes the parameters of the session, and `order` moves
+//! definitions before their readers. `run` executes the statements, and `check` lists what cannot run.
 
 mod alternatives;
 pub(crate) mod check;
 mod order;
+pub(crate) mod run;
 mod scanner;
-pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -16,12 +16,14 @@ use tidegate_change::{Error, Result};
 
 use crate::error::at;
 use crate::flows::mixed_targets;
+use crate::names::RESCUED_DATA;
+use crate::session::settings::{
+    self, DefinitionSettings, HASHES, MIXED_FLOWS, RESCUES_DATA, SUBSTITUTES,
+};
 use crate::session::{Namespace, Session};
-use crate::sources::RESCUED_DATA;
 use crate::syntax::statement::Statement;
 use crate::syntax::{self, Located};
 use scanner::Piece;
-use settings::{DefinitionSettings, HASHES, MIXED_FLOWS, RESCUES_DATA, SUBSTITUTES};
 
 /// One text of a script. Each starts in the namespace of the session.
 #[derive(Clone, Debug, Default)]

@@ -16,7 +16,7 @@ use datafusion::logical_expr::LogicalPlanBuilder;
 use tidegate_change::Result;
 
 use crate::error::from_datafusion;
-pub(crate) use files::{FileOptions, Files, Inference, RESCUED_DATA};
+pub(crate) use files::{FileOptions, Files, Inference};
 pub(crate) use streamed::{FEED_COLUMNS, StreamedRows, inserts_only};
 pub(crate) use table::{Located, ROW_ID, Subset, TableRows, file_numbers, row_id, with_variants};
 

@@ -5,10 +5,10 @@ use tidegate_change::spec::{Expectation, OnViolation};
 use tidegate_change::{Result, types};
 
 use super::cursor::Cursor;
+use super::policy::clause_property;
 use super::statement::{ColumnDefinition, TableDefinition};
 use super::types::arrow_type;
 use crate::error::{at, invalid, unsupported};
-use crate::views::clause_property;
 
 /// The property that records a refresh clause without effect.
 const SCHEDULE: &str = "pipelines.schedule";

@@ -11,6 +11,7 @@ mod flow;
 mod fragment;
 mod lexer;
 mod pipes;
+pub(crate) mod policy;
 mod references;
 pub(crate) mod statement;
 #[cfg(test)]

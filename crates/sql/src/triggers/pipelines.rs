@@ -11,12 +11,13 @@ use tidegate_pipeline::Host;
 use tidegate_stream::host::{ViewReport, Views};
 
 use super::discovery::Discovery;
-use super::pass::Pass;
 use super::status;
-use crate::engine::{Engine, parse};
+use crate::context::Engine;
 use crate::error::{invalid, without_value};
 use crate::execution::{session_state, spawn};
+use crate::script::run::parse;
 use crate::syntax::quote_name;
+use crate::versions::pass::Pass;
 
 #[derive(Debug)]
 pub(crate) struct PipelineViews;

@@ -15,11 +15,11 @@ use tidegate_server::extension::NodeHandle;
 use tidegate_stream::host::{ViewReport, sleep};
 
 use super::discovery::Discovery;
-use super::pass::{Attempt, Pass};
 use super::status;
-use crate::engine::Engine;
+use crate::context::Engine;
 use crate::execution::spawn;
-use crate::views::modification_warning;
+use crate::versions::modification_warning;
+use crate::versions::pass::{Attempt, Pass};
 
 /// The pause between two passes.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -4,17 +4,7 @@ use tidegate_change::{LastingWarnings, Result, Warning, WarningCode};
 use tidegate_pipeline::Host;
 use tidegate_stream::host::ViewReport;
 
-pub(crate) fn behind(reason: &str) -> Warning {
-    Warning::new(
-        WarningCode::ViewWaiting,
-        format!("the view is behind: {reason}"),
-    )
-}
-
-pub(crate) fn inexact(reason: &str) -> Warning {
-    let message = format!("the inputs are not as of one source transaction: {reason}");
-    Warning::new(WarningCode::ViewInexact, message)
-}
+use crate::versions::{behind, inexact};
 
 pub(crate) fn warnings_of(report: &ViewReport) -> Vec<Warning> {
     let failed = report

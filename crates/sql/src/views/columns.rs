@@ -7,7 +7,7 @@ use tidegate_change::spec::ColumnChange;
 use tidegate_change::{Error, Result, Warning, WarningCode};
 
 use super::query::ViewQuery;
-use crate::ddl::declared_columns;
+use crate::catalog::spec::declared_columns;
 use crate::error::invalid;
 use crate::functions::assign;
 use crate::plan::Planner;

@@ -15,9 +15,9 @@ use tidegate_query::Scan;
 use super::approximate::ApproximateRows;
 use super::query::{Planned, ViewQuery, definition_digest};
 use super::refresh::scan_table;
-use crate::ddl::declared_columns;
+use crate::catalog::spec::declared_columns;
+use crate::context::Context;
 use crate::dml::{Unmatched, stored_rows};
-use crate::engine::Context;
 use crate::error::{MEMORY_HINT, from_arrow, from_datafusion};
 
 #[derive(Clone, Copy, Debug, Default)]

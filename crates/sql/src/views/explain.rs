@@ -10,7 +10,7 @@ use tidegate_query::Rows;
 
 use super::Materialization;
 use super::query::ViewQuery;
-use crate::engine::Context;
+use crate::context::Context;
 use crate::outcome::rows_of;
 use crate::syntax::statement::{Name, ViewDefinition};
 

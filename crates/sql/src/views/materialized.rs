@@ -16,14 +16,15 @@ use tidegate_expression::spark::AnsiMode;
 
 use super::columns::TYPED_COLUMNS;
 use super::refresh::{self, Request};
-use super::{DEFINITION, StoredView, check_no_view, move_timed_rules};
-use crate::ddl::{columns_of, find_column, parse_spec, without_effect};
+use super::{DEFINITION, StoredView, move_timed_rules};
+use crate::catalog::spec::{columns_of, find_column, parse_spec, without_effect};
+use crate::catalog::{check_no_view, exists};
+use crate::context::Context;
 use crate::dml::NewTable;
-use crate::engine::Context;
 use crate::error::invalid;
 use crate::outcome::Outcome;
 use crate::plan::Planner;
-use crate::session::{View, exists};
+use crate::session::View;
 use crate::syntax::statement::{ColumnDefinition, Name, TableDefinition, ViewDefinition};
 use crate::syntax::{Fragment, quote_name};
 

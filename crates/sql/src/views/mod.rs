@@ -10,17 +10,14 @@ mod appended;
 mod approximate;
 mod columns;
 mod compare;
-mod erasure;
 mod explain;
 mod incremental;
 mod materialized;
-mod policy;
-mod query;
-mod refresh;
+pub(crate) mod query;
+pub(crate) mod refresh;
 mod rewrites;
 mod step;
 mod timed_rules;
-mod versions;
 
 use std::collections::BTreeMap;
 
@@ -28,24 +25,21 @@ use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_engine::Reader;
 use tidegate_engine::access::Permission;
 
-use crate::ddl::{parse_spec, warn_of_dependents};
-use crate::engine::Context;
+use crate::catalog::spec::parse_spec;
+use crate::catalog::{exists, table_of, warn_of_dependents};
+use crate::context::Context;
 use crate::outcome::Outcome;
 use crate::plan::Planner;
-use crate::session::{View, exists};
+use crate::session::View;
 use crate::settings::Settings;
 use crate::syntax::statement::{Name, ViewDefinition};
 pub(crate) use compare::compare;
 pub(crate) use explain::explain;
 pub(crate) use materialized::{Materialization, create as materialize};
-pub(crate) use policy::clause_property;
 pub(crate) use query::inputs;
 pub(crate) use refresh::{refresh, refresh_at};
-pub(crate) use rewrites::is_modified;
-pub use rewrites::modification_warning;
 pub(crate) use timed_rules::move_timed_rules;
 
 /// The table property that holds a [`StoredView`].
@@ -82,27 +76,6 @@ impl StoredView {
 
     fn to_json(&self) -> String {
         json!(self).to_string()
-    }
-}
-
-/// The table that holds the permanent view of this name, if there is one.
-pub(crate) fn table_of(reader: &Reader, view: &str) -> Option<String> {
-    let is_view = |table: &&str| {
-        let own = table.strip_prefix(VIEW_PREFIX);
-        own.is_some_and(|own| own.eq_ignore_ascii_case(view))
-    };
-    reader.names_after(None).find(is_view).map(str::to_owned)
-}
-
-/// Fails if a permanent view has the name that a table needs.
-pub(crate) fn check_no_view(reader: &Reader, table: &str) -> Result<()> {
-    match table_of(reader, table) {
-        Some(_) => Err(Error::new(
-            Code::TableExists,
-            format!("expected a table, but {table} is a view"),
-        )
-        .with_hint(format!("to remove it, run DROP VIEW {table}"))),
-        None => Ok(()),
     }
 }
 

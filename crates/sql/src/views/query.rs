@@ -12,34 +12,34 @@ use tidegate_query::Scan;
 
 use super::columns::{Columns, match_columns};
 use super::incremental::Strategy;
-use super::policy::Policy;
 use super::rewrites::StreamShape;
 use super::{DEFINITION, StoredView, VIEW_PREFIX};
-use crate::ddl::declared_columns;
-use crate::engine::Context;
+use crate::catalog::spec::declared_columns;
+use crate::context::Context;
 use crate::error::{from_datafusion, invalid};
 use crate::plan::{Executor, Planner};
 use crate::sources::TableRows;
 use crate::syntax::Fragment;
+use crate::syntax::policy::Policy;
 
 /// Changes when a release computes or stores state differently, so that its first refresh rebuilds it.
 const STATE_FORMAT: u32 = 1;
 
 /// A materialized view, with the context in which its query is planned.
 #[derive(Clone, Debug)]
-pub(super) struct ViewQuery {
+pub(crate) struct ViewQuery {
     pub(super) context: Context,
     pub(super) spec: TableSpec,
-    pub(super) stored: StoredView,
+    pub(crate) stored: StoredView,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Planned {
+pub(crate) struct Planned {
     pub(super) executor: Executor,
     /// The plan before any rewrite.
     pub(super) query: LogicalPlan,
     pub(super) strategy: Strategy,
-    pub(super) lineage: Lineage,
+    pub(crate) lineage: Lineage,
     pub(super) columns: Columns,
     /// Set for a streaming table.
     pub(super) stream: Option<StreamShape>,
@@ -62,7 +62,7 @@ impl ViewQuery {
         })
     }
 
-    pub(super) async fn open(context: &Context, table: &str) -> Result<Self> {
+    pub(crate) async fn open(context: &Context, table: &str) -> Result<Self> {
         let reader = context.engine.host.reader().await?;
         Self::new(context, reader.resolved(table).await?.spec)
     }
@@ -89,7 +89,7 @@ impl ViewQuery {
         Ok(planner)
     }
 
-    pub(super) fn plan<'a>(&'a self, inputs: &'a [LineageInput]) -> BoxFuture<'a, Result<Planned>> {
+    pub(crate) fn plan<'a>(&'a self, inputs: &'a [LineageInput]) -> BoxFuture<'a, Result<Planned>> {
         Box::pin(async move {
             let mut planner = self.planner(inputs).await?;
             let query = Fragment::of(&self.stored.view.sql)?;

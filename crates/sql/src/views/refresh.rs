@@ -19,29 +19,29 @@ use tidegate_query::Scan;
 
 use super::compare::compare;
 use super::incremental::{StateTable, is_stateful};
-use super::policy::Policy;
 use super::query::{Planned, ViewQuery, definition_digest};
-use super::rewrites::{is_modified, rewritten, undone};
+use super::rewrites::{rewritten, undone};
 use super::step::{Step, Stored, continued_lineage};
-use super::versions::input_versions;
+use crate::context::Context;
 use crate::dml::{self, NewTable};
-use crate::engine::Context;
 use crate::error::from_datafusion;
 use crate::outcome::Outcome;
 use crate::plan::lineage::input_of;
 use crate::sources::TableRows;
+use crate::syntax::policy::Policy;
 use crate::syntax::statement::Name;
+use crate::versions::{input_versions, is_modified};
 
 /// How often a refresh starts again after a concurrent one, on another node, came first.
 const RETRIES: usize = 4;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Request {
+pub(crate) struct Request {
     /// The view's table, if it is created or replaced.
-    pub(super) new: Option<NewTable>,
+    pub(crate) new: Option<NewTable>,
     /// The versions to read, by table id, if the caller has chosen them.
-    pub(super) versions: Option<BTreeMap<String, u64>>,
-    pub(super) is_full: bool,
+    pub(crate) versions: Option<BTreeMap<String, u64>>,
+    pub(crate) is_full: bool,
 }
 
 /// `REFRESH MATERIALIZED VIEW`.
@@ -77,7 +77,7 @@ pub(crate) async fn refresh_at(
     .await
 }
 
-pub(super) fn run<'a>(
+pub(crate) fn run<'a>(
     context: &'a Context,
     table: &'a str,
     request: Request,
@@ -119,7 +119,7 @@ fn turn_of(view: &str) -> Arc<tokio::sync::Mutex<()>> {
     turn
 }
 
-pub(super) async fn scan_table(
+pub(crate) async fn scan_table(
     context: &Context,
     table: &str,
     version: Option<TableVersion>,

@@ -4,11 +4,8 @@ use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::{Counters, Result, Warning, WarningCode};
 use tidegate_engine::lineage::{Lineage, LineageInput};
-use tidegate_pipeline::Host;
-use tidegate_query::Scan;
 
-use super::incremental::has_changed_since;
-use super::{StoredView, appended};
+use super::appended;
 use crate::error::from_datafusion;
 use crate::plan::Planner;
 
@@ -75,30 +72,4 @@ pub(super) fn undone(view: &str) -> Warning {
         "the refresh of {view} undid changes that were made outside of a refresh; erased rows are back if an input still has them"
     );
     Warning::new(WarningCode::ViewInexact, message)
-}
-
-/// Whether rows were written, erased or restored after the last refresh, and after the version `checked`.
-pub(crate) async fn is_modified(view: &Scan, checked: u64) -> Result<bool> {
-    match Lineage::of(&view.snapshot)?.and_then(|lineage| lineage.refresh) {
-        Some(last) => has_changed_since(view, last.version.max(checked)).await,
-        None => Ok(false),
-    }
-}
-
-/// The warning for a materialized view whose rows were changed after its last refresh. None for any other table.
-///
-/// # Errors
-/// `TABLE_NOT_FOUND`, or a storage error.
-pub async fn modification_warning(host: &Host, table: &str) -> Result<Option<Warning>> {
-    let (snapshot, spec) = host.sink.latest(table).await?;
-    if StoredView::of(&spec)?.is_none_or(|stored| stored.is_streaming) {
-        return Ok(None);
-    }
-    let root = host.sink.tables().reader().root(table)?;
-    let message = format!(
-        "view {table} was changed outside of a refresh, and can differ from its query until the next refresh undoes that"
-    );
-    Ok(is_modified(&Scan { root, snapshot }, 0)
-        .await?
-        .then(|| Warning::new(WarningCode::ViewInexact, message)))
 }

@@ -14,13 +14,14 @@ use tidegate_query::{Rows, Scan};
 
 use super::appended;
 use super::columns::Columns;
-use super::incremental::{Attempt, Evaluator, StateTable, Stop, has_changed_since};
-use super::policy::Policy;
+use super::incremental::{Attempt, Evaluator, StateTable, Stop};
 use super::query::{ViewQuery, definition_digest};
 use crate::dml::{Deleted, Derivation, Derived, Unmatched, stored_rows};
 use crate::error::MEMORY_HINT;
 use crate::plan::Executor;
 use crate::sources::TableRows;
+use crate::syntax::policy::Policy;
+use crate::versions::has_changed_since;
 
 /// The table that a step writes.
 #[derive(Debug)]

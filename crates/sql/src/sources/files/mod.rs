@@ -29,13 +29,13 @@ use tidegate_server::extension::NodeHandle;
 
 use super::StreamedRows;
 use super::partitions::Part;
-use crate::engine::Context;
+use crate::context::Context;
 use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
 use crate::syntax::METADATA;
 use crate::warnings::StatementWarnings;
 use crate::wording::reworded;
 pub(crate) use inference::Inference;
-pub(crate) use options::{FileOptions, RESCUED_DATA};
+pub(crate) use options::FileOptions;
 use options::{Mode, decoded_name};
 use rescue::{Members, Repair, unknown_members};
 use spark::TextFiles;

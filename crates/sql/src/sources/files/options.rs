@@ -8,13 +8,11 @@ use tidegate_change::variant::has_variant;
 use tidegate_change::{Result, types};
 
 use crate::error::{invalid, unsupported};
+use crate::names::RESCUED_DATA;
 use crate::settings::FileRules;
 use crate::sources::FEED_COLUMNS;
 use crate::syntax::types::parse_schema;
 use crate::syntax::{METADATA, MODIFICATION_TIME};
-
-/// The default name of the column for values that fit no other.
-pub(crate) const RESCUED_DATA: &str = "_rescued_data";
 
 /// Names a column for malformed records, which well-formed files have only if their schema declares it.
 const CORRUPT_RECORD: &str = "columnnameofcorruptrecord";

@@ -9,7 +9,7 @@ use arrow::datatypes::Schema;
 use futures::TryStreamExt;
 use serde_json::Value;
 use tidegate_apply::erasure::Erasures;
-use tidegate_change::{Result, TableVersion};
+use tidegate_change::TableVersion;
 use tidegate_delta::actions::{Action, parse_commit};
 use tidegate_delta::diff::{self, ChangedRows, FileChange};
 use tidegate_delta::{DeltaLog, TableSnapshot, names};
@@ -44,19 +44,6 @@ impl NetChanges {
             self.files.push(change);
         }
     }
-}
-
-/// Whether a commit after `version` may have changed the rows of a table.
-pub(crate) async fn has_changed_since(table: &Scan, version: u64) -> Result<bool> {
-    let log = DeltaLog::new(table.root.clone());
-    let first = Erasures::of(&table.snapshot)?.resume_at(version + 1);
-    for later in first..=table.snapshot.version.0 {
-        let commit = log.read_commit_if_there(TableVersion(later)).await?;
-        if commit.is_none_or(|commit| commit.actions.iter().any(changes_rows)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// The most removed and added rows for which a refresh is cheaper than recomputing. An update counts twice.

@@ -25,7 +25,6 @@ use tidegate_change::{Code, Error};
 
 use crate::error::{from_arrow, from_datafusion};
 pub(super) use evaluator::Evaluator;
-pub(super) use log::has_changed_since;
 pub(super) use state::{StateTable, is_stateful};
 pub(super) use strategy::Strategy;
 

@@ -16,7 +16,7 @@ use tidegate_change::{Digest, Error, Result, TableSpec, json, types};
 
 use super::rows::{Change, column_name, conform, numbered};
 use super::{Attempt, Evaluator};
-use crate::ddl::{columns_of, parse_spec};
+use crate::catalog::spec::{columns_of, parse_spec};
 use crate::error::from_arrow;
 use crate::functions::sql_type;
 use crate::plan::lineage::column_position;

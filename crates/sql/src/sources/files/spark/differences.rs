@@ -12,7 +12,7 @@ use tidegate_expression::spark::{JsonColumns, TimeFormats};
 use super::TextFiles;
 use super::columns::Columns;
 use crate::error::from_datafusion;
-use crate::settings::FILE_RULES;
+use crate::names::FILE_RULES;
 use crate::sources::files::{Decoder, FileOptions, Files};
 use crate::syntax::types::sql_name;
 

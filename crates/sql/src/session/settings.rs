@@ -4,8 +4,9 @@ use tidegate_change::spec::FeedMode;
 use tidegate_change::{Result, TableSpec};
 
 use crate::error::{invalid, unsupported};
+use crate::names::{ANSI, FILE_RULES};
 use crate::session::Session;
-use crate::settings::{ANSI, FILE_RULES, FileRules, Settings};
+use crate::settings::{FileRules, Settings};
 use crate::syntax::statement::{Inspection, Statement};
 
 /// Whether file sources have the column `_rescued_data`.
@@ -20,7 +21,7 @@ pub(crate) const HASHES: &str = "tidegate.computesHashes";
 pub(crate) const CHECKS_RETENTION: &str = "spark.databricks.delta.retentionDurationCheck.enabled";
 const DEFAULT_FEED: &str = "spark.databricks.delta.properties.defaults.enableChangeDataFeed";
 const DEFAULT_ROW_TRACKING: &str = "spark.databricks.delta.properties.defaults.enableRowTracking";
-pub(super) const SUBSTITUTES: &str = "spark.sql.variable.substitute";
+pub(crate) const SUBSTITUTES: &str = "spark.sql.variable.substitute";
 const TIME_ZONE: &str = "spark.sql.session.timeZone";
 
 /// The settings that a definition depends on, with their defaults.
@@ -32,7 +33,7 @@ const OF_DEFINITIONS: [(&str, &str); 4] = [
 ];
 
 /// The names and values of the settings that a definition depends on.
-pub(super) type DefinitionSettings = Vec<(&'static str, String)>;
+pub(crate) type DefinitionSettings = Vec<(&'static str, String)>;
 
 /// Settings that would change results, with the values that describe what Tidegate does.
 const FIXED: [(&str, &[&str]); 4] = [
@@ -43,7 +44,7 @@ const FIXED: [(&str, &[&str]); 4] = [
 ];
 
 /// Parses what follows `SET`. The value is the text as written, with any quotes.
-pub(super) fn parse(text: &str) -> Result<Statement> {
+pub(crate) fn parse(text: &str) -> Result<Statement> {
     let zone = text
         .split_at_checked("TIME ZONE".len())
         .filter(|(words, _)| words.eq_ignore_ascii_case("TIME ZONE"));
@@ -110,7 +111,7 @@ impl Session {
         }
     }
 
-    pub(super) fn definition_settings(&self) -> DefinitionSettings {
+    pub(crate) fn definition_settings(&self) -> DefinitionSettings {
         let value = |key: &str, default: &str| {
             self.settings
                 .get(key)

@@ -93,7 +93,7 @@ pub(crate) fn find_column(schema: &Schema, name: &str) -> Result<String> {
     )
 }
 
-pub(super) fn find_name(known: &[String], name: &str) -> Result<String> {
+pub(crate) fn find_name(known: &[String], name: &str) -> Result<String> {
     known
         .iter()
         .find(|own| own.eq_ignore_ascii_case(name))

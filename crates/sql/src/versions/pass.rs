@@ -18,7 +18,8 @@ use tidegate_query::Scan;
 use tidegate_stream::host::{ViewReport, backoff};
 
 use super::choice::{Choice, Input, Versions};
-use crate::engine::{Context, Engine};
+use super::modified::is_modified;
+use crate::context::{Context, Engine};
 use crate::error::without_value;
 use crate::execution::spawn;
 use crate::views::{self, DEFINITION, VIEW_PREFIX};
@@ -339,7 +340,7 @@ impl Pass {
         let root = self.host.sink.tables().reader().root(view)?;
         let scan = Scan { root, snapshot };
         let attempt = self.attempts.entry(id.to_owned()).or_default();
-        let is_modified = views::is_modified(&scan, attempt.checked_version).await?;
+        let is_modified = is_modified(&scan, attempt.checked_version).await?;
         if !is_modified {
             attempt.checked_version = scan.snapshot.version.0;
         }

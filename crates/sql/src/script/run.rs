@@ -1,17 +1,12 @@
 //! Runs the statements of a script, one after another.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
-use datafusion::common::ScalarValue;
-use datafusion::execution::SessionState;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::variant::stored_schema;
 use tidegate_change::{Code, Digest, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_engine::OpenOptions;
 use tidegate_engine::access::Caller;
 use tidegate_engine::statements::ViewCounts;
@@ -19,52 +14,20 @@ use tidegate_query::Rows;
 use tidegate_rpc::sql::SqlTicket;
 use tokio::sync::OnceCell;
 
-use crate::error::{at, invalid, unsupported};
+use super::check::{CheckReport, check};
+use super::{Script, ScriptFile, ScriptPart};
+use crate::context::{Context, Engine};
+use crate::error::{at, invalid};
 use crate::execution::{Deadline, session_state, spawn};
-use crate::host::{Directory, Host};
+use crate::host::Directory;
 use crate::outcome::{Outcome, expectation_notes};
 use crate::plan::{Planner, assign};
-use crate::script::check::{CheckReport, check};
-use crate::script::{Script, ScriptFile, ScriptPart, settings};
-use crate::session::Session;
-use crate::settings::Settings;
+use crate::session::{Session, settings};
 use crate::syntax::statement::Statement;
 use crate::syntax::{Fragment, Located};
 use crate::warnings::StatementWarnings;
 use crate::wording::in_sql_terms;
 use crate::{ddl, dml, flows, inspect, views};
-
-/// Runs SQL on the tables of a directory or a node.
-#[derive(Clone, Debug)]
-pub struct Engine {
-    pub(crate) host: Arc<dyn Host>,
-    pub(crate) state: Arc<SessionState>,
-}
-
-/// Everything that a statement runs with.
-#[derive(Clone, Debug)]
-pub(crate) struct Context {
-    pub(crate) engine: Engine,
-    pub(crate) caller: Caller,
-    pub(crate) session: Session,
-    pub(crate) parameters: Vec<ScalarValue>,
-    pub(crate) deadline: Deadline,
-    /// Whether queries return their columns without running.
-    pub(crate) plans_only: bool,
-    /// The batch id and content by which a retried statement commits once.
-    pub(crate) retry_key: Option<(String, Digest)>,
-    /// What `current_user()` returns. A flow keeps the name of its creator.
-    pub(crate) user: String,
-    /// While a script is checked, the columns of the tables that it would create, by lowercase name.
-    pub(crate) assumed: BTreeMap<String, SchemaRef>,
-    /// Whether a stream means all that it has now.
-    pub(crate) reads_streams_whole: bool,
-    /// Whether a view fails instead of reading inputs that are not ready.
-    pub(crate) is_triggered: bool,
-    /// What the views of the statement found, except those that a batch reports.
-    pub(crate) view_counts: ViewCounts,
-    pub(crate) warnings: StatementWarnings,
-}
 
 /// The statements of a valid script, in the order in which they run.
 #[derive(Debug)]
@@ -190,46 +153,9 @@ impl Engine {
         }))
         .await
     }
-
-    pub(crate) fn context(&self, caller: Caller) -> Context {
-        Context {
-            engine: self.clone(),
-            user: caller.name().to_owned(),
-            caller,
-            session: Session::default(),
-            parameters: Vec::new(),
-            deadline: Deadline::default(),
-            retry_key: None,
-            plans_only: false,
-            assumed: BTreeMap::new(),
-            reads_streams_whole: false,
-            is_triggered: false,
-            view_counts: ViewCounts::default(),
-            warnings: StatementWarnings::default(),
-        }
-    }
 }
 
 impl Context {
-    /// Fails if an older node would run a stored definition without the settings of this session and its views.
-    pub(crate) fn require_stored_settings(&self) -> Result<()> {
-        let mut all = self
-            .session
-            .views
-            .values()
-            .map(|view| view.settings)
-            .chain([self.session.query_settings()]);
-        match self.engine.host.node() {
-            Some(node) if all.any(Settings::change_results) => Feature::SQL_SETTINGS.require(
-                tidegate_pipeline::Host::node(node)
-                    .sink
-                    .local_state()
-                    .protocol,
-            ),
-            _ => Ok(()),
-        }
-    }
-
     pub(crate) async fn run_ticket(mut self, ticket: &SqlTicket) -> Result<Outcome> {
         self.session = Session::decode(ticket.session.as_deref())?;
         self.retry_key = ticket
@@ -349,45 +275,5 @@ impl Context {
             planner.result(plan).await?
         };
         Ok(Outcome::query(rows))
-    }
-}
-
-impl Session {
-    /// Applies a statement that changes only the session, and returns what it did.
-    pub(crate) fn apply(&mut self, statement: &Statement) -> Result<String> {
-        match statement {
-            Statement::UseCatalog(_) | Statement::UseSchema(_) => {
-                self.namespace = self.namespace.after(statement);
-            }
-            Statement::Set { key, value } => return Ok(self.set(key, value)),
-            Statement::CreateNamespace(name) => {
-                return Ok(format!(
-                    "namespace {} is created with its first table",
-                    name.join(".")
-                ));
-            }
-            Statement::CreateView { name, view } => {
-                let key = name.to_ascii_lowercase();
-                if !view.replace && self.views.contains_key(&key) {
-                    let message = format!("view {name} already exists");
-                    let error = Error::new(Code::TableExists, message.clone());
-                    return match view.if_not_exists {
-                        true => Ok(message),
-                        false => Err(error.with_hint("use CREATE OR REPLACE TEMPORARY VIEW")),
-                    };
-                }
-                self.views.insert(key, self.define(view));
-                return Ok(format!("created view {name}"));
-            }
-            _ => {
-                return Err(unsupported(
-                    "anything but USE and temporary views before this query",
-                ));
-            }
-        }
-        Ok(format!(
-            "using {}.{}",
-            self.namespace.catalog, self.namespace.schema
-        ))
     }
 }

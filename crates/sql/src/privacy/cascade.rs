@@ -10,12 +10,12 @@ use tidegate_engine::access::Caller;
 use tidegate_engine::cascaded::ViewRefresher;
 use tidegate_engine::lineage::Lineage;
 
-use super::query::ViewQuery;
-use super::refresh::{Request, run, scan_table};
-use super::versions::input_versions;
-use crate::engine::{Context, Engine};
+use crate::context::{Context, Engine};
 use crate::error::without_value;
 use crate::execution::spawn;
+use crate::versions::input_versions;
+use crate::views::query::ViewQuery;
+use crate::views::refresh::{Request, run, scan_table};
 
 impl Engine {
     /// Opens the tables for writing, and refreshes their views in cascading erasures for as long as this engine exists.

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidegate_change::{Warning, WarningCode};
+
 /// Versions by table id.
 pub(crate) type Versions = BTreeMap<String, u64>;
 
@@ -70,6 +72,18 @@ impl Choice {
             .iter()
             .any(|(id, version)| read.get(id) > Some(version))
     }
+}
+
+pub(crate) fn behind(reason: &str) -> Warning {
+    Warning::new(
+        WarningCode::ViewWaiting,
+        format!("the view is behind: {reason}"),
+    )
+}
+
+pub(crate) fn inexact(reason: &str) -> Warning {
+    let message = format!("the inputs are not as of one source transaction: {reason}");
+    Warning::new(WarningCode::ViewInexact, message)
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! What statements leave for later ones. The client keeps it, so any node can run the next statement.
 
+pub(crate) mod settings;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -8,6 +10,7 @@ use tidegate_change::spec::{Expectation, OnViolation};
 use tidegate_change::{Code, Error, Result, Warning};
 use tidegate_engine::Reader;
 
+use crate::error::unsupported;
 use crate::settings::Settings;
 use crate::syntax::statement::{Statement, TableDefinition, ViewDefinition};
 use crate::syntax::{quote_name, quote_text};
@@ -157,6 +160,44 @@ impl Session {
             settings: self.query_settings(),
         }
     }
+
+    /// Applies a statement that changes only the session, and returns what it did.
+    pub(crate) fn apply(&mut self, statement: &Statement) -> Result<String> {
+        match statement {
+            Statement::UseCatalog(_) | Statement::UseSchema(_) => {
+                self.namespace = self.namespace.after(statement);
+            }
+            Statement::Set { key, value } => return Ok(self.set(key, value)),
+            Statement::CreateNamespace(name) => {
+                return Ok(format!(
+                    "namespace {} is created with its first table",
+                    name.join(".")
+                ));
+            }
+            Statement::CreateView { name, view } => {
+                let key = name.to_ascii_lowercase();
+                if !view.replace && self.views.contains_key(&key) {
+                    let message = format!("view {name} already exists");
+                    let error = Error::new(Code::TableExists, message.clone());
+                    return match view.if_not_exists {
+                        true => Ok(message),
+                        false => Err(error.with_hint("use CREATE OR REPLACE TEMPORARY VIEW")),
+                    };
+                }
+                self.views.insert(key, self.define(view));
+                return Ok(format!("created view {name}"));
+            }
+            _ => {
+                return Err(unsupported(
+                    "anything but USE and temporary views before this query",
+                ));
+            }
+        }
+        Ok(format!(
+            "using {}.{}",
+            self.namespace.catalog, self.namespace.schema
+        ))
+    }
 }
 
 pub(crate) fn find_view<'a>(
@@ -260,8 +301,4 @@ fn without_live(name: &[String]) -> &[String] {
         [live, table] if live.eq_ignore_ascii_case("live") => std::slice::from_ref(table),
         _ => name,
     }
-}
-
-pub(crate) fn exists(reader: &Reader, table: &str) -> bool {
-    reader.names_after(None).any(|known| known == table)
 }

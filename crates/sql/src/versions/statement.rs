@@ -8,11 +8,10 @@ use tidegate_engine::lineage::{Lineage, trigger};
 use tidegate_pipeline::derived::mirrored_table;
 use tidegate_stream::host::sleep;
 
-use super::StoredView;
-use crate::engine::Context;
-use crate::triggers::choice::{Choice, Versions};
-use crate::triggers::pass::{Pass, versions_of};
-use crate::triggers::status::{behind, inexact};
+use super::choice::{Choice, Versions, behind, inexact};
+use super::pass::{Pass, versions_of};
+use crate::context::Context;
+use crate::views::StoredView;
 
 /// How long a statement waits for a mirror to complete what its tables already show. PostgreSQL's needs up to 5 s.
 const TIMEOUT: Duration = Duration::from_secs(12);

@@ -15,7 +15,7 @@ use tidegate_engine::erasure::ErasedValues;
 use tidegate_pipeline::TransformInput;
 use tidegate_query::Rows;
 
-use crate::ddl::find_column;
+use crate::catalog::spec::find_column;
 use crate::error::from_arrow;
 use crate::warnings::StatementWarnings;
 
@@ -31,7 +31,7 @@ fn modified_ms(file: &SourceFile) -> Result<i64> {
 }
 
 /// Splits a batch by the erasures that came after its parts, which are those from the returned position on.
-pub(super) fn split(
+pub(crate) fn split(
     input: TransformInput,
     erasures: &[(i64, ErasedValues)],
 ) -> Result<Vec<(TransformInput, usize)>> {
@@ -56,7 +56,7 @@ pub(super) fn split(
 }
 
 /// The rows that none of the erasures has selected.
-pub(super) fn without(
+pub(crate) fn without(
     rows: Rows,
     erasures: &[(i64, ErasedValues)],
     warnings: StatementWarnings,

@@ -6,7 +6,7 @@ use tidegate_engine::lineage::TRIGGER;
 const POLICY: &str = "view.refreshPolicy";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Policy {
+pub(crate) enum Policy {
     /// Incremental, unless recomputing is cheaper.
     Auto,
     /// Incremental wherever that is possible, with a warning otherwise.
@@ -15,7 +15,7 @@ pub(super) enum Policy {
 }
 
 impl Policy {
-    pub(super) fn of(spec: &TableSpec) -> Self {
+    pub(crate) fn of(spec: &TableSpec) -> Self {
         match spec.properties.get(POLICY).map(String::as_str) {
             Some("incremental") => Self::Incremental,
             Some("full") => Self::Full,
@@ -25,7 +25,7 @@ impl Policy {
 }
 
 /// The property and value that store a clause, if it has an effect.
-pub(crate) fn clause_property(clause: &str) -> Option<(&'static str, String)> {
+pub(super) fn clause_property(clause: &str) -> Option<(&'static str, String)> {
     let text = clause.to_ascii_lowercase().replace('\'', " ");
     match Vec::from_iter(text.split_whitespace())[..] {
         [

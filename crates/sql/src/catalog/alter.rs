@@ -1,0 +1,36 @@
+//! Commits a change of a table's spec.
+
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Result, TableSpec};
+use tidegate_engine::Embedded;
+
+use crate::outcome::Outcome;
+use crate::syntax::statement::TableDefinition;
+
+pub(crate) async fn alter_table(
+    writer: &Embedded,
+    table: &str,
+    changes: &TableDefinition,
+) -> Result<Outcome> {
+    let derive = |stored: &ResolvedSpec| {
+        let mut spec = stored.spec.clone();
+        if !changes.columns.is_empty() {
+            let columns = stored.columns.iter().map(|known| known.column.clone());
+            spec.schema = Some(columns.collect());
+            if let Some(kept) = &mut spec.column_list {
+                kept.extend(changes.columns.iter().map(|column| column.name.clone()));
+            }
+        }
+        changes.apply_to(spec)
+    };
+    change_spec(writer, table, &derive).await
+}
+
+pub(crate) async fn change_spec(
+    writer: &Embedded,
+    table: &str,
+    derive: &(dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync),
+) -> Result<Outcome> {
+    let version = writer.alter_table_with(table, derive).await?;
+    Outcome::status(format!("table {table} is at version {version}"))
+}

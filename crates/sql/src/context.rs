@@ -1,0 +1,91 @@
+//! What all statements of a host share, and what each one runs with.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion::common::ScalarValue;
+use datafusion::execution::SessionState;
+use tidegate_change::{Digest, Result};
+use tidegate_cluster::format::Feature;
+use tidegate_engine::access::Caller;
+use tidegate_engine::statements::ViewCounts;
+
+use crate::execution::Deadline;
+use crate::host::Host;
+use crate::session::Session;
+use crate::settings::Settings;
+use crate::warnings::StatementWarnings;
+
+/// Runs SQL on the tables of a directory or a node.
+#[derive(Clone, Debug)]
+pub struct Engine {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) state: Arc<SessionState>,
+}
+
+/// Everything that a statement runs with.
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    pub(crate) engine: Engine,
+    pub(crate) caller: Caller,
+    pub(crate) session: Session,
+    pub(crate) parameters: Vec<ScalarValue>,
+    pub(crate) deadline: Deadline,
+    /// Whether queries return their columns without running.
+    pub(crate) plans_only: bool,
+    /// The batch id and content by which a retried statement commits once.
+    pub(crate) retry_key: Option<(String, Digest)>,
+    /// What `current_user()` returns. A flow keeps the name of its creator.
+    pub(crate) user: String,
+    /// While a script is checked, the columns of the tables that it would create, by lowercase name.
+    pub(crate) assumed: BTreeMap<String, SchemaRef>,
+    /// Whether a stream means all that it has now.
+    pub(crate) reads_streams_whole: bool,
+    /// Whether a view fails instead of reading inputs that are not ready.
+    pub(crate) is_triggered: bool,
+    /// What the views of the statement found, except those that a batch reports.
+    pub(crate) view_counts: ViewCounts,
+    pub(crate) warnings: StatementWarnings,
+}
+
+impl Engine {
+    pub(crate) fn context(&self, caller: Caller) -> Context {
+        Context {
+            engine: self.clone(),
+            user: caller.name().to_owned(),
+            caller,
+            session: Session::default(),
+            parameters: Vec::new(),
+            deadline: Deadline::default(),
+            retry_key: None,
+            plans_only: false,
+            assumed: BTreeMap::new(),
+            reads_streams_whole: false,
+            is_triggered: false,
+            view_counts: ViewCounts::default(),
+            warnings: StatementWarnings::default(),
+        }
+    }
+}
+
+impl Context {
+    /// Fails if an older node would run a stored definition without the settings of this session and its views.
+    pub(crate) fn require_stored_settings(&self) -> Result<()> {
+        let mut all = self
+            .session
+            .views
+            .values()
+            .map(|view| view.settings)
+            .chain([self.session.query_settings()]);
+        match self.engine.host.node() {
+            Some(node) if all.any(Settings::change_results) => Feature::SQL_SETTINGS.require(
+                tidegate_pipeline::Host::node(node)
+                    .sink
+                    .local_state()
+                    .protocol,
+            ),
+            _ => Ok(()),
+        }
+    }
+}
