@@ -1,11 +1,18 @@
 //! Databricks SQL on Tidegate's tables: queries, DML, DDL and AUTO CDC flows.
 //!
-//! - `script` splits and orders statements, `syntax` parses them, and `engine` runs them in a `session` on a `host`.
-//! - `plan` turns queries into DataFusion plans over `sources`, with Spark's semantics for `functions`.
-//!   `repetition` runs them within the memory limit.
-//! - `dml` computes row edits, `ddl` manages tables, `inspect` describes them, `flows` become pipelines,
-//!   and `views` are stored in tables, which `triggers` keep current.
+//! Each module imports only those before it:
+//!
+//! - `names`, `wording`, `error`, `warnings` and `outcome` are what statements report, and `syntax` parses them;
+//! - `settings`, a `session`, a `host` and the threads of `execution` make up a statement's `context`;
+//! - `catalog` finds and alters tables, and `sources` reads tables, feeds and files;
+//! - `functions` adds casts and parameters, and `repetition` keeps a running plan within the memory limit;
+//! - `plan` turns queries into DataFusion plans with Spark's semantics, and `dml` computes row edits;
+//! - `versions` chooses what a refresh reads, `views` are stored in tables, and `privacy` takes part in erasures;
+//! - `flows` become pipelines, `ddl` manages tables, and `inspect` describes them;
+//! - `script` splits, orders and runs statements, and `triggers` keep views current;
 //! - `flight` serves all of this as Flight SQL.
+//!
+//! `plan` and `versions` call back into `views` only through the trait `context::ViewOperations`.
 //!
 //! DataFusion only ever plans queries, and only sees relations that `plan` has resolved and authorized, so none of
 //! its own statements or file readers is reachable.
@@ -42,10 +49,10 @@ mod wording;
 
 pub use context::Engine;
 pub use flight::install;
-pub use flows::transformer;
 pub use outcome::Outcome;
 pub use script::check::CheckReport;
 pub use script::run::{ParsedScript, configure, in_directory, query_warnings, split};
 pub use script::{ScriptFile, ScriptPart, is_complete};
+pub use triggers::transformer;
 pub use versions::modification_warning;
 pub use warnings::StatementWarnings;

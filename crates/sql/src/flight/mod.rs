@@ -42,6 +42,7 @@ use crate::dml::AFFECTED_ROWS;
 use crate::error::{from_arrow, unsupported};
 use crate::execution::{Deadline, session_state};
 use crate::triggers::schedule;
+use crate::views::MaterializedViews;
 use handle::{Handle, command_of};
 
 /// Adds SQL to a node.
@@ -57,6 +58,7 @@ pub fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
         engine: Arc::new(Engine {
             host: Arc::new(node.clone()),
             state: Arc::new(state),
+            views: &MaterializedViews,
         }),
         node: node.clone(),
     });

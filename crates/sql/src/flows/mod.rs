@@ -29,7 +29,7 @@ pub(crate) use common_form::mixed_targets;
 use continuous::Plan;
 pub(crate) use continuous::drop_all;
 use target::Target;
-pub use transform::transformer;
+pub(crate) use transform::SqlTransformer;
 
 /// A streaming table gets its keys from its first flow, so until then only the session knows it.
 pub(crate) async fn declare(

@@ -21,7 +21,7 @@ use super::direct;
 use super::lineage::inputs_of;
 use crate::context::{Context, Engine};
 use crate::error::{at, from_datafusion, invalid, unsupported, without_value};
-use crate::execution::{session_state, spawn};
+use crate::execution::spawn;
 use crate::plan::streams::{Role, Streams};
 use crate::plan::{Destination, Planner};
 use crate::privacy::erased;
@@ -30,7 +30,7 @@ use crate::settings::Settings;
 use crate::sources::{FileOptions, Files, Inference, StreamedRows};
 use crate::syntax::statement::Statement;
 use crate::syntax::{self, Fragment, Located};
-use crate::triggers::PipelineViews;
+use crate::views::MaterializedViews;
 use crate::warnings::StatementWarnings;
 
 /// Starts the first line of a flow's transform; [`Binding`] follows as JSON. Other transforms read `source`.
@@ -109,27 +109,16 @@ impl Binding {
     }
 }
 
-/// Evaluates the `transform` of pipelines within a memory limit.
-///
-/// # Errors
-/// If the memory pool cannot be set up.
-pub fn transformer(memory_bytes: u64) -> Result<Arc<dyn Transformer>> {
-    Ok(Arc::new(SqlTransformer {
-        state: Arc::new(session_state(memory_bytes, None)?),
-        views: Some(PipelineViews),
-    }))
-}
-
 #[derive(Debug)]
-pub(super) struct SqlTransformer {
-    pub(super) state: Arc<SessionState>,
+pub(crate) struct SqlTransformer {
+    pub(crate) state: Arc<SessionState>,
     /// None for the flow of a statement, whose script decides when views are refreshed.
-    pub(super) views: Option<PipelineViews>,
+    pub(crate) views: Option<&'static dyn Views>,
 }
 
 impl Transformer for SqlTransformer {
     fn views(&self) -> Option<&dyn Views> {
-        self.views.as_ref().map(|views| views as &dyn Views)
+        self.views
     }
 
     fn inspect(&self, reader: Reader, batch: DirectBatch) -> BoxFuture<'static, Result<()>> {
@@ -153,6 +142,7 @@ impl SqlTransformer {
         let engine = Engine {
             host: Arc::new(reader),
             state: Arc::clone(&self.state),
+            views: &MaterializedViews,
         };
         let mut context = engine.context(Caller::unrestricted());
         context.warnings = StatementWarnings::of_batch(&view_counts);

@@ -23,7 +23,7 @@ use crate::outcome::rows_of;
 use crate::session::settings::{HASHES, RESCUES_DATA};
 use crate::sources::{FileOptions, Files, Inference, StreamedRows, scan_of};
 use crate::syntax::{Call, Fragment};
-use crate::views::{self, StoredView};
+use crate::views::StoredView;
 
 /// The table functions that have no options.
 const TABLE_FUNCTIONS: [&str; 11] = [
@@ -293,7 +293,7 @@ impl Planner<'_> {
         let context = self.context.clone();
         // It runs with the query, so that planning never recurses into another view.
         let comparison = async move {
-            let found = Box::pin(views::compare(&context, &view)).await?;
+            let found = context.engine.views.compare(&context, &view).await?;
             let row = json!([found.version, found.rows, found.missing, found.unexpected]);
             rows_of(&columns, &[row]).map(Rows::into_stream)
         };

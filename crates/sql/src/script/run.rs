@@ -25,6 +25,7 @@ use crate::plan::{Planner, assign};
 use crate::session::{Session, settings};
 use crate::syntax::statement::Statement;
 use crate::syntax::{Fragment, Located};
+use crate::views::MaterializedViews;
 use crate::warnings::StatementWarnings;
 use crate::wording::in_sql_terms;
 use crate::{ddl, dml, flows, inspect, views};
@@ -123,6 +124,7 @@ impl Engine {
                 options,
                 writer: OnceCell::new(),
             }),
+            views: &MaterializedViews,
         })
     }
 

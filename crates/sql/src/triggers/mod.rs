@@ -8,5 +8,5 @@ mod pipelines;
 mod scheduler;
 mod status;
 
-pub(crate) use pipelines::PipelineViews;
+pub use pipelines::transformer;
 pub(crate) use scheduler::schedule;

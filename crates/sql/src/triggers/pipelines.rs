@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
 use tidegate_engine::access::Caller;
-use tidegate_pipeline::Host;
+use tidegate_pipeline::{Host, Transformer};
 use tidegate_stream::host::{ViewReport, Views};
 
 use super::discovery::Discovery;
@@ -15,12 +15,25 @@ use super::status;
 use crate::context::Engine;
 use crate::error::{invalid, without_value};
 use crate::execution::{session_state, spawn};
+use crate::flows::SqlTransformer;
 use crate::script::run::parse;
 use crate::syntax::quote_name;
 use crate::versions::pass::Pass;
+use crate::views::MaterializedViews;
+
+/// Evaluates the `transform` of pipelines within a memory limit.
+///
+/// # Errors
+/// If the memory pool cannot be set up.
+pub fn transformer(memory_bytes: u64) -> Result<Arc<dyn Transformer>> {
+    Ok(Arc::new(SqlTransformer {
+        state: Arc::new(session_state(memory_bytes, None)?),
+        views: Some(&PipelineViews),
+    }))
+}
 
 #[derive(Debug)]
-pub(crate) struct PipelineViews;
+struct PipelineViews;
 
 impl Views for PipelineViews {
     fn declare(&self, host: &Host, name: &str, query: &str) -> BoxFuture<'static, Result<String>> {
@@ -60,6 +73,7 @@ fn engine_of(host: &Host) -> Result<Engine> {
             Some(tables.spill()),
         )?),
         host: Arc::new(host.clone()),
+        views: &MaterializedViews,
     })
 }
 

@@ -22,7 +22,7 @@ use super::modified::is_modified;
 use crate::context::{Context, Engine};
 use crate::error::without_value;
 use crate::execution::spawn;
-use crate::views::{self, DEFINITION, VIEW_PREFIX};
+use crate::views::{DEFINITION, VIEW_PREFIX};
 
 /// A failed refresh is not repeated for this many times its duration.
 const FAILURE_PAUSE_FACTOR: u32 = 10;
@@ -285,7 +285,8 @@ impl Pass {
         let tables = if has_same_tables {
             recorded.clone()
         } else {
-            views::inputs(&self.context, &view).boxed().await?
+            let views = self.context.engine.views;
+            views.inputs(&self.context, &view).await?
         };
         let choice = self.choose(&view, &tables).await?;
         inherit(&view, input, &choice);
@@ -372,10 +373,8 @@ impl Pass {
         let versions = versions.clone();
         // In a task of its own, a panic fails only this view.
         let work = async move {
-            Ok(views::refresh_at(&context, &view, &versions)
-                .boxed()
-                .await?
-                .message)
+            let views = context.engine.views;
+            Ok(views.refresh_at(&context, &view, versions).await?.message)
         };
         // The error is stored where callers who may not read the inputs can see it.
         let outcome = spawn(work.boxed()).await.map_err(without_value);

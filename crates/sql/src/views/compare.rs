@@ -16,29 +16,11 @@ use super::approximate::ApproximateRows;
 use super::query::{Planned, ViewQuery, definition_digest};
 use super::refresh::scan_table;
 use crate::catalog::spec::declared_columns;
-use crate::context::Context;
+use crate::context::{Comparison, Context};
 use crate::dml::{Unmatched, stored_rows};
 use crate::error::{MEMORY_HINT, from_arrow, from_datafusion};
 
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Comparison {
-    /// The version of the view.
-    pub(crate) version: u64,
-    /// The rows that its query returns.
-    pub(crate) rows: u64,
-    /// Those of them that the view lacks.
-    pub(crate) missing: u64,
-    /// The rows of the view that its query does not return.
-    pub(crate) unexpected: u64,
-}
-
-impl Comparison {
-    pub(super) fn is_equal(&self) -> bool {
-        self.missing == 0 && self.unexpected == 0
-    }
-}
-
-pub(crate) async fn compare(context: &Context, table: &str) -> Result<Comparison> {
+pub(super) async fn compare(context: &Context, table: &str) -> Result<Comparison> {
     let view = ViewQuery::open(context, table).await?;
     let scan = scan_table(context, table, None).await?;
     let lineage = Lineage::of(&scan.snapshot)?.unwrap_or_default();

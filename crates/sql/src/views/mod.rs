@@ -3,7 +3,7 @@
 //! Both kinds keep a [`StoredView`] in a property of a table: a `materialized` view in the table of its rows, and a
 //! permanent view in an empty table below `_views`.
 //!
-//! A `refresh` plans the `query` at chosen `versions`, and commits one `step` for each table that it writes.
+//! A `refresh` plans the `query` at chosen versions, and commits one `step` for each table that it writes.
 //! `incremental` computes their changes.
 
 mod appended;
@@ -13,6 +13,7 @@ mod compare;
 mod explain;
 mod incremental;
 mod materialized;
+mod operations;
 pub(crate) mod query;
 pub(crate) mod refresh;
 mod rewrites;
@@ -35,11 +36,10 @@ use crate::plan::Planner;
 use crate::session::View;
 use crate::settings::Settings;
 use crate::syntax::statement::{Name, ViewDefinition};
-pub(crate) use compare::compare;
 pub(crate) use explain::explain;
 pub(crate) use materialized::{Materialization, create as materialize};
-pub(crate) use query::inputs;
-pub(crate) use refresh::{refresh, refresh_at};
+pub(crate) use operations::MaterializedViews;
+pub(crate) use refresh::refresh;
 pub(crate) use timed_rules::move_timed_rules;
 
 /// The table property that holds a [`StoredView`].

@@ -207,12 +207,3 @@ pub(super) fn select_columns(plan: LogicalPlan, names: &[String]) -> Result<Logi
         .and_then(LogicalPlanBuilder::build)
         .map_err(from_datafusion)
 }
-
-/// The tables that a view's query reads, at their latest versions.
-pub(crate) async fn inputs(context: &Context, table: &str) -> Result<Lineage> {
-    Ok(ViewQuery::open(context, table)
-        .await?
-        .plan(&[])
-        .await?
-        .lineage)
-}

@@ -60,23 +60,6 @@ pub(crate) async fn refresh(context: &Context, name: Name, is_full: bool) -> Res
     .await
 }
 
-/// Refreshes a view to these versions of its inputs, by table id. Other inputs are read at their latest.
-pub(crate) async fn refresh_at(
-    context: &Context,
-    table: &str,
-    versions: &BTreeMap<String, u64>,
-) -> Result<Outcome> {
-    run(
-        context,
-        table,
-        Request {
-            versions: Some(versions.clone()),
-            ..Request::default()
-        },
-    )
-    .await
-}
-
 pub(crate) fn run<'a>(
     context: &'a Context,
     table: &'a str,

@@ -1,5 +1,7 @@
 //! What all statements of a host share, and what each one runs with.
 
+mod views;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,12 +18,14 @@ use crate::host::Host;
 use crate::session::Session;
 use crate::settings::Settings;
 use crate::warnings::StatementWarnings;
+pub(crate) use views::{Comparison, ViewOperations};
 
 /// Runs SQL on the tables of a directory or a node.
 #[derive(Clone, Debug)]
 pub struct Engine {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) state: Arc<SessionState>,
+    pub(crate) views: &'static dyn ViewOperations,
 }
 
 /// Everything that a statement runs with.
