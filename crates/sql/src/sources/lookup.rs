@@ -15,12 +15,13 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{ident, lit};
 use datafusion::physical_expr::PhysicalExpr;
 use futures::TryStreamExt;
+use roaring::RoaringTreemap;
 use tidegate_change::Result;
 use tidegate_change::variant::has_variant;
 use tidegate_delta::data::{ROW_GROUP_ROWS, RowGroupBounds, row_group_bounds};
-use tidegate_query::ScanUnit;
+use tidegate_query::{Scan, ScanUnit};
 
-use super::TableRows;
+use super::{TableRows, file_numbers, row_id};
 use crate::error::{from_arrow, from_datafusion};
 
 /// Whether values of a type are equal in SQL exactly if their bytes are.
@@ -79,6 +80,33 @@ pub(crate) async fn locate(
         }
     }
     Ok(located)
+}
+
+/// The ids of the rows with these keys, which have one array for each indexed column. None if the index cannot be used.
+pub(crate) async fn indexed_row_ids(
+    scan: &Scan,
+    keys: &[ArrayRef],
+) -> Result<Option<RoaringTreemap>> {
+    let Some(plan) = scan.plan_keys(keys).await? else {
+        return Ok(None);
+    };
+    let numbers = file_numbers(scan);
+    let mut ids = RoaringTreemap::new();
+    for unit in plan.units {
+        let file = numbers[unit.file.path.as_str()];
+        let positions = unit.positions();
+        ids.extend(positions.iter().map(|position| row_id(file, *position)));
+    }
+    Ok(Some(ids))
+}
+
+/// The minimum and maximum of an array that is not empty. They are NULL only if all values are.
+pub(crate) fn value_range(values: &ArrayRef) -> PlanResult<(ScalarValue, ScalarValue)> {
+    let first = |descending| {
+        let sorted = sort_limit(values, Some(SortOptions::new(descending, false)), Some(1))?;
+        ScalarValue::try_from_array(&sorted, 0)
+    };
+    Ok((first(false)?, first(true)?))
 }
 
 fn hashes(columns: &[ArrayRef]) -> Result<Vec<u64>> {
@@ -149,14 +177,11 @@ fn range_predicate(
 ) -> PlanResult<Arc<dyn PhysicalExpr>> {
     let mut predicate = lit(true);
     for (column, values) in keys {
-        let first = |descending| {
-            let sorted = sort_limit(values, Some(SortOptions::new(descending, false)), Some(1))?;
-            ScalarValue::try_from_array(&sorted, 0).map(lit)
-        };
+        let (min, max) = value_range(values)?;
         let column = ident(table.columns.field(*column).name());
         predicate = predicate
-            .and(column.clone().gt_eq(first(false)?))
-            .and(column.lt_eq(first(true)?));
+            .and(column.clone().gt_eq(lit(min)))
+            .and(column.lt_eq(lit(max)));
     }
     state.create_physical_expr(predicate, &DFSchema::try_from(Arc::clone(&table.columns))?)
 }

@@ -4,7 +4,7 @@
 //! tested against a Bloom filter of the source's keys.
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt32Array};
-use arrow::compute::{SortOptions, concat_batches, sort_limit, sort_to_indices, take_record_batch};
+use arrow::compute::{concat_batches, sort_to_indices, take_record_batch};
 use arrow::datatypes::{Field, UInt64Type};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, lit};
@@ -18,7 +18,8 @@ use super::kept::{Kept, memory_share};
 use super::keys::JoinKeys;
 use crate::error::{from_arrow, from_datafusion};
 use crate::plan::Executor;
-use crate::sources::{Located, ROW_ID, Subset, file_numbers, row_id};
+use crate::sources::lookup::{indexed_row_ids, value_range};
+use crate::sources::{Located, ROW_ID, Subset};
 
 /// Words of the filter for each key, memory permitting. About one other row in 20,000 then passes.
 const WORDS_PER_KEY: usize = 2;
@@ -106,7 +107,7 @@ async fn look_up(
     mut values: Rows,
     bytes_max: usize,
 ) -> Result<Option<RoaringTreemap>> {
-    let (numbers, mut found) = (file_numbers(&target.scan), RoaringTreemap::new());
+    let mut found = RoaringTreemap::new();
     let (mut held, mut bytes) = (Vec::<RecordBatch>::new(), 0);
     loop {
         let batch = values.next_batch().await?;
@@ -122,17 +123,10 @@ async fn look_up(
                 .iter()
                 .map(|key| ArrayRef::clone(&all[*key]))
                 .collect();
-            let Some(plan) = target.scan.plan_keys(&columns).await? else {
+            let Some(ids) = indexed_row_ids(&target.scan, &columns).await? else {
                 return Ok(None);
             };
-            for unit in plan.units {
-                let file = numbers[unit.file.path.as_str()];
-                found.extend(
-                    unit.positions()
-                        .iter()
-                        .map(|position| row_id(file, *position)),
-                );
-            }
+            found |= ids;
             (held, bytes) = (Vec::new(), 0);
         }
         if is_last {
@@ -173,12 +167,7 @@ struct Bounds {
 impl Bounds {
     fn widen(&mut self, values: &ArrayRef) -> Result<()> {
         self.has_nulls |= values.logical_null_count() > 0;
-        let first = |descending| {
-            let options = SortOptions::new(descending, false);
-            let first = sort_limit(values, Some(options), Some(1)).map_err(from_arrow)?;
-            ScalarValue::try_from_array(&first, 0).map_err(from_datafusion)
-        };
-        let (low, high) = (first(false)?, first(true)?);
+        let (low, high) = value_range(values).map_err(from_datafusion)?;
         self.range = Some(match self.range.take() {
             Some((least, greatest)) => (
                 if low < least { low } else { least },

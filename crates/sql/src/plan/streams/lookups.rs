@@ -21,7 +21,8 @@ use crate::functions::table_type;
 use crate::plan::Planner;
 use crate::plan::deduplication::{has_statistics, within_bounds};
 use crate::plan::lineage::{column_position, origins};
-use crate::sources::{Located, Subset, TableRows, file_numbers, row_id};
+use crate::sources::lookup::indexed_row_ids;
+use crate::sources::{Located, Subset, TableRows};
 
 /// With more join values than this, the other side is read whole.
 const VALUES_BYTES_MAX: usize = 4 << 20;
@@ -192,24 +193,14 @@ async fn by_key(
     else {
         return Ok(None);
     };
-    let Some(found) = table.scan.plan_keys(&keys).await? else {
+    let Some(ids) = indexed_row_ids(&table.scan, &keys).await? else {
         return Ok(None);
     };
-    let numbers = file_numbers(&table.scan);
-    let mut located = Located::default();
-    for unit in found.units {
-        let file = numbers[unit.file.path.as_str()];
-        located.ids.extend(
-            unit.positions()
-                .iter()
-                .map(|position| row_id(file, *position)),
-        );
-    }
     let rows = TableRows::target(
         table.name,
         table.scan.clone(),
         &table.columns,
-        Subset::Only(Arc::new(located)),
+        Subset::Only(Arc::new(Located { ids, known: None })),
     );
     with_relation(plan, &plan_of(Arc::new(rows))?).map(Some)
 }
