@@ -5,7 +5,7 @@
 
 mod reader;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 
 pub use reader::{ChangeColumns, ChangeReader};
 
-use crate::actions::AddFile;
+use crate::actions::{Action, AddFile};
 use crate::dv::{self, DeletionVector};
 use crate::log::DeltaLog;
 use crate::table::TableRoot;
@@ -43,6 +43,26 @@ impl FileChange {
             (None, None) => 0,
         }
     }
+}
+
+/// Pairs the `remove` and `add` actions of one commit by path.
+#[must_use]
+pub fn file_changes(actions: impl IntoIterator<Item = Action>) -> BTreeMap<String, FileChange> {
+    let mut files = BTreeMap::<String, FileChange>::new();
+    for action in actions {
+        match action {
+            Action::Remove(file) => {
+                let change = files.entry(file.path.clone()).or_default();
+                change.before = Some(Arc::new(file.to_add()));
+            }
+            Action::Add(file) => {
+                let change = files.entry(file.path.clone()).or_default();
+                change.after = Some(Arc::new(file));
+            }
+            _ => {}
+        }
+    }
+    files
 }
 
 /// What happened to some rows.

@@ -1,6 +1,5 @@
 //! Which rows of which files a commit changed, told by its actions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -9,7 +8,7 @@ use tidegate_change::Result;
 
 use crate::actions::{Action, CdcFile};
 use crate::data;
-use crate::diff::{self, CONCURRENT_METADATA_READS, ChangedRows, FileChange};
+use crate::diff::{self, CONCURRENT_METADATA_READS, ChangedRows};
 use crate::log::TableCommit;
 use crate::table::TableRoot;
 
@@ -25,22 +24,19 @@ pub(super) enum Plan {
 impl Plan {
     pub(super) async fn of(root: &TableRoot, commit: &TableCommit) -> Result<Self> {
         let mut written = Vec::new();
-        let mut files = BTreeMap::<&str, FileChange>::new();
+        let mut changes = Vec::new();
         for action in &commit.actions {
             match action {
                 Action::Cdc(cdc) => written.push(cdc.clone()),
-                Action::Add(add) if add.data_change => {
-                    files.entry(&add.path).or_default().after = Some(Arc::new(add.clone()));
-                }
-                Action::Remove(remove) if remove.data_change => {
-                    files.entry(&remove.path).or_default().before = Some(Arc::new(remove.to_add()));
-                }
+                Action::Add(add) if add.data_change => changes.push(action),
+                Action::Remove(remove) if remove.data_change => changes.push(action),
                 _ => {}
             }
         }
         if !written.is_empty() {
             return Ok(Self::Written(written));
         }
+        let files = diff::file_changes(changes.into_iter().cloned());
         let units = diff::changed_rows(root, files.into_values().collect()).await?;
         Ok(Self::Inferred(units))
     }

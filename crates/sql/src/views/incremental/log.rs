@@ -3,7 +3,6 @@
 //! Unlike the change feed, this needs no table setting, and reads only the columns that a view uses.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use futures::TryStreamExt;
@@ -88,20 +87,7 @@ pub(super) async fn changed_rows(
         if !actions.iter().any(changes_rows) {
             continue;
         }
-        let mut files = BTreeMap::<String, FileChange>::new();
-        for action in actions {
-            match action {
-                Action::Remove(file) => {
-                    let change = files.entry(file.path.clone()).or_default();
-                    change.before = Some(Arc::new(file.to_add()));
-                }
-                Action::Add(file) => {
-                    let change = files.entry(file.path.clone()).or_default();
-                    change.after = Some(Arc::new(file));
-                }
-                _ => {}
-            }
-        }
+        let mut files = diff::file_changes(actions);
         // An `add` without a `remove` can also replace the entry of a file that stays, to change its tags.
         let may_replace = |FileChange { before, after }: &FileChange| {
             before.is_none() && after.as_ref().is_some_and(|file| !file.data_change)
@@ -146,6 +132,8 @@ fn has_same_columns(earlier: &TableSnapshot, current: &TableSnapshot, columns: &
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tidegate_delta::actions::{AddFile, DeletionVectorDescriptor};
 
     use super::*;
