@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parent.parent
 ALL = "."
 Dependencies = dict[str, set[str]]
 # Every end-to-end test runs the binary, but these crates serve only some features. Any other crate selects all tests.
-# That includes `sql`, through which most tests read their rows.
+# That includes `sql`, through which most tests read their rows, and `privacy`, which every batch passes.
 FEATURES_OF_CRATE = {
     "capture": ["postgres", "mysql"],
     "iceberg": ["open_tables"],
@@ -58,12 +58,12 @@ def affected(path: str, dependencies: Dependencies) -> tuple[set[str], set[str]]
             return set(), with_dependent_features("docs")
         case ("deploy", *_):
             return set(), with_dependent_features("deploy")
+        case ("tests", "e2e", _) | ("tests", "e2e", "support", *_):
+            return set(), {ALL}
         case ("tests", "e2e", directory, name) if name.startswith("test_"):
             return set(), {directory}
         case ("tests", "e2e", directory, _, *_):
             return set(), with_dependent_features(directory)
-        case ("tests", "e2e", _):
-            return set(), {ALL}
         case ("tests", "tests", *_):
             return {"tests"}, set()
         case ("benches", "workloads", *_):

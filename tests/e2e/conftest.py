@@ -13,8 +13,8 @@ import time
 from pathlib import Path
 
 import pytest
-from ports import reserve_port
-from sample_seed import SEED
+from support.ports import reserve_port
+from support.sample_seed import SEED
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -249,7 +249,7 @@ def start_cluster(serve, free_port, eventually):
 
 @pytest.fixture(scope="session")
 def aws_server():
-    from mock_aws import MockAws
+    from support.mock_aws import MockAws
 
     mock = MockAws()
     yield mock

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import tidegate
-from hosted_console import Console
+from support.hosted_console import Console
 
 TABLE = {"keys": ["id"], "sequence_by": "seq", "schema": [{"name": name, "type": "long"} for name in ("id", "seq")]}
 FLOW = "CREATE OR REFRESH STREAMING TABLE log AS SELECT * FROM STREAM read_files('in', format => 'json')"

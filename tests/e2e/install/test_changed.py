@@ -13,6 +13,8 @@ DEPENDENCIES = {"merge": set(), "mysql": set(), "apply": {"merge"}, "cli": {"app
         (["crates/merge/src/lib.rs", "docs/cli.md"], ["apply/", "cli/", "merge/"], ["."]),
         (["crates/mysql/src/lib.rs"], ["cli/", "mysql/"], ["cli", "docs", "mysql", "operations", "privacy"]),
         (["crates/sql/src/lib.rs"], ["sql/"], ["."]),
+        (["crates/privacy/src/lib.rs"], ["privacy/"], ["."]),
+        (["tests/e2e/support/mirror.py"], [], ["."]),
         (["tests/e2e/released/views/data.tar.xz"], [], ["released", "sql", "storage"]),
         (
             ["crates/merge/tests/rules.rs", "tests/e2e/sql/test_a.py", "README.md"],

@@ -3,8 +3,8 @@
 import json
 import re
 
-import mirror_erasures
 import pytest
+from support import mirror_erasures
 
 COLUMNS = "(id int PRIMARY KEY, email text)"
 STRICT = {"properties": {"hiddenColumns.strict": "true"}}

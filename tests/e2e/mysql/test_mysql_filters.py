@@ -3,7 +3,8 @@
 import json
 
 import pytest
-from mirror_filters import (
+from mysql_types import LENIENT
+from support.mirror_filters import (
     ASCII_WORDS,
     COMPARISONS,
     NULL_TESTS,
@@ -19,7 +20,6 @@ from mirror_filters import (
     ids,
     quoted,
 )
-from mysql_types import LENIENT
 
 FRACTIONS = ["-2.5", "0", "0.1", "9", "100", "100.50"]
 MOMENTS = quoted("2026-01-01", "2026-01-01 10:00:00", "2025-12-31 23:59:59", "0000-00-00")

@@ -1,8 +1,8 @@
 """Masks and exclusions follow MySQL's statements. Without them, a table stops."""
 
-import mirror_hiding as hiding
 import pytest
-from mirror_hiding import HIDING, SWAP, alter, create_people, email, entry, sync, values, write_file
+from support import mirror_hiding as hiding
+from support.mirror_hiding import HIDING, SWAP, alter, create_people, email, entry, sync, values, write_file
 
 
 def test_hiding_follows_columns(db):

@@ -1,7 +1,7 @@
 """A mirror with `trigger.max_interval`."""
 
-import mirror_pacing
 import pytest
+from support import mirror_pacing
 
 
 @pytest.mark.core

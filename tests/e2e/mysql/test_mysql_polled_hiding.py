@@ -1,8 +1,8 @@
 """After DDL, the rows of a polled source decide whether a stored column has hidden values."""
 
 import pytest
-from mirror import Mirror
-from polled_changes import STRICT, Case, assert_outcomes
+from support.mirror import Mirror
+from support.polled_changes import STRICT, Case, assert_outcomes
 
 REBUILD = "ALTER TABLE $T FORCE"
 CLEAR = "UPDATE $T SET ssn = NULL"

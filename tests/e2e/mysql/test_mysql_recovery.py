@@ -1,7 +1,7 @@
 """A mirror whose data directory is restored or lost."""
 
 import pytest
-from mirror_recovery import assert_recovery_needs_no_copy, create_tables, lose_metadata
+from support.mirror_recovery import assert_recovery_needs_no_copy, create_tables, lose_metadata
 
 
 @pytest.mark.parametrize("has_backup", [True, pytest.param(False, marks=pytest.mark.core)])

@@ -1,7 +1,7 @@
 """Changes that the binlog lacks reach the mirror, without a new copy."""
 
 import pytest
-from mirror import writers
+from support.mirror import writers
 
 SHOP = """
     CREATE TABLE customers (id int PRIMARY KEY, code varchar(9) UNIQUE, referrer int,

@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 from mysql_server import Database, Server
-from text_exports import BYTES, TEXTS, hex_rows, rows_by_init
+from support.text_exports import BYTES, TEXTS, hex_rows, rows_by_init
 
 LAYOUTS = {
     "": "mysql",

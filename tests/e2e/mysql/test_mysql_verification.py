@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from mirror_verification import configure, last_equal, statuses, verified, verify_events
-from webhook_receiver import receiving
+from support.mirror_verification import configure, last_equal, statuses, verified, verify_events
+from support.webhook_receiver import receiving
 
 pytestmark = pytest.mark.background_work
 

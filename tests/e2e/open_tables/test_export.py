@@ -9,8 +9,8 @@ from pathlib import Path
 import duckdb
 import pyarrow.parquet
 import pytest
-from mock_aws import DENIED
 from open_tables_rig import TYPED, assert_same, delta_rows, events, load, spec, typed_events
+from support.mock_aws import DENIED
 
 
 @pytest.mark.core

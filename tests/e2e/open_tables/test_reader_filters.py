@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 from filter_rig import COLUMNS, Filter
 from open_tables_rig import alter, events, spec
-from sample_seed import SEED
+from support.sample_seed import SEED
 
 ALL_COLUMNS = {"delta.dataSkippingNumIndexedCols": "-1"}
 TABLES = {"default": {"iceberg": False}, "all columns": {"properties": ALL_COLUMNS}}

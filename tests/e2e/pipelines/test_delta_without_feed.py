@@ -8,7 +8,7 @@ import pyarrow
 import pytest
 from deltalake import DeltaTable, QueryBuilder, write_deltalake
 from pipeline_events import once, pipeline
-from sample_seed import SEED
+from support.sample_seed import SEED
 
 MAP = pyarrow.map_(pyarrow.string(), pyarrow.int64())
 SCHEMA = pyarrow.schema({"id": pyarrow.int64(), "v": pyarrow.int64(), "part": pyarrow.string(), "tags": MAP})

@@ -1,7 +1,7 @@
 """Names that YAML would read as other types, and the test of a file's webhook."""
 
 import pytest
-from webhook_receiver import receiving
+from support.webhook_receiver import receiving
 
 SOURCE = "name: landing\nsource: {path: in, settle: 0s}\n"
 ONCE = ["pipeline", "run", "-f", "landing.yaml", "--once"]

@@ -9,8 +9,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from mock_aws import DENIED
 from pipeline_events import by_table, events_applied, events_in, once, pipeline, rows, status
+from support.mock_aws import DENIED
 
 TYPED = {"schema": [{"name": "id", "type": "long"}, {"name": "v", "type": "long"}]}
 

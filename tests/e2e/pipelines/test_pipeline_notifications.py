@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from webhook_receiver import TOKEN, receiving
+from support.webhook_receiver import TOKEN, receiving
 
 FILE = """
 name: landing

@@ -8,8 +8,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from mirror import Mirror
-from ports import reserve_port
+from support.mirror import Mirror
+from support.ports import reserve_port
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "open sesame"

@@ -1,7 +1,7 @@
 """A mirror that follows a migration builds on the alters ahead of it."""
 
 import pytest
-from slow_alter import behind_alter
+from support.slow_alter import behind_alter
 
 
 @pytest.mark.parametrize(

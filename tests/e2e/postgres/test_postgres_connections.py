@@ -12,8 +12,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import botocore.session
 import pytest
-from database_certificates import make_certificates
 from postgres_server import Server
+from support.database_certificates import make_certificates
 
 RULES = """
 host all,replication postgres 127.0.0.1/32 trust

@@ -7,9 +7,9 @@ from decimal import Decimal
 import deltalake
 import pyarrow
 import pytest
-from large_copy import assert_equal_totals
 from postgres_server import Database
-from sample_seed import SEED
+from support.large_copy import assert_equal_totals
+from support.sample_seed import SEED
 
 
 @pytest.mark.core

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import tidegate
-from hosted_console import Console
+from support.hosted_console import Console
 
 
 def create(db, *tables):

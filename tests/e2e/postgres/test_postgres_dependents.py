@@ -4,7 +4,7 @@ import json
 
 import pytest
 import tidegate
-from hosted_console import Console
+from support.hosted_console import Console
 
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, v int); INSERT INTO orders VALUES (1, 1);"
 OTHER = "CREATE TABLE other (id int PRIMARY KEY); INSERT INTO other VALUES (1);"

@@ -1,7 +1,7 @@
 """A mirror does not bring an erased person back."""
 
-import mirror_erasures
 import pytest
+from support import mirror_erasures
 
 
 @pytest.mark.core

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from mirror_filters import (
+from support.mirror_filters import (
     COMPARISONS,
     NULL_TESTS,
     NUMBER,

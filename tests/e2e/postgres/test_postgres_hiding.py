@@ -1,10 +1,10 @@
 """Masks and exclusions follow PostgreSQL's table and column numbers."""
 
-import mirror_hiding as hiding
 import pytest
-from mirror_hiding import HIDING, MARKER, alter, create_people, email, entry, sync, values, write_file
-from mirror_recovery import lose_metadata
 from privacy.erasure_rig import files_below, holders
+from support import mirror_hiding as hiding
+from support.mirror_hiding import HIDING, MARKER, alter, create_people, email, entry, sync, values, write_file
+from support.mirror_recovery import lose_metadata
 
 
 def test_hiding_follows_columns(db):

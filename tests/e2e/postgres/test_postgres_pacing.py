@@ -1,7 +1,7 @@
 """A mirror with `trigger.max_interval`."""
 
-import mirror_pacing
 import pytest
+from support import mirror_pacing
 
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT n, n FROM generate_series(1, 100) n"
 

@@ -1,8 +1,8 @@
 """After a change of the functions below a polled view, its rows decide whether a stored column has hidden values."""
 
 import pytest
-from mirror import Mirror
-from polled_changes import STRICT, Case, assert_outcomes
+from support.mirror import Mirror
+from support.polled_changes import STRICT, Case, assert_outcomes
 
 INNER = "CREATE OR REPLACE FUNCTION $T_inner(r $T) RETURNS text LANGUAGE sql AS 'SELECT {}'"
 OUTER = "CREATE FUNCTION $T_outer(r $T) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN public.$T_inner(r); END'"

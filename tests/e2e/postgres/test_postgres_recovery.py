@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from mirror_recovery import assert_recovery_needs_no_copy, create_tables, lose_metadata
+from support.mirror_recovery import assert_recovery_needs_no_copy, create_tables, lose_metadata
 
 CHECKPOINTS = "data/lake/tidegate-pipelines/shop/checkpoint"
 

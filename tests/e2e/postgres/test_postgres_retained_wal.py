@@ -4,8 +4,8 @@ import re
 import urllib.request
 
 import pytest
-from mirror_verification import configure
-from webhook_receiver import receiving
+from support.mirror_verification import configure
+from support.webhook_receiver import receiving
 
 TABLE = "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)"
 WRITE = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 3000000)); CHECKPOINT"

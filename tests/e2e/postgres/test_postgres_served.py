@@ -1,7 +1,7 @@
 """Commands and the console of a running mirror."""
 
 import pytest
-from hosted_console import Console
+from support.hosted_console import Console
 
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, n int); INSERT INTO orders VALUES (1, 1), (2, 2)"
 HISTORY = """

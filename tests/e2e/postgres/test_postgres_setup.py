@@ -1,8 +1,8 @@
 """The SQL of the preflight, and what a first set-up may have to change later."""
 
 import pytest
-from mirror_recovery import create_tables
 from postgres_server import Database, Server
+from support.mirror_recovery import create_tables
 
 
 @pytest.fixture

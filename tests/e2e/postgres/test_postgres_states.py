@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from postgres_server import PASSWORD
-from sample_seed import SEED
+from support.sample_seed import SEED
 
 MIRROR = ("mirror", "env:PG_URL", "--name", "shop", "--once")
 EVERY_TABLE = {"match": "public.*", "name": "shop.{table}"}

@@ -1,8 +1,8 @@
 """A mirror's status and alerts report only what was measured, and its errors arrive whole."""
 
 import pytest
-from mirror_verification import configure
-from webhook_receiver import receiving
+from support.mirror_verification import configure
+from support.webhook_receiver import receiving
 
 
 def status(db):

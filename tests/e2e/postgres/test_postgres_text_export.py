@@ -1,7 +1,7 @@
 """Files that PostgreSQL's COPY writes in text format."""
 
 import pytest
-from text_exports import BYTES, TEXTS, hex_rows, rows_by_init
+from support.text_exports import BYTES, TEXTS, hex_rows, rows_by_init
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """Verification in the background, and `pipeline verify` on tables that are not followed."""
 
 import pytest
-from mirror_verification import configure, last_equal, statuses, verified, verify_events
-from webhook_receiver import receiving
+from support.mirror_verification import configure, last_equal, statuses, verified, verify_events
+from support.webhook_receiver import receiving
 
 pytestmark = pytest.mark.background_work
 

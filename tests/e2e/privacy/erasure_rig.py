@@ -9,8 +9,8 @@ import re
 import fastavro
 import pyarrow.parquet
 import zstandard
-from live_files import paths_below
-from sample_seed import SEED
+from support.live_files import paths_below
+from support.sample_seed import SEED
 
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 COLUMNS = {"id": "string", "seq": "long", "op": "string", "note": "string", "n": "long"}

@@ -8,7 +8,7 @@ import random
 import re
 
 from privacy.erasure_rig import files_below, holders
-from sample_seed import SEED
+from support.sample_seed import SEED
 
 HIDDEN = "zqhidden"
 PERSON = "zqperson"

@@ -12,7 +12,7 @@ import iceberg_readers
 import pytest
 import tidegate
 from erasure_rig import KINDS, People, codes, files_below, holders, objects_of
-from sample_seed import SEED
+from support.sample_seed import SEED
 
 
 def plain(cli, **fields):

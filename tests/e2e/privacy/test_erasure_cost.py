@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from erasure_rig import KINDS, files_below, holders
-from sample_seed import SEED
+from support.sample_seed import SEED
 
 SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "maintenance": "manual"}
 

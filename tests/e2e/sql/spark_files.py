@@ -14,7 +14,7 @@ CASES = {
     "swapped": ("1.csv", "b,a\nx,y\n", {"schema": "a STRING, b STRING"}),
     "numbers": (
         "1.csv",
-        'point,sign,zeros,long,huge,exponent,word,space,quoted,comma\n'
+        "point,sign,zeros,long,huge,exponent,word,space,quoted,comma\n"
         '.50,+5,01234,3000000000,1,1e3,NaN, 1,"7","1,000"\n'
         '9,-1,7,1,123456789012345678901,2,-Inf,2 ,"8",2\n10.25,0,0,2,3,4,5,3,9,3\n',
         {},

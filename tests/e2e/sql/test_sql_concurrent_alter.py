@@ -1,7 +1,7 @@
 """A statement that changes a spec builds on the alters ahead of it."""
 
 import pytest
-from slow_alter import behind_alter
+from support.slow_alter import behind_alter
 
 OWNER = "SET TBLPROPERTIES ('team' = 'billing')"
 

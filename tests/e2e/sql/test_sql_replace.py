@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from live_files import files_in
+from support.live_files import files_in
 
 
 def rows(cli, query):

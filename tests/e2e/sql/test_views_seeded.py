@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 import tidegate
 from readers import open_duckdb
-from sample_seed import SEED
+from support.sample_seed import SEED
 from view_queries import COLUMNS, OPERATORS, for_duckdb, literals, nested_query, row
 
 TABLES = ["events", "keyed", "bag"]

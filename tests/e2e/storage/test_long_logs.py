@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from long_log import LongLog
+from support.long_log import LongLog
 
 
 @pytest.mark.core

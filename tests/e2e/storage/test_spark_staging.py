@@ -7,7 +7,7 @@ from dataclasses import replace
 import pyarrow as pa
 import pytest
 import tidegate
-from mock_aws import DENIED
+from support.mock_aws import DENIED
 from tidegate.spark._commit import WriteId, commit
 from tidegate.spark._options import Options
 from tidegate.spark._staging import Staging

@@ -6,7 +6,7 @@ import duckdb
 import pyarrow.parquet as pq
 import pytest
 import tidegate
-from live_files import files_in, paths_below
+from support.live_files import files_in, paths_below
 from werkzeug import Response
 
 ROWS = 30_000

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import tidegate
 from confluent_kafka import Producer
-from hosted_console import Console
 from operations_rig import EVENT, TOKENS, Rig, held_downloads, http_stub, kill, spec, start_pipeline
 from playwright.sync_api import expect, sync_playwright
 from postgres_server import Database, Server
+from support.hosted_console import Console
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 LONG = 9007199254740993

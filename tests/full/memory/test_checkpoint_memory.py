@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 
-from long_log import LongLog
+from support.long_log import LongLog
 
 LIMIT_MIB = 512
 REMOVES = int(os.environ.get("REMOVES", 2_000_000))

@@ -4,8 +4,8 @@ import signal
 import subprocess
 
 import pytest
-from database_certificates import make_certificates
 from mysql_server import Server
+from support.database_certificates import make_certificates
 
 # By the server's certificate: the account, the client's options, and whether it connects.
 CASES = {

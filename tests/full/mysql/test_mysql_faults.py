@@ -5,10 +5,10 @@ import threading
 import time
 
 import pytest
-from large_copy import assert_exact_under_writes_and_kills
-from mirror import writers
 from mysql_server import Server
 from mysql_types import COLUMNS, LENIENT, row
+from support.large_copy import assert_exact_under_writes_and_kills
+from support.mirror import writers
 
 KEYED, BAGS, PARTED = [f"k{n}" for n in range(40)], [f"b{n}" for n in range(5)], [f"p{n}" for n in range(4)]
 TABLES = [*KEYED, *BAGS, *PARTED, "typed"]

@@ -107,7 +107,7 @@ class ChartCluster:
         config = {"cluster": {"bytes_per_worker": "128KiB"} | settings, "sources": {"directories": ["/landing"]}}
         values: dict[str, Any] = {"config": config}
         if on_s3:
-            from mock_aws import MockAws
+            from support.mock_aws import MockAws
 
             self.aws = MockAws()
             self.stack.callback(self.aws.server.shutdown)

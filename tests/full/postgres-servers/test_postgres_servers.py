@@ -8,8 +8,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from mirror import writers
 from postgres_server import PASSWORD, Database, Server
+from support.mirror import writers
 
 TOOLS = Path(os.environ["TIDEGATE_TEST_TOOLS"])
 TABLES = """

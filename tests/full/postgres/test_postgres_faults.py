@@ -4,10 +4,10 @@ import shutil
 import threading
 
 import pytest
-from large_copy import assert_exact_under_writes_and_kills
-from mirror import writers
 from postgres_server import Database, Server
 from postgres_types import COLUMNS, SETUP, rows
+from support.large_copy import assert_exact_under_writes_and_kills
+from support.mirror import writers
 
 KEYED, BAGS, PARTED = [f"k{n}" for n in range(40)], [f"b{n}" for n in range(5)], [f"p{n}" for n in range(4)]
 TABLES = [*KEYED, *BAGS, *PARTED, "typed"]

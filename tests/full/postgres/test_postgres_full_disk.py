@@ -6,8 +6,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from mirror_recovery import create_tables
 from postgres_server import Database, Server
+from support.mirror_recovery import create_tables
 
 
 @pytest.fixture

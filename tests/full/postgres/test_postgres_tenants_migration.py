@@ -4,9 +4,9 @@ import random
 import threading
 import time
 
-from mirror import writers
 from postgres_server import Database, Server
-from sample_seed import SEED
+from support.mirror import writers
+from support.sample_seed import SEED
 
 TENANTS = [f"tenant_{n}" for n in range(100)]
 MIGRATION = [

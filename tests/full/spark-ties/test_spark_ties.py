@@ -5,7 +5,7 @@ import os
 
 import pytest
 from auto_cdc import results, start_spark
-from sample_seed import SEED
+from support.sample_seed import SEED
 from tie_histories import RECORDED, by_history, compare, exhaustive, recorded_histories, run_flows, seeded
 
 HISTORIES = recorded_histories() + exhaustive(4) + seeded(SEED, 2000, 6)

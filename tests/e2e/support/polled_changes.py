@@ -3,8 +3,8 @@
 import re
 from typing import NamedTuple
 
-from mirror import Mirror
-from mirror_hiding import HIDING, MARKER, SECRET, entry, sync, write_file
+from support.mirror import Mirror
+from support.mirror_hiding import HIDING, MARKER, SECRET, entry, sync, write_file
 
 STRICT = {"properties": {"hiddenColumns.strict": "true"}}
 

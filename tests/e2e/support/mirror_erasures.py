@@ -2,7 +2,7 @@
 
 import json
 
-from live_files import paths_below
+from support.live_files import paths_below
 
 
 def target(db, source, name, **settings):

@@ -3,7 +3,7 @@
 import json
 from typing import Any
 
-from mirror import Mirror
+from support.mirror import Mirror
 
 
 def configure(db: Mirror, sections: str, **options: str) -> None:

@@ -2,7 +2,7 @@
 
 import shutil
 
-from mirror import Mirror
+from support.mirror import Mirror
 
 
 def create_tables(db: Mirror, *names: str) -> None:

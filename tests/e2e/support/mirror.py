@@ -14,8 +14,9 @@ import time
 
 import deltalake
 import pyarrow.parquet
-from live_files import files_in
-from sample_seed import SEED
+
+from support.live_files import files_in
+from support.sample_seed import SEED
 
 
 class Mirror:

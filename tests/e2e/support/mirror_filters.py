@@ -8,8 +8,9 @@ import random
 from dataclasses import dataclass, field
 
 import pytest
-from mirror import Mirror
-from sample_seed import SEED
+
+from support.mirror import Mirror
+from support.sample_seed import SEED
 
 SLOW_ROUNDS = 12
 # Round 0 is shorter, and always has the same filters.

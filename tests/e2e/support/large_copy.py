@@ -4,7 +4,7 @@ import random
 import re
 from collections.abc import Callable
 
-from mirror import Mirror, writers
+from support.mirror import Mirror, writers
 
 TOTALS = "SELECT count(*), count(DISTINCT id), sum(v), sum((id % 997) * (v % 991)) FROM {}"
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from mirror import Mirror
-from mirror_erasures import emails
+from support.mirror import Mirror
+from support.mirror_erasures import emails
 
 
 def assert_only_need_ends_the_wait(db: Mirror, eventually: Callable) -> None:

@@ -3,8 +3,9 @@
 import hmac
 import json
 
-from mirror import Mirror
 from privacy.erasure_rig import files_below, holders
+
+from support.mirror import Mirror
 
 SECRET = "0123456789abcdef"
 MARKER = "zqsecret"
