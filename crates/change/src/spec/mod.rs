@@ -8,12 +8,10 @@ pub mod alter;
 mod column_changes;
 mod duration;
 mod expectations;
-mod hide_request;
-mod hiding;
 pub mod layout;
-mod masks;
 mod options;
 mod parse;
+mod privacy;
 mod source;
 mod source_format;
 mod validate;
@@ -25,15 +23,15 @@ use serde::{Deserialize, Serialize};
 pub use column_changes::{ChangeKind, ColumnChange, RETIRED};
 pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
-pub use hide_request::HideRequest;
-pub use hiding::{HiddenColumns, Hiding};
 pub use layout::{ResolvedSpec, SOURCE_TABLE, TableLayout};
-pub use masks::Mask;
 pub use options::{
     AbsentFields, Buckets, ColumnMapping, DeleteMode, Dialect, FeedMode, IgnoreNull, LatePolicy,
     MaintenanceMode, OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, OneOrMany, ScdType,
     SchemaEvolution, TableMode, Ties, TimestampEncoding,
 };
+pub use privacy::hidden_columns::{HiddenColumns, Hiding};
+pub use privacy::hide_request::HideRequest;
+pub use privacy::masks::Mask;
 pub use source::{OnReset, OnResnapshot, SourceSpec, TextExport};
 pub use source_format::SourceFormat;
 pub use validate::{PSEUDO_COLUMNS, RESERVED};
@@ -165,7 +163,7 @@ pub struct TableSpec {
     pub ties: Ties,
     /// Columns whose values are hashed or removed before they are stored.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-    #[serde(deserialize_with = "masks::deserialize")]
+    #[serde(deserialize_with = "privacy::masks::deserialize")]
     #[schemars(with = "std::collections::BTreeMap<String, Option<Mask>>")]
     pub mask: std::collections::BTreeMap<String, Mask>,
     /// The key of the hashes in `mask`: `env:NAME` or `file:PATH`.

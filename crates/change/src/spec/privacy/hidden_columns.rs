@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ColumnChange, Mask, ResolvedSpec, SourceFormat, TableSpec};
+use crate::spec::{ColumnChange, Mask, ResolvedSpec, SourceFormat, TableSpec};
 use crate::{Code, Error, HIDDEN_PREFIX, types};
 
 /// The column arrived after the table had hidden columns, so its values are compared with theirs.
@@ -196,7 +196,7 @@ impl TableSpec {
     }
 
     /// Moves a column's mark along with a rename or drop. An excluded name stays excluded.
-    pub(super) fn move_guard(&mut self, from: &str, to: Option<&str>) {
+    pub(crate) fn move_guard(&mut self, from: &str, to: Option<&str>) {
         let is_listed = self.column_list.is_none() && self.excludes(from);
         let is_hidden = is_listed && self.hides_columns() && !self.is_control(from);
         if is_hidden {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{ColumnChange, ResolvedSpec, SourceFormat, TableSpec};
 use crate::Result;
+use crate::spec::{ColumnChange, ResolvedSpec, SourceFormat, TableSpec};
 
 /// What replaces the values of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -19,7 +19,7 @@ pub enum Mask {
 }
 
 /// YAML reads an unquoted `null` as no value.
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
     input: D,
 ) -> Result<BTreeMap<String, Mask>, D::Error> {
     let masks = BTreeMap::<String, Option<Mask>>::deserialize(input)?.into_iter();
@@ -29,7 +29,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(
 }
 
 impl TableSpec {
-    pub(super) fn check_masks(&self) -> Result<()> {
+    pub(crate) fn check_masks(&self) -> Result<()> {
         for (name, mask) in &self.mask {
             let is_in = |names: &[String]| names.iter().any(|own| own.eq_ignore_ascii_case(name));
             let problem = if self
@@ -112,7 +112,7 @@ impl ResolvedSpec {
     }
 
     /// Keeps the masks that were added to `before` from spreading to other columns through names that were reused.
-    pub(super) fn confine_new_masks(&mut self, before: &Self) {
+    pub(crate) fn confine_new_masks(&mut self, before: &Self) {
         if self.spec.mask == before.spec.mask {
             return;
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::hiding::{folded, shell_word};
-use super::{ColumnChange, Hiding, Mask, RETIRED, ResolvedSpec, TableSpec};
+use super::hidden_columns::{folded, shell_word};
+use crate::spec::{ColumnChange, Hiding, Mask, RETIRED, ResolvedSpec, TableSpec};
 use crate::{Code, Error, Result, SecretPlace};
 
 /// A request to hide columns of an existing table. Without columns, it only removes traces of the hidden ones.
