@@ -11,6 +11,7 @@ use tidegate_change::Result;
 use tidegate_change::types::list_of;
 use tidegate_engine::Reader;
 use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::VIEW_PREFIX;
 use tidegate_query::Rows;
 
 use crate::catalog::spec::column_comment;
@@ -23,7 +24,7 @@ use crate::session::{DEFAULT_CATALOG, Namespace};
 use crate::syntax::statement::{Inspection, Name, PRIVATE};
 use crate::syntax::types::sql_name;
 use crate::syntax::{Fragment, quote_name};
-use crate::views::{VIEW_PREFIX, explain};
+use crate::views::explain;
 
 /// Tables whose properties `SHOW TABLES` reads at once.
 const CONCURRENT_READS: usize = 16;

@@ -7,11 +7,14 @@ pub(crate) mod spec;
 
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::Reader;
+use tidegate_engine::lineage::VIEW_PREFIX;
 
-use crate::views::VIEW_PREFIX;
+use crate::session::View;
 pub(crate) use alter::{alter_table, change_spec};
 pub(crate) use dependents::warn_of_dependents;
 pub(crate) use history::history;
+
+pub(crate) type StoredView = tidegate_engine::lineage::StoredView<View>;
 
 pub(crate) fn exists(reader: &Reader, table: &str) -> bool {
     reader.names_after(None).any(|known| known == table)

@@ -2,6 +2,7 @@
 
 use tidegate_change::spec::{OnViolation, ResolvedSpec, TableMode};
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::lineage::VIEW_DEFINITION;
 
 use crate::context::Context;
 use crate::dml::{self, NewTable};
@@ -9,7 +10,6 @@ use crate::outcome::Outcome;
 use crate::session::Namespace;
 use crate::syntax::statement::TableDefinition;
 use crate::syntax::{Fragment, quote_name};
-use crate::views::DEFINITION;
 
 const ALTERNATIVE: &str = "create another table with the key, and insert the rows";
 
@@ -72,7 +72,7 @@ fn obstacle(stored: &ResolvedSpec) -> Option<&'static str> {
     let mut actions = spec.expectations.iter().map(|rule| rule.on_violation);
     if spec.mode != TableMode::Append {
         Some("it has another one")
-    } else if spec.properties.contains_key(DEFINITION) {
+    } else if spec.properties.contains_key(VIEW_DEFINITION) {
         Some("it is a materialized view")
     } else if spec.source.format.has_envelope() {
         Some("it appends change events")

@@ -5,6 +5,7 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::VIEW_DEFINITION;
 
 use crate::catalog::spec::APPEND_ONLY;
 use crate::context::Context;
@@ -12,7 +13,6 @@ use crate::dml::{self, NewTable};
 use crate::outcome::Outcome;
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Dml, DmlKind, InsertColumns};
-use crate::views::DEFINITION;
 
 pub(super) async fn replace(
     context: &Context,
@@ -28,7 +28,7 @@ pub(super) async fn replace(
     let property = |name| stored.spec.properties.get(name);
     let is_same =
         |new: &ResolvedSpec| new.columns == stored.columns && new.spec.has_columns_of(&stored.spec);
-    if kept.as_ref().is_some_and(is_same) && property(DEFINITION).is_none() {
+    if kept.as_ref().is_some_and(is_same) && property(VIEW_DEFINITION).is_none() {
         return overwrite(context, stored, altered, query).boxed().await;
     }
     if property(APPEND_ONLY).is_some_and(|value| value == "true") {

@@ -12,6 +12,7 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::variant::{relabel_all, stored_schema};
 use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
+use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_query::Scan;
 
 use crate::catalog::spec::{APPEND_ONLY, find_column, is_not_null};
@@ -21,7 +22,6 @@ use crate::functions::Function;
 use crate::plan::Planner;
 use crate::sources::{Subset, TableRows, scan_of};
 use crate::syntax::statement::{Action, Dml, DmlKind, Values};
-use crate::views::DEFINITION;
 
 pub(super) struct Target {
     pub(super) name: String,
@@ -316,7 +316,7 @@ fn check_allowed(spec: &TableSpec, kind: &DmlKind) -> Result<()> {
             .all(|own| matches!(own.action, Action::Insert(_))),
         DmlKind::Modify { .. } | DmlKind::Truncate => false,
     };
-    if spec.properties.contains_key(DEFINITION) {
+    if spec.properties.contains_key(VIEW_DEFINITION) {
         return Err(invalid(format!(
             "expected a table, but {table} is a materialized view"
         ))

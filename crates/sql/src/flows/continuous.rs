@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
+use tidegate_engine::lineage::VIEW_PREFIX;
 use tidegate_pipeline::{Host, PipelineSpec, stored_names};
 use tidegate_stream::host::FLOW_PREFIX;
 
@@ -28,7 +29,6 @@ use crate::settings::FileRules;
 use crate::sources::FEED_COLUMNS;
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Flow, FlowKind};
-use crate::views::VIEW_PREFIX;
 
 /// The most columns of `DISTINCT` whose bounds are recorded in the log for each file.
 const STATISTICS_MAX: usize = 32;

@@ -12,11 +12,12 @@ use tidegate_change::spec::{
 use tidegate_change::variant::{have_same_variants, stored_type};
 use tidegate_change::{Code, Error, Result, TableSpec, types};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
+use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_expression::spark::AnsiMode;
 
 use super::common_form;
 use crate::catalog::spec::{columns_of, declared_columns, find_column, parse_spec};
-use crate::catalog::{check_no_view, exists};
+use crate::catalog::{StoredView, check_no_view, exists};
 use crate::context::Context;
 use crate::error::{invalid, unsupported};
 use crate::names::RESCUED_DATA;
@@ -27,7 +28,7 @@ use crate::syntax::statement::{
 };
 use crate::syntax::types::sql_name;
 use crate::syntax::{Fragment, quote_name};
-use crate::views::{DEFINITION, StoredView, move_timed_rules};
+use crate::views::move_timed_rules;
 
 /// The expectation that a flow's `WHERE` clause becomes.
 const WHERE_RULE: &str = "WHERE";
@@ -350,7 +351,7 @@ impl Events {
                 target,
             );
         };
-        if stored.spec.properties.contains_key(DEFINITION) {
+        if stored.spec.properties.contains_key(VIEW_DEFINITION) {
             return Err(target.has_no_flows());
         }
         let mut base = json!(stored.spec);

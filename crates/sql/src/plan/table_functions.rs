@@ -18,12 +18,12 @@ use tidegate_query::{FeedBounds, Rows, changes};
 
 use super::Planner;
 use super::relations::{Provider, milliseconds};
+use crate::catalog::StoredView;
 use crate::error::{from_datafusion, invalid, unsupported};
 use crate::outcome::rows_of;
 use crate::session::settings::{HASHES, RESCUES_DATA};
 use crate::sources::{FileOptions, Files, Inference, StreamedRows, scan_of};
 use crate::syntax::{Call, Fragment};
-use crate::views::StoredView;
 
 /// The table functions that have no options.
 const TABLE_FUNCTIONS: [&str; 11] = [

@@ -11,10 +11,10 @@ use tidegate_delta::actions::SPEC_DOMAIN;
 
 use super::Planner;
 use super::streams::StreamSource;
+use crate::catalog::StoredView;
 use crate::error::{from_datafusion, invalid};
 use crate::session::View;
 use crate::syntax::Fragment;
-use crate::views::StoredView;
 
 /// Views that may be nested in each other.
 const VIEW_DEPTH_MAX: usize = 32;

@@ -5,10 +5,8 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, SharedMap};
 use tidegate_cluster::metadata::{State, TableId, TableState, TableStatus};
-use tidegate_engine::lineage::trigger;
+use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_PREFIX, trigger};
 use tidegate_pipeline::Host;
-
-use crate::views::{DEFINITION, VIEW_PREFIX};
 
 #[derive(Default)]
 pub(super) struct Discovery {
@@ -40,7 +38,7 @@ impl Discovery {
                 continue;
             }
             match host.sink.latest(&table.name).await {
-                Ok((_, spec)) if !spec.properties.contains_key(DEFINITION) => {
+                Ok((_, spec)) if !spec.properties.contains_key(VIEW_DEFINITION) => {
                     self.ordinary.insert(id);
                 }
                 Ok((_, spec)) if trigger(&spec).is_some() => {

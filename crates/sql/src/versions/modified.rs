@@ -7,7 +7,7 @@ use tidegate_engine::lineage::{Lineage, changes_rows};
 use tidegate_pipeline::Host;
 use tidegate_query::Scan;
 
-use crate::views::StoredView;
+use crate::catalog::StoredView;
 
 /// Whether a commit after `version` may have changed the rows of a table.
 pub(crate) async fn has_changed_since(table: &Scan, version: u64) -> Result<bool> {

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::metadata::State;
 use tidegate_engine::access::Caller;
-use tidegate_engine::lineage::{Lineage, trigger};
+use tidegate_engine::lineage::{Lineage, VIEW_DEFINITION, VIEW_PREFIX, trigger};
 use tidegate_pipeline::derived::{MirroredTable, Point, mirrored_table};
 use tidegate_pipeline::{Failure, Host};
 use tidegate_query::Scan;
@@ -22,7 +22,6 @@ use super::modified::is_modified;
 use crate::context::{Context, Engine};
 use crate::error::without_value;
 use crate::execution::spawn;
-use crate::views::{DEFINITION, VIEW_PREFIX};
 
 /// A failed refresh is not repeated for this many times its duration.
 const FAILURE_PAUSE_FACTOR: u32 = 10;
@@ -182,7 +181,7 @@ impl Pass {
             ..Input::default()
         };
         let recorded = Lineage::of(&snapshot)?;
-        if !spec.properties.contains_key(DEFINITION) || table.starts_with(VIEW_PREFIX) {
+        if !spec.properties.contains_key(VIEW_DEFINITION) || table.starts_with(VIEW_PREFIX) {
             if recorded.is_some() {
                 input.unaligned =
                     Some(format!("table {table} is written by a flow or a statement"));

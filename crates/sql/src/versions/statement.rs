@@ -10,8 +10,8 @@ use tidegate_stream::host::sleep;
 
 use super::choice::{Choice, Versions, behind, inexact};
 use super::pass::{Pass, versions_of};
+use crate::catalog::StoredView;
 use crate::context::Context;
-use crate::views::StoredView;
 
 /// How long a statement waits for a mirror to complete what its tables already show. PostgreSQL's needs up to 5 s.
 const TIMEOUT: Duration = Duration::from_secs(12);

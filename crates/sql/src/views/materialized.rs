@@ -11,14 +11,14 @@ use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
-use tidegate_engine::lineage::TRIGGER;
+use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION};
 use tidegate_expression::spark::AnsiMode;
 
 use super::columns::TYPED_COLUMNS;
+use super::move_timed_rules;
 use super::refresh::{self, Request};
-use super::{DEFINITION, StoredView, move_timed_rules};
 use crate::catalog::spec::{columns_of, find_column, parse_spec, without_effect};
-use crate::catalog::{check_no_view, exists};
+use crate::catalog::{StoredView, check_no_view, exists};
 use crate::context::Context;
 use crate::dml::NewTable;
 use crate::error::invalid;
@@ -97,7 +97,7 @@ impl Materialization {
         definition.primary_key.clear();
         definition
             .properties
-            .insert(DEFINITION.to_owned(), stored.to_json());
+            .insert(VIEW_DEFINITION.to_owned(), stored.to_json());
         let base = parse_spec(&json!({"name": table, "mode": "append", "dialect": "spark"}))?;
         Ok(Self {
             spec: definition
@@ -110,7 +110,8 @@ impl Materialization {
 /// Releases differ in how they spell result columns, which is no reason to replace a streaming table or an
 /// unchanged view.
 fn keep_spellings(definition: &mut TableDefinition, view: &StoredView, existing: &ResolvedSpec) {
-    if !view.is_streaming && existing.spec.properties.get(DEFINITION) != Some(&view.to_json()) {
+    if !view.is_streaming && existing.spec.properties.get(VIEW_DEFINITION) != Some(&view.to_json())
+    {
         return;
     }
     for column in &mut definition.columns {
@@ -215,7 +216,7 @@ pub(crate) async fn create(
     let mut altered = None;
     let new_table = if new.replaces {
         let old = reader.resolved(&table).await?;
-        if !old.spec.properties.contains_key(DEFINITION) {
+        if !old.spec.properties.contains_key(VIEW_DEFINITION) {
             let message = format!("table {table} already exists, and is not a materialized view");
             return Err(Error::new(Code::TableExists, message)
                 .with_hint(format!("run DROP TABLE {table} first")));

@@ -20,20 +20,17 @@ mod rewrites;
 mod step;
 mod timed_rules;
 
-use std::collections::BTreeMap;
-
 use futures::FutureExt;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_change::{Code, Error, Result};
 use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_PREFIX};
 
 use crate::catalog::spec::parse_spec;
-use crate::catalog::{exists, table_of, warn_of_dependents};
+use crate::catalog::{StoredView, exists, table_of, warn_of_dependents};
 use crate::context::Context;
 use crate::outcome::Outcome;
 use crate::plan::Planner;
-use crate::session::View;
 use crate::settings::Settings;
 use crate::syntax::statement::{Name, ViewDefinition};
 pub(crate) use explain::explain;
@@ -42,41 +39,11 @@ pub(crate) use operations::MaterializedViews;
 pub(crate) use refresh::refresh;
 pub(crate) use timed_rules::move_timed_rules;
 
-/// The table property that holds a [`StoredView`].
-pub(crate) const DEFINITION: &str = "view.definition";
-/// Starts the name of the table of a permanent view.
-pub(crate) const VIEW_PREFIX: &str = "_views.";
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct StoredView {
-    pub(crate) view: View,
-    /// The temporary views that it reads.
-    pub(crate) uses: BTreeMap<String, View>,
-    /// Whether it is a streaming table whose query cannot run batch by batch.
-    #[serde(default)]
-    pub(crate) is_streaming: bool,
-}
-
-impl StoredView {
-    pub(crate) fn of(spec: &TableSpec) -> Result<Option<Self>> {
-        let parse = |text: &String| {
-            serde_json::from_str(text).map_err(|e| {
-                Error::corrupt(format!("table {}: invalid {DEFINITION}", spec.name)).with_source(e)
-            })
-        };
-        spec.properties.get(DEFINITION).map(parse).transpose()
+fn without_settings(mut stored: StoredView) -> StoredView {
+    for view in stored.uses.values_mut().chain([&mut stored.view]) {
+        view.settings = Settings::default();
     }
-
-    fn without_settings(mut self) -> Self {
-        for view in self.uses.values_mut().chain([&mut self.view]) {
-            view.settings = Settings::default();
-        }
-        self
-    }
-
-    fn to_json(&self) -> String {
-        json!(self).to_string()
-    }
+    stored
 }
 
 pub(crate) async fn create(
@@ -106,7 +73,7 @@ pub(crate) async fn create(
         is_streaming: false,
     };
     let mut properties = statement.definition.properties;
-    properties.insert(DEFINITION.to_owned(), stored.to_json());
+    properties.insert(VIEW_DEFINITION.to_owned(), stored.to_json());
     let known = table_of(&planner.reader, &name);
     let spec = parse_spec(&json!({
         "name": known.clone().unwrap_or_else(|| format!("{VIEW_PREFIX}{name}")),
@@ -127,8 +94,8 @@ pub(crate) async fn create(
     }
     if !statement.replace {
         // Earlier releases ignored the settings, and the same script must still run.
-        if existing.get(DEFINITION) != spec.properties.get(DEFINITION)
-            && existing.get(DEFINITION) == Some(&stored.without_settings().to_json())
+        if existing.get(VIEW_DEFINITION) != spec.properties.get(VIEW_DEFINITION)
+            && existing.get(VIEW_DEFINITION) == Some(&without_settings(stored).to_json())
         {
             return Outcome::status(format!(
                 "view {name} already exists\nwarning: it keeps its settings; use CREATE OR REPLACE VIEW to change them"

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, TableVersion};
-use tidegate_engine::lineage::{Lineage, LineageInput, trigger};
+use tidegate_engine::lineage::{Lineage, LineageInput, VIEW_DEFINITION, VIEW_PREFIX, trigger};
 use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Scan;
 
 use super::columns::{Columns, match_columns};
 use super::incremental::Strategy;
 use super::rewrites::StreamShape;
-use super::{DEFINITION, StoredView, VIEW_PREFIX};
+use crate::catalog::StoredView;
 use crate::catalog::spec::declared_columns;
 use crate::context::Context;
 use crate::error::{from_datafusion, invalid};
@@ -170,7 +170,11 @@ impl ViewQuery {
 
 /// Covers whether the view has a trigger. Any writer can set that property, but only a refresh records this digest.
 pub(super) fn definition_digest(spec: &TableSpec) -> String {
-    let mut definition = spec.properties.get(DEFINITION).cloned().unwrap_or_default();
+    let mut definition = spec
+        .properties
+        .get(VIEW_DEFINITION)
+        .cloned()
+        .unwrap_or_default();
     if trigger(spec).is_some() {
         definition.push_str("\ntrigger");
     }
