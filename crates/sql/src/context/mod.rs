@@ -10,6 +10,7 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
 use tidegate_change::{Digest, Result};
 use tidegate_cluster::format::Feature;
+use tidegate_engine::Embedded;
 use tidegate_engine::access::Caller;
 use tidegate_engine::statements::ViewCounts;
 
@@ -54,6 +55,14 @@ pub(crate) struct Context {
 }
 
 impl Engine {
+    /// Opens the tables for writing.
+    ///
+    /// # Errors
+    /// If the directory cannot be opened.
+    pub async fn tables(&self) -> Result<Arc<Embedded>> {
+        self.host.writer().await
+    }
+
     pub(crate) fn context(&self, caller: Caller) -> Context {
         Context {
             engine: self.clone(),

@@ -66,7 +66,7 @@ pub fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
         Engine::clone(&service.engine),
         node.clone(),
     )));
-    node.embedded().refresh_views_with(&service.engine);
+    node.eraser().refresh_views_with(&service.engine);
     extensions.queries = Some(Arc::<Service>::clone(&service));
     extensions.flight_sql = Some(service);
     Ok(())

@@ -1,14 +1,13 @@
 //! Refreshes the views of a cascading erasure.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::access::Caller;
-use tidegate_engine::cascaded::ViewRefresher;
 use tidegate_engine::lineage::Lineage;
+use tidegate_engine::privacy::ViewRefresher;
 
 use crate::context::{Context, Engine};
 use crate::error::without_value;
@@ -16,18 +15,6 @@ use crate::execution::spawn;
 use crate::versions::input_versions;
 use crate::views::query::ViewQuery;
 use crate::views::refresh::{Request, run, scan_table};
-
-impl Engine {
-    /// Opens the tables for writing, and refreshes their views in cascading erasures for as long as this engine exists.
-    ///
-    /// # Errors
-    /// If the directory cannot be opened.
-    pub async fn tables(self: &Arc<Self>) -> Result<Arc<tidegate_engine::Embedded>> {
-        let tables = self.host.writer().await?;
-        tables.refresh_views_with(self);
-        Ok(tables)
-    }
-}
 
 impl ViewRefresher for Engine {
     fn refresh(&self, view: &str, oldest: BTreeMap<String, u64>) -> BoxFuture<'static, Result<()>> {

@@ -11,7 +11,7 @@ use arrow::compute::filter_record_batch;
 use futures::StreamExt;
 use tidegate_apply::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Error, Result, Warning, WarningCode};
-use tidegate_engine::erasure::ErasedValues;
+use tidegate_engine::privacy::ErasedValues;
 use tidegate_pipeline::TransformInput;
 use tidegate_query::Rows;
 
