@@ -43,7 +43,7 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
     let notes = without_effect(&statement.definition);
     if statement.replace && exists(&reader, &table) {
         let stored = reader.resolved(&table).await?;
-        let outcome = replace::replace(context, &stored, spec, statement.query);
+        let outcome = replace::replace(context, &writer, &stored, spec, statement.query);
         return Ok(outcome.boxed().await?.with_notes(notes));
     }
     let Some(query) = statement.query else {
@@ -56,7 +56,7 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
         return Ok(Outcome::status(format!("created table {table}{note}"))?.with_notes(notes));
     };
     let replaces = false;
-    let outcome = dml::define(context, NewTable { spec, replaces }, Some(query));
+    let outcome = dml::define(context, &writer, NewTable { spec, replaces }, Some(query));
     Ok(outcome.boxed().await?.with_notes(notes))
 }
 
@@ -141,8 +141,11 @@ pub(crate) async fn manage(
         TableCommand::Drop { .. } => drop_table(context, &writer, &reader, &table).await,
         TableCommand::AddPrimaryKey(columns) => {
             // The new spec is derived at the statement's turn, so that it keeps the changes of earlier writers.
-            let commit = primary_key::add(context, &table, columns).boxed();
-            writer.as_one_statement(&table, commit).await
+            let table = table.as_str();
+            let commit = writer.as_one_statement(table, move |writer| {
+                Box::pin(async move { primary_key::add(context, &writer, table, columns).await })
+            });
+            commit.await
         }
         TableCommand::ClusterBy(columns) => {
             cluster_by(&writer, &reader.resolved(&table).await?.spec, &columns).await

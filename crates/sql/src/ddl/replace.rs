@@ -4,6 +4,7 @@ use futures::FutureExt;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::VIEW_DEFINITION;
 
@@ -16,6 +17,7 @@ use crate::syntax::statement::{Dml, DmlKind, InsertColumns};
 
 pub(super) async fn replace(
     context: &Context,
+    writer: &Embedded,
     stored: &ResolvedSpec,
     mut spec: TableSpec,
     query: Option<Fragment>,
@@ -29,7 +31,9 @@ pub(super) async fn replace(
     let is_same =
         |new: &ResolvedSpec| new.columns == stored.columns && new.spec.has_columns_of(&stored.spec);
     if kept.as_ref().is_some_and(is_same) && property(VIEW_DEFINITION).is_none() {
-        return overwrite(context, stored, altered, query).boxed().await;
+        return overwrite(context, writer, stored, altered, query)
+            .boxed()
+            .await;
     }
     if property(APPEND_ONLY).is_some_and(|value| value == "true") {
         let message = format!("table {table} only accepts inserts");
@@ -40,17 +44,18 @@ pub(super) async fn replace(
         context.caller.require_on(Permission::Admin, table)?;
     }
     let replaces = true;
-    dml::define(context, NewTable { spec, replaces }, query).await
+    dml::define(context, writer, NewTable { spec, replaces }, query).await
 }
 
 /// With the same columns, the table keeps its source positions, and its change feed continues.
 async fn overwrite(
     context: &Context,
+    writer: &Embedded,
     stored: &ResolvedSpec,
     spec: TableSpec,
     query: Option<Fragment>,
 ) -> Result<Outcome> {
-    let (table, writer) = (&stored.spec.name, context.engine.host.writer().await?);
+    let table = &stored.spec.name;
     if spec.expectations != stored.spec.expectations {
         writer.alter_table(table, spec.clone()).await?;
     }
@@ -64,7 +69,7 @@ async fn overwrite(
             query,
         }),
     };
-    let outcome = dml::edit(context, table, statement).boxed().await?;
+    let outcome = dml::edit(context, writer, table, statement).boxed().await?;
     writer.alter_table(table, spec).await?;
     Ok(outcome)
 }

@@ -5,6 +5,7 @@ use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::variant::stored_type;
 use tidegate_change::{Result, TableSpec, types};
+use tidegate_engine::Embedded;
 
 use crate::catalog::spec::parse_spec;
 use crate::context::Context;
@@ -26,7 +27,12 @@ fn is_assigned(merge: &Merge, column: &Field, target: &ResolvedSpec) -> bool {
     })
 }
 
-pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Result<()> {
+pub(super) async fn evolve(
+    context: &Context,
+    writer: &Embedded,
+    table: &str,
+    merge: &Merge,
+) -> Result<()> {
     let mut planner = Planner::open(context).await?;
     let plan = context
         .deadline
@@ -36,7 +42,6 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
     let stored = planner.reader.resolved(table).await?;
     let derive = |stored: &ResolvedSpec| evolved(stored, merge, &source);
     if derive(&stored)? != stored.spec {
-        let writer = context.engine.host.writer().await?;
         writer.alter_table_with(table, &derive).await?;
     }
     Ok(())

@@ -21,6 +21,7 @@ use serde_json::json;
 use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
 use tidegate_change::{BatchResult, Result, TableSpec};
 use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::statements::{Edit, ViewCounts};
@@ -60,24 +61,33 @@ pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome
         context.caller.require(Permission::Read(&table))?;
     }
     check_no_view(&reader, &table)?;
+    let writer = context.engine.host.writer().await?;
     if let DmlKind::Merge(merge) = &mut statement.kind {
         merge.evolves_schema |= context.session.flag(EVOLVES_SCHEMA) == Some(true);
         if merge.evolves_schema {
             let merge = merge.clone();
-            let commits = async {
-                evolution::evolve(context, &table, &merge).boxed().await?;
-                edit(context, &table, statement).await
-            };
-            let writer = context.engine.host.writer().await?;
-            return writer.as_one_statement(&table, commits.boxed()).await;
+            let table = table.as_str();
+            let commits = writer.as_one_statement(table, move |writer| {
+                Box::pin(async move {
+                    evolution::evolve(context, &writer, table, &merge)
+                        .boxed()
+                        .await?;
+                    edit(context, &writer, table, statement).await
+                })
+            });
+            return commits.await;
         }
     }
-    edit(context, &table, statement).await
+    edit(context, &writer, &table, statement).await
 }
 
 /// Runs a statement on a table that the caller may write.
-pub(crate) async fn edit(context: &Context, table: &str, statement: Dml) -> Result<Outcome> {
-    let writer = context.engine.host.writer().await?;
+pub(crate) async fn edit(
+    context: &Context,
+    writer: &Embedded,
+    table: &str,
+    statement: Dml,
+) -> Result<Outcome> {
     let edit = Editor::edit(context, statement, table, None);
     summary(table, &writer.edit(table, edit).await?)
 }
@@ -103,6 +113,7 @@ impl NewTable {
 /// Commits the definition of a table together with the rows of a query.
 pub(crate) async fn define(
     context: &Context,
+    writer: &Embedded,
     new: NewTable,
     query: Option<Fragment>,
 ) -> Result<Outcome> {
@@ -112,7 +123,6 @@ pub(crate) async fn define(
         alias: None,
         kind: query.map_or(DmlKind::Truncate, |query| DmlKind::Define { query }),
     };
-    let writer = context.engine.host.writer().await?;
     let edit = Editor::edit(context, statement, &table, Some(new));
     let result = match replaces {
         true => writer.edit(&table, edit).await?,
