@@ -11,7 +11,7 @@ use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId, TableState};
 use tidegate_engine::access::{Caller, Permission};
-use tidegate_engine::lineage::{Lineage, STATE_PREFIX};
+use tidegate_engine::lineage::{Lineage, STATE_PREFIX, VIEW_DEFINITION, VIEW_PREFIX};
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::host::Host;
@@ -20,10 +20,6 @@ use tidegate_stream::spec::StreamSpec;
 use crate::saved::definition;
 use crate::spec::{self, empty_checkpoint};
 
-/// The property that holds the query of a view.
-const VIEW_DEFINITION: &str = "view.definition";
-/// Starts the name of the empty table that stores a permanent view.
-const VIEW_PREFIX: &str = "_views.";
 /// Most names in a warning, so that it fits a confirmation dialog.
 const NAMES_MAX: usize = 20;
 /// Reading a log mostly waits for the object store.

@@ -10,7 +10,7 @@ use super::Host;
 use crate::run::Failure;
 
 /// Creates and refreshes the views that follow their inputs.
-pub trait Views: Send + Sync {
+pub trait Views: std::fmt::Debug + Send + Sync {
     /// Creates or redefines a view, and returns what was done. Fails with `UNAVAILABLE` while an input is not ready.
     fn declare(&self, host: &Host, name: &str, query: &str) -> BoxFuture<'static, Result<String>>;
 
