@@ -71,7 +71,7 @@ pub(crate) fn is_quarantined(state: &State) -> bool {
 
 /// Reads the newest version as a client does: through a node, over the store that lies.
 pub(crate) async fn read(coordinator: &Coordinator, store: &ToxicStore) -> Told<Reading> {
-    let snapshot = coordinator.snapshot(TABLE).await?;
+    let snapshot = coordinator.cluster.snapshot(TABLE).await?;
     let checked = CheckedStore::new(Arc::new(store.clone()));
     let root = TableRoot::new(Arc::new(checked), Path::from(TABLE));
     reading(&root, &snapshot, &mut BTreeMap::new()).await
@@ -437,7 +437,8 @@ pub(crate) fn adopt(world: &mut World, before: &Checked) -> Result<(), String> {
     });
     let start = Coordinator::start(parts, CoordinatorOptions::default());
     let coordinator = drive(start)?.map_err(told)?;
-    drive(coordinator.adopt(TABLE, None))?.map_err(|e| format!("not adopted: {}", told(e)))?;
+    drive(coordinator.reconciler.adopt(TABLE, None))?
+        .map_err(|e| format!("not adopted: {}", told(e)))?;
     check_adopted(&world.log.state(), &log.state())?;
     for batch in 0..world.clients.batches.len() {
         let request = world.clients.request(batch)?;

@@ -237,7 +237,11 @@ pub(super) fn points(inline_bytes_max: usize) -> Result<Vec<String>, String> {
 
 /// The way: a table and two batches; each step may have been taken before.
 pub(super) async fn work(coordinator: Arc<Coordinator>) -> Result<(), Error> {
-    match coordinator.create(ledger::spec(0)?, TABLE).await {
+    match coordinator
+        .definitions
+        .create(ledger::spec(0)?, TABLE)
+        .await
+    {
         Ok(_) => {}
         Err(error) if error.code() == Code::TableExists => {}
         Err(error) => return Err(error),
@@ -299,7 +303,7 @@ fn is_told(world: &World) -> Result<bool, String> {
     let written = drive(async move { writer.submit(&later).await })?;
     let parts = parts_of(world, Arc::new(world.log.clone()), OTHER);
     let reader = Coordinator::new(parts, CoordinatorOptions::default());
-    let read = drive(async move { reader.snapshot(TABLE).await })?;
+    let read = drive(async move { reader.cluster.snapshot(TABLE).await })?;
     Ok(written.is_err_and(|e| is_loss(&e)) || read.is_err_and(|e| is_loss(&e)))
 }
 
@@ -384,7 +388,7 @@ fn adopted(world: &World) -> Result<SimulatedLog, String> {
     let parts = parts_of(world, consensus, NODE);
     let start = Coordinator::start(parts, CoordinatorOptions::default());
     let coordinator = drive(start)?.map_err(told)?;
-    match drive(coordinator.adopt(TABLE, None))? {
+    match drive(coordinator.reconciler.adopt(TABLE, None))? {
         Err(error) if error.code() != Code::TableNotFound => Err(told(error)),
         // Without a version there is no table, and nothing was acknowledged.
         _ => Ok(log),
@@ -399,7 +403,7 @@ fn finish(world: &mut World, log: &SimulatedLog, event: Event) -> Result<(), Str
         let parts = parts_of(world, Arc::clone(&consensus), node);
         let start = async move {
             let coordinator = Coordinator::start(parts, CoordinatorOptions::default()).await?;
-            coordinator.recover().await?;
+            coordinator.recovery.recover().await?;
             Ok::<_, Error>(Arc::new(coordinator))
         };
         let coordinator = drive(start)?.map_err(told)?;
@@ -415,9 +419,9 @@ fn finish(world: &mut World, log: &SimulatedLog, event: Event) -> Result<(), Str
         drive(async move { store.land_late().await })?;
         log.land_late().map_err(told)?;
         let settled = async move {
-            coordinator.recover().await?;
+            coordinator.recovery.recover().await?;
             // Whoever writes follows what strangers wrote; that this one changes nothing is as well.
-            let followed = coordinator.alter(TABLE, ledger::spec(0)?).await;
+            let followed = coordinator.definitions.alter(TABLE, ledger::spec(0)?).await;
             Ok::<_, Error>(followed.is_ok())
         };
         drive(settled)?.map_err(told)?;

@@ -94,9 +94,9 @@ fn run_one(inline_bytes_max: usize, at: usize, rollback: Rollback) -> Result<(),
 /// Starts a node, retries every batch, and submits new ones.
 async fn restart(parts: CoordinatorParts, count: u64) -> Result<(), Error> {
     let coordinator = Arc::new(Coordinator::start(parts, CoordinatorOptions::default()).await?);
-    coordinator.recover().await?;
-    if coordinator.state().await?.tables.is_empty() {
-        coordinator.adopt(TABLE, None).await?;
+    coordinator.recovery.recover().await?;
+    if coordinator.cluster.state().await?.tables.is_empty() {
+        coordinator.reconciler.adopt(TABLE, None).await?;
     }
     work(Arc::clone(&coordinator)).await?;
     submit_more(&coordinator, count).await

@@ -122,7 +122,7 @@ impl World {
         let coordinator = self.coordinator(0)?;
         let created = async move {
             let spec = ledger::spec(0)?;
-            coordinator.create(spec, ledger::TABLE).await
+            coordinator.definitions.create(spec, ledger::TABLE).await
         };
         drive(created)?.map_err(|e| format!("the table is not made: {}", told(e)))?;
         Ok(())
@@ -236,9 +236,12 @@ impl World {
         self.settle_jobs()?;
         let last = self.coordinator(self.nodes.len() - 1)?;
         let recovered = async move {
-            last.recover().await?;
+            last.recovery.recover().await?;
             // Whoever writes follows what strangers wrote; that this one changes nothing is as well.
-            let followed = last.alter(ledger::TABLE, ledger::spec(0)?).await;
+            let followed = last
+                .definitions
+                .alter(ledger::TABLE, ledger::spec(0)?)
+                .await;
             Ok::<_, tidegate_change::Error>(followed.is_ok())
         };
         drive(recovered)?

@@ -37,6 +37,7 @@ async fn lake() -> Lake {
     let coordinator = Coordinator::start(parts, CoordinatorOptions::default());
     let coordinator = coordinator.await.unwrap();
     coordinator
+        .definitions
         .create(ledger::spec(0).unwrap(), TABLE)
         .await
         .unwrap();

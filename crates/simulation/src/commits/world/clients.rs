@@ -425,8 +425,9 @@ impl World {
         self.clients.columns += 1;
         let spec = ledger::spec(self.clients.columns).map_err(told)?;
         let coordinator = self.coordinator(node)?;
-        let future: Running =
-            Box::pin(async move { Done::Altered(coordinator.alter(ledger::TABLE, spec).await) });
+        let future: Running = Box::pin(async move {
+            Done::Altered(coordinator.definitions.alter(ledger::TABLE, spec).await)
+        });
         self.occupy(client);
         self.spawn(node, What::Alter { client }, future);
         Ok(())

@@ -99,7 +99,7 @@ impl World {
         match self.coordinator(node) {
             Ok(coordinator) => {
                 let task = async move {
-                    coordinator.release_abandoned_turns().await;
+                    coordinator.writers.release_abandoned_turns().await;
                     Done::ReleasedTurns
                 };
                 self.spawn(node, What::ReleaseTurns, Box::pin(task));
@@ -213,7 +213,7 @@ impl World {
         let log = DeltaLog::new(TableRoot::new(self.store.inner(), Path::from(TABLE)));
         let now_ms = tidegate_change::clock::Clock::now_ms(self.clock.as_ref());
         let clean = async move {
-            let snapshot = coordinator.snapshot(TABLE).await?;
+            let snapshot = coordinator.cluster.snapshot(TABLE).await?;
             log.write_checkpoint(&snapshot, now_ms).await?;
             let mut cleaned = BTreeMap::new();
             for version in (0..snapshot.version.0).map(TableVersion) {

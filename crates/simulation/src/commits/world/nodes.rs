@@ -132,6 +132,6 @@ pub(crate) fn parts_of(world: &World, log: Arc<dyn Consensus>, node: usize) -> C
 
 async fn started(parts: CoordinatorParts, options: CoordinatorOptions) -> Result<Arc<Coordinator>> {
     let coordinator = Coordinator::start(parts, options).await?;
-    coordinator.recover().await?;
+    coordinator.recovery.recover().await?;
     Ok(Arc::new(coordinator))
 }

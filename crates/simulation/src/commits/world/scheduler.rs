@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidegate_change::{Code, Result as Told, TableVersion};
 use tidegate_cluster::metadata::{Job, JobFailure, JobOutcome, JobRequest, JobType, Passable};
-use tidegate_cluster::{BatchRequest, Coordinator};
+use tidegate_cluster::{BatchRequest, Coordinator, WriterContext};
 
 use super::clients::{Done, What};
 use super::{CALM_TRIES, World, drive};
@@ -74,7 +74,7 @@ fn batch_of(id: &str) -> Told<BatchRequest> {
 }
 
 async fn submit(coordinator: &Coordinator, id: String) -> Reported {
-    let (table, _) = coordinator.table_named(ledger::TABLE).await?;
+    let (table, _) = coordinator.cluster.table_named(ledger::TABLE).await?;
     let key = batch_of(&id)?.key;
     let request = JobRequest {
         id,
@@ -90,12 +90,12 @@ async fn submit(coordinator: &Coordinator, id: String) -> Reported {
             sources: BTreeSet::new(),
         }),
     };
-    coordinator.submit_job(request).await
+    coordinator.jobs.submit_job(request).await
 }
 
 async fn cancel(coordinator: &Coordinator, job: &Job) -> Reported {
-    let has_finished = coordinator.cancel_job(job.number).await?;
-    let job = coordinator.job(job.number).await?;
+    let has_finished = coordinator.jobs.cancel_job(job.number).await?;
+    let job = coordinator.jobs.job(job.number).await?;
     match has_finished && job.end.is_none() {
         true => Err(tidegate_change::Error::internal(
             "an acknowledged cancellation left the job unfinished",
@@ -106,26 +106,28 @@ async fn cancel(coordinator: &Coordinator, job: &Job) -> Reported {
 
 /// Runs a job as a node does, except that nothing interrupts the run: only the replicated state can stop its commit.
 async fn run(coordinator: &Coordinator, job: &Job, gives_up: bool) -> Reported {
-    let Some(claim) = coordinator.claim_job(job).await? else {
-        return coordinator.job(job.number).await;
+    let Some(claim) = coordinator.jobs.claim_job(job).await? else {
+        return coordinator.jobs.job(job.number).await;
     };
     let request = batch_of(&job.request.id)?;
+    let runner = coordinator.with_context(WriterContext::of_job(claim.clone()));
     let work = async {
-        coordinator.resume_job(job).await?;
-        coordinator.submit(&request).await
+        runner.recovery.resume_job(job).await?;
+        runner.submit(&request).await
     };
-    match claim.clone().scope(work).await {
+    match Arc::clone(&claim.activity).scope(work).await {
         // The commit has finished the job.
         Ok(_) => {}
         Err(error) if error.code() == Code::Cancelled => {}
         Err(error) if gives_up => {
             coordinator
+                .jobs
                 .finish_job(&claim, JobOutcome::Failed(JobFailure::of(&error)))
                 .await?;
         }
         Err(error) => return Err(error),
     }
-    coordinator.job(job.number).await
+    coordinator.jobs.job(job.number).await
 }
 
 impl World {
