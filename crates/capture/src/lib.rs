@@ -26,7 +26,6 @@ pub use rows::events::{BlockColumn, EventFile, Stamp};
 pub use rows::layout::{Layout, source_name};
 pub use rows::ranges::{Ranges, Scope, ValueRange};
 pub use rows::references::{KeyValue, ParentChanges, Reference, RowsWith, Tuple};
-pub use rows::row_ids::RowIds;
 pub use rows::source_types::{
     FilterTypes, ORIGINALS, SourceType, SourceTypes, TypeFamily, fill_cast,
 };
@@ -34,3 +33,4 @@ pub use rows::staged::{RemoteFile, Staged, StagedWriter, StagingMemory};
 pub use rows::values::{Cell, Values, array_elements, json_value, uuid_text, write_uuid};
 pub use spool::{SpoolFile, SpoolLimits, SpoolMark};
 pub use spooled_changes::{SpooledChanges, SpooledTable};
+pub use tidegate_privacy::row_ids::RowIds;

@@ -4,7 +4,8 @@
 //! A module imports only those above it in this list:
 //!
 //! - `spec` is the source's section of the pipeline file, and `progress` its part of the checkpoint.
-//! - `identity` follows source tables and columns through renames, so that hidden ones stay hidden.
+//! - `privacy` follows source tables and columns through renames, so that hidden ones stay hidden. `mirrors` and
+//!   `polling` each act on that in a folder of the same name.
 //! - `rows` reads, filters, transforms and compares rows.
 //! - `target` gives a table the columns of its source.
 //! - `mirrors` makes a session the target of the loop, and `databases` gives the loop PostgreSQL and MySQL.
@@ -12,9 +13,9 @@
 //! - `source` joins them.
 
 mod databases;
-mod identity;
 mod mirrors;
 mod polling;
+mod privacy;
 mod progress;
 mod rows;
 mod source;

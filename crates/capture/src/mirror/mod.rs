@@ -21,12 +21,12 @@ mod cascades;
 mod catalog;
 mod copies;
 mod driver;
-mod hiding;
 mod idle;
 mod lag;
 mod members;
 mod polled;
 mod polls;
+mod privacy;
 mod reads;
 mod repairs;
 mod run;
@@ -40,9 +40,9 @@ mod waiting;
 
 pub use batch::not_visible;
 pub use catalog::missing_source;
-pub use hiding::revealing_row_ids;
 pub use members::{member_name, members_of, split_member};
 pub use polled::PollProgress;
+pub use privacy::revealing_row_ids;
 pub use run::run;
 pub use source::{
     Catalog, ChangeLog, Connector, Copier, Database, Distances, Followed, OnCommit, Poll, Poller,

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, Result};
+use tidegate_privacy::row_ids::RowIds;
 
 use super::multiset::{self, Multiset};
-use super::row_ids::{RowHasher, RowIds};
+use super::row_ids::RowHasher;
 use crate::ParentChanges;
 use crate::{Cell, EventFile, Layout, Staged, Stamp};
 

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
 use tidegate_change::source::SourceOperation;
+use tidegate_privacy::row_ids::RowIds;
 
 use super::multiset;
-use super::row_ids::{RowHasher, RowIds};
+use super::row_ids::RowHasher;
 use crate::{BlockColumn, Ranges, StagedWriter, StagingMemory, Tuple};
 use crate::{Cell, EventFile, Layout, Lsn, RemoteFile, Staged, Stamp};
 

@@ -10,7 +10,7 @@ mod multiset;
 mod originals;
 pub(crate) mod ranges;
 pub(crate) mod references;
-pub(crate) mod row_ids;
+mod row_ids;
 pub(crate) mod source_types;
 pub(crate) mod staged;
 pub(crate) mod superseded;

@@ -10,12 +10,12 @@ use tidegate_capture::{
     Lsn, SpoolFile, SpoolLimits, SpoolMark, SpooledChanges, SpooledTable, Stamp,
 };
 use tidegate_change::{Code, Error, Result};
+use tidegate_privacy::identity::Renaming;
 
 use super::bookmark::{Bookmark, diverged};
 use super::events::{self, HEADER_BYTES, TYPE_AT};
 use super::gtid::{Gtid, GtidSet};
 use super::{files, mariadb};
-use crate::catalog::renaming::Renaming;
 use crate::catalog::statement::{Action, Effect, Scope, Statement};
 use crate::rows::table_map::table_name;
 use crate::source::log_key;

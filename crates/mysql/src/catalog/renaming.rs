@@ -2,43 +2,9 @@
 
 use tidegate_capture::source_name;
 use tidegate_change::ddl_tokens::{self, Cursor, Dialect, Token};
+use tidegate_privacy::identity::{ColumnClause, Renaming};
 
 use super::statement::{INDEXES, Statement};
-
-/// What a statement does to names. Tables are named as `match` sees them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Renaming {
-    /// The clauses of one `ALTER TABLE`.
-    Columns(String, Vec<ColumnClause>),
-    /// A table's old and new name.
-    Table(String, String),
-    /// `CREATE TABLE … LIKE`.
-    Like {
-        /// The new table.
-        table: String,
-        /// The table whose columns it gets.
-        template: String,
-        /// Whether the statement leaves an existing table alone.
-        if_absent: bool,
-    },
-    /// A partitioned table, and a table that gets the rows of one of its partitions.
-    Partition(String, String),
-    /// A dropped table, or `database.` for all tables of a dropped database.
-    Dropped(String),
-}
-
-/// A clause of `ALTER TABLE`. Old names are those before the statement.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ColumnClause {
-    /// A new column, unless the table has it.
-    Add(String),
-    /// An old name.
-    Drop(String),
-    /// An old and a new name.
-    Rename(String, String),
-    /// A column and the one before it, if any, both with their new names.
-    Place(String, Option<String>),
-}
 
 /// Skips `IF EXISTS` or `IF NOT EXISTS`.
 fn take_condition(cursor: &mut Cursor<'_>) -> bool {

@@ -1,13 +1,13 @@
-//! Matches the new columns of a source table with its known ones. Pure.
+//! Matches the new columns of a source table with its known ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::progress::identities::{Age, ColumnHistory, SourceColumn, SourceIdentity};
+use super::state::{Age, ColumnHistory, SourceColumn, SourceIdentity};
 
 /// A column, and the name that it had before; none if it is new.
 pub(super) type Successor = (SourceColumn, Option<String>);
 
-pub(super) fn is_same_name(one: &str, other: &str) -> bool {
+pub fn is_same_name(one: &str, other: &str) -> bool {
     one == other || one.to_lowercase() == other.to_lowercase()
 }
 
@@ -128,7 +128,7 @@ impl SourceIdentity {
     }
 
     /// Notes that the definition or the values of a column have changed, and may now be those of the `others`.
-    pub(crate) fn suspect_redefined(&mut self, column: &str, others: BTreeSet<String>) {
+    pub fn suspect_redefined(&mut self, column: &str, others: BTreeSet<String>) {
         let history = self.histories.entry(column.to_owned()).or_default();
         history.suspected.extend(others);
         history.is_unreviewed = true;

@@ -2,15 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use tidegate_stream::session::Session;
-use tidegate_stream::spec::Target;
-
-use crate::progress::HasDatabase;
-use crate::progress::identities::SourceIdentity;
+use super::state::SourceIdentity;
 
 /// The distinct sets of column names, in lower case. Thousands of members have only a few.
-#[derive(Default)]
-pub(super) struct MemberColumns(BTreeSet<BTreeSet<String>>);
+#[derive(Debug, Default)]
+pub struct MemberColumns(BTreeSet<BTreeSet<String>>);
 
 fn column_names(identity: &SourceIdentity) -> BTreeSet<String> {
     let columns = identity.columns.iter();
@@ -18,12 +14,7 @@ fn column_names(identity: &SourceIdentity) -> BTreeSet<String> {
 }
 
 impl MemberColumns {
-    pub(super) fn of(session: &Session, target: &Target) -> Self {
-        let checkpoint = &session.checkpoint;
-        let identities = checkpoint.database().identities(target.poll.is_some());
-        let members = checkpoint
-            .states_of(&target.name)
-            .filter_map(|(source, _)| identities.get(source));
+    pub fn new<'a>(members: impl Iterator<Item = &'a SourceIdentity>) -> Self {
         Self(members.map(column_names).collect())
     }
 

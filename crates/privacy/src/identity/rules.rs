@@ -1,9 +1,14 @@
-//! What a target table hides by name, according to the pipeline file and to its own spec. Pure.
+//! What a target table hides by name, according to the pipeline file and to its own spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_change::spec::{HiddenColumns, Hiding, Mask, ResolvedSpec};
-use tidegate_change::{SecretPlace, TableSpec};
+use tidegate_change::{SecretPlace, TableSpec, Warning, WarningCode};
+
+/// The table's name for a column of the source.
+pub fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
+    spec.source.columns.get(name).map_or(name, String::as_str)
+}
 
 /// Orders the ways to hide a column by how little they store.
 pub(super) fn strictness(hiding: Option<Hiding>) -> u8 {
@@ -20,17 +25,18 @@ pub(super) fn strictest(all: impl IntoIterator<Item = Hiding>) -> Option<Hiding>
         .max_by_key(|hiding| strictness(Some(*hiding)))
 }
 
-pub(super) struct Rules {
-    pub(super) table: String,
+#[derive(Debug)]
+pub struct Rules {
+    pub table: String,
     /// The file's settings, or else the table's own.
     pub(super) settings: TableSpec,
-    pub(super) stored: Option<ResolvedSpec>,
+    pub stored: Option<ResolvedSpec>,
     by_file: HiddenColumns,
     by_table: HiddenColumns,
 }
 
 impl Rules {
-    pub(super) fn new(settings: TableSpec, stored: Option<ResolvedSpec>) -> Self {
+    pub fn new(settings: TableSpec, stored: Option<ResolvedSpec>) -> Self {
         Self {
             table: settings.name.clone(),
             by_file: ResolvedSpec::declared(settings.clone()).hidden(),
@@ -50,7 +56,7 @@ impl Rules {
             .chain([&self.settings])
     }
 
-    pub(super) fn hides_columns(&self) -> bool {
+    pub fn hides_columns(&self) -> bool {
         self.specs().any(TableSpec::hides_columns)
     }
 
@@ -63,12 +69,8 @@ impl Rules {
     }
 
     /// The target's name for a column of the source.
-    pub(super) fn column_name<'a>(&'a self, field: &'a str) -> &'a str {
-        self.settings
-            .source
-            .columns
-            .get(field)
-            .map_or(field, String::as_str)
+    pub fn column_name<'a>(&'a self, field: &'a str) -> &'a str {
+        renamed(&self.settings, field)
     }
 
     /// Whether `column_list` has a column in the file or in the table. The two differ after an edit or a rename.
@@ -96,11 +98,11 @@ impl Rules {
 
 /// What a table must hide beyond the names in its entry, because its sources or their columns had other names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Followed {
+pub struct Followed {
     /// By the table's column names.
-    pub(crate) columns: BTreeMap<String, Hiding>,
+    pub columns: BTreeMap<String, Hiding>,
     /// Those of them that MySQL generates, each with a hidden column that it reads.
-    pub(crate) generated: BTreeMap<String, String>,
+    pub generated: BTreeMap<String, String>,
     /// The secret of an inherited hash.
     pub(super) secret: Option<SecretPlace>,
 }
@@ -113,7 +115,7 @@ impl Followed {
     }
 
     /// The part that a table does not hide yet.
-    pub(crate) fn lacking_in(&self, stored: &ResolvedSpec) -> Self {
+    pub fn lacking_in(&self, stored: &ResolvedSpec) -> Self {
         let masks = stored.masks();
         let mut lacking = self.clone();
         lacking.columns.retain(|name, hiding| {
@@ -130,15 +132,38 @@ impl Followed {
     }
 
     /// The stored columns whose names have passed to hidden ones. They must go before the names can be hidden.
-    pub(crate) fn displaced_in(&self, stored: &ResolvedSpec) -> BTreeSet<String> {
+    pub fn displaced_in(&self, stored: &ResolvedSpec) -> BTreeSet<String> {
         let names = self.lacking_in(stored).columns.into_keys();
         names
             .filter_map(|name| Some(stored.find_column(&name)?.column.name.clone()))
             .collect()
     }
 
+    /// Tells the user why each column is hidden.
+    pub fn warnings(&self) -> Vec<Warning> {
+        let warning = |(name, hiding): (&String, &Hiding)| {
+            if let Some(input) = self.generated.get(name) {
+                let message = format!(
+                    "it is excluded, because the source generates it from the hidden column {input}; a new table stores it if \
+                     it has a mask of its own, or is in `column_list`"
+                );
+                return Warning::new(WarningCode::ColumnSkipped, message).in_column(name);
+            }
+            let (state, setting) = match hiding {
+                Hiding::Masked(_) => ("masked", "mask"),
+                Hiding::Excluded => ("excluded", "except_column_list"),
+            };
+            let message = format!(
+                "it is {state}, as it was under a former name or in the source table that it came from; add it to \
+                 `{setting}`, so that a new mirror hides it too"
+            );
+            Warning::new(WarningCode::HidingFollowed, message).in_column(name)
+        };
+        self.columns.iter().map(warning).collect()
+    }
+
     /// Hides the columns in a spec, without weakening a mask.
-    pub(crate) fn apply_to(&self, spec: &mut TableSpec) {
+    pub fn apply_to(&self, spec: &mut TableSpec) {
         for (name, hiding) in &self.columns {
             // A table cannot do without its key. It is warned about a generated one.
             if self.generated.contains_key(name) && spec.keys.contains(name) {
@@ -156,14 +181,15 @@ impl Followed {
 }
 
 /// The rules of one target, with those that it inherits from the ancestors of its source.
-pub(super) struct Lineage<'a> {
-    pub(super) own: &'a Rules,
+#[derive(Debug)]
+pub struct Lineage<'a> {
+    pub own: &'a Rules,
     /// Each with the name of its ancestor.
     pub(super) inherited: Vec<(&'a String, &'a Rules)>,
 }
 
 impl Lineage<'_> {
-    pub(super) fn hides_columns(&self) -> bool {
+    pub fn hides_columns(&self) -> bool {
         self.own.hides_columns()
             || self
                 .inherited

@@ -6,110 +6,110 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::SharedMap;
 
 /// The source tables by their current names.
-pub(crate) type Identities = SharedMap<String, SourceIdentity>;
+pub type Identities = SharedMap<String, SourceIdentity>;
 
 /// A column's name, and PostgreSQL's number for it. The number is 0 if only the name is known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SourceColumn(pub(crate) String, pub(crate) i16);
+pub struct SourceColumn(pub String, pub i16);
 
 /// A hash that identifies a PostgreSQL database, and a table's OID in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct TableId(pub(crate) u32, pub(crate) u32);
+pub struct TableId(pub u32, pub u32);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct SourceIdentity {
+pub struct SourceIdentity {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<TableId>,
+    pub id: Option<TableId>,
     /// When MySQL created or last rebuilt it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) created: Option<i64>,
+    pub created: Option<i64>,
     /// The OIDs of its partitions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) partitions: Vec<u32>,
+    pub partitions: Vec<u32>,
     /// In order; empty until the table is described.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) columns: Vec<SourceColumn>,
+    pub columns: Vec<SourceColumn>,
     /// By current name: the columns whose past may matter.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) histories: BTreeMap<String, ColumnHistory>,
+    pub histories: BTreeMap<String, ColumnHistory>,
     /// In lower case: the names that its columns lost by a rename or a drop, until another column of that name is reviewed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) vacated_names: BTreeSet<String>,
+    pub vacated_names: BTreeSet<String>,
     /// By name: the tables whose hidden columns it may have.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) ancestors: BTreeMap<String, Descent>,
+    pub ancestors: BTreeMap<String, Descent>,
     /// For a polled view: what its columns read.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) view: Option<ViewLineage>,
+    pub view: Option<ViewLineage>,
     /// For a polled view or MySQL table: its state when its rows were last known to be under their own column names.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) revision: Option<Revision>,
+    pub revision: Option<Revision>,
     /// Whether it has taken the name of an unrelated, selected table since the last review.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_replacement: bool,
+    pub is_replacement: bool,
     /// Whether its first known columns have yet to be compared with its targets.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_unchecked: bool,
+    pub is_unchecked: bool,
     /// Whether it was dropped or renamed. A table that takes the name is compared with it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_gone: bool,
+    pub is_gone: bool,
 }
 
 /// What changes when MySQL alters, rebuilds or replaces a table, or when a function below a view changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Revision {
+pub struct Revision {
     /// The creation time of the table, or of each table that the view reads.
-    pub(crate) created: Vec<i64>,
+    pub created: Vec<i64>,
     /// The server's id and InnoDB's id for the table, if the account may read it.
-    pub(crate) storage: Option<(u32, u64)>,
+    pub storage: Option<(u32, u64)>,
     /// In MySQL: those of the hidden columns.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) counts: DistinctCounts,
+    pub counts: DistinctCounts,
     /// For a view with untraced columns: a digest of what each name refers to.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) digests: BTreeMap<String, u32>,
+    pub digests: BTreeMap<String, u32>,
     /// How often the functions below the view mention each of those names, if at all.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) mentions: BTreeMap<String, usize>,
+    pub mentions: BTreeMap<String, usize>,
 }
 
 /// By column: the number of distinct values in a sample of rows.
-pub(crate) type DistinctCounts = BTreeMap<String, usize>;
+pub type DistinctCounts = BTreeMap<String, usize>;
 
 /// The name of a table, and that of its column. Both are empty for values whose origin is not known.
-pub(crate) type BaseColumn = (String, String);
+pub type BaseColumn = (String, String);
 
 /// How a view computes a column.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Derivation {
-    pub(crate) inputs: BTreeSet<BaseColumn>,
+pub struct Derivation {
+    pub inputs: BTreeSet<BaseColumn>,
     /// A digest of its functions and constants, such as the path into a JSON column.
-    pub(crate) formula: u32,
+    pub formula: u32,
 }
 
 /// A table that a view reads, directly or through other views.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BaseTable {
-    pub(crate) id: Option<TableId>,
-    pub(crate) columns: Vec<SourceColumn>,
+pub struct BaseTable {
+    pub id: Option<TableId>,
+    pub columns: Vec<SourceColumn>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ViewLineage {
+pub struct ViewLineage {
     /// A digest of the catalog entries that it was traced from.
-    pub(crate) signature: u64,
+    pub signature: u64,
     /// Empty if the account may not read a definition.
-    pub(crate) columns: BTreeMap<String, Derivation>,
-    pub(crate) tables: BTreeMap<String, BaseTable>,
+    pub columns: BTreeMap<String, Derivation>,
+    pub tables: BTreeMap<String, BaseTable>,
 }
 
 /// How a table came from another, from the weakest to the strongest relation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Descent {
+pub enum Descent {
     /// It may be the other one or its copy, and the database does not show that.
     Resembles,
     /// It was created like the other one, or was its partition.
@@ -120,28 +120,28 @@ pub(crate) enum Descent {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ColumnHistory {
+pub struct ColumnHistory {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) former_names: BTreeSet<String>,
+    pub former_names: BTreeSet<String>,
     /// Those of them that it had only between two reviews, as in a swap. `column_list` does not hide these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) transient_names: BTreeSet<String>,
+    pub transient_names: BTreeSet<String>,
     /// The names of the columns whose values it may hold.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) suspected: BTreeSet<String>,
-    pub(crate) age: Age,
+    pub suspected: BTreeSet<String>,
+    pub age: Age,
     /// Whether its own definition or values raised the suspicion, so that an answer about another column does not clear it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_redefined: bool,
+    pub is_redefined: bool,
     /// Whether its name may have passed to it since the last review.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_unreviewed: bool,
+    pub is_unreviewed: bool,
 }
 
 /// When a column appeared, which decides what clears it of a suspicion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Age {
+pub enum Age {
     /// Only the user's decision clears it.
     #[default]
     Original,

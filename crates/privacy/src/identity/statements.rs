@@ -1,12 +1,45 @@
-//! Follows the statements of MySQL's binlog, which has no numbers for tables and columns. Pure.
-
-use tidegate_mysql::{ColumnClause, Renaming};
+//! Follows the statements of MySQL's binlog, which has no numbers for tables and columns.
 
 use super::columns::{Successor, is_same_name, position};
-use crate::progress::identities::{Descent, Identities, SourceColumn, SourceIdentity};
+use super::state::{Descent, Identities, SourceColumn, SourceIdentity};
+
+/// What a statement does to names. Tables are named as `match` sees them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Renaming {
+    /// The clauses of one `ALTER TABLE`.
+    Columns(String, Vec<ColumnClause>),
+    /// A table's old and new name.
+    Table(String, String),
+    /// `CREATE TABLE … LIKE`.
+    Like {
+        /// The new table.
+        table: String,
+        /// The table whose columns it gets.
+        template: String,
+        /// Whether the statement leaves an existing table alone.
+        if_absent: bool,
+    },
+    /// A partitioned table, and a table that gets the rows of one of its partitions.
+    Partition(String, String),
+    /// A dropped table, or `database.` for all tables of a dropped database.
+    Dropped(String),
+}
+
+/// A clause of `ALTER TABLE`. Old names are those before the statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ColumnClause {
+    /// A new column, unless the table has it.
+    Add(String),
+    /// An old name.
+    Drop(String),
+    /// An old and a new name.
+    Rename(String, String),
+    /// A column and the one before it, if any, both with their new names.
+    Place(String, Option<String>),
+}
 
 /// Applies one statement. `spell` returns the catalog's spelling of a table's name.
-pub(crate) fn follow_statement(
+pub fn follow_statement(
     identities: &mut Identities,
     renaming: &Renaming,
     spell: impl Fn(&str) -> String,

@@ -2,104 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_change::Result;
-use tidegate_stream::source::Listing;
-use {tidegate_mysql as mysql, tidegate_postgres as postgres};
-
 use super::columns::position;
-use crate::progress::identities::{Descent, Identities, SourceColumn, SourceIdentity, TableId};
+use super::state::{Descent, Identities, SourceColumn, SourceIdentity, TableId};
 
 /// What the catalog shows of a selected table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Description {
-    pub(crate) source: String,
-    pub(crate) oid: Option<u32>,
-    pub(crate) created: Option<i64>,
-    pub(crate) partitions: Vec<u32>,
+pub struct Description {
+    pub source: String,
+    pub oid: Option<u32>,
+    pub created: Option<i64>,
+    pub partitions: Vec<u32>,
     /// Whether other tables inherit from it.
-    pub(crate) has_heirs: bool,
-    pub(crate) columns: Vec<SourceColumn>,
-}
-
-impl From<&postgres::Shape> for Description {
-    fn from(shape: &postgres::Shape) -> Self {
-        let columns = shape.numbered_columns();
-        Self {
-            source: shape.source(),
-            oid: Some(shape.oid),
-            has_heirs: shape.has_heirs,
-            created: None,
-            partitions: shape.partition_oids().collect(),
-            columns: columns
-                .map(|(number, name)| SourceColumn(name.to_owned(), number))
-                .collect(),
-        }
-    }
-}
-
-impl From<&postgres::Table> for Description {
-    fn from(table: &postgres::Table) -> Self {
-        let mut description = Self::from(&table.shape);
-        let omitted = table.omitted_columns();
-        description
-            .columns
-            .extend(omitted.map(|(number, name)| SourceColumn(name.to_owned(), number)));
-        description.columns.sort_by_key(|column| column.1);
-        description
-    }
-}
-
-impl From<&tidegate_capture::Layout> for Description {
-    fn from(layout: &tidegate_capture::Layout) -> Self {
-        let fields = layout.source_fields().iter();
-        Self {
-            source: layout.source.clone(),
-            columns: fields
-                .map(|field| SourceColumn(field.name().clone(), 0))
-                .collect(),
-            ..Self::default()
-        }
-    }
-}
-
-impl From<&mysql::Table> for Description {
-    fn from(table: &mysql::Table) -> Self {
-        Self {
-            created: table
-                .created
-                .filter(|_| !table.is_view)
-                .map(|(_, time)| time),
-            ..Self::from(&table.shape.layout())
-        }
-    }
+    pub has_heirs: bool,
+    pub columns: Vec<SourceColumn>,
 }
 
 /// One reading of a catalog.
 #[derive(Debug, Default)]
-pub(crate) struct Sighting {
-    /// The result of [`postgres_database`].
-    pub(crate) database: u32,
+pub struct Sighting {
+    /// A hash that identifies a PostgreSQL database; 0 in MySQL.
+    pub database: u32,
     /// All tables, each with its OID in PostgreSQL.
-    pub(crate) listed: BTreeMap<String, Option<u32>>,
-    pub(crate) described: Vec<Description>,
+    pub listed: BTreeMap<String, Option<u32>>,
+    pub described: Vec<Description>,
 }
 
 impl Sighting {
-    pub(crate) fn new(
-        database: u32,
-        listing: &Listing,
-        described: impl IntoIterator<Item = Description>,
-    ) -> Self {
-        let names = listing.names.iter();
-        Self {
-            database,
-            listed: names
-                .map(|name| (name.clone(), listing.ids.get(name).copied()))
-                .collect(),
-            described: described.into_iter().collect(),
-        }
-    }
-
     fn id(&self, oid: Option<u32>) -> Option<TableId> {
         oid.map(|oid| TableId(self.database, oid))
     }
@@ -125,23 +53,8 @@ impl Sighting {
     }
 }
 
-/// Identifies a database, because a restored dump gives the same OIDs to other tables.
-pub(crate) async fn postgres_database(connection: &mut postgres::Connection) -> Result<u32> {
-    let may_read = "SELECT oid, has_function_privilege(to_regprocedure('pg_catalog.pg_control_system()'), 'execute')::text \
-        FROM pg_catalog.pg_database WHERE datname = current_database()";
-    let mut cells = connection.query(may_read).await?.concat();
-    if cells.pop().flatten().as_deref() == Some("true") {
-        let rows = connection
-            .query("SELECT system_identifier FROM pg_catalog.pg_control_system()")
-            .await?;
-        cells.extend(rows.concat());
-    }
-    let text = Vec::from_iter(cells.into_iter().flatten()).join("/");
-    Ok(xxhash_rust::xxh3::xxh3_64(text.as_bytes()) as u32)
-}
-
 impl SourceIdentity {
-    pub(crate) fn add_ancestor(&mut self, name: &str, descent: Descent) {
+    pub fn add_ancestor(&mut self, name: &str, descent: Descent) {
         let known = self.ancestors.entry(name.to_owned()).or_insert(descent);
         *known = descent.max(*known);
     }
@@ -212,7 +125,7 @@ impl SourceIdentity {
 }
 
 /// Whether a table's name extends that of another, as `people_new`, `old_people` and `people2` do.
-pub(super) fn extends_name(source: &str, other: &str) -> bool {
+pub fn extends_name(source: &str, other: &str) -> bool {
     let [name, stem] = [source, other].map(|source| source.rsplit('.').next().unwrap_or(source));
     name.len() > stem.len()
         && name.match_indices(stem).any(|(at, _)| {
@@ -227,11 +140,7 @@ pub(super) fn extends_name(source: &str, other: &str) -> bool {
 
 /// Relates a new table to those `before` it whose name it extends and whose columns it has. Nothing else shows the
 /// origin of `CREATE TABLE … AS`, or of PostgreSQL's `LIKE`.
-pub(crate) fn relate_to_namesakes(
-    identities: &mut Identities,
-    before: &Identities,
-    table: &Description,
-) {
+pub fn relate_to_namesakes(identities: &mut Identities, before: &Identities, table: &Description) {
     if before
         .get(&table.source)
         .is_some_and(|known| !known.columns.is_empty())
@@ -248,7 +157,7 @@ pub(crate) fn relate_to_namesakes(
 }
 
 /// Notes the columns of the table that has a name now.
-pub(crate) fn describe(identities: &mut Identities, table: &Description) {
+pub fn describe(identities: &mut Identities, table: &Description) {
     let is_current = |known: &SourceIdentity| {
         !known.is_gone
             && known.columns == table.columns
@@ -265,7 +174,7 @@ pub(crate) fn describe(identities: &mut Identities, table: &Description) {
 }
 
 /// Follows all tables from one reading of the catalog to the next. It also tracks the `is_excluded` ones.
-pub(crate) fn follow_catalog(
+pub fn follow_catalog(
     identities: &mut Identities,
     sighting: &Sighting,
     is_excluded: impl Fn(&str) -> bool,
@@ -423,6 +332,6 @@ impl Comparison<'_> {
 }
 
 /// Forgets the dropped and renamed tables, unless another table may take their place.
-pub(crate) fn forget_gone(identities: &mut Identities, is_needed: impl Fn(&str) -> bool) {
+pub fn forget_gone(identities: &mut Identities, is_needed: impl Fn(&str) -> bool) {
     identities.retain(|name, identity| !identity.is_gone || is_needed(name));
 }

@@ -1,7 +1,4 @@
-use tidegate_mysql::{ColumnClause, Renaming};
-
 use super::*;
-use crate::progress::identities::{Descent, Identities, SourceColumn};
 
 /// Columns are written as `name` or `name:number`.
 fn table(source: &str, oid: Option<u32>, columns: &str) -> Description {

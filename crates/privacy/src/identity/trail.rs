@@ -1,13 +1,12 @@
-//! Follows an erased source table through statements, and decides how another source is related to it. Pure.
+//! Follows an erased source table through statements, and decides how another source is related to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_capture::Lsn;
-use tidegate_mysql::Renaming;
+use super::statements::Renaming;
 
 /// How a source is related to an erased one, from the weakest to the strongest evidence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
+pub enum Kinship {
     Unrelated,
     /// It may have the erased rows.
     Possible,
@@ -18,7 +17,7 @@ pub(super) enum Verdict {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Location {
+pub enum Location {
     Named(String),
     Dropped,
     Unknown,
@@ -26,10 +25,10 @@ pub(super) enum Location {
 
 /// What became of an erased source.
 #[derive(Debug)]
-pub(super) struct Trail {
+pub struct Trail {
     /// Its name at the erasure.
     name: String,
-    pub(super) location: Location,
+    pub location: Location,
     /// All names that it has had since.
     names: BTreeSet<String>,
     /// The tables that were created `LIKE` one of those names, each with that name.
@@ -37,13 +36,13 @@ pub(super) struct Trail {
     /// The tables that had one of its names after it, or got one of its partitions.
     suspects: BTreeSet<String>,
     /// The name that it or a replacement gave up last, with the position of that statement.
-    vacated: Option<(Lsn, String)>,
+    vacated: Option<(i64, String)>,
     /// The tables that took such a name in the same statement, as in an online schema change.
     replacements: BTreeSet<String>,
 }
 
 impl Trail {
-    pub(super) fn new(name: String) -> Self {
+    pub fn new(name: String) -> Self {
         Self {
             location: Location::Named(name.clone()),
             names: BTreeSet::from([name.clone()]),
@@ -59,12 +58,7 @@ impl Trail {
         matches!(&self.location, Location::Named(current) if current == name)
     }
 
-    pub(super) fn follow(
-        &mut self,
-        position: Lsn,
-        renaming: &Renaming,
-        spell: impl Fn(&str) -> String,
-    ) {
+    pub fn follow(&mut self, position: i64, renaming: &Renaming, spell: impl Fn(&str) -> String) {
         match renaming {
             Renaming::Table(from, to) => {
                 let from = spell(from);
@@ -110,13 +104,13 @@ impl Trail {
         }
     }
 
-    pub(super) fn verdict(&self, source: &str, shares_columns: bool) -> Verdict {
+    pub fn verdict(&self, source: &str, shares_columns: bool) -> Kinship {
         let has_name = self.names.contains(source);
         if self.is_at(source) {
             return if source == self.name {
-                Verdict::Same
+                Kinship::Same
             } else {
-                Verdict::Renamed
+                Kinship::Renamed
             };
         }
         // The rows of a dropped table may have been copied first, which the binlog does not show.
@@ -127,16 +121,16 @@ impl Trail {
             || (shares_columns && self.replacements.contains(source))
             || template.is_some_and(|name| name == source)
         {
-            Verdict::Successor
+            Kinship::Successor
         } else if has_name
             || may_be_copy
             || template.is_some()
             || self.suspects.contains(source)
             || self.location == Location::Unknown
         {
-            Verdict::Possible
+            Kinship::Possible
         } else {
-            Verdict::Unrelated
+            Kinship::Unrelated
         }
     }
 }
@@ -149,10 +143,10 @@ mod tests {
         Renaming::Table(from.into(), to.into())
     }
 
-    fn verdicts(statements: &[Renaming], shares_columns: bool) -> [Verdict; 3] {
+    fn verdicts(statements: &[Renaming], shares_columns: bool) -> [Kinship; 3] {
         let mut trail = Trail::new("d.a".into());
         for (position, statement) in (1..).zip(statements) {
-            trail.follow(Lsn(position), statement, str::to_owned);
+            trail.follow(position, statement, str::to_owned);
         }
         ["d.a", "d.b", "d.c"].map(|source| trail.verdict(source, shares_columns))
     }
@@ -167,11 +161,11 @@ mod tests {
         let statements = [like, rename("d.a", "d.b"), rename("d.new", "d.a")];
         assert_eq!(
             verdicts(&statements, true),
-            [Verdict::Successor, Verdict::Renamed, Verdict::Unrelated]
+            [Kinship::Successor, Kinship::Renamed, Kinship::Unrelated]
         );
         assert_eq!(
             verdicts(&statements[1..], true),
-            [Verdict::Possible, Verdict::Renamed, Verdict::Unrelated]
+            [Kinship::Possible, Kinship::Renamed, Kinship::Unrelated]
         );
     }
 
@@ -191,7 +185,7 @@ mod tests {
         ];
         assert_eq!(
             verdicts(&statements, true),
-            [Verdict::Possible, Verdict::Successor, Verdict::Renamed]
+            [Kinship::Possible, Kinship::Successor, Kinship::Renamed]
         );
     }
 
@@ -200,7 +194,7 @@ mod tests {
         let statements = [Renaming::Dropped("d.".into()), rename("d.a", "d.b")];
         assert_eq!(
             verdicts(&statements, false),
-            [Verdict::Possible, Verdict::Possible, Verdict::Unrelated]
+            [Kinship::Possible, Kinship::Possible, Kinship::Unrelated]
         );
     }
 }

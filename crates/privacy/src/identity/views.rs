@@ -1,41 +1,36 @@
-//! Identifies the columns of a view by the table columns that they read, and compares two states of a view. Pure.
+//! Identifies the columns of a view by the table columns that they read, and compares two states of a view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_capture::Dialect;
-
 use super::columns::{position, possible_places};
-use super::view_sql::{self, Columns, Named};
-use crate::progress::identities::{
-    BaseColumn, BaseTable, Derivation, Revision, SourceIdentity, ViewLineage,
-};
+use super::state::{BaseColumn, BaseTable, Derivation, Revision, SourceIdentity, ViewLineage};
 
 /// A view, or a table that a view reads.
 #[derive(Clone, Debug, Default, serde::Serialize)]
-pub(crate) struct CatalogEntry {
-    pub(crate) schema: String,
-    pub(crate) name: String,
-    pub(crate) table: BaseTable,
+pub struct CatalogEntry {
+    pub schema: String,
+    pub name: String,
+    pub table: BaseTable,
     /// In MySQL the creation time of a table, and in PostgreSQL the transaction that defined a view.
-    pub(crate) created: i64,
+    pub created: i64,
     /// None for a table, and empty if it was not read.
-    pub(crate) definition: Option<String>,
+    pub definition: Option<String>,
     /// The names of the entries that the definition refers to.
-    pub(crate) reads: BTreeSet<String>,
+    pub reads: BTreeSet<String>,
     /// The user-defined functions and operators that it calls, each with a digest of all that it reaches.
-    pub(crate) functions: Vec<(String, i32)>,
+    pub functions: Vec<(String, i32)>,
     /// In MySQL: whether it calls a stored function, and the account may not see all routines.
-    pub(crate) has_unseen_calls: bool,
+    pub has_unseen_calls: bool,
     /// The visible bodies of the functions that it may reach, and the names of the columns that they depend on.
     #[serde(skip)]
-    pub(crate) called_code: String,
+    pub called_code: String,
 }
 
 /// By qualified name.
-pub(crate) type Entries = BTreeMap<String, CatalogEntry>;
+pub type Entries = BTreeMap<String, CatalogEntry>;
 
 /// A view, and everything that it reads at any depth.
-pub(crate) fn dependencies(entries: &Entries, view: &str) -> Entries {
+pub fn dependencies(entries: &Entries, view: &str) -> Entries {
     let mut found = Entries::new();
     let mut pending = vec![view];
     while let Some(name) = pending.pop() {
@@ -47,7 +42,8 @@ pub(crate) fn dependencies(entries: &Entries, view: &str) -> Entries {
     found
 }
 
-fn own_columns(name: &str, table: &BaseTable) -> Columns {
+/// The columns of a table, each derived from itself.
+pub fn base_columns(name: &str, table: &BaseTable) -> Vec<(String, Derivation)> {
     let derivation = |column: &String| Derivation {
         inputs: BTreeSet::from([(name.to_owned(), column.clone())]),
         formula: 0,
@@ -59,51 +55,25 @@ fn own_columns(name: &str, table: &BaseTable) -> Columns {
         .collect()
 }
 
-/// The columns of an entry. `traced` has those of the entries that were visited.
-fn resolve(
-    dialect: Dialect,
-    entries: &Entries,
-    name: &str,
-    traced: &mut BTreeMap<String, Named>,
-) -> Named {
-    let Some(entry) = entries.get(name).filter(|_| !traced.contains_key(name)) else {
-        return traced.get(name).cloned().unwrap_or_default();
-    };
-    let mut named = Named {
-        schema: entry.schema.clone(),
-        name: entry.name.clone(),
-        columns: own_columns(name, &entry.table),
-        arguments: None,
-    };
-    // First, because PostgreSQL allows a cycle of views.
-    traced.insert(name.to_owned(), named.clone());
-    let Some(sql) = &entry.definition else {
-        return named;
-    };
-    let tables = Vec::from_iter(
-        entry
-            .reads
-            .iter()
-            .map(|read| resolve(dialect, entries, read, traced)),
-    );
-    let mentioned = tables
-        .iter()
-        .flat_map(|table| &table.columns)
-        .filter(|column| sql.contains(&column.0));
-    let context = serde_json::json!([sql, entry.functions, Vec::from_iter(mentioned)]);
-    let results = view_sql::trace(dialect, sql, tables, &entry.functions)
-        .filter(|results| results.len() == named.columns.len());
-    for (at, column) in named.columns.iter_mut().enumerate() {
-        column.1 = match &results {
-            Some(results) => results[at].1.clone(),
-            None => Derivation::opaque(&format!("{at} {context}")),
-        };
-    }
-    traced.insert(name.to_owned(), named.clone());
-    named
-}
-
 impl Derivation {
+    /// A value that may come from anywhere, and changes with a text.
+    pub fn opaque(text: &str) -> Self {
+        let mut derivation = Self::default();
+        derivation.inputs.insert(BaseColumn::default());
+        derivation.add_term(text);
+        derivation
+    }
+
+    pub fn add_term(&mut self, text: &str) {
+        self.formula =
+            xxhash_rust::xxh3::xxh3_64_with_seed(text.as_bytes(), self.formula.into()) as u32;
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.inputs.extend(other.inputs.iter().cloned());
+        self.formula = self.formula.wrapping_add(other.formula);
+    }
+
     /// Whether it depends on a function's body, on a whole row, or on SQL that cannot be followed.
     fn is_untraced(&self) -> bool {
         self.inputs.iter().any(|(table, _)| table.is_empty())
@@ -117,7 +87,7 @@ impl Derivation {
 }
 
 /// How often the functions that some entries call mention each name, if at all.
-pub(crate) fn mentions<'a>(
+pub fn mentions<'a>(
     entries: &Entries,
     names: impl Iterator<Item = &'a String>,
 ) -> BTreeMap<String, usize> {
@@ -144,39 +114,16 @@ pub(crate) fn mentions<'a>(
 }
 
 /// By untraced column whose computation may have changed: whether the catalog newly links it to a hidden column.
-pub(crate) type Recomputed = BTreeMap<String, bool>;
+pub type Recomputed = BTreeMap<String, bool>;
 
 impl ViewLineage {
-    /// `entries` are the view's [`dependencies`].
-    pub(crate) fn trace(dialect: Dialect, entries: &Entries, view: &str, signature: u64) -> Self {
-        let mut lineage = Self {
-            signature,
-            ..Self::default()
-        };
-        if entries
-            .values()
-            .all(|entry| entry.definition.as_deref() != Some(""))
-        {
-            lineage
-                .columns
-                .extend(resolve(dialect, entries, view, &mut BTreeMap::new()).columns);
-            let tables = entries
-                .iter()
-                .filter(|(_, entry)| entry.definition.is_none());
-            lineage
-                .tables
-                .extend(tables.map(|(name, entry)| (name.clone(), entry.table.clone())));
-        }
-        lineage
-    }
-
     /// Whether the catalog shows the origin of every column.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         !self.columns.is_empty() && self.readers(&BaseColumn::default()).is_empty()
     }
 
     /// A digest for each of its columns, and for the other names in its tables. Empty if all columns are traced.
-    pub(crate) fn digests(&self) -> BTreeMap<String, u32> {
+    pub fn digests(&self) -> BTreeMap<String, u32> {
         let mut digests = BTreeMap::<String, u32>::new();
         if !self.columns.values().any(Derivation::is_untraced) {
             return digests;
@@ -202,7 +149,7 @@ impl ViewLineage {
     }
 
     /// The clear columns that only their values can confirm, given an earlier revision and the view's [`dependencies`].
-    pub(crate) fn recomputed(
+    pub fn recomputed(
         &self,
         before: &Revision,
         entries: &Entries,
@@ -282,7 +229,12 @@ impl ViewLineage {
     }
 
     /// The names whose values a column of a `later` state may have gained. An input that is new may be any `hidden` one.
-    fn gained(&self, later: &Self, column: &str, hidden: &BTreeSet<String>) -> BTreeSet<String> {
+    pub fn gained(
+        &self,
+        later: &Self,
+        column: &str,
+        hidden: &BTreeSet<String>,
+    ) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         let Some(now) = later.columns.get(column) else {
             return names;
@@ -322,7 +274,7 @@ impl ViewLineage {
 
 impl SourceIdentity {
     /// Takes the current lineage of the view `source`. `before` is the view or table that had this name.
-    pub(crate) fn observe_view(
+    pub fn observe_view(
         &mut self,
         source: &str,
         before: Option<&Self>,
@@ -336,7 +288,7 @@ impl SourceIdentity {
             };
             ViewLineage {
                 signature: 0,
-                columns: own_columns(source, &table).into_iter().collect(),
+                columns: base_columns(source, &table).into_iter().collect(),
                 tables: BTreeMap::from([(source.to_owned(), table)]),
             }
         };
@@ -365,70 +317,5 @@ impl SourceIdentity {
             }
         }
         self.view = Some(now);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::progress::identities::SourceColumn;
-
-    fn entry(name: &str, columns: &str, definition: Option<&str>) -> (String, CatalogEntry) {
-        let columns = columns
-            .split(' ')
-            .map(|column| SourceColumn(column.to_owned(), 0))
-            .collect();
-        let entry = CatalogEntry {
-            schema: "s".to_owned(),
-            name: name.to_owned(),
-            table: BaseTable { id: None, columns },
-            created: 0,
-            functions: Vec::new(),
-            has_unseen_calls: false,
-            called_code: String::new(),
-            definition: definition.map(str::to_owned),
-            reads: definition.iter().map(|_| "t".to_owned()).collect(),
-        };
-        (name.to_owned(), entry)
-    }
-
-    fn lineage(columns: &str, sql: &str) -> ViewLineage {
-        let entries = Entries::from([
-            entry("t", columns, None),
-            entry("v", "email note", Some(sql)),
-        ]);
-        ViewLineage::trace(Dialect::Postgres, &entries, "v", 0)
-    }
-
-    #[test]
-    fn a_column_is_suspected_when_it_gains_a_hidden_or_unknown_input() {
-        let before = lineage("a b c", "SELECT a, b FROM t");
-        let hidden = BTreeSet::from(["email".to_owned()]);
-        for (columns, sql, expected) in [
-            (
-                "a b c d",
-                "SELECT p.a, upper(p.b) FROM s.t p WHERE a <> ''",
-                false,
-            ),
-            (
-                "a b c",
-                "WITH w AS (SELECT a AS b, b AS a FROM t) SELECT b, a FROM w",
-                false,
-            ),
-            (
-                "a b c",
-                "SELECT a, b FROM (SELECT a AS b, b AS a FROM t) w",
-                true,
-            ),
-            ("a b c", "SELECT a, b FROM t UNION SELECT a, a FROM t", true),
-            ("a b c", "SELECT a, (SELECT max(u.a) FROM t u) FROM t", true),
-            ("a b c", "SELECT a, to_jsonb(t.*) FROM t", true),
-            ("a b c", "SELECT a, c FROM t", true),
-            ("b a c", "SELECT a, b FROM t", true),
-            ("a b c", "SELECT a, b FROM unknown_table", true),
-        ] {
-            let gained = before.gained(&lineage(columns, sql), "note", &hidden);
-            assert_eq!(gained.contains("email"), expected, "{sql}");
-        }
     }
 }

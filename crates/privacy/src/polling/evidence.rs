@@ -1,16 +1,15 @@
-//! Counts the rows that speak for and against the identity of a stored column. Pure.
+//! Counts the rows that speak for and against the identity of a stored column.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::datatypes::DataType;
-use tidegate_apply::Masks;
 use tidegate_change::Result;
-use tidegate_stream::staging::failed;
+use tidegate_change::temp_rows::failed;
 
-use super::probe::{Compared, Counterpart, Probe, Texts, texts};
-use crate::identity::Recomputed;
-use crate::progress::identities::DistinctCounts;
+use super::matcher::{Compared, Counterpart, Texts, event_column, texts};
+use crate::identity::{DistinctCounts, Recomputed};
+use crate::masks::Masks;
 
 /// Unrelated columns share shorter texts by chance.
 pub(super) const MOVED_BYTES_MIN: usize = 6;
@@ -19,7 +18,7 @@ const ROWS_PER_COINCIDENCE: usize = 10;
 
 /// Numbers of a clear field's values.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Evidence {
+pub struct Evidence {
     /// Those that an exchange with a hidden column cannot have produced.
     pub(super) confirming: usize,
     /// Those that differ from the stored ones, as after an exchange or an update.
@@ -39,11 +38,15 @@ pub(super) struct Evidence {
     /// Those whose predecessors did so too.
     pub(super) old_overlaps: usize,
     /// Whether values have moved between it and a hidden column, in any rows.
-    pub(super) is_crossed: bool,
+    pub is_crossed: bool,
 }
 
 impl Evidence {
-    pub(super) fn is_mostly_replaced(&self) -> bool {
+    pub fn is_undecided(&self) -> bool {
+        self.confirming + self.replaced == 0
+    }
+
+    pub fn is_mostly_replaced(&self) -> bool {
         self.replaced > self.confirming
     }
 
@@ -51,7 +54,7 @@ impl Evidence {
         self.moved > self.confirming.min(1)
     }
 
-    pub(super) fn has_only_new_rows(&self) -> bool {
+    pub fn has_only_new_rows(&self) -> bool {
         self.confirming == 0 && self.unmatched > 0
     }
 
@@ -71,11 +74,12 @@ impl Evidence {
 }
 
 /// What is known about a source before its rows are compared.
-pub(super) struct Premises<'a> {
-    pub(super) hidden: &'a BTreeSet<String>,
-    pub(super) emptied: &'a DistinctCounts,
-    pub(super) recomputed: &'a Recomputed,
-    pub(super) masks: Option<&'a Masks>,
+#[derive(Debug)]
+pub struct ComparisonInputs<'a> {
+    pub hidden: &'a BTreeSet<String>,
+    pub emptied: &'a DistinctCounts,
+    pub recomputed: &'a Recomputed,
+    pub masks: Option<&'a Masks>,
 }
 
 /// Whether two texts differ at most in case, spaces and punctuation.
@@ -164,22 +168,25 @@ impl HiddenField<'_> {
 }
 
 /// Adds a probe to the totals of each clear field that can hold the values of a hidden one.
-pub(super) fn add_evidence(
+///
+/// # Errors
+/// If a column is missing, or cannot be printed or masked.
+pub fn add_evidence(
     totals: &mut BTreeMap<String, Evidence>,
-    probe: &Probe,
+    probe: &RecordBatch,
     compared: &Compared,
-    premises: &Premises<'_>,
+    inputs: &ComparisonInputs<'_>,
 ) -> Result<()> {
     let mut hidden = Vec::new();
-    for name in premises.hidden {
+    for name in inputs.hidden {
         // A transform may leave it out.
-        if let Ok(column) = probe.column(name) {
+        if let Ok(column) = event_column(probe, name) {
             let values = texts(column)?;
             hidden.push(HiddenField {
                 name,
                 data_type: column.data_type(),
                 placeholder: placeholder(values.iter()),
-                is_emptied: premises.emptied.contains_key(name),
+                is_emptied: inputs.emptied.contains_key(name),
                 values,
                 stored_hashes: compared.stored.get(name),
             });
@@ -187,10 +194,10 @@ pub(super) fn add_evidence(
     }
     for (field, counterparts) in &compared.counterparts {
         let clear = ClearField {
-            column: probe.column(field)?,
+            column: event_column(probe, field)?,
             counterparts,
             stored: compared.stored.get(field),
-            is_recomputed: premises.recomputed.contains_key(field),
+            is_recomputed: inputs.recomputed.contains_key(field),
         };
         let data_type = clear.column.data_type();
         if clear.is_recomputed
@@ -202,7 +209,7 @@ pub(super) fn add_evidence(
             clear.add_to(
                 totals.entry(field.clone()).or_default(),
                 &hidden,
-                premises.masks,
+                inputs.masks,
             )?;
         }
     }

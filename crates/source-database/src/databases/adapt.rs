@@ -4,12 +4,12 @@ use tidegate_capture::Dialect;
 use tidegate_capture::mirror::split_member;
 use tidegate_change::Result;
 use tidegate_change::spec::SOURCE_TABLE;
+use tidegate_privacy::identity::Followed;
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::{StreamSpec, Target};
 
-use crate::identity::Followed;
 use crate::mirrors::MirrorSession;
 use crate::rows::{GeneratedPolicy, filter_types};
 

@@ -2,19 +2,15 @@
 //!
 //! - `status`, `checkpoint`, `routing` and `tables` each implement one role of the target.
 //! - `merged` keeps several source tables in one target, and `commit` makes one batch of them.
-//! - `hiding` and `hidden_names` keep the values of hidden columns out of a table.
+//! - `privacy` keeps hidden values and erased rows out of a table.
 //! - `entering` reads the values that the log lacks of a row that enters a filter, and `filters` warns of inexact ones.
-//! - `exposure` warns of generated columns that may reveal hidden ones.
 
 mod checkpoint;
 mod commit;
 mod entering;
-mod exposure;
 mod filters;
-mod hidden_names;
-mod hiding;
 mod merged;
-mod renamed_erasures;
+mod privacy;
 mod routing;
 mod status;
 mod tables;
@@ -29,10 +25,11 @@ use tempfile::TempDir;
 use tidegate_capture::StagingMemory;
 use tidegate_capture::mirror::{Options, Target};
 use tidegate_change::{Error, Result};
+use tidegate_privacy::identity::{Followed, GeneratedInputs};
 use tidegate_stream::session::Session;
 
 use self::merged::Members;
-use crate::identity::{Findings, Followed};
+use crate::privacy::Findings;
 use crate::progress::{HasDatabase, polled_mirror};
 use crate::rows::Evaluator;
 use crate::spec::DatabaseSettings;
@@ -48,7 +45,7 @@ pub(crate) struct MirrorSession {
     /// False while all tables are polled, and the pipeline has no position in the log.
     pub(crate) needs_log: bool,
     /// By source table that has generated columns.
-    generated: BTreeMap<String, exposure::GeneratedInputs>,
+    generated: BTreeMap<String, GeneratedInputs>,
     pub(crate) evaluator: Evaluator,
     pub(crate) verifications: Option<Schedule>,
     /// The latest reviews of the logged and of the polled sources.
@@ -57,7 +54,7 @@ pub(crate) struct MirrorSession {
     prepared: BTreeMap<String, Followed>,
     /// Identifies a PostgreSQL database, once it was asked.
     database_id: Option<u32>,
-    rename_history: renamed_erasures::RenameHistory,
+    rename_history: privacy::RenameHistory,
 }
 
 impl Deref for MirrorSession {
@@ -98,7 +95,7 @@ impl MirrorSession {
             findings: Default::default(),
             prepared: BTreeMap::new(),
             database_id: None,
-            rename_history: renamed_erasures::RenameHistory::default(),
+            rename_history: privacy::RenameHistory::default(),
         }
     }
 }

@@ -14,13 +14,13 @@ use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_stream::source::Listing;
 use tidegate_stream::spec::Target;
 
-use super::views::{follow_views, remove_redefined};
+use super::privacy::{follow_views, remove_redefined};
 use super::{Polling, Source, Tracked};
 use crate::databases::mysql::add_revoked_tables;
 use crate::databases::no_match;
 use crate::databases::postgres::warnings::{watch_key_grants, watch_numeric_strings};
-use crate::identity::Sighting;
 use crate::mirrors::MirrorSession;
+use crate::privacy::sighting;
 use crate::progress::polled::PollSettings;
 use crate::progress::{HasDatabase, HasDatabaseTable};
 use crate::rows::{Clock, Reader, Relation};
@@ -221,7 +221,7 @@ impl Catalog for Polling {
                 }
             }
             let before = session.checkpoint.database().identities(true).clone();
-            session.follow_catalog(true, &Sighting::new(database, &listing, catalog.described));
+            session.follow_catalog(true, &sighting(database, &listing, catalog.described));
             let relations = &mut catalog.relations;
             let entries = Box::pin(follow_views(
                 &mut self.reader,

@@ -3,26 +3,15 @@
 //! - `catalog` describes them, `clock` stands in for the log, and `copy` reads all their rows.
 //! - `poll` reads the changed rows and counts all, and `watermark` decides where that starts.
 //! - `tracked` is the progress of a table, and `pool` has the connections of all reads.
-//! - `views` and `revisions` find hidden columns under other names, from the catalog's `definitions` of `watched` sources.
-//! - `erasures` notices when the source of an erased table takes the name of a polled one.
-//! - `comparison` asks the rows where the catalog cannot tell, with `probe`, `evidence`, `crossed` and `distinct`.
+//! - `privacy` finds hidden columns and erased sources under other names.
 
 mod catalog;
 mod clock;
-mod comparison;
 mod copy;
-mod crossed;
-mod definitions;
-mod distinct;
-mod erasures;
-mod evidence;
 mod poll;
 mod pool;
-mod probe;
-mod revisions;
+mod privacy;
 mod tracked;
-mod views;
-mod watched;
 mod watermark;
 
 use std::collections::{BTreeMap, BTreeSet};

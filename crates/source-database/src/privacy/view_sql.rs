@@ -11,9 +11,7 @@ use tidegate_expression::ast::{
 };
 use tidegate_expression::sqlparser::dialect::{MySqlDialect, PostgreSqlDialect};
 use tidegate_expression::sqlparser::parser::Parser;
-
-use super::columns::is_same_name;
-use crate::progress::identities::{BaseColumn, Derivation};
+use tidegate_privacy::identity::{BaseColumn, Derivation, is_same_name};
 
 /// A longer definition is not parsed, because its syntax tree could exhaust the stack.
 const SQL_BYTES_MAX: usize = 64 << 10;
@@ -30,26 +28,6 @@ pub(super) struct Named {
     pub(super) columns: Columns,
     /// For a function, whose columns are not known: what any of them reads.
     pub(super) arguments: Option<Derivation>,
-}
-
-impl Derivation {
-    /// A value that may come from anywhere, and changes with a text.
-    pub(super) fn opaque(text: &str) -> Self {
-        let mut derivation = Self::default();
-        derivation.inputs.insert(BaseColumn::default());
-        derivation.add_term(text);
-        derivation
-    }
-
-    fn add_term(&mut self, text: &str) {
-        self.formula =
-            xxhash_rust::xxh3::xxh3_64_with_seed(text.as_bytes(), self.formula.into()) as u32;
-    }
-
-    fn add(&mut self, other: &Self) {
-        self.inputs.extend(other.inputs.iter().cloned());
-        self.formula = self.formula.wrapping_add(other.formula);
-    }
 }
 
 /// PostgreSQL prints `TRIM(BOTH FROM name)`, which the parser rejects.

@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use tidegate_change::Result;
+use tidegate_privacy::identity::{Descent, Identities, SourceIdentity, extends_name};
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::source::{Listing, Omission};
 use tidegate_stream::spec::{StreamSpec, invalid};
-
-use super::tables::extends_name;
-use crate::progress::identities::{Descent, Identities, SourceIdentity};
 
 /// Whether the pipeline has created a table for a source.
 pub(crate) fn has_stored_target(spec: &StreamSpec, checkpoint: &Checkpoint, source: &str) -> bool {

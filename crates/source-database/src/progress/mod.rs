@@ -1,7 +1,6 @@
 //! What the checkpoint holds about a database.
 
 pub(crate) mod activity;
-pub(crate) mod identities;
 pub(crate) mod mysql;
 pub(crate) mod polled;
 pub(crate) mod polled_mirror;
@@ -12,6 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::{CapturePart, member_name, split_member};
+use tidegate_privacy::identity::{Identities, SourceIdentity};
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{
     Checkpoint, Lag, Progress, RetainedLog, StateKind, StoredFields, TableProgress,
@@ -19,7 +19,6 @@ use tidegate_stream::checkpoint::{
 
 pub(crate) use verification::Verification;
 
-use identities::{Identities, SourceIdentity};
 use polled::Polled;
 
 /// The progress in the database's log, with the tables that follow it.

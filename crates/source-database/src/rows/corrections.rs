@@ -181,7 +181,7 @@ impl Corrector {
         let names: Vec<String> = columns.source.iter().chain(others).cloned().collect();
         let source =
             Rows::new(Arc::clone(&schema), events::read_all(Arc::new(files))).select(&names)?;
-        let masks = tidegate_apply::Masks::of(&self.stored.resolved)?;
+        let masks = tidegate_apply::load_masks(&self.stored.resolved)?;
         if let Some(ranges) = ranges.filter(|own| {
             masks
                 .as_ref()

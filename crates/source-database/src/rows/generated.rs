@@ -4,12 +4,12 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec};
 use tidegate_cluster::format::Feature;
 use tidegate_postgres::{GeneratedColumn, Table};
+use tidegate_privacy::identity::Followed;
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::host::Host;
 use tidegate_stream::spec::{StreamSpec, Target};
 
 use super::renamed;
-use crate::identity::Followed;
 use crate::progress::HasDatabaseTable;
 use crate::spec::DatabaseSettings;
 

@@ -15,17 +15,11 @@ mod reader;
 mod transform;
 pub(crate) mod union;
 
-use tidegate_change::TableSpec;
-
 pub(crate) use compared::{Columns, explain_duplicate, filter_of, masked};
 pub(crate) use corrections::{Corrector, Stored, check_deletes, row_filter};
 pub(crate) use filter::{Evaluator, RowFilter, WhereClause, filter_types};
 pub(crate) use generated::GeneratedPolicy;
 pub(crate) use member_events::MemberEvents;
 pub(crate) use reader::{Clock, Listed, Reader, Relation, Scan, Selection};
+pub(crate) use tidegate_privacy::identity::renamed;
 pub(crate) use transform::Transform;
-
-/// The name that a column of the source has in a table.
-pub(crate) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
-    spec.source.columns.get(name).map_or(name, String::as_str)
-}

@@ -10,10 +10,11 @@ use tidegate_capture::{
     Address, Chunk, CopyPlan, Dialect, FilterTypes, Layout, Lsn, SourceTypes, Staged,
 };
 use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_privacy::identity::Description;
 use tidegate_stream::spec::{StreamSpec, Target};
 use {tidegate_mysql as mysql, tidegate_postgres as postgres};
 
-use crate::identity::Description;
+use crate::privacy::{describe_mysql, describe_postgres};
 use crate::spec::DatabaseSettings;
 
 #[derive(Debug)]
@@ -409,8 +410,8 @@ impl Reader {
 impl Table {
     fn description(&self) -> Description {
         match self {
-            Self::Postgres(table) => Description::from(&**table),
-            Self::Mysql(table) => Description::from(&**table),
+            Self::Postgres(table) => describe_postgres(table),
+            Self::Mysql(table) => describe_mysql(table),
         }
     }
 }

@@ -10,6 +10,7 @@ use tidegate_capture::mirror::{self, Capture, Database, SourceTable, member_name
 use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
+use tidegate_privacy::identity::Followed;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{Checkpoint, Progress, RetainedLog};
 use tidegate_stream::host::Host;
@@ -25,7 +26,6 @@ use crate::databases::check_room;
 use crate::databases::mysql::{self, Mysql};
 use crate::databases::postgres::{self, Postgres};
 use crate::databases::recovery;
-use crate::identity::Followed;
 use crate::mirrors::MirrorSession;
 use crate::polling::{self, Polling};
 use crate::progress::activity::copy_reason;

@@ -4,7 +4,7 @@ use tidegate_capture::Address;
 use tidegate_change::Result;
 use tidegate_engine::embedded::origin::SourceOrigin;
 
-use crate::identity::postgres_database;
+use crate::privacy::postgres_database;
 use crate::rows::Reader;
 
 pub(super) async fn read(address: &Address) -> Result<SourceOrigin> {

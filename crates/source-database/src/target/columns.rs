@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arrow::datatypes::DataType;
-use tidegate_apply::Masks;
+use tidegate_apply::{Masks, load_masks};
 use tidegate_capture::mirror::{Alteration, Altered};
 use tidegate_capture::{Layout, json_value};
 use tidegate_change::spec::{
@@ -71,7 +71,7 @@ pub(crate) async fn alter(
             let hiding = is_listed
                 .then_some(Hiding::Excluded)
                 .or_else(|| before.hidden().get(&column.name));
-            column.default = Masks::stored_default(Masks::of(&before)?.as_ref(), hiding, &default);
+            column.default = Masks::stored_default(load_masks(&before)?.as_ref(), hiding, &default);
         }
     }
     for (from, to) in renames {

@@ -4,11 +4,11 @@ use tidegate_capture::Layout;
 use tidegate_change::spec::{Hiding, ResolvedSpec};
 use tidegate_change::{Result, TableSpec, Warning, WarningCode};
 use tidegate_engine::Sink;
+use tidegate_privacy::identity::Followed;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::{Target, keep_hidden};
 
 use super::{renamed, unused_columns};
-use crate::identity::Followed;
 
 /// Gives a replacing spec the names that a table's settings have followed, because the pipeline file has the first ones.
 pub(super) fn carry_over(stored: &ResolvedSpec, spec: &mut TableSpec, is_same_file: bool) {

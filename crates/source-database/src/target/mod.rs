@@ -16,6 +16,7 @@ use tidegate_change::spec::{
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_cluster::coordinator::Replacement;
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
+use tidegate_privacy::identity::Followed;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::{Target, invalid, is_merged, is_plain};
 
@@ -24,7 +25,6 @@ pub(crate) use self::columns::{
 };
 
 use self::columns::{can_become, check_evolution, check_names, reconcile};
-use crate::identity::Followed;
 
 pub(crate) use crate::rows::renamed;
 

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidegate_apply::Masks;
 use tidegate_apply::erasure::ErasedKeys;
+use tidegate_apply::{Masks, load_masks};
 use tidegate_capture::{CopyPlan, Layout, Lsn, Staged};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result};
@@ -355,7 +355,7 @@ impl Comparer<'_> {
             files: Arc::new(files),
             layout,
             columns,
-            masks: Masks::of(resolved)?,
+            masks: load_masks(resolved)?,
             stored_condition: conditions.reduce(|live, range| format!("({live}) AND {range}")),
         })
     }

@@ -14,7 +14,7 @@ use tidegate_stream::source::{Listing, Omission};
 use tidegate_stream::spec::StreamSpec;
 
 use crate::databases::set_warning;
-use crate::identity::withhold;
+use crate::privacy::withhold;
 use crate::progress::HasDatabase;
 
 /// The table that gh-ost or pt-online-schema-change would be altering with one of this name.

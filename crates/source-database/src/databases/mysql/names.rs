@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use tidegate_mysql::{ColumnClause, Renaming, Table};
+use tidegate_privacy::identity::follow_statement;
 use tidegate_stream::source::Listing;
 
 use super::Mysql;
-use crate::identity::{self, Sighting};
 use crate::mirrors::MirrorSession;
+use crate::privacy::{describe_layout, sighting};
 use crate::progress::HasDatabase;
 use crate::progress::mysql::Tracked;
 
@@ -34,7 +35,7 @@ impl Mysql {
             }
             session.follow_catalog(
                 false,
-                &Sighting::new(0, listing, layouts.iter().map(Into::into)),
+                &sighting(0, listing, layouts.iter().map(describe_layout)),
             );
         }
         let database = session.checkpoint.database_mut();
@@ -56,7 +57,7 @@ impl Mysql {
         };
         for (position, renaming) in &self.spool.renamings {
             if Some(*position) >= identified {
-                identity::follow_statement(identities, renaming, spell);
+                follow_statement(identities, renaming, spell);
             }
         }
     }

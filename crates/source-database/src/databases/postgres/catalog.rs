@@ -16,8 +16,8 @@ use super::checks::{check_again, select};
 use super::notices::give_notices;
 use super::warnings::{choose_decimals, watch_key_grants, watch_triggers, watch_wal_limit};
 use crate::databases::{adapt, set_warning};
-use crate::identity::Sighting;
 use crate::mirrors::MirrorSession;
+use crate::privacy::{describe_postgres, describe_postgres_shape, sighting};
 use crate::progress::HasDatabase;
 use crate::progress::postgres::Tracked;
 use crate::spec::DatabaseSettings;
@@ -32,10 +32,10 @@ impl Catalog for Postgres {
             if session.checkpoint.database().identities(false).is_empty() {
                 // The mirrors of an earlier release have the names that the settings refer to.
                 let mirrors = session.checkpoint.database().postgres.iter();
-                let known = Sighting::new(
+                let known = sighting(
                     database,
                     &Listing::default(),
-                    mirrors.map(|(_, mirror)| (&mirror.source.shape).into()),
+                    mirrors.map(|(_, mirror)| describe_postgres_shape(&mirror.source.shape)),
                 );
                 session.follow_catalog(false, &known);
             }
@@ -65,7 +65,7 @@ impl Catalog for Postgres {
             .await?;
             session.follow_catalog(
                 false,
-                &Sighting::new(database, &listing, tables.iter().map(Into::into)),
+                &sighting(database, &listing, tables.iter().map(describe_postgres)),
             );
             let withheld = session.review_sources(false, &mut listing).await?;
             tables.retain(|table| !withheld.contains(&table.shape.source()));

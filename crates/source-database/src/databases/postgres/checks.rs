@@ -7,12 +7,13 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_postgres::{
     self as pg, Connection, Coverage, Descriptions, Preflight, Slot, Table, table_problems,
 };
+use tidegate_privacy::identity::follow_catalog;
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::source::Listing;
 use tidegate_stream::spec::StreamSpec;
 
 use super::notices::omission;
-use crate::identity::{self, Sighting};
+use crate::privacy::{self, describe_postgres};
 use crate::progress::HasDatabase;
 use crate::spec::DatabaseSettings;
 
@@ -113,15 +114,15 @@ pub(crate) async fn survey(
         capture.position.is_none(),
     )
     .await;
-    let database = identity::postgres_database(&mut connection).await;
+    let database = privacy::postgres_database(&mut connection).await;
     connection.close().await;
     let (_, mut tables, mut listing) = checked?;
     let mut identities = checkpoint.database().identities(false).clone();
-    let sighting = Sighting::new(database?, &listing, tables.iter().map(Into::into));
-    identity::follow_catalog(&mut identities, &sighting, |source| {
+    let sighting = privacy::sighting(database?, &listing, tables.iter().map(describe_postgres));
+    follow_catalog(&mut identities, &sighting, |source| {
         spec.exclusion(source).is_some()
     });
-    let withheld = identity::withhold(spec, checkpoint, &identities, &mut listing);
+    let withheld = privacy::withhold(spec, checkpoint, &identities, &mut listing);
     tables.retain(|table| !withheld.contains(&table.shape.source()));
     tables.retain(Table::is_logged);
     for table in &mut tables {

@@ -12,7 +12,7 @@ use arrow::compute::kernels::zip::zip;
 use arrow::compute::{is_not_null, take};
 use arrow::datatypes::{Field, Schema};
 use futures::TryStreamExt;
-use tidegate_apply::Masks;
+use tidegate_apply::load_masks;
 use tidegate_capture::{CopyPlan, Layout, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, TableMode};
@@ -134,7 +134,7 @@ impl StoredEvents {
             fields.drain(start..start + self.layout.key_positions.len());
         }
         let schema = Arc::new(Schema::new(fields));
-        let masks = Masks::of(stored)?;
+        let masks = load_masks(stored)?;
         let mut output = StagedWriter::new(&self.plan.directory);
         let mut batches = read(host, &stored.spec.name, None, filter)
             .await?

@@ -2,21 +2,16 @@
 //!
 //! MySQL delivers them all, so a table excludes those that it does not have yet. A column that is stored gets a warning.
 
-use std::collections::BTreeMap;
-
 use tidegate_capture::Dialect;
-use tidegate_change::spec::Hiding;
 use tidegate_change::{Code, Result, Warning, WarningCode};
+use tidegate_privacy::identity::GeneratedInputs;
 use tidegate_stream::spec::Target;
 
-use super::MirrorSession;
-use super::hidden_names::{mentions, query_of};
+use super::hidden_names::query_of;
+use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabaseTable;
 use crate::rows::renamed;
 use crate::spec::DatabaseSpec;
-
-/// The inputs of each generated column of a source table.
-pub(super) type GeneratedInputs = BTreeMap<String, Vec<String>>;
 
 impl MirrorSession {
     /// Records the generated columns of some source tables, and checks their existing targets.
@@ -59,22 +54,8 @@ impl MirrorSession {
         let mut resolved = self.resolved_spec(target).await?;
         let mut followed = self.followed(&target.name);
         followed.apply_to(&mut resolved.spec);
-        let spec = &resolved.spec;
-        let hidden = resolved.hidden();
-        for (column, inputs) in self.generated.get(source).into_iter().flatten() {
-            let name = renamed(spec, column);
-            let is_decided = spec.column_list.is_some()
-                || spec.is_control(name)
-                || spec.allows(name)
-                || hidden.get(name).is_some()
-                || resolved.find_column(name).is_some()
-                || query_of(target).is_some_and(|sql| mentions(sql, column));
-            if !is_decided
-                && let Some(input) = inputs.iter().find(|input| hidden.get(input).is_some())
-            {
-                followed.columns.insert(name.to_owned(), Hiding::Excluded);
-                followed.generated.insert(name.to_owned(), input.clone());
-            }
+        if let Some(generated) = self.generated.get(source) {
+            followed.exclude_generated(&resolved, generated, query_of(target));
         }
         if !followed.generated.is_empty() {
             self.findings[usize::from(target.poll.is_some())]
@@ -85,7 +66,7 @@ impl MirrorSession {
     }
 
     /// Warns once of each column, so that an acknowledgement holds.
-    pub(super) async fn warn_of_exposure(&mut self, table: &str, source: &str) -> Result<()> {
+    pub(crate) async fn warn_of_exposure(&mut self, table: &str, source: &str) -> Result<()> {
         let Some(columns) = self
             .generated
             .get(source)

@@ -1,24 +1,16 @@
 //! Checks the settings that name hidden columns against a source, and chooses row ids that reveal none of them.
 
 use tidegate_capture::{Layout, RowIds};
-use tidegate_change::spec::{Hiding, Mask, ResolvedSpec};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Code, Error, Result, SecretPlace};
 use tidegate_cluster::format::Feature;
+use tidegate_privacy::identity::{Followed, RowIdInputs, RowSelection, has_word};
+use tidegate_privacy::row_ids::RowIdKey;
 use tidegate_stream::spec::{Target, invalid};
 
-use super::MirrorSession;
-use crate::identity::Followed;
+use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
 use crate::rows::renamed;
-
-/// Whether SQL text has a name as a whole word.
-pub(super) fn mentions(sql: &str, name: &str) -> bool {
-    let sql = sql.to_lowercase();
-    let is_part = |character: char| character.is_alphanumeric() || character == '_';
-    sql.match_indices(&name.to_lowercase()).any(|(at, word)| {
-        !sql[..at].ends_with(is_part) && !sql[at + word.len()..].starts_with(is_part)
-    })
-}
 
 fn has_field(layout: &Layout, name: &str) -> bool {
     layout
@@ -47,7 +39,7 @@ impl MirrorSession {
             return Ok(());
         };
         if let Some(sql) = query_of(target)
-            && let Some(name) = followed.columns.keys().find(|name| mentions(sql, name))
+            && let Some(name) = followed.columns.keys().find(|name| has_word(sql, name))
             && !has_field(&self.received(table, layout).await?, name)
         {
             let message =
@@ -87,7 +79,7 @@ impl MirrorSession {
             .get(&layout.source)
         {
             // A query that does not read a column cannot return it under another name.
-            let is_unread = |name: &&str| query_of(target).is_none_or(|sql| !mentions(sql, name));
+            let is_unread = |name: &&str| query_of(target).is_none_or(|sql| !has_word(sql, name));
             known.extend(
                 identity
                     .columns
@@ -119,49 +111,25 @@ impl MirrorSession {
     }
 
     /// The ids for the rows of a source without a key.
-    ///
-    /// A logged delete removes any row with its hash. So the hash must cover each hidden column that affects a stored
-    /// row, which requires the secret, and it omits the others.
-    pub(super) async fn choose_row_ids(&self, table: &str, layout: &Layout) -> Result<RowIds> {
+    pub(crate) async fn choose_row_ids(&self, table: &str, layout: &Layout) -> Result<RowIds> {
         let mut stored: ResolvedSpec = self.host.sink.resolved(table).await?;
         // A table that a copy replaces has its former spec until then.
         self.followed(table).apply_to(&mut stored.spec);
         let Some(target) = self.target(table) else {
             return Ok(RowIds::default());
         };
-        let hidden = stored.hidden();
         let spec = &stored.spec;
-        let selected = target.settings()?.column_list.unwrap_or_default();
-        let rules = spec.expectations.iter().map(|rule| &rule.expect);
-        let conditions =
-            Vec::from_iter(rules.chain(target.filter.as_ref().or(target.transform.as_ref())));
-        let mut omitted = Vec::new();
-        let mut keyed = None;
-        for (position, field) in layout.source_fields().iter().enumerate() {
-            let name = renamed(spec, field.name());
-            let is_read = conditions
-                .iter()
-                .any(|sql| mentions(sql, name) || mentions(sql, field.name()));
-            let is_newly_selected =
-                selected.iter().any(|listed| listed == name) && !spec.was_excluded(name);
-            let hiding = match hidden.get(name) {
-                Some(Hiding::Excluded) if is_newly_selected => {
-                    spec.mask.get(name).copied().map(Hiding::Masked)
-                }
-                hiding => hiding,
-            };
-            // A query may return a column under a hidden name.
-            let may_be_hidden = query_of(target).is_some() && spec.hides_columns();
-            match hiding {
-                Some(Hiding::Masked(Mask::Hash)) => keyed = Some(name),
-                None if !may_be_hidden => {}
-                None | Some(_) if target.poll.is_some() && spec.mask_secret.is_none() => {
-                    omitted.push(position);
-                }
-                Some(_) if !is_read => omitted.push(position),
-                None | Some(_) => keyed = Some(name),
-            }
-        }
+        let selection = RowSelection {
+            columns: target.settings()?.column_list.unwrap_or_default(),
+            filter: target.filter.as_deref(),
+            query: query_of(target),
+            is_polled: target.poll.is_some(),
+        };
+        let fields = layout
+            .source_fields()
+            .iter()
+            .map(|field| field.name().as_str());
+        let RowIdInputs { omitted, keyed } = RowIdInputs::choose(&stored, &selection, fields);
         // A node of an older release may take over, and would not find the rows of logged deletes.
         let is_supported =
             target.poll.is_some() || Feature::HIDING.is_in(self.host.sink.local_state().protocol);
@@ -176,9 +144,9 @@ impl MirrorSession {
             return Err(invalid(message)
                 .with_hint("set `mask_secret` to env:NAME or file:PATH, or set `keys`"));
         }
-        RowIds::new(
-            omitted,
-            spec.mask_secret.clone().filter(|_| keyed.is_some()),
-        )
+        let place = spec.mask_secret.clone().filter(|_| keyed.is_some());
+        let secret = place.as_ref().map(SecretPlace::read).transpose()?;
+        let key = secret.map(|secret| RowIdKey::new(&secret));
+        Ok(RowIds::new(omitted, place.zip(key)))
     }
 }

@@ -2,24 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_apply::Masks;
+use tidegate_apply::{Masks, load_masks};
 use tidegate_capture::mirror::{member_name, split_member};
 use tidegate_capture::{Dialect, Layout};
 use tidegate_change::spec::{Hiding, ResolvedSpec};
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_privacy::identity::{self, Age, Followed, Sighting};
 use tidegate_stream::source::Listing;
 use tidegate_stream::spec::{Target, invalid, is_plain};
 
-use super::MirrorSession;
-use crate::identity::{self, Findings, Followed, Sighting};
+use crate::mirrors::MirrorSession;
+use crate::privacy::{self, Findings, describe_layout};
 use crate::progress::HasDatabase;
-use crate::progress::identities::Age;
 use crate::rows::Stored;
 use crate::spec::DatabaseSpec;
 use crate::target;
 
 impl MirrorSession {
-    pub(super) fn is_polled(&self, table: &str) -> bool {
+    pub(crate) fn is_polled(&self, table: &str) -> bool {
         self.target(table)
             .is_some_and(|target| target.poll.is_some())
     }
@@ -54,7 +54,7 @@ impl MirrorSession {
             Some(id) => Ok(id),
             None => Ok(*self
                 .database_id
-                .insert(identity::postgres_database(connection).await?)),
+                .insert(privacy::postgres_database(connection).await?)),
         }
     }
 
@@ -79,20 +79,20 @@ impl MirrorSession {
         self.rename_history.expire_catalog();
         let session = &mut self.session;
         let mut findings = Findings::default();
-        Box::pin(identity::review(session, is_polled, None, &mut findings)).await?;
+        Box::pin(privacy::review(session, is_polled, None, &mut findings)).await?;
         self.findings[usize::from(is_polled)] = findings;
         let mut identities = session.checkpoint.database().identities(is_polled).clone();
         identity::forget_gone(&mut identities, |source| {
             listing.names.contains(source)
-                || identity::has_stored_target(&session.spec, &session.checkpoint, source)
+                || privacy::has_stored_target(&session.spec, &session.checkpoint, source)
         });
-        let withheld = identity::withhold(&session.spec, &session.checkpoint, &identities, listing);
+        let withheld = privacy::withhold(&session.spec, &session.checkpoint, &identities, listing);
         *session.checkpoint.database_mut().identities_mut(is_polled) = identities;
         Ok(withheld)
     }
 
     /// Fails if a column of a source may hold hidden values. A new table is created first, so that the user can decide.
-    pub(super) fn check_identity(&self, table: &str, source: &str) -> Result<()> {
+    pub(crate) fn check_identity(&self, table: &str, source: &str) -> Result<()> {
         match self
             .findings_of(table)
             .stops
@@ -104,7 +104,7 @@ impl MirrorSession {
     }
 
     /// Why a table that follows a source must be copied again. Fails if it must stop.
-    pub(super) fn identity_change(&self, name: &str, source: &str) -> Result<Option<&'static str>> {
+    pub(crate) fn identity_change(&self, name: &str, source: &str) -> Result<Option<&'static str>> {
         let table = split_member(name).0;
         // Its rows cannot change while its files are missing, and it must keep its position.
         if self.has_missing_files(table) {
@@ -118,7 +118,7 @@ impl MirrorSession {
     }
 
     /// The defaults of new hidden columns, in a form that may be stored and that gives the same rows.
-    pub(super) async fn mask_fills(
+    pub(crate) async fn mask_fills(
         &self,
         table: &str,
         fills: &BTreeMap<String, String>,
@@ -141,7 +141,7 @@ impl MirrorSession {
                 .or_else(|| hidden.get(name));
             if hiding.is_some() {
                 let kept = Masks::stored_default(
-                    Masks::of(&resolved)?.as_ref(),
+                    load_masks(&resolved)?.as_ref(),
                     hiding,
                     &text.as_str().into(),
                 );
@@ -155,7 +155,7 @@ impl MirrorSession {
     }
 
     /// Runs before a table is created or altered for a copy. Returns the warnings for it.
-    pub(super) async fn hide_before_copy(
+    pub(crate) async fn hide_before_copy(
         &mut self,
         table: &str,
         layout: &Layout,
@@ -168,10 +168,11 @@ impl MirrorSession {
             // The catalog may be ahead of the binlog at other times. Now a difference is one that no statement explains.
             let identities = self.checkpoint.database_mut().identities_mut(false);
             let before = identities.clone();
-            identity::relate_to_namesakes(identities, &before, &layout.into());
-            identity::describe(identities, &layout.into());
+            let described = describe_layout(layout);
+            identity::relate_to_namesakes(identities, &before, &described);
+            identity::describe(identities, &described);
             let [findings, _] = &mut self.findings;
-            Box::pin(identity::review(
+            Box::pin(privacy::review(
                 &mut self.session,
                 false,
                 Some(&layout.source),
@@ -183,7 +184,7 @@ impl MirrorSession {
         let followed = self.followed(table);
         Box::pin(self.check_hidden_names(table, layout, &followed)).await?;
         if self.stored(table).is_none() {
-            return Ok(followed_warnings(&followed));
+            return Ok(followed.warnings());
         }
         let sink = self.host.sink.clone();
         let stored = sink.resolved(table).await?;
@@ -196,7 +197,7 @@ impl MirrorSession {
                 .await?;
         }
         target::hiding::hide_new_names(&sink, table, &followed).await?;
-        let mut warnings = followed_warnings(&followed.lacking_in(&stored));
+        let mut warnings = followed.lacking_in(&stored).warnings();
         if let Some(target) = self
             .target(table)
             .filter(|target| target.transform.is_none() || target.filter.is_some())
@@ -211,7 +212,7 @@ impl MirrorSession {
     }
 
     /// Runs when a table exists and is ready for the copy of a source.
-    pub(super) async fn admit_copy(&mut self, table: &str, source: &str) -> Result<()> {
+    pub(crate) async fn admit_copy(&mut self, table: &str, source: &str) -> Result<()> {
         self.check_identity(table, source)?;
         Box::pin(self.guard_added_columns(table, source)).await?;
         let former_tables = self
@@ -313,26 +314,4 @@ impl MirrorSession {
             "delete the erased rows in the source, and confirm that with the entry `{{match: {source}, name: {table}}}`"
         )))
     }
-}
-
-fn followed_warnings(followed: &Followed) -> Vec<Warning> {
-    let warning = |(name, hiding): (&String, &Hiding)| {
-        if let Some(input) = followed.generated.get(name) {
-            let message = format!(
-                "it is excluded, because the source generates it from the hidden column {input}; a new table stores it if \
-                 it has a mask of its own, or is in `column_list`"
-            );
-            return Warning::new(WarningCode::ColumnSkipped, message).in_column(name);
-        }
-        let (state, setting) = match hiding {
-            Hiding::Masked(_) => ("masked", "mask"),
-            Hiding::Excluded => ("excluded", "except_column_list"),
-        };
-        let message = format!(
-            "it is {state}, as it was under a former name or in the source table that it came from; add it to \
-             `{setting}`, so that a new mirror hides it too"
-        );
-        Warning::new(WarningCode::HidingFollowed, message).in_column(name)
-    };
-    followed.columns.iter().map(warning).collect()
 }

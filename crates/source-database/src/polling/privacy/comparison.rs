@@ -1,20 +1,20 @@
 //! Compares the clear columns of a changed source with the stored ones.
-//!
-//! A column that has hidden values stops its table. One that the rows do not confirm warns, or stops a strict table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use tidegate_apply::{Guard, Masks};
-use tidegate_change::{Result, TableSpec, Warning, WarningCode};
+use tidegate_apply::{Guard, load_masks};
+use tidegate_change::Result;
+use tidegate_privacy::identity::DistinctCounts;
+use tidegate_privacy::polling::{
+    self, ComparisonInputs, Evidence, SourceChange, Verdicts, add_evidence, event_column,
+    is_crossed, texts,
+};
 
-use super::crossed::is_crossed;
-use super::distinct::{self, count_distinct};
-use super::evidence::{Evidence, Premises, add_evidence};
-use super::probe::{Probe, texts};
+use super::distinct::count_distinct;
+use super::probe::Probe;
 use super::watched::Watched;
-use super::{Polling, Source};
 use crate::mirrors::MirrorSession;
-use crate::progress::identities::DistinctCounts;
+use crate::polling::{Polling, Source};
 use crate::rows::{Stored, renamed};
 
 /// The rows of a check that every poll repeats.
@@ -25,61 +25,8 @@ const PROBE_ROWS: usize = 20_000;
 const FULL_PROBES_MAX: usize = 50;
 /// The same for a source without key ranges, where each probe may read the whole table.
 const UNORDERED_PROBES_MAX: usize = 5;
-
-#[derive(Default)]
-pub(super) struct Verdicts {
-    /// The fields that may have the values of a hidden one.
-    pub(super) stopping: BTreeSet<String>,
-    pub(super) warnings: Vec<Warning>,
-}
-
-impl Verdicts {
-    fn add(
-        &mut self,
-        watched: &Watched<'_>,
-        spec: &TableSpec,
-        field: String,
-        evidence: Evidence,
-        emptied: &DistinctCounts,
-    ) {
-        let column = renamed(spec, &field);
-        let is_revised = watched.is_revised();
-        let mut is_leak = evidence.shows_leak(is_revised, emptied);
-        let doubt = match watched.recomputed.get(&field) {
-            Some(is_linked) => {
-                is_leak |=
-                    *is_linked && (evidence.is_mostly_replaced() || evidence.confirming == 0);
-                // Equal values say nothing about what a function returns for later rows.
-                Some("may have changed how it computes this column")
-            }
-            // Without a sign in the catalog, one row is an ordinary update, and an earlier answer still holds.
-            None if !is_revised
-                && ((evidence.replaced <= 1 && !is_leak) || spec.allows(column)) =>
-            {
-                return;
-            }
-            None if is_revised && evidence.has_moved_values() => {
-                Some("was altered, and a hidden column now has some values of this column")
-            }
-            None => (evidence.is_mostly_replaced()
-                || (evidence.has_only_new_rows() && !spec.allows(column)))
-            .then_some("may have been altered, and too few unchanged values confirm this column"),
-        };
-        if is_leak || (doubt.is_some() && Guard::is_strict(spec)) {
-            self.stopping.insert(field);
-        } else if let Some(doubt) = doubt {
-            let message = format!(
-                "{} {doubt}, which is stored in clear text; if it now has hidden values, run `tidegate table hide {}` \
-                 with --mask or --exclude; {}",
-                watched.name(),
-                watched.target.name,
-                Guard::STRICT_HINT
-            );
-            self.warnings
-                .push(Warning::new(WarningCode::NewClearColumn, message).in_column(column));
-        }
-    }
-}
+/// The stored rows that one lookup reads.
+const STORED_ROWS_MAX: usize = 1_000_000;
 
 impl Polling {
     /// `counts` are the latest of the source's hidden columns.
@@ -94,7 +41,7 @@ impl Polling {
             return Ok(verdicts);
         }
         let earlier = watched.earlier_counts();
-        let mut emptied = distinct::emptied(&earlier, counts);
+        let mut emptied = polling::emptied(&earlier, counts);
         let mut totals = BTreeMap::new();
         if watched.has_table(session) {
             let source = Box::pin(watched.source(session)).await?;
@@ -104,7 +51,7 @@ impl Polling {
             if watched.needs_comparison() && totals.values().any(Evidence::is_mostly_replaced) {
                 let counts =
                     count_distinct(&mut self.reader, watched.relation, &watched.hidden).await?;
-                let latest = distinct::emptied(&earlier, &counts);
+                let latest = polling::emptied(&earlier, &counts);
                 if latest.len() > emptied.len() {
                     emptied = latest;
                     totals =
@@ -116,8 +63,15 @@ impl Polling {
             totals.entry(field.clone()).or_default();
         }
         let spec = session.resolved_spec(watched.target).await?.spec;
+        let change = SourceChange {
+            source: watched.name(),
+            table: &watched.target.name,
+            is_revised: watched.is_revised(),
+            recomputed: &watched.recomputed,
+            emptied: &emptied,
+        };
         for (field, evidence) in totals {
-            verdicts.add(watched, &spec, field, evidence, &emptied);
+            verdicts.add(&change, &spec, field, evidence);
         }
         Ok(verdicts)
     }
@@ -141,9 +95,9 @@ impl Polling {
         } else {
             UNORDERED_PROBES_MAX
         };
-        let masks = Masks::of(&stored.resolved)?;
+        let masks = load_masks(&stored.resolved)?;
         let mut totals = BTreeMap::<String, Evidence>::new();
-        let premises = Premises {
+        let inputs = ComparisonInputs {
             hidden: &watched.hidden,
             emptied,
             recomputed: &watched.recomputed,
@@ -160,20 +114,15 @@ impl Polling {
                     (watched.needs_comparison() || watched.recomputed.contains_key(field))
                         && (full_probes > 0 || undecided.contains(field))
                 });
-                add_evidence(&mut totals, &probe, &compared, &premises)?;
+                add_evidence(&mut totals, &probe.rows, &compared, &inputs)?;
                 for (field, total) in &mut totals {
                     if (total.is_mostly_replaced() || total.has_only_new_rows())
                         && looked_up.insert(field.clone())
                     {
-                        total.is_crossed = Box::pin(is_crossed(
-                            field,
-                            &probe,
-                            &compared,
-                            stored,
-                            &watched.hidden,
-                            masks.as_ref(),
-                        ))
-                        .await?;
+                        let lookup = |field, values| has_most(stored, field, values);
+                        total.is_crossed =
+                            Box::pin(is_crossed(field, &probe.rows, &compared, &inputs, lookup))
+                                .await?;
                     }
                 }
             }
@@ -181,7 +130,7 @@ impl Polling {
             full_probes = full_probes.saturating_sub(1);
             undecided = totals
                 .iter()
-                .filter(|(_, total)| total.confirming + total.replaced == 0)
+                .filter(|(_, total)| total.is_undecided())
                 .map(|(field, _)| field.clone())
                 .collect();
             if is_sample || probes.has_ended || (full_probes == 0 && undecided.is_empty()) {
@@ -200,9 +149,32 @@ impl Polling {
     }
 }
 
+/// Whether a stored column has most of several values.
+async fn has_most(stored: &Stored, field: String, mut missing: HashSet<String>) -> Result<bool> {
+    let count = missing.len();
+    if count < 2 {
+        return Ok(false);
+    }
+    let column = renamed(&stored.resolved.spec, &field).to_owned();
+    let mut rows = stored.rows(vec![column], None)?;
+    let mut rows_read = 0;
+    while rows_read < STORED_ROWS_MAX
+        && let Some(batch) = rows.next_batch().await?
+    {
+        rows_read += batch.num_rows();
+        for value in texts(batch.column(0))?.iter().flatten() {
+            missing.remove(value);
+        }
+        if missing.len() * 2 < count {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 fn has_values(probe: &Probe, fields: &[String]) -> Result<bool> {
     for field in fields {
-        if texts(probe.column(field)?)?
+        if texts(event_column(&probe.rows, field)?)?
             .iter()
             .flatten()
             .any(|value| !value.is_empty())

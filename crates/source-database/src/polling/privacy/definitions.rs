@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_capture::{Dialect, source_name};
 use tidegate_change::{Code, Error, Result};
 use tidegate_mysql as mysql;
+use tidegate_privacy::identity::{CatalogEntry, Entries, SourceColumn, TableId, ViewLineage};
 
-use crate::identity::{CatalogEntry, Entries};
-use crate::progress::identities::{SourceColumn, TableId, ViewLineage};
+use crate::privacy::trace_view;
 use crate::rows::{Reader, Relation};
 
 /// The relations that the views `{oids}` read at any depth, once for each view that reads them. It takes no locks.
@@ -254,5 +254,5 @@ pub(super) async fn trace(
             })?;
         }
     }
-    Ok(ViewLineage::trace(dialect, &dependencies, view, signature))
+    Ok(trace_view(dialect, &dependencies, view, signature))
 }

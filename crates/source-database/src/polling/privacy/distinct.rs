@@ -1,13 +1,10 @@
 //! Counts the distinct values of columns in a polled MySQL source. The database returns only the numbers.
-//!
-//! `DROP note`, `RENAME ssn TO note` and `ADD ssn` can leave the definition as it was. If `ssn` is excluded, only its
-//! earlier count tells that from an update of `note` beside a column that was always empty.
 
 use std::collections::BTreeSet;
 
 use tidegate_change::Result;
+use tidegate_privacy::identity::DistinctCounts;
 
-use crate::progress::identities::DistinctCounts;
 use crate::rows::{Reader, Relation};
 
 /// The rows at each end of the key's range, or the first ones if no index orders the key.
@@ -51,12 +48,4 @@ pub(super) async fn count_distinct(
         .iter()
         .map_while(|cell| cell.as_ref()?.parse::<usize>().ok());
     Ok(names.iter().cloned().zip(numbers).collect())
-}
-
-/// The earlier counts of the columns that have lost at least half of their values.
-pub(super) fn emptied(before: &DistinctCounts, now: &DistinctCounts) -> DistinctCounts {
-    let mut emptied = before.clone();
-    emptied
-        .retain(|name, count| *count > 1 && now.get(name).is_some_and(|left| left * 2 <= *count));
-    emptied
 }

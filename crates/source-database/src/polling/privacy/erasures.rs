@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use tidegate_change::{Code, Result};
 use tidegate_engine::embedded::origin::SourceAnchor;
 
-use super::{Polling, Source, Table};
 use crate::mirrors::MirrorSession;
+use crate::polling::{Polling, Source, Table};
 use crate::progress::polled::TracedSource;
 use crate::progress::{HasDatabase, HasDatabaseTable};
 use crate::rows::Reader;
@@ -53,7 +53,7 @@ async fn retrace(
 
 impl Polling {
     /// Returns the tables that may be read. An error becomes the target's, and its check is repeated.
-    pub(super) async fn retrace_erasures(
+    pub(in crate::polling) async fn retrace_erasures(
         &mut self,
         session: &mut MirrorSession,
         tables: Vec<Table>,

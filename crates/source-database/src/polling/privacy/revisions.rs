@@ -9,29 +9,22 @@ use std::time::Duration;
 
 use tidegate_apply::Guard;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_privacy::identity::{Descent, DistinctCounts, Entries, Identities};
+use tidegate_privacy::polling::{Verdicts, emptied, is_suspect_by_position};
 
-use super::Polling;
-use super::comparison::{SAMPLE_ROWS, Verdicts};
+use super::comparison::SAMPLE_ROWS;
 use super::definitions::{creation_times, mysql_entries};
-use super::distinct::{count_distinct, emptied};
-use super::probe::{Counterpart, Probe};
+use super::distinct::count_distinct;
 use super::views::Relations;
 use super::watched::Watched;
-use crate::identity::Entries;
 use crate::mirrors::MirrorSession;
+use crate::polling::Polling;
 use crate::progress::HasDatabase;
-use crate::progress::identities::{Age, Descent, DistinctCounts, Identities};
 use crate::rows::{Reader, Stored};
 
 /// The pause after the distinct values of all sources were counted, as a multiple of the time that it took.
 const COUNT_PAUSE_FACTOR: u32 = 100;
 const SECOND_US: i64 = 1_000_000;
-
-/// Whether a table has most of some values.
-fn is_mostly_equal(values: &[(usize, Counterpart)]) -> bool {
-    let equal = values.iter().filter(|value| value.1 == Counterpart::Equal);
-    equal.count() * 2 >= values.len()
-}
 
 /// What the check of one target found.
 struct Exchanges {
@@ -69,7 +62,7 @@ impl Exchanges {
 
 impl Polling {
     /// Checks the sources that have changed since `before`. An error becomes the target's, and its check is repeated.
-    pub(super) async fn check_revisions(
+    pub(in crate::polling) async fn check_revisions(
         &mut self,
         session: &mut MirrorSession,
         before: &Identities,
@@ -247,18 +240,10 @@ impl Polling {
             return Ok(Vec::new());
         };
         let earlier = watched.earlier_counts();
-        let has_kept_values = |name: &String| {
-            let both = earlier.get(name).zip(counts.get(name));
-            both.is_some_and(|(before, now)| *before > 1 && now * 2 > *before)
-        };
         let mut names = BTreeSet::new();
         for field in watched.relation.layout.source_fields() {
             if let Some(history) = identity.histories.get(field.name())
-                && history.age == Age::Fresh
-                && history.is_unreviewed
-                && !history.is_redefined
-                && !history.suspected.is_empty()
-                && history.suspected.iter().all(has_kept_values)
+                && is_suspect_by_position(history, &earlier, counts)
             {
                 names.insert(field.name().clone());
             }
@@ -303,11 +288,10 @@ impl Polling {
             let mut probes = Box::pin(self.start_probes(&source, SAMPLE_ROWS, None)).await?;
             let probe = Box::pin(self.next_probe(&source, &mut probes)).await?;
             self.finish_probes(probes);
-            if !is_stored_in(&probe, &stored).await? {
+            if !probe.compare(&stored).await?.is_mostly_equal() {
                 for other in unidentified {
-                    if is_stored_in(&probe, &Stored::open(&self.host, &other.target.name).await?)
-                        .await?
-                    {
+                    let stored = Stored::open(&self.host, &other.target.name).await?;
+                    if probe.compare(&stored).await?.is_mostly_equal() {
                         tables.push(other.name().to_owned());
                     }
                 }
@@ -315,14 +299,4 @@ impl Polling {
         }
         Ok(tables)
     }
-}
-
-/// Whether a table has most values of every clear column of some rows.
-async fn is_stored_in(probe: &Probe, stored: &Stored) -> Result<bool> {
-    Ok(probe
-        .compare(stored)
-        .await?
-        .counterparts
-        .values()
-        .all(|values| is_mostly_equal(values)))
 }

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_change::Result;
+use tidegate_privacy::identity::{Entries, Identities, dependencies};
 use tidegate_stream::spec::Target;
 
 use super::definitions::{read_entries, signature, trace};
-use crate::identity::{Entries, dependencies};
 use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabase;
-use crate::progress::identities::Identities;
 use crate::rows::{Reader, Relation};
 
 /// The source of each target, by the target's name.
@@ -57,7 +56,7 @@ async fn hidden_names(
 
 /// Records what each view reads, and suspects the columns that read something else than `before`. The error of a view
 /// becomes that of its targets.
-pub(super) async fn follow_views(
+pub(in crate::polling) async fn follow_views(
     reader: &mut Reader,
     session: &mut MirrorSession,
     before: &Identities,
@@ -116,7 +115,7 @@ pub(super) async fn follow_views(
 }
 
 /// Removes the views with hidden columns whose definitions have changed, so that the catalog is read before their commit.
-pub(super) async fn remove_redefined(
+pub(in crate::polling) async fn remove_redefined(
     reader: &mut Reader,
     session: &MirrorSession,
     relations: &mut Relations,

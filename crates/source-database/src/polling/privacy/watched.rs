@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 
 use tidegate_change::Result;
 use tidegate_mysql as mysql;
+use tidegate_privacy::identity::{
+    DistinctCounts, Entries, Identities, Recomputed, Revision, ViewLineage, dependencies, mentions,
+};
 use tidegate_stream::spec::Target;
 
 use super::definitions::creation_times;
 use super::views::{Relations, hidden_fields};
-use super::{Polling, Source};
-use crate::identity::{Entries, Recomputed, dependencies, mentions};
 use crate::mirrors::MirrorSession;
+use crate::polling::{Polling, Source};
 use crate::progress::HasDatabase;
-use crate::progress::identities::{DistinctCounts, Identities, Revision, ViewLineage};
 use crate::rows::{Reader, Relation};
 
 /// The source of one target.

@@ -5,7 +5,6 @@
 
 mod anchors;
 mod search;
-mod trail;
 
 use std::collections::BTreeSet;
 
@@ -13,13 +12,13 @@ use tidegate_apply::Guard;
 use tidegate_capture::Dialect;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
-use tidegate_engine::embedded::AnchoredTable;
+use tidegate_engine::privacy::AnchoredTable;
 use tidegate_mysql::Connection;
+use tidegate_privacy::identity::trail::Kinship;
 
-pub(super) use self::search::RenameHistory;
+pub(crate) use self::search::RenameHistory;
 use self::search::may_have_keys;
-use self::trail::Verdict;
-use super::MirrorSession;
+use crate::mirrors::MirrorSession;
 use crate::progress::HasDatabaseTable;
 use crate::spec::DatabaseSpec;
 
@@ -46,12 +45,12 @@ impl PendingCopy<'_> {
     }
 
     /// The warning about erased rows that the source may have. A strict table fails instead, until the user decides.
-    fn report(&self, erased: &str, verdict: Verdict, is_inherited: bool) -> Result<Warning> {
+    fn report(&self, erased: &str, verdict: Kinship, is_inherited: bool) -> Result<Warning> {
         let Self { table, source, .. } = self;
         let relation = match verdict {
-            Verdict::Same | Verdict::Renamed => "is",
-            Verdict::Successor => "has replaced",
-            Verdict::Possible | Verdict::Unrelated => "may have rows from",
+            Kinship::Same | Kinship::Renamed => "is",
+            Kinship::Successor => "has replaced",
+            Kinship::Possible | Kinship::Unrelated => "may have rows from",
         };
         let problem =
             format!("{source} {relation} the source of table {erased}, where rows were erased");
@@ -146,7 +145,7 @@ impl MirrorSession {
         let is_merged = self.is_merged(copy.table);
         let mut verdicts = Vec::new();
         for erased in erased_tables {
-            let mut strongest = Verdict::Unrelated;
+            let mut strongest = Kinship::Unrelated;
             for anchor in &erased.anchors {
                 // The erasure's receipt has named this table, or it was checked while it was empty.
                 if !copy.is_new_source && anchor.name == copy.source {
@@ -154,25 +153,25 @@ impl MirrorSession {
                 }
                 // A merged table must get the keys of all its sources before its first rows.
                 let mut verdict = if is_merged && copy.is_empty && sources.contains(&anchor.name) {
-                    Verdict::Same
+                    Kinship::Same
                 } else {
                     let trail = Box::pin(self.trace(anchor, &catalog, started)).await?;
                     trail.verdict(&source, erased.shares_columns)
                 };
                 // In a clone, the keys may belong to other people.
                 if !anchor.is_on(&self.checkpoint.origin) {
-                    verdict = verdict.min(Verdict::Possible);
+                    verdict = verdict.min(Kinship::Possible);
                 }
                 strongest = strongest.max(verdict);
             }
             verdicts.push(match copy.decision(&erased.table) {
-                Some(true) => strongest.max(Verdict::Renamed),
-                Some(false) if strongest < Verdict::Renamed => Verdict::Unrelated,
-                None if strongest == Verdict::Possible
+                Some(true) => strongest.max(Kinship::Renamed),
+                Some(false) if strongest < Kinship::Renamed => Kinship::Unrelated,
+                None if strongest == Kinship::Possible
                     && !copy.is_new_source
                     && !copy.may_be_replaced =>
                 {
-                    Verdict::Unrelated
+                    Kinship::Unrelated
                 }
                 _ => strongest,
             });
@@ -183,7 +182,7 @@ impl MirrorSession {
             .map(|table| table.relation.as_str());
         let mut has_warned = false;
         for (erased, verdict) in erased_tables.iter().zip(verdicts) {
-            if verdict != Verdict::Unrelated {
+            if verdict != Kinship::Unrelated {
                 has_warned |=
                     Box::pin(self.apply_verdict(connection, copy, relation, erased, verdict))
                         .await?;
@@ -198,13 +197,13 @@ impl MirrorSession {
         copy: &PendingCopy<'_>,
         relation: Option<&str>,
         erased: &AnchoredTable,
-        verdict: Verdict,
+        verdict: Kinship,
     ) -> Result<bool> {
         // The key of a merged table includes the source's name.
-        let has_same_keys = verdict == Verdict::Same || !self.is_merged(copy.table);
+        let has_same_keys = verdict == Kinship::Same || !self.is_merged(copy.table);
         let keys = erased.keys.as_ref().filter(|_| has_same_keys);
         let mut is_inherited = false;
-        if let Some(keys) = keys.filter(|_| copy.is_empty && verdict >= Verdict::Successor) {
+        if let Some(keys) = keys.filter(|_| copy.is_empty && verdict >= Kinship::Successor) {
             is_inherited = self
                 .host
                 .sink
@@ -213,7 +212,7 @@ impl MirrorSession {
                 .await?;
             self.reread(copy.table).await?;
         }
-        if is_inherited && verdict >= Verdict::Renamed {
+        if is_inherited && verdict >= Kinship::Renamed {
             return Ok(false);
         }
         if let Some((relation, keys)) = relation.zip(keys)

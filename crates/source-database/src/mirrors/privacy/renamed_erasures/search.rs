@@ -11,9 +11,9 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::embedded::origin::SourceAnchor;
 use tidegate_mysql::{Bookmark, Connection, History, Renaming, Stream, identifier};
+use tidegate_privacy::identity::trail::{Location, Trail};
 
 use super::anchors::{Catalog, LogStart};
-use super::trail::{Location, Trail};
 use crate::mirrors::MirrorSession;
 
 const KEYS_PER_QUERY: usize = 50_000;
@@ -143,7 +143,7 @@ impl MirrorSession {
             if let Some(renamings) = self.renamings_since(start.bookmark, started, limit).await? {
                 for (position, renaming) in renamings {
                     if *position >= start.position {
-                        trail.follow(*position, renaming, |name| catalog.spell(name));
+                        trail.follow(position.0, renaming, |name| catalog.spell(name));
                     }
                 }
                 has_whole_log = true;
