@@ -51,12 +51,13 @@ pub use resources::observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use resources::{limits, observer};
 pub use table::context::JobTable;
 pub use table::erased::inherited::{InheritedKeys, KeyLookup};
-pub use table::guard::{Guard, WITHHELD};
-pub use table::input_names::NameKey;
-pub use table::masks::{DOMAIN as MASK_DOMAIN, Masks};
+pub use table::masks::{MASK_DOMAIN, load_masks};
 pub use table::ranges::{DOMAIN as RANGES_DOMAIN, RangeSize, RangeTarget, TableRanges};
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
 };
+pub use tidegate_privacy::guard::{Guard, WITHHELD};
+pub use tidegate_privacy::hashes::NameKey;
+pub use tidegate_privacy::masks::Masks;
 pub use work::{BatchRole, FileStamp, Manifest, SourceFile, SourceInput, Work};

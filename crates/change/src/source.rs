@@ -11,6 +11,9 @@ use arrow::buffer::BooleanBuffer;
 use crate::spec::OnInvalid;
 use crate::{Code, Warnings};
 
+/// Field metadata that marks a column in which some event has an unavailable value (R-K6).
+pub const HAS_UNAVAILABLE: &str = "tidegate.has_unavailable";
+
 /// What the envelope of a format says of an event; flat sources say nothing and are all `Unspecified`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SourceOperation {

@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::{FeedMode, TableMode};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, SecretPlace};
 use tidegate_delta::TableDefinition;
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_index::IndexManifest;
 use tidegate_merge::{MergeContext, MergeMode, MergeRules, SourceTruncates};
+use tidegate_privacy::masks::Masks;
 
 use crate::read::settle::{Settled, known_or_empty};
 use crate::table::TableView;
 use crate::table::context::JobTable;
-use crate::table::masks::Masks;
 use crate::table::progress::{SOURCE_TRUNCATES, sequence_from_json, sequence_to_json};
 use crate::table::timing::SourceTimes;
 
@@ -154,7 +154,8 @@ impl Numbers {
         if spec.change_data_feed == FeedMode::True && table.snapshot.files.is_empty() {
             spec.to_mut().change_data_feed = FeedMode::Inferred;
         }
-        let layout = Masks::with_masked_defaults(&table.resolved, &table.layout)?;
+        let layout =
+            Masks::with_masked_defaults(&table.resolved, &table.layout, SecretPlace::read)?;
         MergeRules::new(&layout, &spec, self.context(table))
     }
 
@@ -165,7 +166,8 @@ impl Numbers {
         if spec.mode == TableMode::Append {
             spec.mode = TableMode::Cdc;
         }
-        let layout = Masks::with_masked_defaults(&table.resolved, &table.layout)?;
+        let layout =
+            Masks::with_masked_defaults(&table.resolved, &table.layout, SecretPlace::read)?;
         MergeRules::new(&layout, &spec, self.context(table))
     }
 

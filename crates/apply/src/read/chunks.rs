@@ -15,6 +15,8 @@ use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::TableLayout;
 use tidegate_decode::{Chunk, Chunks, DecodePlan, Input};
 use tidegate_decode::{NamedInput, open_part, open_rows};
+use tidegate_merge::EventKind;
+use tidegate_privacy::guard::{Guard, ValidChanges, VersionSample, VersionSampler};
 
 use super::erased::ErasedKeys;
 use super::former_keys::FormerPlan;
@@ -30,7 +32,7 @@ use crate::read::classify::Classifier;
 use crate::read::deliveries::twins;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
-use crate::table::guard::{Guard, ValidChanges, VersionSample, VersionSampler};
+use crate::table::masks::load_masks;
 use crate::work::SourceInput;
 
 /// What classifying events needs.
@@ -87,9 +89,9 @@ pub(crate) fn prepare(
         return Ok((plan, None));
     };
     let sequence = layout.sequence_type.clone().unwrap_or(DataType::Int64);
-    let sampler = spec
-        .index_seed
-        .map(|seed| VersionSampler::new(&spec.resolved, &layout, seed));
+    let sampler = spec.index_seed.map(|seed| {
+        VersionSampler::new(&spec.resolved, &layout, load_masks(&spec.resolved)?, seed)
+    });
     let classifying = Classifying {
         classifier: classifier.for_batch(spec)?.with_order(&spec.order.rules),
         encoder: SequenceEncoder::new(&sequence)?,
@@ -271,13 +273,14 @@ fn valid_changes<'a>(
     unmasked: &'a RecordBatch,
     classified: &'a Classified,
 ) -> ValidChanges<'a> {
+    let kinds = classified.kinds.iter();
     ValidChanges {
         source,
         batch,
         unmasked,
         positions: classified.events_in_batch.values(),
         records: &classified.rows,
-        kinds: &classified.kinds,
+        is_upsert: kinds.map(|kind| *kind == EventKind::Upsert).collect(),
         keys: &classified.keys,
         sequence: &classified.sequence,
     }

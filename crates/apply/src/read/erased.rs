@@ -14,13 +14,13 @@ use tidegate_change::spec::layout::SequenceSource;
 use tidegate_change::spec::{TableLayout, TableMode};
 use tidegate_change::{Result, SourceBatch};
 use tidegate_merge::EventKind;
+use tidegate_privacy::hashes::{ErasedHash, KeyHasher, aliases};
 
 use super::classify::Classified;
 use super::spec::ReadSpec;
 use crate::events::event_part::EventPart;
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
 use crate::table::erased::records::{RecordKeys, former_names};
-use crate::table::erased::{self, Entry, Ledger, aliases};
+use crate::table::erased::{self, Entry, Ledger};
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 
 /// Stands for an invalid record.

@@ -7,10 +7,10 @@ use arrow::array::{ArrayRef, AsArray, BinaryArray};
 use tidegate_change::Result;
 use tidegate_change::spec::ColumnChange;
 use tidegate_decode::{Chunk, DecodePlan};
+use tidegate_privacy::guard::Guard;
 
 use super::spec::ReadSpec;
 use crate::read::classify::Classifier;
-use crate::table::guard::Guard;
 
 /// Decodes records with the former columns.
 pub(super) struct FormerPlan {

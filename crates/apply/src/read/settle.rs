@@ -11,6 +11,7 @@ use tidegate_change::spec::{ResolvedSpec, TableLayout, TableMode};
 use tidegate_change::{Error, Result};
 use tidegate_decode::{BatchRows, DdlMemory, Findings, Observed, SourceState, evolve};
 use tidegate_delta::actions::DomainMetadata;
+use tidegate_privacy::guard::guard_columns;
 
 use super::mismatch::explained;
 use super::{privacy, text_sequence};
@@ -104,7 +105,11 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
     let evolved = evolved.or_else(|| {
         nanoseconds::extend_sequence(&spec.resolved, &all.warnings).filter(|_| spec.is_unwritten)
     });
-    let evolved = privacy::guard_columns(spec, &findings, evolved);
+    let evolved = guard_columns(
+        &privacy::table_facts(spec),
+        &privacy::field_facts(&findings, &all),
+        evolved,
+    );
     if spec.snapshot.is_some() {
         // Its rows take the given position instead of their own.
         findings.order = Observed::default();

@@ -10,12 +10,15 @@ use tidegate_change::{ExpectationReport, Warning, Warnings};
 use tidegate_change::{capture, types};
 use tidegate_decode::DdlMemory;
 use tidegate_delta::{Domain, TableSnapshot, properties};
+use tidegate_privacy::guard::{StoredMasks, compares_versions};
+use tidegate_privacy::masks::Masks;
+use tidegate_privacy::row_ids::RecordIdentity;
 
 use super::order::ReadOrder;
 use super::privacy;
 use crate::read::deliveries::Deliveries;
 use crate::table::erased::Ledger;
-use crate::table::masks::{self, Masks, RecordIdentity, StoredMasks};
+use crate::table::masks::{MASK_DOMAIN, load_masks};
 use crate::table::progress;
 use crate::work::Work;
 
@@ -92,7 +95,7 @@ pub struct ReadSpec {
 impl ReadSpec {
     /// The table's masks. Fails if this node has another secret than the coordinator.
     pub(crate) fn masks(&self) -> tidegate_change::Result<Option<Masks>> {
-        let masks = Masks::of(&self.resolved)?;
+        let masks = load_masks(&self.resolved)?;
         if let Some((masks, expected)) = masks.as_ref().zip(self.mask_secret.as_ref()) {
             masks.fingerprint(&self.resolved.spec.name, Some(expected))?;
         }
@@ -104,8 +107,8 @@ impl ReadSpec {
     /// # Errors
     /// Storage failures, or `CORRUPT`, while loading an append table's file history.
     pub async fn of(work: &Work) -> tidegate_change::Result<Self> {
-        let stored: StoredMasks = work.snapshot.domain(masks::DOMAIN)?;
-        let masks = Masks::of(&work.resolved)?;
+        let stored: StoredMasks = work.snapshot.domain(MASK_DOMAIN)?;
+        let masks = load_masks(&work.resolved)?;
         let fingerprint = masks
             .map(|own| own.fingerprint(&work.resolved.spec.name, stored.fingerprint.as_ref()))
             .transpose()?;
@@ -116,11 +119,11 @@ impl ReadSpec {
             mask_secret: fingerprint.flatten(),
             identity: stored
                 .identity
-                .unwrap_or_else(|| privacy::first_identity(work)),
+                .unwrap_or_else(|| privacy::unguarded_table(work).identity()),
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
             has_unguarded_nodes: work.has_unguarded_nodes,
             can_convert_to_doubles: can_convert_to_doubles(work),
-            index_seed: privacy::compares_versions(&work.resolved.spec)
+            index_seed: compares_versions(&work.resolved.spec)
                 .then(|| progress::index_of(&work.snapshot).seed()),
             stored_masks: stored,
             deliveries: Deliveries::load(work).await?,

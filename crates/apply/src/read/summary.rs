@@ -11,11 +11,11 @@ use tidegate_change::{
     Code, ExpectationCounts, ExpectationReport, Result, SourceBatch, Warnings, json,
 };
 use tidegate_decode::Findings;
+use tidegate_privacy::guard::VersionSample;
 
 use crate::events::event_part::EventPart;
 use crate::read::classify::Classified;
 use crate::read::deliveries::Fingerprint;
-use crate::table::guard::VersionSample;
 
 /// What a source holds, events apart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -3,8 +3,6 @@
 pub(crate) mod context;
 pub(crate) mod digests;
 pub(crate) mod erased;
-pub(crate) mod guard;
-pub(crate) mod input_names;
 pub(crate) mod key_span;
 pub(crate) mod masks;
 pub(crate) mod progress;

@@ -2,12 +2,11 @@
 
 use tidegate_change::Result;
 use tidegate_delta::actions::DomainMetadata;
+use tidegate_privacy::guard::{StoredMasks, VersionSample, VersionSampler, check_moves};
 
-use crate::read::privacy::check_moves;
 use crate::read::settle::Settled;
 use crate::table::TableView;
-use crate::table::guard::{VersionSample, VersionSampler};
-use crate::table::masks::{self, StoredMasks};
+use crate::table::masks::{MASK_DOMAIN, load_masks};
 
 /// Fails if hidden values have moved to a clear column, and adds a warning if they may have.
 pub(super) fn check(
@@ -15,16 +14,17 @@ pub(super) fn check(
     sample: &VersionSample,
     settled: &mut Settled,
 ) -> Result<()> {
-    let sampler = VersionSampler::new(&table.resolved, &table.layout, table.index.seed())?;
+    let masks = load_masks(&table.resolved)?;
+    let sampler = VersionSampler::new(&table.resolved, &table.layout, masks, table.index.seed())?;
     let moved = sampler.moved_columns(sample);
     if moved.is_empty() {
         return Ok(());
     }
-    let before: StoredMasks = table.snapshot.domain(masks::DOMAIN)?;
+    let before: StoredMasks = table.snapshot.domain(MASK_DOMAIN)?;
     let domains = &mut settled.domains;
     let mut after = match domains
         .iter()
-        .position(|changed| changed.domain == masks::DOMAIN)
+        .position(|changed| changed.domain == MASK_DOMAIN)
     {
         Some(position) => domains.remove(position).value()?,
         None => before.clone(),
@@ -33,7 +33,7 @@ pub(super) fn check(
         settled.counts.warnings.push(warning);
     }
     if after != before {
-        domains.push(DomainMetadata::of(masks::DOMAIN, &after)?);
+        domains.push(DomainMetadata::of(MASK_DOMAIN, &after)?);
     }
     Ok(())
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_change::sequence::SequenceBytes;
+use tidegate_privacy::guard::VersionSample;
 
 use crate::job::pool::Peer;
 use crate::job::runner::add_stored_rows;
 use crate::job::scheduler::{Job, Owners, unexpected};
 use crate::job::task::{LookupTask, Outcome, Task};
 use crate::read::settle::Settled;
-use crate::table::guard::VersionSample;
 use crate::table::progress::sequence_from_json;
 use crate::table::{TableView, retention};
 

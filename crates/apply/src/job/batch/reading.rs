@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_change::{Code, Error, Result};
+use tidegate_privacy::guard::VersionSample;
 
 use super::aligned::Extent;
 use super::ranges;
@@ -20,7 +21,6 @@ use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
 use crate::resources::observer::BatchProgress;
 use crate::resources::stage::{RowKind, Stage};
-use crate::table::guard::VersionSample;
 use crate::work::{BatchRole, Work};
 
 /// Read tasks whose samples give the bounds for the others.

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Fields, Schema};
 use tidegate_change::Result;
+use tidegate_privacy::guard::{SampledKey, VersionSample, VersionSampler};
 
 use crate::job::task::{LookupTask, Outcome};
 use crate::merge::history::{locate, read_places};
 use crate::merge::plan::BatchTable;
 use crate::table::context::{COORDINATOR, JobTable};
-use crate::table::guard::{SampledKey, VersionSample, VersionSampler};
+use crate::table::masks::load_masks;
 use crate::table::progress::sequence_to_json;
 use crate::table::{TableView, retention};
 
@@ -46,7 +47,8 @@ pub(in crate::job) async fn add_stored_rows(
     if table.snapshot.files.is_empty() {
         return Ok(());
     }
-    let sampler = VersionSampler::new(&table.resolved, &table.layout, table.index.seed())?;
+    let masks = load_masks(&table.resolved)?;
+    let sampler = VersionSampler::new(&table.resolved, &table.layout, masks, table.index.seed())?;
     let hashes = Vec::from_iter(sample.keys.iter().map(SampledKey::index_hash));
     let ranks = Vec::from_iter(sample.keys.iter().map(|key| key.rank));
     let mut live = Vec::new();

@@ -14,6 +14,7 @@ use tidegate_change::{AttemptId, Result};
 use tidegate_decode::{FileOutline, TextCount, TextRange};
 use tidegate_delta::actions::AddFile;
 use tidegate_index::{MergedRuns, RunDescriptor, RunGroup};
+use tidegate_privacy::guard::VersionSample;
 
 pub(crate) use self::merging::{
     Holder, LinkTask, Linked, LookupTask, MergeInput, MergeOutcome, MergeTask, Step,
@@ -37,7 +38,6 @@ use crate::merge::writing::attempt_output::OwnerFiles;
 use crate::merge::writing::vectors::{VectorsTask, WrittenVectors};
 use crate::read::summary::ReadSummary;
 use crate::resources::stage::RowKind;
-use crate::table::guard::VersionSample;
 
 /// Data files that one task names at most, with up to a few kilobytes of statistics each.
 const MESSAGE_FILES_MAX: usize = 20_000;

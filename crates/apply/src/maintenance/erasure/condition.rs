@@ -9,10 +9,12 @@ use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_delta::TableSchema;
 use tidegate_delta::actions::AddFile;
 use tidegate_expression::{Comparisons, Compiled};
+use tidegate_privacy::guard::StoredMasks;
+use tidegate_privacy::masks::{Masks, is_hash};
 
 use super::files::failed;
 use crate::maintenance::verify::VerifyWork;
-use crate::table::masks::{self, Masks, StoredMasks};
+use crate::table::masks::{MASK_DOMAIN, load_masks};
 
 /// Selects rows by their stored values.
 pub trait RowTest: Send + Sync {
@@ -91,7 +93,7 @@ pub fn condition_test(work: &VerifyWork, sql: &str) -> Result<Box<dyn RowTest>> 
         }
         // Hashes alone do not need the secret.
         let secret = match checked_masks(work) {
-            Err(_) if texts.iter().all(|text| masks::is_hash(text)) => None,
+            Err(_) if texts.iter().all(|text| is_hash(text)) => None,
             secret => secret?,
         };
         if let Some(secret) = secret.filter(|_| !texts.is_empty()) {
@@ -123,8 +125,8 @@ fn unanswerable(column: &str, mask: Mask) -> Warning {
 
 /// The table's masks. Fails if this process has another secret than the one that hashed the stored values.
 pub(super) fn checked_masks(work: &VerifyWork) -> Result<Option<Masks>> {
-    let stored: StoredMasks = work.snapshot.domain(masks::DOMAIN)?;
-    let masks = Masks::of(&work.resolved)?;
+    let stored: StoredMasks = work.snapshot.domain(MASK_DOMAIN)?;
+    let masks = load_masks(&work.resolved)?;
     if let Some(masks) = &masks {
         masks.fingerprint(&work.resolved.spec.name, stored.fingerprint.as_ref())?;
     }

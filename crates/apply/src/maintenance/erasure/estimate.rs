@@ -6,13 +6,13 @@ use arrow::array::RecordBatch;
 use serde_json::Value;
 use tidegate_change::{Code, Result, Warning, WarningCode};
 use tidegate_delta::dv;
+use tidegate_privacy::hashes::ErasedHash;
 
 use super::files::{File, Listing};
 use super::finder::{Found, ScanTask, Scanner};
 use super::selection::Selection;
 use super::traces;
 use crate::table::TableView;
-use crate::table::erased::hash::ErasedHash;
 use crate::table::erased::{Entry, Erasures, Ledger, Rewritten};
 
 /// What an erasure would do to a version.

@@ -10,12 +10,13 @@ use tidegate_change::{CanonicalKeys, Code, Error, Result, hidden};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{RowSelection, read_rows};
 use tidegate_delta::dv;
+use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
 use tokio::task::JoinSet;
 
 use super::files::{DataReader, File, converted, key_schema};
 use super::rejects::{EVENT, REASON, is_withheld, texts};
 use crate::table::TableView;
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
+use crate::table::erased::key_hasher;
 use crate::table::erased::records::RecordKeys;
 
 /// What one file holds of the keys.
@@ -75,7 +76,7 @@ impl ScanTask {
 
     /// The results by path. A file that was vacuumed meanwhile has none.
     pub(crate) async fn run(&self, table: &Arc<TableView>) -> Result<BTreeMap<String, Found>> {
-        let hasher = KeyHasher::of(&table.snapshot)?;
+        let hasher = key_hasher(&table.snapshot)?;
         let finder = Arc::new(Finder {
             table: Arc::clone(table),
             task: self.clone(),

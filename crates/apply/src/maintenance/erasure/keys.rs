@@ -6,8 +6,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, StringArray};
 use tidegate_change::{Error, Result};
 use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
 
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
 use crate::table::erased::{Erasures, Ledger};
 
 const TABLE_ID: &str = "table_id";

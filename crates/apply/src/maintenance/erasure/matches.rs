@@ -15,13 +15,14 @@ use tidegate_change::{Code, Error, Result, Warning, WarningCode, hidden};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{ReadOptions, RowSelection, read_file, read_rows};
 use tidegate_delta::dv;
+use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
 
 use super::condition::RowTest;
 use super::files::{DataReader, File, Listing, converted, failed, key_rows, key_schema};
 use super::finder::ScanTask;
 use super::selection::{HASHES_MAX, Selection};
 use crate::table::TableView;
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
+use crate::table::erased::key_hasher;
 
 const CONCURRENT_READS: usize = 8;
 /// The live rows that are read to decide whether a column identifies rows.
@@ -138,7 +139,7 @@ impl<'a> Matcher<'a> {
         Ok(Self {
             table,
             test,
-            hasher: KeyHasher::of(&table.snapshot)?,
+            hasher: key_hasher(&table.snapshot)?,
             columns: Arc::new(Schema::new(fields)),
             key_width: keys.fields().len(),
             matches: Mutex::default(),

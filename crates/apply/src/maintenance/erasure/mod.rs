@@ -23,6 +23,8 @@ mod selection;
 pub(crate) mod task;
 mod traces;
 
+pub use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
+
 pub use self::condition::{RowTest, condition_test};
 pub use self::estimate::Estimate;
 pub use self::keys::ErasedKeys;
@@ -31,5 +33,4 @@ pub use self::rejects::has_malformed_rejects;
 pub use self::search::Search;
 pub use self::select::{select, select_where};
 pub use self::selection::{Hints, Selection, add_warnings};
-pub use crate::table::erased::hash::{ErasedHash, KeyHasher};
 pub use crate::table::erased::{DOMAIN, Erasures, HistoryStart, Rewritten};

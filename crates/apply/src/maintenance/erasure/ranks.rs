@@ -10,8 +10,9 @@ use tidegate_change::Result;
 use tidegate_delta::stored::RowValues;
 use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_index::{Boundaries, IndexManifest, KeyRank, KeySpan};
+use tidegate_privacy::hashes::ErasedHash;
 
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
+use crate::table::erased::key_hasher;
 use crate::table::{TableView, rank_values};
 
 /// A longer rank may end within a decimal, the widest fixed column, and then decodes as another key.
@@ -73,7 +74,7 @@ pub(super) fn have_hash(
     }
     let types = Vec::from_iter(table.layout.key_columns().map(|key| key.data_type.clone()));
     let keys = rank_values::values(&whole, &types)?;
-    let hashes = KeyHasher::of(&table.snapshot)?.hashes(&keys)?;
+    let hashes = key_hasher(&table.snapshot)?.hashes(&keys)?;
     Ok(hashes.iter().flatten().any(|hash| wanted.contains(hash)))
 }
 

@@ -12,7 +12,7 @@ use super::condition::RowTest;
 use super::files::{File, Listing, failed};
 use super::selection::{HASHES_MAX, Selection};
 use crate::table::TableView;
-use crate::table::erased::hash::KeyHasher;
+use crate::table::erased::key_hasher;
 use crate::table::erased::records::{RecordKeys, RecordValues};
 
 /// The column of a rejects file that has the records.
@@ -114,7 +114,7 @@ pub(super) async fn add_rejects(
         values: RecordValues::new(&table.resolved, &table.layout, &fields)?,
         columns: Arc::new(Schema::new(fields)),
     };
-    let hasher = KeyHasher::of(&table.snapshot)?;
+    let hasher = key_hasher(&table.snapshot)?;
     let keys = RecordKeys::new(&table.resolved, &table.layout, hasher)?;
     let mut files = File::hidden(table)?;
     let current_count = files.len();

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::names;
+use tidegate_privacy::hashes::ErasedHash;
 
 use super::files::{File, Listing, file_name};
 use super::finder::{Found, ScanTask, Scanner};
 use super::ranks;
-use crate::table::erased::hash::ErasedHash;
 use crate::table::erased::{Erasures, Ledger};
 use crate::table::{TableView, progress};
 

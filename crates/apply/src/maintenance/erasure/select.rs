@@ -6,6 +6,8 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_privacy::hashes::{ErasedHash, aliases};
+use tidegate_privacy::masks::is_hash;
 
 use super::condition::{RowTest, checked_masks, condition_test};
 use super::files::{Listing, failed, key_rows, key_schema};
@@ -15,9 +17,8 @@ use super::selection::{HASHES_MAX, Hints, Selection, add_warnings};
 use super::traces;
 use crate::maintenance::key_state::key_columns;
 use crate::maintenance::verify::{VerifyWork, view};
-use crate::table::erased::aliases;
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
-use crate::table::{TableView, masks};
+use crate::table::TableView;
+use crate::table::erased::key_hasher;
 
 fn invalid(message: &str) -> Error {
     Error::new(Code::InvalidArgument, message)
@@ -76,7 +77,7 @@ async fn select_all(
         ..Selection::default()
     };
     if !requested.is_empty() {
-        let hashes = KeyHasher::of(&work.snapshot)?.hashes(keys.columns())?;
+        let hashes = key_hasher(&work.snapshot)?.hashes(keys.columns())?;
         selection.hashes.extend(hashes.into_iter().flatten());
     }
     let mut row_aliases = aliases_of(&table, &keys, Vec::new(), &mut selection)?;
@@ -147,7 +148,7 @@ fn stored_keys(work: &VerifyWork, table: &TableView, keys: &[Value]) -> Result<R
 /// A masked key may also be given as the table shows it.
 fn may_be_hash(column: &ArrayRef) -> bool {
     let text = column.as_string_opt::<i32>().map(|texts| texts.value(0));
-    text.is_some_and(masks::is_hash)
+    text.is_some_and(is_hash)
 }
 
 /// The aliases of rows that were selected by some columns, if the table mirrors a source without a key.
@@ -161,7 +162,7 @@ fn aliases_of(
     let Some(position) = position.filter(|_| rows.num_rows() > 0) else {
         return Ok(Vec::new());
     };
-    let hasher = KeyHasher::of(&table.snapshot)?;
+    let hasher = key_hasher(&table.snapshot)?;
     let by_id = aliases::of_row_ids(&hasher, &table.keys_of(rows)?, position)?;
     let columns = Vec::from_iter(
         names

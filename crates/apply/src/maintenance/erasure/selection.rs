@@ -8,11 +8,12 @@ use arrow::array::RecordBatch;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tidegate_change::{Result, Warning, json};
+use tidegate_privacy::hashes::ErasedHash;
 
 use super::files::{File, key_schema};
 use super::finder::Found;
 use crate::table::TableView;
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
+use crate::table::erased::key_hasher;
 
 /// A job's record must hold all hashes.
 pub(super) const HASHES_MAX: usize = 25_000;
@@ -139,7 +140,7 @@ impl Selection {
         else {
             return Ok(None);
         };
-        let hashes = KeyHasher::of(&table.snapshot)?.hashes(keys.columns())?;
+        let hashes = key_hasher(&table.snapshot)?.hashes(keys.columns())?;
         let hashes = BTreeSet::from_iter(hashes.into_iter().flatten());
         Ok((hashes == self.hashes).then(|| keys.clone()))
     }

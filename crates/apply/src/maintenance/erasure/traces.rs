@@ -14,12 +14,14 @@ use tidegate_delta::actions::{Action, AddFile};
 use tidegate_delta::data::{ReadOptions, RowSelection, read_file, read_rows};
 use tidegate_delta::schema::parse_value;
 use tidegate_index::{FileRef, KeyRank, is_damage};
+use tidegate_privacy::hashes::ErasedHash;
+use tidegate_privacy::masks::is_hash;
 
 use super::files::{File, Listing};
 use super::finder::Found;
 use super::ranks;
-use crate::table::erased::hash::{ErasedHash, KeyHasher};
-use crate::table::{TableView, masks};
+use crate::table::TableView;
+use crate::table::erased::key_hasher;
 
 const CONCURRENT_READS: usize = 16;
 /// The lengths of truncated text bounds: Spark keeps 32 characters and adds one to a maximum, and Tidegate keeps 64.
@@ -53,7 +55,7 @@ pub(super) async fn in_log(
     wanted: &BTreeSet<ErasedHash>,
     keys: Option<&RecordBatch>,
 ) -> Result<bool> {
-    let hasher = KeyHasher::of(&table.snapshot)?;
+    let hasher = key_hasher(&table.snapshot)?;
     let names_key = |file: &AddFile| {
         let bounds = bounds(table, file).into_iter().flatten();
         // A bound that has no hash is not a valid key.
@@ -115,9 +117,9 @@ fn is_exact(bound: &Value, data_type: &DataType) -> bool {
     match data_type {
         DataType::Timestamp(..) => false,
         DataType::Decimal128(precision, _) => u32::from(*precision) <= f64::DIGITS,
-        _ => bound.as_str().is_none_or(|text| {
-            masks::is_hash(text) || !TRUNCATED_CHARS.contains(&text.chars().count())
-        }),
+        _ => bound
+            .as_str()
+            .is_none_or(|text| is_hash(text) || !TRUNCATED_CHARS.contains(&text.chars().count())),
     }
 }
 

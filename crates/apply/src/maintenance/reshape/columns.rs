@@ -9,8 +9,9 @@ use tidegate_change::history::HistoryLayout;
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
 use tidegate_change::spec::{ColumnChange, ColumnSpec, Mask, ResolvedSpec, TableLayout, TableMode};
 use tidegate_change::{Code, Error, Result, hidden, json, types};
+use tidegate_privacy::masks::Masks;
 
-use crate::table::masks::Masks;
+use crate::table::masks::load_masks;
 
 /// A stored column after the change.
 #[derive(Debug)]
@@ -96,7 +97,7 @@ impl ColumnPlan {
             let new_mask = mask.copied().filter(|_| sources.iter().any(lacks_mask));
             if new_mask.is_some() {
                 check_maskable(after, &column)?;
-                plan.masks = Masks::of(after)?;
+                plan.masks = load_masks(after)?;
             }
             plan.targets.push(Target {
                 new_mask,
@@ -280,7 +281,7 @@ fn new_default(
         return Ok(None);
     };
     let value = json::scalar(&column.data_type, default).map_err(|e| e.context(context))?;
-    match Masks::of(after)? {
+    match load_masks(after)? {
         Some(masks) => masks.column(&column.name, &value).map(Some),
         None => Ok(Some(value)),
     }

@@ -10,17 +10,18 @@ use tidegate_change::{Code, Error, LastingWarnings, Result, Warning, WarningCode
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows, write_rows};
 use tidegate_delta::{Domain, SidePath, TableRoot, TableSnapshot, names};
+use tidegate_privacy::guard::{Guard, StoredMasks, WITHHELD};
+use tidegate_privacy::hashes::NameKey;
+use tidegate_privacy::masks::Masks;
+use tidegate_privacy::row_ids::{RecordIdentity, RowIdRewrite, has_row_ids};
 
 use super::Reshape;
-use super::row_ids::RowIds;
 use super::rows::{column, failed};
 use crate::merge::key_changes::journal::{self, Journal};
 use crate::read::deliveries;
 use crate::table::context::{JobTable, WRITERS_MAX};
 use crate::table::erased::{Erasures, Rewritten};
-use crate::table::guard::{Guard, WITHHELD};
-use crate::table::input_names::NameKey;
-use crate::table::masks::{self, Masks, RecordIdentity, StoredMasks, has_row_ids};
+use crate::table::masks::{MASK_DOMAIN, load_masks};
 use crate::table::progress::{self, Progress, RejectsChange, RejectsFile, StateManifest};
 
 /// What a request to hide columns still has to do.
@@ -61,9 +62,9 @@ impl HidePlan {
         request: &HideRequest,
     ) -> Result<Self> {
         let mut after = request.apply_to(before)?;
-        let masks = Masks::of(&after)?;
+        let masks = load_masks(&after)?;
         let has_defaults = Masks::hide_defaults(masks.as_ref(), &mut after);
-        let mut stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
+        let mut stored: StoredMasks = snapshot.domain(MASK_DOMAIN)?;
         if let Some(masks) = &masks {
             let found = masks.fingerprint(&after.spec.name, stored.fingerprint.as_ref())?;
             stored.fingerprint = stored.fingerprint.or(found);
@@ -139,7 +140,7 @@ impl HidePlan {
         before: &ResolvedSpec,
         after: &ResolvedSpec,
     ) -> Result<()> {
-        let stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
+        let stored: StoredMasks = snapshot.domain(MASK_DOMAIN)?;
         let was_hidden = before.hidden();
         let is_hidden = after.hidden();
         let mut names = after.columns.iter().map(|known| &known.column.name);
@@ -218,7 +219,7 @@ impl HidePlan {
             rewritten_by: Some(table.attempt.to_string()),
             ..self.stored.clone()
         };
-        domains.push(DomainMetadata::of(masks::DOMAIN, &stored)?);
+        domains.push(DomainMetadata::of(MASK_DOMAIN, &stored)?);
         let mut lasting: LastingWarnings = snapshot.domain(Domain::Warnings)?;
         if let Some(key) = &self.name_key {
             lasting = key.key_record(&lasting)?;
@@ -244,7 +245,7 @@ impl HidePlan {
     fn replaces_row_ids(&self) -> bool {
         self.reshape
             .as_ref()
-            .is_some_and(|reshape| reshape.row_ids != RowIds::Kept)
+            .is_some_and(|reshape| reshape.row_ids != RowIdRewrite::Kept)
     }
 
     /// Whether rejects and key changes name rows by ids that no longer exist.
@@ -310,7 +311,7 @@ impl HidePlan {
     /// Storage failures.
     pub async fn outdated_files(root: &TableRoot, snapshot: &TableSnapshot) -> Result<Vec<String>> {
         let erasures = Erasures::of(snapshot)?;
-        let stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
+        let stored: StoredMasks = snapshot.domain(MASK_DOMAIN)?;
         let rewrite = stored
             .rewritten_by
             .as_deref()
@@ -403,16 +404,16 @@ fn alias_warning(erasures: &Erasures, request: &HideRequest) -> Option<Warning> 
 fn redelivery_warning(reshape: &Reshape) -> Option<Warning> {
     let records = match reshape.row_ids {
         _ if reshape.before.spec.mode != TableMode::Append => return None,
-        RowIds::Kept => return None,
+        RowIdRewrite::Kept => return None,
         // Its name has the former key, and cannot be keyed again.
-        RowIds::Recomputed(_)
+        RowIdRewrite::Recomputed(_)
             if reshape.before.spec.guards_rejects()
                 && reshape.before.spec.mask_secret != reshape.plan.resolved.spec.mask_secret =>
         {
             "an uploaded, deleted or erased record"
         }
-        RowIds::Recomputed(_) => "a deleted or erased record",
-        RowIds::Numbered => "any earlier record",
+        RowIdRewrite::Recomputed(_) => "a deleted or erased record",
+        RowIdRewrite::Numbered => "any earlier record",
     };
     let message = format!(
         "the row ids depend on the hidden values and are replaced, so {records} is appended again if a new batch repeats it"

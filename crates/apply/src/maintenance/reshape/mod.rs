@@ -2,12 +2,10 @@
 //!
 //! `columns` decides what each column is made of, `rows` converts batches, and `authors` maintains the hidden record of
 //! which event set each column. Under column mapping, a rename or drop rewrites only the files whose record names the column.
-//! `hiding` and `row_ids` complete a rewrite that hides columns.
 
 mod authors;
 mod columns;
 pub(crate) mod hiding;
-mod row_ids;
 mod rows;
 mod versions;
 
@@ -21,9 +19,11 @@ use tidegate_change::{Code, Error, Result, Warning, WarningCode, Warnings, hidde
 use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::data::{DataFileWriter, ReadOptions, read_file};
 use tidegate_delta::{PartitionValues, TableDefinition, TableSnapshot, properties};
+use tidegate_privacy::guard::StoredMasks;
+use tidegate_privacy::hashes::NameKey;
+use tidegate_privacy::row_ids::RowIdRewrite;
 
 use self::columns::ColumnPlan;
-use self::row_ids::RowIds;
 use self::versions::EqualVersions;
 use crate::merge::writing::slice_output::Output;
 use crate::read::deliveries::identity::keep_record_identity;
@@ -31,7 +31,7 @@ use crate::read::settle::Settled;
 use crate::resources::limits::Limits;
 use crate::table::context::JobTable;
 use crate::table::digests::with_digests;
-use crate::table::input_names::NameKey;
+use crate::table::masks::MASK_DOMAIN;
 use crate::table::progress::{self, StateFile, StateManifest};
 use crate::table::ranges::TableRanges;
 use crate::table::reader_features::report_reader_features;
@@ -66,7 +66,7 @@ pub struct Reshape {
     identity: Option<Action>,
     /// Whether the table has column mapping afterwards.
     is_mapped: bool,
-    row_ids: RowIds,
+    row_ids: RowIdRewrite,
     name_key: Option<NameKey>,
 }
 
@@ -160,7 +160,15 @@ impl Reshape {
         {
             return Ok(None);
         }
-        let row_ids = RowIds::of(snapshot, before, after)?;
+        let stored: StoredMasks = snapshot.domain(MASK_DOMAIN)?;
+        let count_rows = || {
+            snapshot
+                .files
+                .iter()
+                .map(|file| file.num_records())
+                .sum::<Result<u64>>()
+        };
+        let row_ids = RowIdRewrite::of(&stored, before, after, count_rows)?;
         let planned = Self::planned(snapshot, before, after, true)?;
         Ok(planned.map(|reshape| Self {
             row_ids,
@@ -195,7 +203,7 @@ impl Reshape {
             before: Arc::new(before.clone()),
             plan,
             is_mapped,
-            row_ids: RowIds::Kept,
+            row_ids: RowIdRewrite::Kept,
             name_key: None,
             identity: keep_record_identity(snapshot, before, after)?,
         }))
@@ -279,13 +287,13 @@ impl Reshape {
 
     /// Whether one task must rewrite all files.
     pub(crate) fn is_indivisible(&self) -> bool {
-        self.compares_versions() || matches!(self.row_ids, RowIds::Recomputed(_))
+        self.compares_versions() || matches!(self.row_ids, RowIdRewrite::Recomputed(_))
     }
 
     /// Whether the change feed shows the rewrite. A mirror's row ids are a visible column.
     fn changes_data(&self) -> bool {
         self.plan.changes_values()
-            || (self.row_ids != RowIds::Kept && self.plan.before.position.is_none())
+            || (self.row_ids != RowIdRewrite::Kept && self.plan.before.position.is_none())
     }
 
     /// Whether one task must see all rows to find equal versions. In a larger table they are assumed.
@@ -411,7 +419,7 @@ impl Reshape {
         file: &AddFile,
         limits: &Limits,
         versions: &mut Option<EqualVersions>,
-        row_ids: &mut RowIds,
+        row_ids: &mut RowIdRewrite,
     ) -> Result<Option<AddFile>> {
         let options = ReadOptions {
             batch_bytes: Some(limits.stored_bytes(1)),
@@ -455,7 +463,7 @@ impl Reshape {
         &self,
         table: &TableView,
         state: &StateFile,
-        row_ids: &mut RowIds,
+        row_ids: &mut RowIdRewrite,
     ) -> Result<Vec<StateFile>> {
         let before = state_files::stored_schema(&self.plan.before);
         let rows = state_files::read_state(&table.root, &state.path, &before, None).await?;

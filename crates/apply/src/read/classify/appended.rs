@@ -14,10 +14,10 @@ use tidegate_change::source::{SourceBatch, SourceOperation};
 use tidegate_change::spec::ColumnChange;
 use tidegate_change::{Digest, Error, Result, json};
 use tidegate_decode::{OrderRules, append_identity, without_unused_members};
+use tidegate_privacy::row_ids::RecordIdentity;
 
 use super::Classifier;
 use super::classes::Class;
-use crate::table::masks::RecordIdentity;
 use crate::table::progress::sequence_from_json;
 
 /// The snapshots that replace an append table's rows under `on_resnapshot: sync`.

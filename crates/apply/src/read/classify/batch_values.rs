@@ -8,11 +8,12 @@ use arrow::datatypes::{DataType, TimeUnit};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, Result, SourceBatch, json, types};
 use tidegate_merge::PayloadColumn;
+use tidegate_privacy::masks::Masks;
+use tidegate_privacy::row_ids::RecordIdentity;
 
 use super::classes::Class;
 use super::{Classifier, repeated, taken};
 use crate::read::spec::ReadSpec;
-use crate::table::masks::{Masks, RecordIdentity};
 use crate::table::timing::{Timing, dedup_column};
 
 /// Empty for an ordinary batch.

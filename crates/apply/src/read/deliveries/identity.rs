@@ -11,8 +11,9 @@ use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ChangeKind, ColumnChange, ColumnSpec, ResolvedSpec, TableMode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
+use tidegate_privacy::guard::StoredMasks;
 
-use crate::table::masks::{self, StoredMasks};
+use crate::table::masks::MASK_DOMAIN;
 
 /// The domain that holds a table's [`FormerColumns`].
 pub(super) const DOMAIN: Domain = Domain::FormerColumns;
@@ -45,7 +46,7 @@ pub fn keep_record_identity(
     let stored: FormerColumns = snapshot.domain(DOMAIN)?;
     let mut former = stored.clone();
     former.add(before, after);
-    let identity = snapshot.domain::<StoredMasks>(masks::DOMAIN)?.identity;
+    let identity = snapshot.domain::<StoredMasks>(MASK_DOMAIN)?.identity;
     let omitted = identity.unwrap_or_default().omitted(before);
     former
         .removed

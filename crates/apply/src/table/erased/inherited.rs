@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{AttemptId, Result};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot, names};
+use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
 
-use super::hash::{ErasedHash, KeyHasher};
 use super::{Entry, Erasures, HistoryStart, Ledger};
 
 /// A ledger outside of its table. It has only hashes.

@@ -3,8 +3,6 @@
 //! An erasure writes all entries to one state file. Batches record the few that they change in a domain, which the next
 //! erasure empties.
 
-pub(crate) mod aliases;
-pub(crate) mod hash;
 pub(crate) mod inherited;
 pub(crate) mod records;
 
@@ -18,8 +16,8 @@ use tidegate_change::{AttemptId, Error, Result, Warning, WarningCode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows};
 use tidegate_delta::{Domain, TableRoot, TableSnapshot};
+use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
 
-use self::hash::{ErasedHash, KeyHasher};
 use super::state_files::write_file;
 
 /// The domain of [`Erasures`], and the prefix of the ledger's other domain.
@@ -77,15 +75,12 @@ impl HistoryStart {
     };
 }
 
-impl KeyHasher {
-    /// The hasher of a table's erased keys.
-    ///
-    /// # Errors
-    /// `CORRUPT` if the domain is invalid.
-    pub fn of(snapshot: &TableSnapshot) -> Result<Self> {
-        let id = Erasures::of(snapshot)?.hash_id;
-        Ok(Self::new(id.as_deref().unwrap_or(&snapshot.metadata.id)))
-    }
+/// Returns the hasher of a table's erased keys.
+pub(crate) fn key_hasher(snapshot: &TableSnapshot) -> Result<KeyHasher> {
+    let id = Erasures::of(snapshot)?.hash_id;
+    Ok(KeyHasher::new(
+        id.as_deref().unwrap_or(&snapshot.metadata.id),
+    ))
 }
 
 /// What an erasure removed from the current version.
@@ -220,7 +215,7 @@ impl Ledger {
         let erasures = Erasures::of(snapshot)?;
         let Some(path) = erasures.file else {
             return Ok(Self {
-                hasher: KeyHasher::of(snapshot)?,
+                hasher: key_hasher(snapshot)?,
                 ..Self::default()
             });
         };
@@ -257,7 +252,7 @@ impl Ledger {
         let changes: BTreeMap<ErasedHash, Entry> = snapshot.domain(CHANGES_DOMAIN)?;
         entries.extend(changes.clone());
         Ok(Self {
-            hasher: KeyHasher::of(snapshot)?,
+            hasher: key_hasher(snapshot)?,
             other_hashers: erasures
                 .other_hash_ids
                 .iter()

@@ -9,9 +9,8 @@ use serde_json::Value;
 use tidegate_change::spec::{ColumnChange, ResolvedSpec, SOURCE_TABLE, TableLayout};
 use tidegate_change::{Error, Result, json};
 use tidegate_decode::ValueReader;
-
-use super::hash::{ErasedHash, KeyHasher};
-use crate::table::masks::MASKED;
+use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
+use tidegate_privacy::masks::MASKED;
 
 /// Most combinations of values that are tried for one record.
 const KEYS_MAX: usize = 1 << 16;

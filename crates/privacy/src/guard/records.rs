@@ -1,5 +1,5 @@
 //! Reduces a record to the fields that are known to be safe: the table's columns, and what its format needs for a
-//! replay. Pure.
+//! replay.
 
 use std::fmt;
 

@@ -1,20 +1,23 @@
-//! Recognizes a hidden column that arrives under the name of a stored one. Pure.
+//! Recognizes a hidden column that arrives under the name of a stored one.
 //!
 //! Producers may reorder and omit fields, and applications may write anything, so two signs must coincide. Most values
 //! of a stored column have a form that only the hidden column had. And the hidden field has vanished, has passed the
 //! stored one, or has taken its forms.
+//!
+//! This detector is frozen; see the parent module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidegate_decode::{FieldSample, MIGRATION_ROWS_MIN, ValueForm};
+
+use crate::guard::samples::{FieldSample, MIGRATION_ROWS_MIN, ValueForm};
 
 type Forms = BTreeSet<ValueForm>;
 
 /// What a table's events have looked like. It has classes of characters by column, and nothing by row.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct KnownForms {
+pub struct KnownForms {
     /// It only grows, because [`ClearColumn::placements`] refers to its positions.
     hidden: Vec<(String, Forms)>,
     clear: BTreeMap<String, ClearColumn>,

@@ -1,31 +1,36 @@
 //! Keeps hidden values out of what a batch stores. Every source passes through it.
 //!
-//! `repeats` finds hidden texts in new columns, and `records` reduces a quarantined record to its safe fields.
-//! `forms` finds a hidden column under the name of a stored one by how its values look. `moves` finds it by the
-//! values themselves, in the rows that `versions` samples.
+//! [`Guard`] checks and masks rows as they are decoded, and reduces quarantined records to their safe fields.
+//! [`check_batch`] and [`check_moves`] then return a [`crate::Verdict`] on the whole batch, before any of it is written.
 
-mod forms;
-mod moves;
+mod batch;
+mod facts;
 mod records;
+mod renames;
 mod repeats;
-mod versions;
+pub mod samples;
+mod state;
+mod unguarded;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use tidegate_change::source::RawRecords;
+use tidegate_change::source::{HAS_UNAVAILABLE, RawRecords};
 use tidegate_change::spec::{AbsentFields, HiddenColumns, ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Result, SourceBatch, TableSpec};
-use tidegate_decode::HAS_UNAVAILABLE;
 
-pub(crate) use self::forms::KnownForms;
-pub(crate) use self::moves::Evidence;
+pub use self::batch::{check_batch, compares_versions, guard_columns};
+pub use self::facts::{FieldFacts, TableFacts};
 pub use self::records::WITHHELD;
-pub(crate) use self::versions::{
+pub use self::renames::check_moves;
+pub use self::renames::forms::KnownForms;
+pub use self::renames::versions::{
     MovedColumn, SampledKey, ValidChanges, VersionSample, VersionSampler,
 };
-use super::masks::Masks;
+pub use self::state::{Presence, StoredMasks};
+pub use self::unguarded::UnguardedTable;
+use crate::masks::Masks;
 
 /// The guard of a table with hidden columns.
 #[derive(Clone, Debug)]
@@ -95,7 +100,7 @@ impl Guard {
     }
 
     /// The guard that also applies the table's masks.
-    pub(crate) fn masking(resolved: &ResolvedSpec, masks: Option<Masks>) -> Option<Self> {
+    pub fn masking(resolved: &ResolvedSpec, masks: Option<Masks>) -> Option<Self> {
         Self::of(resolved).map(|guard| Self { masks, ..guard })
     }
 
@@ -122,7 +127,10 @@ impl Guard {
     }
 
     /// As [`Self::check`]. PostgreSQL omits a large value that did not change, so a large new one may be its copy.
-    pub(crate) fn check_events(&self, batch: &SourceBatch) -> Result<()> {
+    ///
+    /// # Errors
+    /// `INVALID_SPEC` if a new column may hold a hidden value.
+    pub fn check_events(&self, batch: &SourceBatch) -> Result<()> {
         self.check(&batch.columns)?;
         let fields = batch.columns.schema_ref().fields();
         let is_mirror = self.spec.source.format == SourceFormat::Postgres;
@@ -149,7 +157,10 @@ impl Guard {
     }
 
     /// Masks decoded events, and reduces the records that they came from.
-    pub(crate) fn events(guard: Option<&Self>, mut batch: SourceBatch) -> Result<SourceBatch> {
+    ///
+    /// # Errors
+    /// `INVALID_SPEC` if a hashed column is not a string.
+    pub fn events(guard: Option<&Self>, mut batch: SourceBatch) -> Result<SourceBatch> {
         let Some(guard) = guard else {
             return Ok(batch);
         };
@@ -169,7 +180,7 @@ impl Guard {
     }
 
     /// What a reject keeps of its record.
-    pub(crate) fn reject(&self, reason: Code, record: &str) -> String {
+    pub fn reject(&self, reason: Code, record: &str) -> String {
         match reason {
             // In a malformed record, a value may be in the wrong field. A late event has no record.
             Code::InvalidRecord | Code::LateBeyondRetention => WITHHELD.to_owned(),

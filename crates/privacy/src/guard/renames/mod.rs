@@ -1,23 +1,33 @@
 //! Detects that change events may have renamed a hidden column. Events do not identify their columns, so the evidence
-//! is that a hidden field vanishes as another appears, or that another field takes its position, forms or values. Pure.
+//! is that a hidden field vanishes as another appears, or that another field takes its position, forms or values.
+//!
+//! For example, if `email` vanishes and `note` starts to hold addresses, the source may have renamed `email` to `note`.
+//!
+//! These detectors are frozen. Their behavior is released, and every further guess would stop some healthy tables, so
+//! add no sign, threshold or option. A user who needs certainty hides both names before a rename.
+
+pub(super) mod forms;
+mod moves;
+pub(super) mod versions;
 
 use std::collections::BTreeSet;
 
 use tidegate_change::spec::{HiddenColumns, ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
-use tidegate_decode::Findings;
 
-use crate::read::spec::ReadSpec;
-use crate::table::guard::{Evidence, Guard, KnownForms, MovedColumn};
-use crate::table::masks::{Presence, StoredMasks};
+use self::forms::KnownForms;
+use self::moves::Evidence;
+use self::versions::MovedColumn;
+use super::{FieldFacts, Guard, Presence, StoredMasks, TableFacts};
+use crate::Verdict;
 
 /// Fails if a clear column may be a hidden one. Otherwise records the batch's fields.
 pub(super) fn check(
-    spec: &ReadSpec,
-    findings: &Findings,
+    spec: &TableFacts<'_>,
+    findings: &FieldFacts<'_>,
     stored: &mut StoredMasks,
-) -> Result<Vec<Warning>> {
-    let resolved = &spec.resolved;
+) -> Verdict {
+    let resolved = spec.resolved;
     let hidden = resolved.hidden();
     let is_doubtful = |name: &str| {
         let table = &resolved.spec;
@@ -86,12 +96,16 @@ pub(super) fn check(
         }
         stored.column_order.clone_from(order);
     }
-    let added: &[&str] = if spec.first { &[] } else { new.as_slice() };
+    let added: &[&str] = if spec.is_first_batch {
+        &[]
+    } else {
+        new.as_slice()
+    };
     check_forms(resolved, findings, added, &mut stored.forms)
 }
 
 /// Warns if some rows were not sampled, or fails for a strict table.
-fn check_coverage(resolved: &ResolvedSpec, findings: &Findings) -> Result<Option<Warning>> {
+fn check_coverage(resolved: &ResolvedSpec, findings: &FieldFacts<'_>) -> Result<Option<Warning>> {
     if findings
         .samples
         .iter()
@@ -113,14 +127,14 @@ fn check_coverage(resolved: &ResolvedSpec, findings: &Findings) -> Result<Option
 /// returns a warning for each column that the forms cannot tell from a hidden one.
 fn check_forms(
     resolved: &ResolvedSpec,
-    findings: &Findings,
+    findings: &FieldFacts<'_>,
     added: &[&str],
     known: &mut KnownForms,
-) -> Result<Vec<Warning>> {
+) -> Verdict {
     let mut warnings = Vec::from_iter(check_coverage(resolved, findings)?);
     let table = &resolved.spec;
     let hidden = resolved.hidden();
-    for sample in known.checking_order(&findings.samples) {
+    for sample in known.checking_order(findings.samples) {
         // Any flat JSON field may be absent, and the first values of a column contradict nothing.
         let (mut suspects, mut ambiguous): (Vec<_>, Vec<_>) =
             known.suspects(sample).into_iter().partition(|(name, old)| {
@@ -169,7 +183,7 @@ fn check_forms(
             known.learn(sample, |name| hidden.get(name).is_some());
         }
     }
-    for sample in &findings.samples {
+    for sample in findings.samples {
         known.use_answers(sample, |name| Guard::answers(table, name));
     }
     Ok(warnings)
@@ -186,12 +200,15 @@ fn possible_leak(table: &TableSpec, column: &str, sign: &str) -> Warning {
 }
 
 /// Fails if a clear column has taken the values of a hidden one, and warns if it may have. `known` predates the batch.
-pub(crate) fn check_moves(
+///
+/// # Errors
+/// `INVALID_SPEC` if the table must stop.
+pub fn check_moves(
     table: &TableSpec,
     moved: &[MovedColumn<'_>],
     known: &KnownForms,
     stored: &mut StoredMasks,
-) -> Result<Vec<Warning>> {
+) -> Verdict {
     let mut warnings = Vec::new();
     for &MovedColumn {
         hidden,
@@ -228,10 +245,10 @@ pub(crate) fn check_moves(
 
 /// Fails if a DDL record gives a hidden column the name of a stored one, and the table has not followed it. A new name
 /// is left to [`check`].
-pub(super) fn check_announced(resolved: &ResolvedSpec, findings: &Findings) -> Result<()> {
+pub(super) fn check_announced(resolved: &ResolvedSpec, findings: &FieldFacts<'_>) -> Result<()> {
     let hidden = resolved.hidden();
     let mut carriers: Vec<&str> = Vec::new();
-    for (from, to) in findings.announced_renames() {
+    for &(from, to) in &findings.announced_renames {
         let is_carrier = carriers.iter().any(|name| name.eq_ignore_ascii_case(from));
         let is_hidden = hidden.get(from).is_some() && resolved.column_of_field(from).is_some();
         if !is_carrier && !is_hidden {
@@ -250,9 +267,9 @@ pub(super) fn check_announced(resolved: &ResolvedSpec, findings: &Findings) -> R
 }
 
 /// The columns that the batch adds. In a table's first batch, those are the ones that its first event lacks.
-pub(super) fn new_columns<'a>(spec: &'a ReadSpec, findings: &Findings) -> Vec<&'a str> {
-    let resolved = &spec.resolved;
-    let is_new = |name: &&str| match &spec.stored {
+pub(super) fn new_columns<'a>(spec: &TableFacts<'a>, findings: &FieldFacts<'_>) -> Vec<&'a str> {
+    let resolved = spec.resolved;
+    let is_new = |name: &&str| match spec.stored {
         Some(before) => {
             let mut changes = resolved
                 .column_changes
@@ -269,27 +286,25 @@ pub(super) fn new_columns<'a>(spec: &'a ReadSpec, findings: &Findings) -> Vec<&'
     names.filter(is_new).collect()
 }
 
-fn first_lacks(findings: &Findings, name: &str) -> bool {
+fn first_lacks(findings: &FieldFacts<'_>, name: &str) -> bool {
     findings
         .lacking_first
-        .as_ref()
         .is_some_and(|names| names.contains(name))
 }
 
 /// The hidden fields that earlier events had, and that some event of the batch lacks.
 fn vanished(
-    spec: &ReadSpec,
+    spec: &TableFacts<'_>,
     hidden: &HiddenColumns,
-    findings: &Findings,
+    findings: &FieldFacts<'_>,
     stored: &StoredMasks,
 ) -> Vec<String> {
-    let resolved = &spec.resolved;
+    let resolved = spec.resolved;
     let has_whole_rows = Guard::has_whole_rows(&resolved.spec);
     let was_sent = |name: &&String| {
         let presence = stored.presence.get(&name.to_lowercase());
         let is_known = spec
             .stored
-            .as_ref()
             .is_some_and(|before| before.column(name).is_some());
         match presence {
             // Flat JSON may lack a field in any event, so only a field that never did counts.
@@ -306,9 +321,9 @@ fn vanished(
         resolved.column_of_field(name).is_none()
             && !resolved.is_dropped(name)
             && findings
-                .fields
+                .untyped
                 .iter()
-                .all(|field| field.name.to_lowercase() != **name)
+                .all(|field| field.to_lowercase() != **name)
     });
     let lacking = findings.lacking.iter().chain(untyped);
     lacking
@@ -321,14 +336,14 @@ fn vanished(
 fn record_presence(
     resolved: &ResolvedSpec,
     hidden: &HiddenColumns,
-    findings: &Findings,
+    findings: &FieldFacts<'_>,
     stored: &mut StoredMasks,
 ) {
     let has_rows = findings.has_fixed_fields || findings.lacking_first.is_some();
     if !has_rows || resolved.spec.column_list.is_some() {
         return;
     }
-    let untyped = findings.fields.iter().map(|field| &field.name);
+    let untyped = findings.untyped.iter().copied();
     // A renamed field becomes a column only with its first value.
     let may_be_renamed = untyped.clone().any(|name| hidden.get(name).is_none());
     let names = resolved.columns.iter().map(|known| &known.column.name);

@@ -1,4 +1,6 @@
-//! Samples the keys of a batch, each with the digests of its first and last event and of its stored row. Pure.
+//! Samples the keys of a batch, each with the digests of its first and last event and of its stored row.
+//!
+//! This detector is frozen; see the parent module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,17 +8,16 @@ use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::json::Encoder;
+use tidegate_change::key::{IndexHash, KeyRank};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::{Hiding, Mask, ResolvedSpec, TableLayout};
 use tidegate_change::{CanonicalKeys, Result, SourceBatch, hidden};
-use tidegate_index::{IndexHash, KeyRank};
-use tidegate_merge::EventKind;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Guard;
 use super::moves::{Cell, ColumnPair, Evidence, RowVersion, ValueDigest};
-use crate::table::masks::Masks;
+use crate::guard::Guard;
+use crate::masks::Masks;
 
 /// Most keys in a sample.
 const KEYS_MAX: usize = 128;
@@ -36,7 +37,7 @@ struct Recency {
 
 /// The known versions of one key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SampledKey {
+pub struct SampledKey {
     pub id: KeyId,
     pub rank: KeyRank,
     index_hash: [u8; 16],
@@ -48,7 +49,7 @@ pub(crate) struct SampledKey {
 }
 
 impl SampledKey {
-    pub(crate) fn index_hash(&self) -> IndexHash {
+    pub fn index_hash(&self) -> IndexHash {
         IndexHash(u128::from_le_bytes(self.index_hash))
     }
 
@@ -77,16 +78,16 @@ impl SampledKey {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VersionSample {
     /// In the order of their last events.
-    pub(crate) keys: Vec<SampledKey>,
+    pub keys: Vec<SampledKey>,
 }
 
 impl VersionSample {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
     /// Adds the sample of another part of the batch.
-    pub(crate) fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         for key in other.keys {
             match self.keys.iter_mut().find(|known| known.id == key.id) {
                 Some(known) => known.merge(key),
@@ -100,7 +101,7 @@ impl VersionSample {
 
     /// Chooses up to `count` keys. Half are the latest, because a rename affects all events after it. The others have the
     /// lowest ids, so that all parts of a batch choose the same ones.
-    pub(crate) fn choose(
+    pub fn choose(
         latest_last: impl DoubleEndedIterator<Item = KeyId>,
         count: usize,
     ) -> BTreeSet<KeyId> {
@@ -124,7 +125,8 @@ impl VersionSample {
 }
 
 /// The valid changes of a decoded batch.
-pub(crate) struct ValidChanges<'a> {
+#[derive(Debug)]
+pub struct ValidChanges<'a> {
     pub source: u32,
     pub batch: &'a SourceBatch,
     /// The batch's columns before they were masked.
@@ -132,7 +134,7 @@ pub(crate) struct ValidChanges<'a> {
     /// The position of each change in the batch.
     pub positions: &'a [u32],
     pub records: &'a [u64],
-    pub kinds: &'a [EventKind],
+    pub is_upsert: Vec<bool>,
     pub keys: &'a [ArrayRef],
     pub sequence: &'a ArrayRef,
 }
@@ -151,8 +153,7 @@ impl ValidChanges<'_> {
     fn choose(&self) -> Result<BTreeMap<KeyId, [usize; 2]>> {
         let hashes = CanonicalKeys::encode(self.keys)?.index_hashes(0);
         let id = |change: usize| (hashes[change].0 >> 64) as u64;
-        let upserts =
-            || (0..self.kinds.len()).filter(|change| self.kinds[*change] == EventKind::Upsert);
+        let upserts = || (0..self.is_upsert.len()).filter(|change| self.is_upsert[*change]);
         let updates = upserts().filter(|change| self.recency(*change).is_update);
         let inserts = upserts().filter(|change| !self.recency(*change).is_update);
         let chosen = Vec::from_iter(VersionSample::choose(
@@ -168,14 +169,16 @@ impl ValidChanges<'_> {
 }
 
 /// A clear column that has received values of a hidden one.
-pub(crate) struct MovedColumn<'a> {
-    pub hidden: &'a str,
-    pub clear: &'a str,
-    pub evidence: Evidence,
+#[derive(Debug)]
+pub struct MovedColumn<'a> {
+    pub(crate) hidden: &'a str,
+    pub(crate) clear: &'a str,
+    pub(crate) evidence: Evidence,
 }
 
 /// Digests the events and the stored rows of a table in the same way, and compares them.
-pub(crate) struct VersionSampler {
+#[derive(Debug)]
+pub struct VersionSampler {
     columns: Vec<(String, Option<Hiding>)>,
     masks: Option<Masks>,
     encoder: SequenceEncoder,
@@ -186,9 +189,14 @@ pub(crate) struct VersionSampler {
 }
 
 impl VersionSampler {
-    pub(crate) fn new(
+    /// Chooses the columns to compare.
+    ///
+    /// # Errors
+    /// If the type of the sequence has no order.
+    pub fn new(
         resolved: &ResolvedSpec,
         layout: &TableLayout,
+        masks: Option<Masks>,
         index_seed: u64,
     ) -> Result<Self> {
         let spec = &resolved.spec;
@@ -212,7 +220,7 @@ impl VersionSampler {
         }
         Ok(Self {
             columns,
-            masks: Masks::of(resolved)?,
+            masks,
             encoder: SequenceEncoder::new(
                 &layout.sequence_type.clone().unwrap_or(DataType::Int64),
             )?,
@@ -226,9 +234,13 @@ impl VersionSampler {
         })
     }
 
-    pub(crate) fn sample(&self, changes: &ValidChanges<'_>) -> Result<VersionSample> {
+    /// Samples the keys of one decoded batch.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` or `INTERNAL` if a value cannot be encoded.
+    pub fn sample(&self, changes: &ValidChanges<'_>) -> Result<VersionSample> {
         let mut sample = VersionSample::default();
-        if changes.kinds.is_empty() {
+        if changes.is_upsert.is_empty() {
             return Ok(sample);
         }
         let schema = changes.unmasked.schema_ref();
@@ -282,17 +294,15 @@ impl VersionSampler {
     }
 
     /// Whether [`Self::add_stored`] needs a column of the data files.
-    pub(crate) fn reads(&self, column: &str) -> bool {
+    pub fn reads(&self, column: &str) -> bool {
         column == hidden::SEQUENCE || self.columns.iter().any(|(name, _)| name == column)
     }
 
     /// Gives a key its stored row.
-    pub(crate) fn add_stored(
-        &self,
-        key: &mut SampledKey,
-        rows: &RecordBatch,
-        row: usize,
-    ) -> Result<()> {
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` or `INTERNAL` if a value cannot be encoded.
+    pub fn add_stored(&self, key: &mut SampledKey, rows: &RecordBatch, row: usize) -> Result<()> {
         let mut version = RowVersion::default();
         if let Some(sequences) = rows.column_by_name(hidden::SEQUENCE) {
             version.sequence = self.sequence_at(sequences, row)?;
@@ -310,7 +320,7 @@ impl VersionSampler {
         Ok(())
     }
 
-    pub(crate) fn moved_columns(&self, sample: &VersionSample) -> Vec<MovedColumn<'_>> {
+    pub fn moved_columns(&self, sample: &VersionSample) -> Vec<MovedColumn<'_>> {
         let rows = sample
             .keys
             .iter()

@@ -1,4 +1,4 @@
-//! Replaces the row ids that contain a digest of values which are now hidden. Pure.
+//! Replaces the row ids that contain a digest of values which are now hidden.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -7,22 +7,19 @@ use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch, StringArray};
 use tidegate_change::capture::{ROW_ID, row_id_key};
 use tidegate_change::position::{content_digests, with_digest};
 use tidegate_change::spec::{ColumnChange, ResolvedSpec, TableMode};
-use tidegate_change::{Result, hidden};
-use tidegate_delta::TableSnapshot;
+use tidegate_change::{Error, Result, hidden};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::rows::failed;
-use crate::table::input_names::NameKey;
-use crate::table::masks::{self, StoredMasks, has_row_ids};
+use super::{has_row_ids, split_digest};
+use crate::guard::StoredMasks;
+use crate::hashes::NameKey;
 
 /// Most rows of an append table whose ids are recomputed. One task remembers a hash of each, to keep them distinct.
 const RECOMPUTED_ROWS_MAX: u64 = 14_000_000;
-/// The digits of the digest with which a mirror's row id starts.
-const DIGEST_DIGITS: usize = 32;
 
 /// What becomes of a table's row ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum RowIds {
+pub enum RowIdRewrite {
     /// They depend on no hidden value.
     Kept,
     /// An append table's get the digest that a redelivered record will have. Holds the hashes of the new ids.
@@ -31,16 +28,18 @@ pub(super) enum RowIds {
     Numbered,
 }
 
-impl RowIds {
+impl RowIdRewrite {
     /// What must happen to them when a table hides columns.
-    pub(super) fn of(
-        snapshot: &TableSnapshot,
+    ///
+    /// # Errors
+    /// The error of `count_rows`.
+    pub fn of(
+        stored: &StoredMasks,
         before: &ResolvedSpec,
         after: &ResolvedSpec,
+        count_rows: impl FnOnce() -> Result<u64>,
     ) -> Result<Self> {
-        let stored: StoredMasks = snapshot.domain(masks::DOMAIN)?;
         let is_append = after.spec.mode == TableMode::Append;
-        let rows = snapshot.files.iter().map(|file| file.num_records());
         // Earlier releases kept row ids with a longer name, and still recorded the table as clean.
         let may_have_been_kept = row_id_key(&after.spec.keys).is_some_and(|name| name != ROW_ID);
         // An upload from before a column was hidden may still have its plain name.
@@ -56,7 +55,7 @@ impl RowIds {
                 is_append,
             ) {
                 (false, _) => Self::Kept,
-                (true, true) if rows.sum::<Result<u64>>()? <= RECOMPUTED_ROWS_MAX => {
+                (true, true) if count_rows()? <= RECOMPUTED_ROWS_MAX => {
                     Self::Recomputed(HashSet::new())
                 }
                 (true, _) => Self::Numbered,
@@ -65,7 +64,10 @@ impl RowIds {
     }
 
     /// Replaces the ids of rows that are at these positions of a file.
-    pub(super) fn replace(
+    ///
+    /// # Errors
+    /// `INTERNAL` if the rows cannot be encoded.
+    pub fn replace(
         &mut self,
         resolved: &ResolvedSpec,
         rows: RecordBatch,
@@ -102,7 +104,9 @@ impl RowIds {
                 .map(|(id, position)| Some(mirror_id(id?, file, *position)));
             columns[at] = Arc::new(replaced.collect::<StringArray>());
         }
-        RecordBatch::try_new(rows.schema(), columns).map_err(failed)
+        RecordBatch::try_new(rows.schema(), columns).map_err(|e| {
+            Error::internal("failed to convert rows to the new columns").with_source(e)
+        })
     }
 
     fn record_id(&mut self, id: &[u8], digest: u64, number: u64) -> Vec<u8> {
@@ -117,7 +121,7 @@ impl RowIds {
     }
 }
 
-/// The digests of [`masks::RecordIdentity::Stored`].
+/// The digests of [`super::RecordIdentity::Stored`].
 fn stored_digests(resolved: &ResolvedSpec, rows: &RecordBatch) -> Result<Vec<u64>> {
     let metadata = &resolved.spec.source.metadata_columns;
     let names = resolved.columns.iter().map(|known| &known.column.name);
@@ -135,13 +139,8 @@ fn stored_digests(resolved: &ResolvedSpec, rows: &RecordBatch) -> Result<Vec<u64
 
 /// The new ids ascend, so a sorted file stays sorted. An id that holds a source's key stays as it is.
 fn mirror_id(id: &str, file: u64, position: u32) -> String {
-    match id.split_once('-') {
-        Some((digest, rest))
-            if digest.len() == DIGEST_DIGITS
-                && digest.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
-        {
-            format!("{file:016x}{position:016x}-{rest}")
-        }
-        _ => id.to_owned(),
+    match split_digest(id) {
+        Some((_, rest)) => format!("{file:016x}{position:016x}-{rest}"),
+        None => id.to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! Recognizes the erased rows of a mirrored table without a key, whose row ids change with every copy. Pure.
+//! Recognizes the erased rows of a mirrored table without a key, whose row ids change with every copy.
 //!
 //! An alias is the hash of what stays the same: the part of the id that is derived from the row's values, or the values
 //! by which a condition selected the row. The ledger treats it like a key.
@@ -10,28 +10,21 @@ use tidegate_change::Result;
 use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
 
-use super::hash::{ErasedHash, KeyHasher};
-
-/// The hex digits at the start of a row id that are derived from the row's values.
-const CONTENT_DIGITS: usize = 32;
+use super::{ErasedHash, KeyHasher};
+use crate::row_ids::split_digest;
 
 /// The position of a mirror's row id among the key columns.
-pub(crate) fn row_id_position(resolved: &ResolvedSpec, layout: &TableLayout) -> Option<usize> {
+pub fn row_id_position(resolved: &ResolvedSpec, layout: &TableLayout) -> Option<usize> {
     let name = row_id_key(&resolved.spec.keys)?;
     let position = layout.key_columns().position(|key| key.name == name);
     position.filter(|_| resolved.spec.source.format == SourceFormat::Postgres)
 }
 
-/// None for the id of a tenant's row that has a key.
-fn content_of(row_id: &str) -> Option<&str> {
-    let (content, _) = row_id.split_once('-')?;
-    let is_hash =
-        content.len() == CONTENT_DIGITS && content.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_hash.then_some(content)
-}
-
 /// The alias of each key, whose row id is at `position`.
-pub(crate) fn of_row_ids(
+///
+/// # Errors
+/// `UNSUPPORTED` for a type that cannot be a key.
+pub fn of_row_ids(
     hasher: &KeyHasher,
     keys: &[ArrayRef],
     position: usize,
@@ -40,12 +33,18 @@ pub(crate) fn of_row_ids(
         return Ok(vec![None; keys[position].len()]);
     };
     let mut columns = keys.to_vec();
-    columns[position] = Arc::new(StringArray::from_iter(ids.iter().map(|id| content_of(id?))));
+    let digests = ids
+        .iter()
+        .map(|id| split_digest(id?).map(|(digest, _)| digest));
+    columns[position] = Arc::new(StringArray::from_iter(digests));
     hasher.hashes(&columns)
 }
 
 /// The alias of each row of some columns, given their names at the time of the erasure.
-pub(crate) fn of_values(
+///
+/// # Errors
+/// `UNSUPPORTED` for a type that cannot be a key.
+pub fn of_values(
     hasher: &KeyHasher,
     names: &[String],
     columns: &[ArrayRef],
@@ -58,10 +57,11 @@ pub(crate) fn of_values(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::row_ids::DIGEST_DIGITS;
 
     #[test]
     fn copies_of_a_row_have_one_alias() {
-        let id = |digit: &str, suffix: &str| format!("{}-{suffix}", digit.repeat(CONTENT_DIGITS));
+        let id = |digit: &str, suffix: &str| format!("{}-{suffix}", digit.repeat(DIGEST_DIGITS));
         let ids = vec![
             id("a", "10-1"),
             id("a", "2f-7"),

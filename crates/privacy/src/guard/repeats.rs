@@ -1,4 +1,4 @@
-//! Finds a hidden text in another column of its row. Pure.
+//! Finds a hidden text in another column of its row.
 //!
 //! Case and surrounding spaces are ignored. Short values do not count, because unrelated columns share them by chance.
 

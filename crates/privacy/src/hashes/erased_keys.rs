@@ -34,11 +34,12 @@ impl TryFrom<String> for ErasedHash {
 
 impl ErasedHash {
     /// None unless there are 16 bytes.
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(Self(u128::from_be_bytes(bytes.try_into().ok()?)))
     }
 
-    pub(super) fn to_bytes(self) -> [u8; 16] {
+    /// The stored form of the hash.
+    pub fn to_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
     }
 }
@@ -64,7 +65,7 @@ impl KeyHasher {
     }
 
     /// The alias of a quarantined record.
-    pub(crate) fn of_record(&self, record: &str) -> Option<ErasedHash> {
+    pub fn of_record(&self, record: &str) -> Option<ErasedHash> {
         let hash = blake3::keyed_hash(&self.derived("record").0, record.as_bytes());
         ErasedHash::from_bytes(&hash.as_bytes()[..16])
     }

@@ -1,12 +1,15 @@
-//! Recognizes values that move from a hidden column to a clear one between two versions of a row. Pure.
+//! Recognizes values that move from a hidden column to a clear one between two versions of a row.
 //!
 //! A rename moves the values of every row, whereas an application usually moves those of a few.
+//!
+//! This detector is frozen; see the parent module.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use tidegate_decode::MIGRATION_ROWS_MIN;
+
+use crate::guard::samples::MIGRATION_ROWS_MIN;
 
 /// One column of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

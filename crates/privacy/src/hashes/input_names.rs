@@ -1,4 +1,4 @@
-//! Keys the upload names and batch ids that contain a plain digest of the input. Pure.
+//! Keys the upload names and batch ids that contain a plain digest of the input.
 
 use std::fmt;
 
@@ -46,7 +46,7 @@ impl NameKey {
     }
 
     /// Keys every plain name in a text.
-    pub(crate) fn key_text(&self, text: &str) -> String {
+    pub fn key_text(&self, text: &str) -> String {
         text.split_inclusive(|character| !is_in_name(character))
             .map(|word| self.key_name(word).unwrap_or_else(|| word.to_owned()))
             .collect()
