@@ -3,21 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec};
-use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_change::spec::ResolvedSpec;
+pub use tidegate_change::spec::column_id;
+use tidegate_change::{Error, Result, TableSpec, TableVersion};
 pub use tidegate_cluster::coordinator::STATE_PREFIX;
 use tidegate_cluster::coordinator::ViewCounts;
 use tidegate_delta::actions::{Action, DomainMetadata, SPEC_DOMAIN};
 use tidegate_delta::{Domain, TableSnapshot};
+pub use tidegate_privacy::erasure::facts::{Copies, VIEW_PREFIX};
 
 /// The domain that holds a [`Lineage`].
 pub const DOMAIN: Domain = Domain::Lineage;
 /// The property of a view with `TRIGGER ON UPDATE`: the least number of seconds between two refreshes.
 pub const TRIGGER: &str = "view.trigger";
-
-/// For each column of an input, the derived table's columns that copy it.
-pub type Copies = BTreeMap<String, BTreeSet<String>>;
+/// The table property that holds a [`StoredView`].
+pub const VIEW_DEFINITION: &str = "view.definition";
 
 /// The id of the table that had each name when it was read. It is None if several tables of that name were read.
 pub type SourceIds = BTreeMap<String, Option<String>>;
@@ -167,22 +169,6 @@ impl LineageInput {
     }
 }
 
-/// Identifies a column across renames: its first name, with a suffix if another column had that name before.
-#[must_use]
-pub fn column_id<'a>(changes: &'a [ColumnChange], mut name: &'a str) -> String {
-    for (position, change) in changes.iter().enumerate().rev() {
-        match &change.kind {
-            ChangeKind::Renamed(to) if to.eq_ignore_ascii_case(name) => name = &change.name,
-            ChangeKind::Added => {}
-            _ if change.name.eq_ignore_ascii_case(name) => {
-                return format!("{}#{position}", name.to_ascii_lowercase());
-            }
-            _ => {}
-        }
-    }
-    name.to_ascii_lowercase()
-}
-
 /// Whether an action of a commit changes the rows of its table.
 #[must_use]
 pub fn changes_rows(action: &Action) -> bool {
@@ -191,6 +177,41 @@ pub fn changes_rows(action: &Action) -> bool {
         Action::Remove(file) => file.data_change,
         Action::Cdc(_) => true,
         _ => false,
+    }
+}
+
+/// The definition of a view. `V` is a query with its settings, which only the SQL engine interprets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoredView<V> {
+    pub view: V,
+    /// The temporary views that it reads.
+    pub uses: BTreeMap<String, V>,
+    /// Whether it is a streaming table whose query cannot run batch by batch.
+    #[serde(default)]
+    pub is_streaming: bool,
+}
+
+impl<V: DeserializeOwned> StoredView<V> {
+    /// Reads a table's definition, if the table is a view.
+    ///
+    /// # Errors
+    /// `CORRUPT` if the property is invalid.
+    pub fn of(spec: &TableSpec) -> Result<Option<Self>> {
+        let parse = |text: &String| {
+            serde_json::from_str(text).map_err(|e| {
+                Error::corrupt(format!("table {}: invalid {VIEW_DEFINITION}", spec.name))
+                    .with_source(e)
+            })
+        };
+        spec.properties.get(VIEW_DEFINITION).map(parse).transpose()
+    }
+}
+
+impl<V: Serialize> StoredView<V> {
+    /// Returns the value of the table's property.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        serde_json::json!(self).to_string()
     }
 }
 
@@ -330,18 +351,5 @@ mod tests {
         assert_eq!(input, copying(&[("id", "owner"), ("name", "name")]));
         input.include(copying(&[("name", "name")]));
         assert_eq!(input, copying(&[("name", "name")]));
-    }
-
-    #[test]
-    fn a_column_keeps_its_id_through_a_swap_and_does_not_pass_it_on() {
-        let changes = [
-            ("a", Some("t")),
-            ("b", Some("a")),
-            ("t", Some("b")),
-            ("c", None),
-        ];
-        let changes = changes.map(|(name, to)| ColumnChange::new(name, to));
-        let ids = ["A", "b", "c", "d"].map(|name| column_id(&changes, name));
-        assert_eq!(ids, ["b", "a", "c#3", "d"]);
     }
 }

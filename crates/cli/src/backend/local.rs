@@ -221,13 +221,19 @@ impl Backend for Local<'_> {
                 self.context.open_options(),
             )?;
             let engine = Arc::new(engine);
-            return engine.tables().await?.erase(table, erasure, dry_run).await;
+            return engine
+                .tables()
+                .await?
+                .erase(table, erasure, dry_run)
+                .await
+                .map(tidegate_engine::privacy::Report::into_json);
         }
         self.context
             .writer()
             .await?
             .erase(table, erasure, dry_run)
             .await
+            .map(tidegate_engine::privacy::Report::into_json)
     }
 
     async fn verify_erasures(&self, table: &str) -> Result<tidegate_server::ErasureSearch> {

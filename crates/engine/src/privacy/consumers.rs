@@ -9,12 +9,13 @@ use tidegate_apply::erasure::Erasures;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId};
+use tidegate_privacy::erasure::downstream::Downstream;
 
-use super::downstream::Downstream;
+use super::downstream::read_downstream;
 use super::shared_rejects;
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::CheckpointReader;
-use crate::embedded::origin::{Relation, SourceOrigin, SourcedTable};
+use crate::embedded::origin::{Relation, SourcedTable, in_other_pipelines, origin_of};
 use crate::privacy::cascaded::Cascaded;
 
 /// The tries to read the lineage. A table that is dropped while it is read looks damaged.
@@ -175,10 +176,10 @@ impl Pipelines {
             let target = SourcedTable {
                 table: table.to_owned(),
                 pipeline: pipeline.clone(),
-                origin: SourceOrigin::of(record)?,
+                origin: origin_of(record)?,
                 sources: related.sources,
             };
-            for other in target.in_other_pipelines(&self.state, self.read_checkpoint)? {
+            for other in in_other_pipelines(&target, &self.state, self.read_checkpoint)? {
                 if let Some(relation) = target.relation(&other)
                     && found
                         .iter()
@@ -220,7 +221,7 @@ impl Pipelines {
                 found.push(SourcedTable {
                     table: table.to_owned(),
                     pipeline: pipeline.clone(),
-                    origin: SourceOrigin::of(record)?,
+                    origin: origin_of(record)?,
                     sources: inputs.sources,
                 });
             }
@@ -266,7 +267,7 @@ impl Embedded {
             loop {
                 let reader = self.current_reader().await?;
                 let state = self.coordinator.state().await?;
-                let downstream = Downstream::of(
+                let downstream = read_downstream(
                     &reader,
                     &state,
                     &self.table_inputs,

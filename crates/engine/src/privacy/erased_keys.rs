@@ -7,15 +7,18 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_apply::erasure::Erasures;
-use tidegate_apply::{InheritedKeys, MASK_DOMAIN, Masks};
+use tidegate_apply::{InheritedKeys, MASK_DOMAIN, load_masks};
 use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::coordinator::changes_key;
 use tidegate_cluster::format::Feature;
 
+use super::Request;
 use crate::embedded::Embedded;
-use crate::embedded::origin::{Relation, SourceAnchor, SourceOrigin, SourcedTable};
+use crate::embedded::origin::{
+    Relation, SourceAnchor, SourceOrigin, SourcedTable, in_other_pipelines,
+};
 use crate::lineage::Lineage;
 use crate::reader::resolved_spec;
 
@@ -82,7 +85,7 @@ impl FormerTable {
             let is_masked = resolved.masks().contains_key(&key.to_lowercase());
             (field.map(|(field, _)| field.clone()), is_masked)
         };
-        let has_same_secret = Masks::of(new)?.is_none_or(|masks| {
+        let has_same_secret = load_masks(new)?.is_none_or(|masks| {
             masks
                 .fingerprint(&after.name, self.fingerprint.as_ref())
                 .is_ok()
@@ -144,7 +147,7 @@ impl Embedded {
             }
             Ok(None) => Ok(()),
             Err(error) => match error.code() {
-                Code::Io | Code::Unavailable | Code::TimedOut => Err(error),
+                code if code.is_io_failure() => Err(error),
                 Code::TableNotFound => Ok(()),
                 // It must remain possible to drop a corrupt table.
                 _ => {
@@ -165,8 +168,8 @@ impl Embedded {
                 file.location.filename().unwrap_or_default()
             );
             let bytes = lake.read_if_there(&path).await?.unwrap_or_default();
-            let request = serde_json::from_slice::<serde_json::Value>(&bytes);
-            if request.is_ok_and(|request| request["outlives_table"] == false) {
+            let request = serde_json::from_slice::<Request>(&bytes);
+            if request.is_ok_and(|request| !request.outlives_table) {
                 lake.delete(&path).await?;
             }
         }
@@ -373,7 +376,7 @@ impl Embedded {
     /// `CORRUPT` for an invalid checkpoint.
     pub fn related_targets(&self, target: &SourcedTable) -> Result<Vec<SourcedTable>> {
         match self.options.checkpoint_reader {
-            Some(read) => target.in_other_pipelines(&self.member().state(), read),
+            Some(read) => in_other_pipelines(target, &self.member().state(), read),
             None => Ok(Vec::new()),
         }
     }

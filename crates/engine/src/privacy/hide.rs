@@ -15,7 +15,7 @@ use tidegate_rpc::v1;
 
 use super::Order;
 use super::remains::sequence_warning;
-use super::report::{Cost, Receipt};
+use super::report::{Cost, Receipt, Report};
 use crate::embedded::Embedded;
 use crate::input::DigestKeys;
 use crate::input::ledgers::key_ledgers;
@@ -258,7 +258,7 @@ impl Embedded {
         table: &str,
         order: &Order,
         request: &HideRequest,
-    ) -> Result<Value> {
+    ) -> Result<Report> {
         // An earlier job may still bring the columns.
         let latest = Box::pin(self.latest(table));
         let work = self.in_order(table, Passage::None, latest).await?;

@@ -38,11 +38,12 @@ use tidegate_cluster::metadata::Passage;
 use tidegate_cluster::{JobKind, JobSize, with_pool};
 use tidegate_rpc::v1;
 
+pub use self::cascade::ErasedValues;
 use self::cascade::Request;
-pub use self::cascade::{ErasedValues, require_reached};
 pub use self::cascaded::{Cascaded, ViewRefresher, is_erasure};
 pub use self::erased_keys::AnchoredTable;
 use self::report::{Cost, Receipt};
+pub use self::report::{Report, require_reached};
 pub use self::scrub::{WorkerCache, follow};
 use crate::embedded::Embedded;
 use crate::reader::Reader;
@@ -164,14 +165,14 @@ impl Embedded {
         table: &'a str,
         job: &'a v1::ErasureJob,
         dry_run: bool,
-    ) -> BoxFuture<'a, Result<Value>> {
+    ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
             let order = self.order_erasure(table, job).await?;
             if let Some(request) = order.request.as_ref().filter(|_| dry_run && order.cascades) {
                 return Box::pin(self.cascade_cost(table, &order, request)).await;
             }
             if dry_run {
-                return report::json(&Box::pin(self.erasure_cost(table, &order)).await?);
+                return Box::pin(self.erasure_cost(table, &order)).await?.summary();
             }
             self.run_erasure(table, &order).await
         })
@@ -371,7 +372,7 @@ impl Embedded {
         &'a self,
         table: &'a str,
         order: &'a Order,
-    ) -> BoxFuture<'a, Result<Value>> {
+    ) -> BoxFuture<'a, Result<Report>> {
         match (&order.hide, &order.request_path) {
             (Some(request), _) => Box::pin(self.run_hiding(table, order, request)),
             (None, Some(path)) => Box::pin(self.run_request(table, order, path)),
@@ -380,7 +381,11 @@ impl Embedded {
     }
 
     /// Erases an order's selection in one table.
-    fn erase_table<'a>(&'a self, table: &'a str, order: &'a Order) -> BoxFuture<'a, Result<Value>> {
+    fn erase_table<'a>(
+        &'a self,
+        table: &'a str,
+        order: &'a Order,
+    ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
             let mut selection = self.prepared_selection(table, order);
             // An earlier job may still bring the keys, even if they were erased before.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{TableSpec, Warning, WarningCode};
 
@@ -44,9 +44,11 @@ pub(super) fn sequence_warning(spec: &TableSpec) -> Option<Warning> {
 }
 
 /// Each item is a kind with its explanation.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Remains {
+    #[serde(skip_deserializing)]
     retained: BTreeMap<&'static str, &'static str>,
+    #[serde(skip_deserializing)]
     not_searched: BTreeMap<&'static str, &'static str>,
 }
 

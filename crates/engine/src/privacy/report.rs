@@ -1,8 +1,9 @@
 //! The receipt of an erasure, and its cost in a dry run. Neither has a key or a value.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{ErasedHash, Estimate, Rewritten, Search, Selection, add_warnings};
@@ -11,6 +12,9 @@ use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_delta::{SidePath, TableRoot};
+use tidegate_privacy::erasure::outcome::{
+    self, CascadeOutcome, NotReached, RemovedData, RemovedHistory, TableOutcome,
+};
 
 use super::Order;
 use super::consumers::{Consumer, Consumers};
@@ -19,9 +23,87 @@ use super::remains::Remains;
 /// Most hashes in a result. The stored receipt has all of them.
 const HASHES_LISTED: usize = 100;
 
-pub(super) fn json(report: &impl Serialize) -> Result<Value> {
+fn json(report: &impl Serialize) -> Result<Value> {
     serde_json::to_value(report)
         .map_err(|e| Error::internal("failed to serialize a result").with_source(e))
+}
+
+/// The result of an erasure or of a dry run, which is displayed as JSON.
+#[derive(Debug)]
+pub struct Report {
+    /// Only for output. A stored receipt keeps the fields that its release wrote.
+    json: Value,
+    pub(super) outcome: TableOutcome,
+    not_reached: Vec<NotReached>,
+}
+
+impl Report {
+    fn new(json: Value, outcome: TableOutcome) -> Self {
+        Self {
+            json,
+            outcome,
+            not_reached: Vec::new(),
+        }
+    }
+
+    /// Adds the outcome for the derived tables, and names those in which the condition was not tested.
+    pub(super) fn add_cascade(&mut self, cascade: CascadeOutcome, untested_tables: &[String]) {
+        self.outcome.warnings.extend(cascade.warnings);
+        self.not_reached = cascade.not_reached;
+        self.json["cascade"] = serde_json::json!(cascade.steps);
+        self.json["not_reached"] = serde_json::json!(self.not_reached);
+        self.json["warnings"] = serde_json::json!(self.outcome.warnings);
+        if !untested_tables.is_empty() {
+            let text = format!(
+                "these tables lack a column of the condition, so only the selected keys were followed there: {}",
+                untested_tables.join(", ")
+            );
+            self.json["not_searched"]["untested_tables"] = text.into();
+        }
+    }
+
+    pub(super) fn note_cascade_receipt(&mut self, location: String) {
+        self.json["cascade_receipt"] = location.into();
+    }
+
+    /// Fails if a cascade has not reached some tables.
+    ///
+    /// # Errors
+    /// `ERASURE_INCOMPLETE`, with the reasons and the commands.
+    pub fn require_reached(&self) -> Result<()> {
+        outcome::require_reached(&self.not_reached)
+    }
+
+    /// Returns the report as clients receive it.
+    #[must_use]
+    pub fn into_json(self) -> Value {
+        self.json
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.json)
+    }
+}
+
+/// Like [`Report::require_reached`], for a receipt that a client has received.
+///
+/// # Errors
+/// `ERASURE_INCOMPLETE`, or `INTERNAL` if the receipt is invalid.
+pub fn require_reached(receipt: &Value) -> Result<()> {
+    let missed = Option::<Vec<NotReached>>::deserialize(&receipt["not_reached"])
+        .map_err(|e| Error::internal("failed to parse a receipt").with_source(e))?;
+    outcome::require_reached(&missed.unwrap_or_default())
+}
+
+fn removed_data(rewritten: Rewritten, history: RemovedHistory) -> RemovedData {
+    RemovedData {
+        rows_deleted: rewritten.rows_deleted,
+        rejects_deleted: rewritten.rejects_deleted,
+        bytes_rewritten: rewritten.bytes_rewritten,
+        history,
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -71,6 +153,20 @@ impl Cost {
             self.versions_lost.clear();
         }
     }
+
+    pub(super) fn summary(self) -> Result<Report> {
+        let document = json(&self)?;
+        let history = RemovedHistory::Estimated {
+            versions_lost: self.versions_lost,
+        };
+        let outcome = TableOutcome {
+            matched: self.matched,
+            keys_unmatched: self.keys_unmatched,
+            removed: Some(removed_data(self.rewritten, history)),
+            warnings: self.warnings,
+        };
+        Ok(Report::new(document, outcome))
+    }
 }
 
 fn unmatched_keys(selection: &Selection, estimate: &Estimate) -> usize {
@@ -103,7 +199,8 @@ fn warnings(selection: &Selection, estimate: &Estimate) -> Vec<Warning> {
         .collect()
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Receipt {
     table: String,
     /// The id of the order, if a job has run it.
@@ -122,7 +219,7 @@ pub(super) struct Receipt {
     /// The keys that neither this erasure nor an earlier one has found.
     keys_unmatched: usize,
     /// For a mirror: whose clock dates the erasure.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub clock: Option<&'static str>,
     /// And the end of its database's log.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -140,6 +237,7 @@ pub(super) struct Receipt {
     pub workers_absent: Vec<NodeId>,
     /// The source locations with directories that were not searched for staged files.
     pub sources_partly_searched: BTreeSet<String>,
+    #[serde(skip_deserializing)]
     pub downstream: Vec<Consumer>,
     #[serde(flatten)]
     pub remains: Remains,
@@ -228,9 +326,23 @@ impl Receipt {
             .await
     }
 
-    pub(super) fn summary(mut self) -> Result<Value> {
+    pub(super) fn summary(mut self) -> Result<Report> {
         self.hashes.truncate(HASHES_LISTED);
-        json(&self)
+        Ok(Report::new(json(&self)?, self.into_outcome()))
+    }
+
+    fn into_outcome(self) -> TableOutcome {
+        let history = RemovedHistory::Deleted {
+            oldest_version: self.oldest_version,
+            nodes_pending: self.nodes_pending.iter().map(|node| node.0).collect(),
+            receipt: self.receipt,
+        };
+        TableOutcome {
+            matched: self.matched,
+            keys_unmatched: self.keys_unmatched,
+            removed: Some(removed_data(self.rewritten, history)),
+            warnings: self.warnings,
+        }
     }
 }
 
@@ -248,22 +360,86 @@ pub(super) async fn stored_versions(root: &TableRoot) -> Result<BTreeSet<u64>> {
     Ok(stems.filter_map(|stem| stem.parse().ok()).collect())
 }
 
-/// The [summary](Receipt::summary) of the receipt that is stored for a version. A damaged receipt counts as missing,
-/// because it must not prevent later erasures.
-pub(super) async fn stored_summary(root: &TableRoot, version: u64) -> Result<Option<Value>> {
+/// The [summary](Receipt::summary) of the receipt that the order with this id has stored for a version. A damaged receipt
+/// counts as missing, because it must not prevent later erasures.
+pub(super) async fn stored_summary(
+    root: &TableRoot,
+    version: u64,
+    id: &str,
+) -> Result<Option<Report>> {
     let path = receipt_path(version);
     let Some(bytes) = root.read_if_there(&path).await? else {
         return Ok(None);
     };
-    let mut receipt: Value = match serde_json::from_slice(&bytes) {
-        Ok(receipt) => receipt,
-        Err(error) => {
-            tracing::warn!(path, %error, "failed to parse the receipt of an earlier erasure");
-            return Ok(None);
-        }
-    };
-    if let Some(Value::Array(hashes)) = receipt.get_mut("hashes") {
+    Ok(parse_summary(&bytes, id).unwrap_or_else(|error| {
+        tracing::warn!(path, %error, "failed to parse the receipt of an earlier erasure");
+        None
+    }))
+}
+
+fn parse_summary(bytes: &[u8], id: &str) -> serde_json::Result<Option<Report>> {
+    /// The receipts of other orders may come from any release, so only this field is read of them.
+    #[derive(Deserialize)]
+    struct ReceiptId {
+        erasure_id: Option<String>,
+    }
+
+    let mut document: Value = serde_json::from_slice(bytes)?;
+    if ReceiptId::deserialize(&document)?.erasure_id.as_deref() != Some(id) {
+        return Ok(None);
+    }
+    if let Some(Value::Array(hashes)) = document.get_mut("hashes") {
         hashes.truncate(HASHES_LISTED);
     }
-    Ok(Some(receipt))
+    let outcome = Receipt::deserialize(&document)?.into_outcome();
+    Ok(Some(Report::new(document, outcome)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_that_runs_again_gets_the_same_report_from_its_stored_receipt() {
+        let receipt = Receipt {
+            erasure_id: Some("first".to_owned()),
+            hashes: (0..200).map(ErasedHash).collect(),
+            matched: true,
+            keys_unmatched: 2,
+            clock: Some("database"),
+            source_position: Some(-1),
+            rewritten: Rewritten {
+                rows_deleted: 3,
+                ..Rewritten::default()
+            },
+            nodes_pending: vec![NodeId(u64::MAX)],
+            downstream: vec![Consumer::default()],
+            remains: Remains::new(),
+            warnings: vec![Warning::new(WarningCode::ErasureIncomplete, "incomplete")],
+            ..Receipt::default()
+        };
+        let stored = json(&receipt).unwrap().to_string().into_bytes();
+        let original = receipt.summary().unwrap();
+        let parsed = parse_summary(&stored, "first").unwrap().unwrap();
+        assert_eq!(parsed.json, original.json);
+        assert_eq!(parsed.outcome, original.outcome);
+        assert!(parse_summary(&stored, "second").unwrap().is_none());
+    }
+
+    #[test]
+    fn a_client_and_its_node_agree_on_the_tables_that_were_not_reached() {
+        let mut cascade = CascadeOutcome::default();
+        cascade.not_reached.push(NotReached {
+            table: "totals".to_owned(),
+            reason: "no key".to_owned(),
+            command: "erase".to_owned(),
+        });
+        let mut report = Receipt::default().summary().unwrap();
+        require_reached(&report.json).unwrap();
+        report.add_cascade(cascade, &[]);
+        assert_eq!(
+            require_reached(&report.json).unwrap_err().to_string(),
+            report.require_reached().unwrap_err().to_string()
+        );
+    }
 }

@@ -2,13 +2,12 @@
 //!
 //! The job's order has an id. The id names a copy of the request that no run changes, and marks the table's receipt.
 
-use serde_json::Value;
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::JobRun;
 
-use super::{Order, Request, report};
+use super::{Order, Report, Request, report};
 use crate::embedded::Embedded;
 
 const JOBS_DIRECTORY: &str = ".erased/.jobs";
@@ -89,7 +88,7 @@ impl Embedded {
 }
 
 /// The table's receipt, if an earlier run of the order's job has completed the erasure there.
-pub(super) async fn earlier_receipt(work: &VerifyWork, order: &Order) -> Result<Option<Value>> {
+pub(super) async fn earlier_receipt(work: &VerifyWork, order: &Order) -> Result<Option<Report>> {
     let Some(id) = &order.id else {
         return Ok(None);
     };
@@ -100,11 +99,8 @@ pub(super) async fn earlier_receipt(work: &VerifyWork, order: &Order) -> Result<
         versions.remove(&start.version);
     }
     for version in versions.into_iter().rev().take(RECENT_RECEIPTS) {
-        let receipt = report::stored_summary(&work.root, version).await?;
-        if receipt
-            .as_ref()
-            .is_some_and(|receipt| receipt["erasure_id"] == *id)
-        {
+        let receipt = report::stored_summary(&work.root, version, id).await?;
+        if receipt.is_some() {
             return Ok(receipt);
         }
     }

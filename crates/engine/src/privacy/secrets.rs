@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use tidegate_apply::Masks;
+use tidegate_apply::load_masks;
 use tidegate_change::spec::{Mask, ResolvedSpec};
-use tidegate_change::{Code, Result, TableSpec};
+use tidegate_change::{Result, TableSpec};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Job;
 
@@ -60,7 +60,7 @@ impl Embedded {
             let Some(resolved) = resolved.filter(|resolved| resolved.spec.guards_rejects()) else {
                 return Ok(DigestKeys::default());
             };
-            Masks::of(&resolved)?;
+            load_masks(&resolved)?;
             let mut keys = self.table_keys(&resolved.spec).await?;
             keys.requires_secret = resolved.spec.mask.values().any(|mask| *mask == Mask::Hash);
             Ok(keys)
@@ -69,17 +69,16 @@ impl Embedded {
 
     /// None if the log is invalid. The batch then fails too, and quarantines the table.
     pub(crate) async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
-        let is_outage = |code| matches!(code, Code::Io | Code::Unavailable | Code::TimedOut);
         let snapshot = match self.coordinator.known_snapshot(table).await {
             // Stale metadata can name a version that has expired.
-            Err(error) if !is_outage(error.code()) => {
+            Err(error) if !error.code().is_io_failure() => {
                 let log = self.reader().log(table)?;
                 log.snapshot(None).await.map(Arc::new)
             }
             snapshot => snapshot,
         };
         match snapshot.and_then(|snapshot| resolved_spec(table, &snapshot)) {
-            Err(error) if is_outage(error.code()) => Err(error),
+            Err(error) if error.code().is_io_failure() => Err(error),
             resolved => Ok(resolved.ok()),
         }
     }

@@ -6,24 +6,32 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tidegate_change::Result;
 use tidegate_cluster::heads::Head;
 use tidegate_cluster::metadata::{State, TableId};
+use tidegate_delta::TableSnapshot;
+use tidegate_privacy::erasure::facts::{InputFacts, LineageFacts, RecordedInputs};
 
-use crate::lineage::Lineage;
+use crate::lineage::{Lineage, LineageInput, VIEW_DEFINITION};
 use crate::privacy::cascaded::Cascaded;
 use crate::reader::{Reader, resolved_spec};
 
-/// The property that holds the query of a view.
-pub(crate) const VIEW_DEFINITION: &str = "view.definition";
-
-/// What a version of a table records about the origin of its rows.
-#[derive(Debug)]
-pub(crate) struct TableInputs {
-    pub id: String,
-    pub lineage: Option<Lineage>,
-    pub view_definition: Option<String>,
-    pub purged_before: u64,
+/// Reads what an erasure needs of a version's lineage. A lineage of an earlier release lists only the copies of keys.
+pub(super) fn lineage_facts(snapshot: &TableSnapshot) -> Result<Option<LineageFacts>> {
+    let input_facts = |input: LineageInput| InputFacts {
+        copies: input.known_copies(),
+        id: input.id,
+        name: input.name,
+        upstream: input.upstream,
+        joined: input.joined,
+        is_filter: input.is_filter,
+    };
+    Ok(Lineage::of(snapshot)?.map(|lineage| LineageFacts {
+        sources: lineage.sources(),
+        source_ids: lineage.source_ids(),
+        inputs: lineage.inputs.into_iter().map(input_facts).collect(),
+        former: lineage.former,
+    }))
 }
 
-type Entries = BTreeMap<TableId, (Head, Arc<TableInputs>)>;
+type Entries = BTreeMap<TableId, (Head, Arc<RecordedInputs>)>;
 
 /// At most one entry for each table, which is valid while the table has the same head.
 #[derive(Debug, Default)]
@@ -38,7 +46,7 @@ impl InputsCache {
         self.entries().retain(|id, _| state.tables.contains_key(id));
     }
 
-    fn get(&self, id: &TableId, head: Head) -> Option<Arc<TableInputs>> {
+    fn get(&self, id: &TableId, head: Head) -> Option<Arc<RecordedInputs>> {
         let entries = self.entries();
         let (cached_head, inputs) = entries.get(id)?;
         (*cached_head == head).then(|| Arc::clone(inputs))
@@ -50,7 +58,7 @@ impl InputsCache {
         reader: &Reader,
         state: &State,
         name: &str,
-    ) -> Result<Arc<TableInputs>> {
+    ) -> Result<Arc<RecordedInputs>> {
         // The log may already have a pending commit.
         let key = state
             .table_named(name)
@@ -61,9 +69,9 @@ impl InputsCache {
         }
         let snapshot = reader.snapshot(name, None).await?;
         let mut properties = resolved_spec(name, &snapshot)?.spec.properties;
-        let inputs = Arc::new(TableInputs {
+        let inputs = Arc::new(RecordedInputs {
             id: snapshot.metadata.id.clone(),
-            lineage: Lineage::of(&snapshot)?,
+            lineage: lineage_facts(&snapshot)?,
             view_definition: properties.remove(VIEW_DEFINITION),
             purged_before: Cascaded::of(&snapshot)?.purged_before,
         });

@@ -15,7 +15,7 @@ use tidegate_engine::VerifyOptions;
 use tidegate_engine::export::{Export, ExportPieces};
 use tidegate_engine::input::DigestKeys;
 use tidegate_engine::memory::Demand;
-use tidegate_engine::privacy::{Order, require_reached};
+use tidegate_engine::privacy::{Order, Report};
 use tidegate_engine::reader::tickets::version_from;
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::ExportRequest;
@@ -241,7 +241,7 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
     let result = if run.job.request.kind == JobType::Erase {
         let order = stored_order(&run.job)?;
         let receipt = serving.embedded.run_erasure(&table, &order).await?;
-        failure = require_reached(&receipt).err();
+        failure = receipt.require_reached().err();
         erased(&receipt)
     } else if is_resumed && !basis.is_empty() && basis != spec_digest(serving, &table).await? {
         let message = format!("table {table}: the spec changed while the job had no coordinator");
@@ -263,7 +263,7 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
     })
 }
 
-fn erased(receipt: &serde_json::Value) -> Done {
+fn erased(receipt: &Report) -> Done {
     Done::Erase(v1::EraseResponse {
         report: receipt.to_string(),
     })
@@ -290,7 +290,7 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
         Work::Erase(asked) => erased(&embedded.erase(table, &asked.into(), false).await?),
         Work::EraseWith(job) => {
             let receipt = embedded.erase(table, &job, false).await?;
-            require_reached(&receipt)?;
+            receipt.require_reached()?;
             erased(&receipt)
         }
         Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),

@@ -1,12 +1,10 @@
 //! Erases rows in a table and then in each table that is derived from it, inputs first.
 //!
-//! The `request`, stored in `request_files`, has the `values` that identify the rows. `plan` finds the columns that carry
-//! them, and `outcome` lists what was done. `unfollowed` finds what a condition misses, and `feeds` keeps stopped flows
-//! working. Each step is an erasure of its own, so a repeated cascade continues an interrupted one.
+//! The `request`, stored in `request_files`, has the `values` that identify the rows. The [`plan`] finds the columns that
+//! carry them. `unfollowed` finds what a condition misses, and `feeds` keeps stopped flows working. Each step is an
+//! erasure of its own, so a repeated cascade continues an interrupted one.
 
 mod feeds;
-mod outcome;
-mod plan;
 mod request;
 mod request_files;
 mod unfollowed;
@@ -15,21 +13,19 @@ mod values;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
-use serde_json::Value;
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{Erasures, HistoryStart, Selection};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::JobRun;
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::{SidePath, TableSnapshot};
+use tidegate_privacy::erasure::outcome::{CascadeOutcome, NotReached, TableOutcome};
+use tidegate_privacy::erasure::plan::{self, CascadeAction, CascadeStep, StepFindings};
 
-pub use self::outcome::require_reached;
-use self::outcome::{Action, NotReached, Outcome};
-use self::plan::Step;
 pub(super) use self::request::Request;
 use self::request_files::RequestFiles;
 pub use self::values::ErasedValues;
-use super::{Order, is_missing_match, report};
+use super::{Order, Report, is_missing_match};
 use crate::embedded::Embedded;
 use crate::monitoring::redacted_message;
 use crate::privacy::cascaded::{self, Cascaded};
@@ -48,8 +44,8 @@ struct Cascade<'a, 'files> {
     has_match: bool,
     /// The tables that this run has changed, or would change.
     changed: Vec<String>,
-    steps: Vec<Step>,
-    outcome: Outcome,
+    steps: Vec<CascadeStep>,
+    outcome: CascadeOutcome,
 }
 
 impl Embedded {
@@ -59,7 +55,7 @@ impl Embedded {
         table: &str,
         order: &Order,
         path: &str,
-    ) -> Result<Value> {
+    ) -> Result<Report> {
         let mut request = self.request_of(order).await?;
         let mut files = RequestFiles::start(self, path, order, &mut request).await?;
         // An order that fails for lack of a match must leave the earlier requests as they are.
@@ -75,7 +71,7 @@ impl Embedded {
         }
         let receipt = receipt?;
         files.supersede_earlier_orders().await?;
-        request.is_complete = require_reached(&receipt).is_ok();
+        request.is_complete = receipt.require_reached().is_ok();
         if request.is_complete && request.outlives_table {
             files.store(&request).await?;
         } else if request.is_complete {
@@ -90,7 +86,7 @@ impl Embedded {
         table: &str,
         order: &Order,
         request: &Request,
-    ) -> Result<Value> {
+    ) -> Result<Report> {
         self.cascade(table, order, request, None).await
     }
 
@@ -101,7 +97,7 @@ impl Embedded {
         order: &Order,
         request: &Request,
         files: Option<&mut RequestFiles<'_>>,
-    ) -> Result<Value> {
+    ) -> Result<Report> {
         let is_dry_run = files.is_none();
         let mut cascade = Cascade {
             tables: self,
@@ -112,13 +108,12 @@ impl Embedded {
             has_match: request.has_derived_match || request.omits_returned_keys,
             changed: Vec::new(),
             steps: Vec::new(),
-            outcome: Outcome::default(),
+            outcome: CascadeOutcome::new(table, &request.values.names()),
         };
         cascade.plan().await?;
         let mut report = Box::pin(cascade.erase(table, order)).await?;
-        let unmatched = report["keys_unmatched"].as_u64().unwrap_or_default();
-        cascade.has_match |=
-            request.values.hashes.len() > unmatched as usize + order.selection.alternatives;
+        let unmatched = report.outcome.keys_unmatched;
+        cascade.has_match |= request.values.hashes.len() > unmatched + order.selection.alternatives;
         Box::pin(cascade.run_steps()).await?;
         let mut outcome = cascade.outcome;
         // After a match, a view is refreshed without recognizing any row.
@@ -127,18 +122,18 @@ impl Embedded {
             .iter()
             .any(|step| !(step.is_refreshed && cascade.has_match));
         let missing_values = request.warning().filter(|_| needs_values);
-        for warning in missing_values.iter().chain(&request.unfollowed.warnings) {
-            outcome.warnings.push(report::json(warning)?);
-        }
+        outcome.warnings.extend(missing_values);
+        outcome
+            .warnings
+            .extend_from_slice(&request.unfollowed.warnings);
         let is_stored = !is_dry_run && (outcome.has_actions() || !outcome.not_reached.is_empty());
-        outcome.add_to(&mut report);
-        request.unfollowed.list_untested(&mut report);
+        report.add_cascade(outcome, &request.unfollowed.untested_tables);
         if is_stored {
             let reader = self.current_reader().await?;
             let now_ms = self.options.clock.now_ms();
             let path = format!("{}/cascade-{now_ms}.json", SidePath::Erasures);
             let location = self.lake().shown(&reader.location(table)?);
-            report["cascade_receipt"] = format!("{location}/{path}").into();
+            report.note_cascade_receipt(format!("{location}/{path}"));
             reader
                 .root(table)?
                 .write(&path, report.to_string().into_bytes())
@@ -178,7 +173,7 @@ impl Cascade<'_, '_> {
             }
             for step in steps {
                 let missed = match self.retry_step(&step).await {
-                    Ok(()) => self.unreached_rows(&step),
+                    Ok(()) => self.outcome.unreached_rows(&step),
                     Err(error) if ends_run(&error) => return Err(error),
                     Err(error) => Some(self.failure(&step, &error)),
                 };
@@ -188,7 +183,7 @@ impl Cascade<'_, '_> {
         }
     }
 
-    fn failure(&self, step: &Step, error: &Error) -> NotReached {
+    fn failure(&self, step: &CascadeStep, error: &Error) -> NotReached {
         let hint = error
             .hint()
             .map(|hint| format!("; {hint}"))
@@ -204,38 +199,7 @@ impl Cascade<'_, '_> {
         }
     }
 
-    /// Why a table may have values of the erased rows although its step has succeeded.
-    fn unreached_rows(&self, step: &Step) -> Option<NotReached> {
-        let mut missed = self.outcome.not_reached.iter();
-        if let Some(input) = missed.find(|missed| step.inputs.contains(&missed.table)) {
-            return Some(NotReached {
-                table: step.table.clone(),
-                reason: format!("it reads {}, which was not reached", input.table),
-                command: input.command.clone(),
-            });
-        }
-        let input = step
-            .untraced_input
-            .as_ref()
-            .filter(|_| !step.is_refreshed)?;
-        let columns = self.request.values.names().join(", ");
-        let reason = match (columns.as_str(), &step.ambiguous_input) {
-            (_, Some(other)) => format!(
-                "its copy of {}({columns}) also has values from {other}",
-                self.root
-            ),
-            ("", _) => {
-                "the columns of the condition have no values that identify its rows".to_owned()
-            }
-            _ => format!(
-                "its rows from {input} have no known copy of {}({columns}), or came through a dropped table",
-                self.root
-            ),
-        };
-        Some(NotReached::new(&step.table, reason))
-    }
-
-    async fn retry_step(&mut self, step: &Step) -> Result<()> {
+    async fn retry_step(&mut self, step: &CascadeStep) -> Result<()> {
         for _ in 1..STEP_TRIES {
             match Box::pin(self.run_step(step)).await {
                 Err(error) if may_be_race(&error) => {
@@ -271,7 +235,7 @@ impl Cascade<'_, '_> {
         Ok(())
     }
 
-    async fn run_step(&mut self, step: &Step) -> Result<()> {
+    async fn run_step(&mut self, step: &CascadeStep) -> Result<()> {
         let table = step.table.as_str();
         let work = self.tables.latest(table).await?;
         let (starts, is_outdated) = self.erasures_of_inputs(step, &work.snapshot).await?;
@@ -290,14 +254,12 @@ impl Cascade<'_, '_> {
         if !self.has_match && self.matches(table, &work, &selection).await? {
             self.note_derived_match().await?;
         }
-        let mut action = match (step.is_refreshed, selection.has_match, is_outdated) {
-            (_, false, false) => Action::None,
-            (true, ..) => Action::Refresh,
-            (false, true, _) => Action::Erase,
-            (false, false, true) => Action::DeleteVersions,
-        };
+        let action = step.action(StepFindings {
+            has_match: selection.has_match,
+            is_outdated,
+        });
         let mut order = Order::history_only(&self.order.requested_by, self.order.force);
-        if action != Action::Refresh {
+        if action != CascadeAction::Refresh {
             selection.blocks = self.order.selection.blocks;
             selection.has_match |= is_outdated;
             selection.purges_deleted_rows = is_outdated;
@@ -306,13 +268,16 @@ impl Cascade<'_, '_> {
             self.refresh(table, &starts).await?;
         }
         let is_unfinished = Erasures::of(&work.snapshot)?.unfinished.is_some();
-        let mut report = serde_json::json!({"warnings": order.selection.warnings});
-        if action != Action::None || is_unfinished || !order.selection.has_no_hashes() {
-            report = Box::pin(self.erase(table, &order)).await?;
+        let mut outcome = TableOutcome {
+            warnings: order.selection.warnings.clone(),
+            ..TableOutcome::default()
+        };
+        if action != CascadeAction::None || is_unfinished || !order.selection.has_no_hashes() {
+            outcome = Box::pin(self.erase(table, &order)).await?.outcome;
         } else if !step.carriers.is_empty() && !self.request.values.hashes.is_empty() {
             // No file has the values, but the statistics of a vacuumed file may.
             let estimate = self.tables.estimate(table, &work, &order.selection).await?;
-            report["warnings"] = report::json(&estimate.warnings)?;
+            outcome.warnings = estimate.warnings;
         }
         if order.selection.purges_deleted_rows && !self.is_dry_run() {
             let note = |record: &mut Cascaded| {
@@ -322,20 +287,14 @@ impl Cascade<'_, '_> {
             };
             self.record(table, &note).await?;
         }
-        let has_deleted_rows = report["rows_deleted"].as_u64() > Some(0) && !step.is_refreshed;
-        if has_deleted_rows || (action == Action::None && report["matched"] == true) {
-            action = Action::Erase;
-        }
-        if action != Action::None || self.unreached_rows(step).is_none() {
-            self.outcome.add(table, action, &report);
-        }
+        self.outcome.add(step, action, outcome);
         Ok(())
     }
 
     /// The latest erasure of each input whose rows no carrier finds, by table id, and whether the table predates one.
     async fn erasures_of_inputs(
         &self,
-        step: &Step,
+        step: &CascadeStep,
         snapshot: &TableSnapshot,
     ) -> Result<(BTreeMap<String, HistoryStart>, bool)> {
         let followed = Cascaded::of(snapshot)?.followed;
@@ -369,9 +328,11 @@ impl Cascade<'_, '_> {
     }
 
     /// Erases one table, or returns the cost.
-    async fn erase(&mut self, table: &str, order: &Order) -> Result<Value> {
+    async fn erase(&mut self, table: &str, order: &Order) -> Result<Report> {
         let report = if self.is_dry_run() {
-            report::json(&Box::pin(self.tables.erasure_cost(table, order)).await?)?
+            Box::pin(self.tables.erasure_cost(table, order))
+                .await?
+                .summary()?
         } else {
             let unforced = Order {
                 force: false,
@@ -391,7 +352,7 @@ impl Cascade<'_, '_> {
                 receipt => receipt?,
             }
         };
-        if report["matched"] == true {
+        if report.outcome.matched {
             self.has_match = true;
             self.changed.push(table.to_owned());
         }
@@ -427,15 +388,6 @@ fn may_be_race(error: &Error) -> bool {
 
 /// Whether an error concerns the whole job, which is then retried, taken over or cancelled.
 fn ends_run(error: &Error) -> bool {
-    matches!(
-        error.code(),
-        Code::Cancelled
-            | Code::Fenced
-            | Code::NotLeader
-            | Code::OutcomeUnknown
-            | Code::Unavailable
-            | Code::Io
-            | Code::StorageFull
-            | Code::TimedOut
-    )
+    let code = error.code();
+    code.is_interruption() || code.is_unconfirmed() || code.is_outage()
 }

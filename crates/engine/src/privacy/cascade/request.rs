@@ -14,9 +14,9 @@ use tidegate_change::capture::row_id_key;
 use tidegate_change::{Digest, Error, Result, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_delta::TableRoot;
+use tidegate_privacy::erasure::plan::{self, CascadeStep};
 use tidegate_rpc::v1;
 
-use super::plan::{self, Step};
 use super::request_files::{self, RequestFile};
 use super::unfollowed::{Search, Unfollowed};
 use super::values::ErasedValues;
@@ -40,7 +40,7 @@ pub(in crate::privacy) struct Request {
     /// The files of earlier orders that were merged into it.
     pub(super) merged_paths: BTreeSet<String>,
     /// Whether a full refresh needs it, because a flow or pipeline appends to the table.
-    pub(super) outlives_table: bool,
+    pub(in crate::privacy) outlives_table: bool,
     /// Whether an unfinished cascade has found rows only in a derived table, where its next run may find none.
     pub(super) has_derived_match: bool,
     /// Whether it omits keys that became new records before a cascade had erased their former rows.
@@ -211,7 +211,7 @@ impl Embedded {
     /// Selects keys of the erased table, whose key has these columns, in a derived table with the same key.
     async fn same_keys(
         &self,
-        step: &Step,
+        step: &CascadeStep,
         columns: &[String],
         keys: &[Value],
     ) -> Result<Option<Selection>> {

@@ -14,15 +14,14 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::{filter_record_batch, is_not_null};
 use arrow::datatypes::{Field, Schema};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tidegate_apply::erasure::{self, RowTest};
 use tidegate_apply::{InheritedKeys, KeyLookup, VerifyWork};
 use tidegate_change::{Code, Result, Warning, WarningCode};
+use tidegate_privacy::erasure::downstream::Downstream;
+use tidegate_privacy::erasure::plan::{self, CascadeStep};
 
-use super::plan::{self, Step};
 use super::values::{Carried, ErasedValues, cast_to, columns_of, failed};
 use crate::embedded::Embedded;
-use crate::privacy::downstream::Downstream;
 
 /// For each column of the condition, a derived table's copy of it, if it has one.
 type ConditionCopy = Vec<Option<String>>;
@@ -32,7 +31,7 @@ type ConditionCopy = Vec<Option<String>>;
 pub(super) struct Unfollowed {
     pub warnings: Vec<Warning>,
     /// The tables that lack a column of the condition.
-    untested_tables: Vec<String>,
+    pub untested_tables: Vec<String>,
 }
 
 impl Unfollowed {
@@ -40,14 +39,14 @@ impl Unfollowed {
     pub(super) fn note_dropped_root(
         &mut self,
         root_name: &str,
-        steps: &[Step],
+        steps: &[CascadeStep],
         downstream: &Downstream,
     ) {
         for (step, (name, table)) in steps.iter().zip(&downstream.tables) {
             let read_id = table
                 .lineage
                 .as_ref()
-                .and_then(|lineage| lineage.source_ids().remove(root_name));
+                .and_then(|lineage| lineage.source_ids.get(root_name));
             if step.follows_values()
                 && read_id.is_some_and(|id| id.as_ref() != Some(&downstream.root.id))
             {
@@ -64,17 +63,6 @@ impl Unfollowed {
         let message = format!("table {table}: {finding}");
         self.warnings
             .push(Warning::new(WarningCode::ErasureIncomplete, message));
-    }
-
-    /// Adds to a receipt or a cost the tables in which the condition was not tested.
-    pub(super) fn list_untested(&self, report: &mut Value) {
-        if !self.untested_tables.is_empty() {
-            let text = format!(
-                "these tables lack a column of the condition, so only the selected keys were followed there: {}",
-                self.untested_tables.join(", ")
-            );
-            report["not_searched"]["untested_tables"] = text.into();
-        }
     }
 }
 
@@ -127,7 +115,7 @@ impl<'a> Search<'a> {
         &self,
         tables: &Embedded,
         root_name: &str,
-        steps: &[Step],
+        steps: &[CascadeStep],
         downstream: &Downstream,
     ) -> Unfollowed {
         let plan_column = |field| plan::steps(root_name, slice::from_ref(field), downstream);
@@ -165,7 +153,7 @@ impl<'a> Search<'a> {
 
     /// The ways to test the condition in a table, given its step for each column. A lookup does not need all columns,
     /// because the NULL that stands for a missing one never makes a row match.
-    fn condition_copies(&self, column_steps: &[&Step]) -> Vec<ConditionCopy> {
+    fn condition_copies(&self, column_steps: &[&CascadeStep]) -> Vec<ConditionCopy> {
         let choices = column_steps.iter().map(|step| {
             if step.carriers.is_empty() && self.condition.is_lookup() {
                 return vec![None];
@@ -182,7 +170,7 @@ impl<'a> Search<'a> {
         &self,
         tables: &Embedded,
         root_name: &str,
-        step: &Step,
+        step: &CascadeStep,
         condition_copies: &[ConditionCopy],
     ) -> Result<Vec<String>> {
         let mut findings = Vec::new();

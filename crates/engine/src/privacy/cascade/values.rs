@@ -14,8 +14,7 @@ use tidegate_apply::erasure::{self, ErasedHash, KeyHasher, RowTest, Selection};
 use tidegate_change::{Error, Result, json, types};
 use tidegate_delta::TableSchema;
 use tidegate_delta::actions::AddFile;
-
-use super::plan::Carrier;
+use tidegate_privacy::erasure::plan::Carrier;
 
 /// The values that the erased rows have in some columns: the key, or in a table without one the columns of the condition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -1,22 +1,22 @@
-//! Decides how a cascade treats each derived table, and which of its columns identify the erased rows. Pure.
+//! Decides how a cascade treats each derived table, and which of its columns identify the erased rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, Field};
-use serde_json::Value;
+use serde::Serialize;
 use tidegate_change::capture::row_id_key;
-use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, SourceFormat};
+use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, SourceFormat, column_id};
 use tidegate_change::types::widens_to;
 
-use crate::lineage::{Copies, column_id};
-use crate::privacy::downstream::{Downstream, Link, Table, VIEW_DEFINITION};
+use super::downstream::{Downstream, Link, TracedTable};
+use super::facts::{Copies, ViewKind};
 
 /// Columns that together copy the erased table's identifying columns, in their order.
-pub(super) type Carrier = Vec<String>;
+pub type Carrier = Vec<String>;
 
 /// The treatment of one derived table.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Step {
+pub struct CascadeStep {
     pub table: String,
     pub id: String,
     /// The tables of the cascade that supply its current rows.
@@ -32,22 +32,54 @@ pub(super) struct Step {
     pub is_refreshed: bool,
 }
 
-impl Step {
+/// What happens to a derived table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CascadeAction {
+    Erase,
+    Refresh,
+    DeleteVersions,
+    None,
+}
+
+/// What a cascade has found in a derived table before it changes that table.
+#[derive(Clone, Copy, Debug)]
+pub struct StepFindings {
+    /// Whether some version has the erased values.
+    pub has_match: bool,
+    /// Whether the table predates the erasure of an input whose rows no carrier finds.
+    pub is_outdated: bool,
+}
+
+impl CascadeStep {
+    /// Chooses what happens to the step's table.
+    pub fn action(&self, findings: StepFindings) -> CascadeAction {
+        if !findings.has_match && !findings.is_outdated {
+            CascadeAction::None
+        } else if self.is_refreshed {
+            CascadeAction::Refresh
+        } else if findings.has_match {
+            CascadeAction::Erase
+        } else {
+            CascadeAction::DeleteVersions
+        }
+    }
+
     /// Whether it finds rows by their values. Any other table is refreshed, loses its earlier versions, or is not reached.
-    pub(super) fn follows_values(&self) -> bool {
+    pub fn follows_values(&self) -> bool {
         !self.is_refreshed && !self.carriers.is_empty()
     }
 }
 
 /// One step for each downstream table, in the same order. `identifying` are columns of the table `root`.
-pub(super) fn steps(root: &str, identifying: &[Field], downstream: &Downstream) -> Vec<Step> {
-    let first = Step {
+pub fn steps(root: &str, identifying: &[Field], downstream: &Downstream) -> Vec<CascadeStep> {
+    let first = CascadeStep {
         carriers: [identifying
             .iter()
             .map(|field| field.name().clone())
             .collect()]
         .into(),
-        ..Step::default()
+        ..CascadeStep::default()
     };
     let mut planned = BTreeMap::from([(root, (&downstream.root, first))]);
     // In a cycle, a table has an input that only the second round knows.
@@ -63,14 +95,14 @@ pub(super) fn steps(root: &str, identifying: &[Field], downstream: &Downstream) 
 
 fn plan_step(
     name: &str,
-    table: &Table,
+    table: &TracedTable,
     identifying: &[Field],
-    planned: &BTreeMap<&str, (&Table, Step)>,
-) -> Step {
-    let mut step = Step {
+    planned: &BTreeMap<&str, (&TracedTable, CascadeStep)>,
+) -> CascadeStep {
+    let mut step = CascadeStep {
         table: name.to_owned(),
         id: table.id.clone(),
-        ..Step::default()
+        ..CascadeStep::default()
     };
     for (input_name, link) in &table.links {
         let Some((input, input_step)) = planned.get(input_name.as_str()) else {
@@ -108,23 +140,22 @@ fn plan_step(
         step.carriers.clear();
         step.untraced_input = step.inputs.first().cloned();
     }
-    // A streaming table keeps the results of its earlier runs if it can.
-    let definition = table.resolved.spec.properties.get(VIEW_DEFINITION);
-    let is_streaming = |text: &str| {
-        text.parse::<Value>()
-            .is_ok_and(|view| view["is_streaming"] == true)
+    let needs_query = match table.view {
+        Some(ViewKind::Materialized) => true,
+        // A streaming table keeps the results of its earlier runs if it can.
+        Some(ViewKind::Streaming) => step.untraced_input.is_some(),
+        None => false,
     };
-    step.is_refreshed = !step.inputs.is_empty()
-        && definition.is_some_and(|text| !is_streaming(text) || step.untraced_input.is_some());
+    step.is_refreshed = needs_query && !step.inputs.is_empty();
     if let Some(lineage) = table.lineage.as_ref().filter(|_| step.is_refreshed) {
         // A view follows those through its current inputs.
-        step.former_inputs = &step.former_inputs - &lineage.sources();
+        step.former_inputs = &step.former_inputs - &lineage.sources;
     }
     step
 }
 
 /// A table's own key has one meaning, whichever input supplies it.
-fn ambiguous_input(table: &Table, step: &Step) -> Option<String> {
+fn ambiguous_input(table: &TracedTable, step: &CascadeStep) -> Option<String> {
     let key = BTreeSet::from_iter(&table.resolved.spec.keys);
     let carriers = step
         .carriers
@@ -141,14 +172,14 @@ fn ambiguous_input(table: &Table, step: &Step) -> Option<String> {
                 .any(|input| input.joined.contains(&other.name));
         !is_joined
             && other
-                .known_copies()
+                .copies
                 .values()
                 .any(|copies| !copies.is_disjoint(&ids))
     });
     ambiguous.map(|input| input.name.clone())
 }
 
-fn id_of(table: &Table, column: &str) -> String {
+fn id_of(table: &TracedTable, column: &str) -> String {
     column_id(&table.resolved.column_changes, column)
 }
 
@@ -167,7 +198,7 @@ fn copied_to(table: &ResolvedSpec, copies: &Copies, column: &str) -> Vec<String>
 }
 
 /// The columns of `other` that store the same field of a common source as a column of `table` does, in the same form.
-fn from_same_field(table: &Table, column: &str, other: &Table) -> Vec<String> {
+fn from_same_field(table: &TracedTable, column: &str, other: &TracedTable) -> Vec<String> {
     let spec = &table.resolved.spec;
     let other_spec = &other.resolved.spec;
     // Only a mirror's transform is sure to keep the key. Any other records a lineage.
@@ -199,23 +230,22 @@ fn from_same_field(table: &Table, column: &str, other: &Table) -> Vec<String> {
     Vec::from_iter(is_same.then(|| name.to_owned()))
 }
 
-fn from_same_input(table: &Table, column: &str, other: &Table) -> Vec<String> {
+fn from_same_input(table: &TracedTable, column: &str, other: &TracedTable) -> Vec<String> {
     let mut found = Vec::new();
     for input in table.lineage.iter().flat_map(|lineage| &lineage.inputs) {
         let Some(shared) = other
             .lineage
             .as_ref()
-            .and_then(|lineage| lineage.input(&input.id))
+            .and_then(|lineage| lineage.inputs.iter().find(|read| read.id == input.id))
         else {
             continue;
         };
-        let copies = input.known_copies();
-        for source in copies.keys() {
-            if copied_to(&table.resolved, &copies, source)
+        for source in input.copies.keys() {
+            if copied_to(&table.resolved, &input.copies, source)
                 .iter()
                 .any(|copy| copy == column)
             {
-                found.extend(copied_to(&other.resolved, &shared.known_copies(), source));
+                found.extend(copied_to(&other.resolved, &shared.copies, source));
             }
         }
     }
@@ -235,7 +265,7 @@ fn keeps_values(table: &ResolvedSpec, column: &str, original: &DataType) -> bool
 }
 
 /// Every way to choose one column from each list. There is none without a list.
-pub(super) fn combinations<T: Clone>(choices: impl Iterator<Item = Vec<T>>) -> Vec<Vec<T>> {
+pub fn combinations<T: Clone>(choices: impl Iterator<Item = Vec<T>>) -> Vec<Vec<T>> {
     let mut all = vec![Vec::<T>::new()];
     for columns in choices {
         let mut longer = Vec::new();
