@@ -10,7 +10,9 @@
 //! - [`passing`] holds the uncommitted version of a job that later batches pass, and their input;
 //! - [`job`] divides this work into tasks, and runs them in this process or on workers.
 //!
-//! Decisions are those of the `merge` crate; this one moves data. Every file carries the attempt's name and
+//! Privacy has two folders, because batches and rewrites are different layers: `read/privacy` and `maintenance/privacy`.
+//!
+//! Decisions are those of the `merge` and `privacy` crates; this one moves data. Every file carries the attempt's name and
 //! nothing is visible before the commit. Memory is bounded by [`Limits`], whatever the batch (invariant 7).
 
 pub mod edit;
@@ -37,21 +39,22 @@ pub mod progress {
 pub use events::reject::reject_schema;
 pub use job::batch::{check_supported, execute, execute_with};
 pub use job::verify;
+pub use maintenance::compaction;
 pub use maintenance::foreign::{ForeignCounts, ForeignWork, Integration, integrate};
 pub use maintenance::key_state::{KeyState, has_rows, key_state};
+pub use maintenance::privacy::erasure;
+pub use maintenance::privacy::hiding::{HidePlan, HideStep};
 pub use maintenance::reshape::Reshape;
-pub use maintenance::reshape::hiding::{HidePlan, HideStep};
 pub use maintenance::verify::{TableCheck, VerifyWork};
-pub use maintenance::{compaction, erasure};
 pub use read::classify::not_null::{is_not_null, not_null_property};
 pub use read::deliveries::identity::keep_record_identity;
+pub use read::privacy::ledger::inherited::{InheritedKeys, KeyLookup};
+pub use read::privacy::masks::{MASK_DOMAIN, load_masks};
 pub use remote_object::{ObjectVersion, RemoteObject};
 pub use resources::limits::Limits;
 pub use resources::observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use resources::{limits, observer};
 pub use table::context::JobTable;
-pub use table::erased::inherited::{InheritedKeys, KeyLookup};
-pub use table::masks::{MASK_DOMAIN, load_masks};
 pub use table::ranges::{DOMAIN as RANGES_DOMAIN, RangeSize, RangeTarget, TableRanges};
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{

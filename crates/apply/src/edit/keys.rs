@@ -92,7 +92,7 @@ impl Pass<'_> {
         if dropped > 0 {
             self.checks
                 .warnings
-                .push(crate::table::erased::in_source(dropped));
+                .push(crate::read::privacy::ledger::in_source(dropped));
         }
         select(&rows, &kept)
     }

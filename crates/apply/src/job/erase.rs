@@ -13,16 +13,16 @@ use super::pool::Pool;
 use super::scheduler::{Job, unexpected};
 use super::task::{Outcome, Task};
 use super::{index, scans};
-use crate::maintenance::erasure::estimate::{count, estimate, holders};
-use crate::maintenance::erasure::files::File;
-use crate::maintenance::erasure::finder::{Found, ScanTask, Scanner};
-use crate::maintenance::erasure::purge::PurgeTask;
-use crate::maintenance::erasure::ranks;
-use crate::maintenance::erasure::record::enter;
-use crate::maintenance::erasure::rewrite::{Replacement, hidden_actions};
-use crate::maintenance::erasure::search::search;
-use crate::maintenance::erasure::task::{EraseOutcome, EraseTask, Step};
-use crate::maintenance::erasure::{
+use crate::maintenance::privacy::erasure::estimate::{count, estimate, holders};
+use crate::maintenance::privacy::erasure::files::File;
+use crate::maintenance::privacy::erasure::finder::{Found, ScanTask, Scanner};
+use crate::maintenance::privacy::erasure::purge::PurgeTask;
+use crate::maintenance::privacy::erasure::ranks;
+use crate::maintenance::privacy::erasure::record::enter;
+use crate::maintenance::privacy::erasure::rewrite::{Replacement, hidden_actions};
+use crate::maintenance::privacy::erasure::search::search;
+use crate::maintenance::privacy::erasure::task::{EraseOutcome, EraseTask, Step};
+use crate::maintenance::privacy::erasure::{
     Erasures, Estimate, HistoryStart, Search, Selection, add_warnings,
 };
 use crate::maintenance::verify::VerifyWork;

@@ -10,7 +10,7 @@ use super::index;
 use super::pool::Pool;
 use super::scheduler::{Job, unexpected};
 use super::task::{Outcome, Task};
-use crate::maintenance::reshape::hiding::HidePlan;
+use crate::maintenance::privacy::hiding::HidePlan;
 use crate::maintenance::reshape::{Reshape, ReshapeOutcome, ReshapeTask};
 use crate::resources::limits::Limits;
 use crate::resources::spill::batched;

@@ -24,7 +24,7 @@ pub fn hidden_files(snapshot: &TableSnapshot) -> Result<Vec<(String, Option<u64>
         .chain(runs.into_iter().map(|run| (run.path, Some(run.bytes))))
         .chain(rejects.into_iter().map(|file| (file.path, None)))
         .chain(
-            crate::table::erased::Erasures::of(snapshot)?
+            crate::read::privacy::ledger::Erasures::of(snapshot)?
                 .file
                 .map(|path| (path, None)),
         )

@@ -18,8 +18,8 @@ use tidegate_decode::{NamedInput, open_part, open_rows};
 use tidegate_merge::EventKind;
 use tidegate_privacy::guard::{Guard, ValidChanges, VersionSample, VersionSampler};
 
-use super::erased::ErasedKeys;
 use super::former_keys::FormerPlan;
+use super::privacy::erased::ErasedKeys;
 use super::settle::known_or_empty;
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
@@ -30,9 +30,9 @@ use crate::events::reject;
 use crate::read::classify::Classified;
 use crate::read::classify::Classifier;
 use crate::read::deliveries::twins;
+use crate::read::privacy::masks::load_masks;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
-use crate::table::masks::load_masks;
 use crate::work::SourceInput;
 
 /// What classifying events needs.

@@ -9,7 +9,6 @@
 pub(crate) mod chunks;
 pub(crate) mod classify;
 pub(crate) mod deliveries;
-pub(crate) mod erased;
 pub(crate) mod expectations;
 mod former_keys;
 pub(crate) mod known_rows;

@@ -17,8 +17,8 @@ use tidegate_privacy::row_ids::RecordIdentity;
 use super::order::ReadOrder;
 use super::privacy;
 use crate::read::deliveries::Deliveries;
-use crate::table::erased::Ledger;
-use crate::table::masks::{MASK_DOMAIN, load_masks};
+use crate::read::privacy::ledger::Ledger;
+use crate::read::privacy::masks::{MASK_DOMAIN, load_masks};
 use crate::table::progress;
 use crate::work::Work;
 

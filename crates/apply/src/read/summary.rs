@@ -59,9 +59,9 @@ pub(crate) struct ReadSummary {
     pub source_truncates: BTreeSet<(String, String)>,
     #[serde(
         default,
-        skip_serializing_if = "super::erased::LedgerChanges::is_empty"
+        skip_serializing_if = "super::privacy::erased::LedgerChanges::is_empty"
     )]
-    pub erased: super::erased::LedgerChanges,
+    pub erased: super::privacy::erased::LedgerChanges,
     /// The first event that must not be set apart (R-S2).
     pub refused: Option<RefusedEvent>,
     /// Which payload columns the source carries, in table order (R-N5).

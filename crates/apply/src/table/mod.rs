@@ -2,9 +2,7 @@
 
 pub(crate) mod context;
 pub(crate) mod digests;
-pub(crate) mod erased;
 pub(crate) mod key_span;
-pub(crate) mod masks;
 pub(crate) mod progress;
 pub(crate) mod ranges;
 pub(crate) mod rank_values;

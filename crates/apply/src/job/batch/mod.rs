@@ -1,7 +1,6 @@
 //! A batch as a job: reads its sources until the columns are known, merges the events, and composes the commit.
 //!
 //! - `splitting` cuts large sources into parts, and `reading` runs and repeats the read tasks;
-//! - `guarding` looks for hidden values that have moved to a clear column;
 //! - `ranges` divides the keys among merge tasks, and `merging` runs those, in `rounds` if workers are lost or join;
 //! - `shares` divides the keys among the owners of stored ranges instead, which also run `lookups` and write `vectors`;
 //! - `aligned` finds the reads whose events can be merged on the worker that holds them;
@@ -9,7 +8,6 @@
 
 mod aligned;
 mod feeds;
-mod guarding;
 mod lookups;
 mod merging;
 mod ranges;
@@ -37,6 +35,7 @@ use crate::compose::Composer;
 use crate::merge::plan::{BatchTable, MergePlan};
 use crate::passing;
 use crate::read::known_rows::KnownRows;
+use crate::read::privacy;
 use crate::read::spec::ReadSpec;
 use crate::table::context::COORDINATOR;
 use crate::work::{BatchRole, Manifest, PhaseMeans, Work};
@@ -139,7 +138,7 @@ async fn run(
     if !reads.versions.is_empty() && !matches!(work.role, BatchRole::Replay { .. }) {
         let mut sample = std::mem::take(&mut reads.versions);
         Box::pin(lookups.add_stored_rows(&settled, &mut sample)).await?;
-        guarding::check(&table.view, &sample, &mut settled)?;
+        privacy::moves::check(&table.view, &sample, &mut settled)?;
     }
     let horizon = Box::pin(lookups.horizon(&settled)).await?;
     let plan = Arc::new(MergePlan::new(&table, settled, horizon)?);

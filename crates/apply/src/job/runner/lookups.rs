@@ -10,8 +10,8 @@ use tidegate_privacy::guard::{SampledKey, VersionSample, VersionSampler};
 use crate::job::task::{LookupTask, Outcome};
 use crate::merge::history::{locate, read_places};
 use crate::merge::plan::BatchTable;
+use crate::read::privacy::masks::load_masks;
 use crate::table::context::{COORDINATOR, JobTable};
-use crate::table::masks::load_masks;
 use crate::table::progress::sequence_to_json;
 use crate::table::{TableView, retention};
 

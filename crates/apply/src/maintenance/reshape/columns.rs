@@ -11,7 +11,7 @@ use tidegate_change::spec::{ColumnChange, ColumnSpec, Mask, ResolvedSpec, TableL
 use tidegate_change::{Code, Error, Result, hidden, json, types};
 use tidegate_privacy::masks::Masks;
 
-use crate::table::masks::load_masks;
+use crate::read::privacy::masks::load_masks;
 
 /// A stored column after the change.
 #[derive(Debug)]
@@ -27,10 +27,10 @@ pub(super) struct Target {
 
 /// The columns before and after a change.
 #[derive(Debug)]
-pub(super) struct ColumnPlan {
+pub(crate) struct ColumnPlan {
     pub(super) before: TableLayout,
     /// The spec to store.
-    pub(super) resolved: ResolvedSpec,
+    pub(crate) resolved: ResolvedSpec,
     pub(super) targets: Vec<Target>,
     changes_format: bool,
     /// Whether every file is rewritten, so that no deleted row or dropped column keeps hidden values.
@@ -119,7 +119,7 @@ impl ColumnPlan {
     }
 
     /// The stored values of a column under its new mask, if it has one.
-    pub(super) fn masked(&self, name: &str, values: &ArrayRef) -> Result<ArrayRef> {
+    pub(crate) fn masked(&self, name: &str, values: &ArrayRef) -> Result<ArrayRef> {
         let is_new = |target: &Target| target.new_mask.is_some() && target.name == name;
         match &self.masks {
             Some(masks) if self.targets.iter().any(is_new) => masks.column(name, values),

@@ -5,8 +5,7 @@
 
 mod authors;
 mod columns;
-pub(crate) mod hiding;
-mod rows;
+pub(super) mod rows;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -27,11 +26,11 @@ use self::columns::ColumnPlan;
 use self::versions::EqualVersions;
 use crate::merge::writing::slice_output::Output;
 use crate::read::deliveries::identity::keep_record_identity;
+use crate::read::privacy::masks::MASK_DOMAIN;
 use crate::read::settle::Settled;
 use crate::resources::limits::Limits;
 use crate::table::context::JobTable;
 use crate::table::digests::with_digests;
-use crate::table::masks::MASK_DOMAIN;
 use crate::table::progress::{self, StateFile, StateManifest};
 use crate::table::ranges::TableRanges;
 use crate::table::reader_features::report_reader_features;
@@ -60,14 +59,14 @@ fn interrupted_streams(version: u64) -> Warning {
 #[derive(Debug)]
 pub struct Reshape {
     snapshot: Arc<TableSnapshot>,
-    before: Arc<ResolvedSpec>,
-    plan: ColumnPlan,
+    pub(super) before: Arc<ResolvedSpec>,
+    pub(super) plan: ColumnPlan,
     /// What identifies the records of an append table afterwards.
     identity: Option<Action>,
     /// Whether the table has column mapping afterwards.
     is_mapped: bool,
-    row_ids: RowIdRewrite,
-    name_key: Option<NameKey>,
+    pub(super) row_ids: RowIdRewrite,
+    pub(super) name_key: Option<NameKey>,
 }
 
 /// The files that one task of a [`Reshape`] rewrites.
@@ -148,7 +147,7 @@ impl Reshape {
     }
 
     /// The rewrite of all files that hides columns; None if the table's columns are not known yet.
-    fn hiding(
+    pub(super) fn hiding(
         snapshot: &Arc<TableSnapshot>,
         before: &ResolvedSpec,
         after: &ResolvedSpec,

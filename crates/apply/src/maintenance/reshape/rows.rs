@@ -170,11 +170,11 @@ fn rename_leaves(
     })
 }
 
-pub(super) fn column<'a>(rows: &'a RecordBatch, name: &str) -> Result<&'a ArrayRef> {
+pub(crate) fn column<'a>(rows: &'a RecordBatch, name: &str) -> Result<&'a ArrayRef> {
     rows.column_by_name(name)
         .ok_or_else(|| Error::internal(format!("stored rows lack column {name}")))
 }
 
-pub(super) fn failed(error: ArrowError) -> Error {
+pub(crate) fn failed(error: ArrowError) -> Error {
     Error::internal("failed to convert rows to the new columns").with_source(error)
 }

@@ -13,7 +13,7 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_privacy::guard::StoredMasks;
 
-use crate::table::masks::MASK_DOMAIN;
+use crate::read::privacy::masks::MASK_DOMAIN;
 
 /// The domain that holds a table's [`FormerColumns`].
 pub(super) const DOMAIN: Domain = Domain::FormerColumns;

@@ -1,4 +1,9 @@
-//! What a batch commits about erased keys and hidden columns.
+//! Loads what a table stores about erased keys and hidden columns, and applies the `privacy` crate's decisions to a batch.
+
+pub(crate) mod erased;
+pub(crate) mod ledger;
+pub(crate) mod masks;
+pub(crate) mod moves;
 
 use tidegate_change::Result;
 use tidegate_decode::Findings;
@@ -6,10 +11,10 @@ use tidegate_delta::actions::DomainMetadata;
 use tidegate_privacy::guard::{FieldFacts, TableFacts, UnguardedTable, check_batch};
 use tidegate_privacy::masks::Masks;
 
+use self::ledger::{Erasures, Ledger};
+use self::masks::{MASK_DOMAIN, load_masks};
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
-use crate::table::erased::{Erasures, Ledger};
-use crate::table::masks::{MASK_DOMAIN, load_masks};
 use crate::table::progress;
 use crate::work::Work;
 

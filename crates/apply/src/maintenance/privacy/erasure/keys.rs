@@ -8,7 +8,7 @@ use tidegate_change::{Error, Result};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
 
-use crate::table::erased::{Erasures, Ledger};
+use crate::read::privacy::ledger::{Erasures, Ledger};
 
 const TABLE_ID: &str = "table_id";
 const HASH: &str = "hash";

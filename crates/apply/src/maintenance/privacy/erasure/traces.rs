@@ -20,8 +20,8 @@ use tidegate_privacy::masks::is_hash;
 use super::files::{File, Listing};
 use super::finder::Found;
 use super::ranks;
+use crate::read::privacy::ledger::key_hasher;
 use crate::table::TableView;
-use crate::table::erased::key_hasher;
 
 const CONCURRENT_READS: usize = 16;
 /// The lengths of truncated text bounds: Spark keeps 32 characters and adds one to a maximum, and Tidegate keeps 64.

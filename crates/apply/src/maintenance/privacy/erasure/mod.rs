@@ -33,4 +33,4 @@ pub use self::rejects::has_malformed_rejects;
 pub use self::search::Search;
 pub use self::select::{select, select_where};
 pub use self::selection::{Hints, Selection, add_warnings};
-pub use crate::table::erased::{DOMAIN, Erasures, HistoryStart, Rewritten};
+pub use crate::read::privacy::ledger::{DOMAIN, Erasures, HistoryStart, Rewritten};

@@ -18,7 +18,7 @@ use tidegate_delta::schema::conform;
 use tidegate_delta::{SidePath, TableSnapshot, names, path};
 
 use crate::merge::key_changes::journal::Journal;
-use crate::table::erased::records::former_names;
+use crate::read::privacy::ledger::records::former_names;
 use crate::table::{TableView, progress};
 
 pub(super) fn failed(error: ArrowError) -> Error {

@@ -4,12 +4,12 @@ use tidegate_change::Result;
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_privacy::guard::{StoredMasks, VersionSample, VersionSampler, check_moves};
 
+use crate::read::privacy::masks::{MASK_DOMAIN, load_masks};
 use crate::read::settle::Settled;
 use crate::table::TableView;
-use crate::table::masks::{MASK_DOMAIN, load_masks};
 
 /// Fails if hidden values have moved to a clear column, and adds a warning if they may have.
-pub(super) fn check(
+pub(crate) fn check(
     table: &TableView,
     sample: &VersionSample,
     settled: &mut Settled,

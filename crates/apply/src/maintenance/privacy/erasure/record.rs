@@ -6,8 +6,8 @@ use tidegate_delta::{TableRoot, TableSnapshot, names};
 
 use super::estimate::Estimate;
 use super::selection::Selection;
+use crate::read::privacy::ledger::{Erasures, Ledger, LogEnd};
 use crate::table::TableView;
-use crate::table::erased::{Erasures, Ledger, LogEnd};
 use crate::table::progress::sequence_from_json;
 
 /// The actions that enter a selection in the ledger, and store `erasures` with it.

@@ -12,8 +12,8 @@ use super::files::{File, Listing};
 use super::finder::{Found, ScanTask, Scanner};
 use super::selection::Selection;
 use super::traces;
+use crate::read::privacy::ledger::{Entry, Erasures, Ledger, Rewritten};
 use crate::table::TableView;
-use crate::table::erased::{Entry, Erasures, Ledger, Rewritten};
 
 /// What an erasure would do to a version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use tidegate_privacy::masks::{Masks, is_hash};
 
 use super::files::failed;
 use crate::maintenance::verify::VerifyWork;
-use crate::table::masks::{MASK_DOMAIN, load_masks};
+use crate::read::privacy::masks::{MASK_DOMAIN, load_masks};
 
 /// Selects rows by their stored values.
 pub trait RowTest: Send + Sync {

@@ -18,7 +18,7 @@ use tidegate_delta::data::{RowSelection, read_rows};
 use tidegate_delta::{Domain, TableRoot, TableSnapshot};
 use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
 
-use super::state_files::write_file;
+use crate::table::state_files::write_file;
 
 /// The domain of [`Erasures`], and the prefix of the ledger's other domain.
 pub const DOMAIN: Domain = Domain::Erasures;

@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 
 use super::files::{DataReader, File, converted, key_schema};
 use super::rejects::{EVENT, REASON, is_withheld, texts};
+use crate::read::privacy::ledger::key_hasher;
+use crate::read::privacy::ledger::records::RecordKeys;
 use crate::table::TableView;
-use crate::table::erased::key_hasher;
-use crate::table::erased::records::RecordKeys;
 
 /// What one file holds of the keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

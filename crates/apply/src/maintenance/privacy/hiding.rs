@@ -15,13 +15,13 @@ use tidegate_privacy::hashes::NameKey;
 use tidegate_privacy::masks::Masks;
 use tidegate_privacy::row_ids::{RecordIdentity, RowIdRewrite, has_row_ids};
 
-use super::Reshape;
-use super::rows::{column, failed};
+use crate::maintenance::reshape::Reshape;
+use crate::maintenance::reshape::rows::{column, failed};
 use crate::merge::key_changes::journal::{self, Journal};
 use crate::read::deliveries;
+use crate::read::privacy::ledger::{Erasures, Rewritten};
+use crate::read::privacy::masks::{MASK_DOMAIN, load_masks};
 use crate::table::context::{JobTable, WRITERS_MAX};
-use crate::table::erased::{Erasures, Rewritten};
-use crate::table::masks::{MASK_DOMAIN, load_masks};
 use crate::table::progress::{self, Progress, RejectsChange, RejectsFile, StateManifest};
 
 /// What a request to hide columns still has to do.

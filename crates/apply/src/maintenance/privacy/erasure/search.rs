@@ -10,7 +10,7 @@ use tidegate_privacy::hashes::ErasedHash;
 use super::files::{File, Listing, file_name};
 use super::finder::{Found, ScanTask, Scanner};
 use super::ranks;
-use crate::table::erased::{Erasures, Ledger};
+use crate::read::privacy::ledger::{Erasures, Ledger};
 use crate::table::{TableView, progress};
 
 const LISTED_MAX: usize = 100;

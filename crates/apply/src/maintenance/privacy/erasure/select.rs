@@ -17,8 +17,8 @@ use super::selection::{HASHES_MAX, Hints, Selection, add_warnings};
 use super::traces;
 use crate::maintenance::key_state::key_columns;
 use crate::maintenance::verify::{VerifyWork, view};
+use crate::read::privacy::ledger::key_hasher;
 use crate::table::TableView;
-use crate::table::erased::key_hasher;
 
 fn invalid(message: &str) -> Error {
     Error::new(Code::InvalidArgument, message)

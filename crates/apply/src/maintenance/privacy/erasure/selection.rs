@@ -12,8 +12,8 @@ use tidegate_privacy::hashes::ErasedHash;
 
 use super::files::{File, key_schema};
 use super::finder::Found;
+use crate::read::privacy::ledger::key_hasher;
 use crate::table::TableView;
-use crate::table::erased::key_hasher;
 
 /// A job's record must hold all hashes.
 pub(super) const HASHES_MAX: usize = 25_000;

@@ -11,9 +11,9 @@ use tidegate_delta::{SidePath, TableRoot};
 use super::condition::RowTest;
 use super::files::{File, Listing, failed};
 use super::selection::{HASHES_MAX, Selection};
+use crate::read::privacy::ledger::key_hasher;
+use crate::read::privacy::ledger::records::{RecordKeys, RecordValues};
 use crate::table::TableView;
-use crate::table::erased::key_hasher;
-use crate::table::erased::records::{RecordKeys, RecordValues};
 
 /// The column of a rejects file that has the records.
 pub(super) const EVENT: &str = "event";

@@ -16,11 +16,11 @@ use tidegate_change::{Result, SourceBatch};
 use tidegate_merge::EventKind;
 use tidegate_privacy::hashes::{ErasedHash, KeyHasher, aliases};
 
-use super::classify::Classified;
-use super::spec::ReadSpec;
 use crate::events::event_part::EventPart;
-use crate::table::erased::records::{RecordKeys, former_names};
-use crate::table::erased::{self, Entry, Ledger};
+use crate::read::classify::Classified;
+use crate::read::privacy::ledger::records::{RecordKeys, former_names};
+use crate::read::privacy::ledger::{self, Entry, Ledger};
+use crate::read::spec::ReadSpec;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 
 /// Stands for an invalid record.
@@ -106,7 +106,7 @@ impl LedgerChanges {
     }
 
     /// The changed ledger, and whether the batch must be read again because it dropped a delete of a key that returns.
-    pub(super) fn apply_to(self, ledger: &Ledger) -> (Ledger, bool) {
+    pub(crate) fn apply_to(self, ledger: &Ledger) -> (Ledger, bool) {
         let (mut ledger, mut lacks_deletes) = (ledger.clone(), false);
         for hash in self.returned {
             ledger.change(hash, |entry| entry.has_returned = true);
@@ -120,7 +120,7 @@ impl LedgerChanges {
 }
 
 /// The filter of one round of reading.
-pub(super) struct ErasedKeys {
+pub(crate) struct ErasedKeys {
     ledger: Arc<Ledger>,
     records: Vec<RecordKeys>,
     is_snapshot: bool,
@@ -133,7 +133,7 @@ pub(super) struct ErasedKeys {
 }
 
 impl ErasedKeys {
-    pub(super) fn of(spec: &ReadSpec, layout: &TableLayout) -> Result<Option<Self>> {
+    pub(crate) fn of(spec: &ReadSpec, layout: &TableLayout) -> Result<Option<Self>> {
         let (Some(ledger), mode) = (&spec.erased, spec.resolved.spec.mode) else {
             return Ok(None);
         };
@@ -172,7 +172,7 @@ impl ErasedKeys {
     }
 
     /// The events that are applied. The others, and the rejects of erased keys, count as ignored.
-    pub(super) fn filter(
+    pub(crate) fn filter(
         &self,
         mut part: EventPart,
         (batch, classified): (&SourceBatch, &mut Classified),
@@ -243,7 +243,7 @@ impl ErasedKeys {
             kept.push(event as u32);
         }
         if in_source > 0 {
-            classified.warnings.push(erased::in_source(in_source));
+            classified.warnings.push(ledger::in_source(in_source));
         }
         part.old_keys = part
             .old_keys

@@ -21,8 +21,8 @@ use super::condition::RowTest;
 use super::files::{DataReader, File, Listing, converted, failed, key_rows, key_schema};
 use super::finder::ScanTask;
 use super::selection::{HASHES_MAX, Selection};
+use crate::read::privacy::ledger::key_hasher;
 use crate::table::TableView;
-use crate::table::erased::key_hasher;
 
 const CONCURRENT_READS: usize = 8;
 /// The live rows that are read to decide whether a column identifies rows.

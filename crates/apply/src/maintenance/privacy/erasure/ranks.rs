@@ -12,7 +12,7 @@ use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_index::{Boundaries, IndexManifest, KeyRank, KeySpan};
 use tidegate_privacy::hashes::ErasedHash;
 
-use crate::table::erased::key_hasher;
+use crate::read::privacy::ledger::key_hasher;
 use crate::table::{TableView, rank_values};
 
 /// A longer rank may end within a decimal, the widest fixed column, and then decodes as another key.
