@@ -43,7 +43,7 @@ pub use maintenance::compaction;
 pub use maintenance::foreign::{ForeignCounts, ForeignWork, Integration, integrate};
 pub use maintenance::key_state::{KeyState, has_rows, key_state};
 pub use maintenance::privacy::erasure;
-pub use maintenance::privacy::hiding::{HidePlan, HideStep};
+pub use maintenance::privacy::hiding::HidePlan;
 pub use maintenance::reshape::Reshape;
 pub use maintenance::verify::{TableCheck, VerifyWork};
 pub use read::classify::not_null::{is_not_null, not_null_property};
@@ -60,7 +60,8 @@ pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
 };
-pub use tidegate_privacy::guard::{Guard, WITHHELD};
+pub use tidegate_privacy::guard::Guard;
 pub use tidegate_privacy::hashes::NameKey;
+pub use tidegate_privacy::hiding::HideStep;
 pub use tidegate_privacy::masks::Masks;
 pub use work::{BatchRole, FileStamp, Manifest, SourceFile, SourceInput, Work};

@@ -6,12 +6,14 @@
 //! - [`guard`] decides whether a batch may be stored, and what its rejects keep.
 //! - [`identity`] follows a mirror's columns through renames, and [`polling`] guesses the renames of a polled table.
 //! - [`pipeline`] combines the masks of a pipeline file with those of an existing table.
-//! - [`erasure`] plans erasures.
+//! - [`hiding`] plans `table hide`, [`erasure`] plans erasures, and [`ledger`] judges the later events of erased keys.
 
 pub mod erasure;
 pub mod guard;
 pub mod hashes;
+pub mod hiding;
 pub mod identity;
+pub mod ledger;
 pub mod masks;
 pub mod pipeline;
 pub mod polling;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch, StringArray};
 use futures::TryStreamExt;
-use tidegate_change::spec::{HideRequest, RETIRED, ResolvedSpec, TableMode};
+use tidegate_change::spec::{HideRequest, ResolvedSpec, TableMode};
 use tidegate_change::{Code, Error, LastingWarnings, Result, Warning, WarningCode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows, write_rows};
 use tidegate_delta::{Domain, SidePath, TableRoot, TableSnapshot, names};
 use tidegate_privacy::guard::{Guard, StoredMasks, WITHHELD};
 use tidegate_privacy::hashes::NameKey;
+use tidegate_privacy::hiding::{HideFacts, HideStep, check_replacement, retired_warnings};
 use tidegate_privacy::masks::Masks;
 use tidegate_privacy::row_ids::{RecordIdentity, RowIdRewrite, has_row_ids};
 
@@ -23,17 +24,6 @@ use crate::read::privacy::ledger::{Erasures, Rewritten};
 use crate::read::privacy::masks::{MASK_DOMAIN, load_masks};
 use crate::table::context::{JobTable, WRITERS_MAX};
 use crate::table::progress::{self, Progress, RejectsChange, RejectsFile, StateManifest};
-
-/// What a request to hide columns still has to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HideStep {
-    /// No version holds values of the columns, so at most the spec changes.
-    Alter,
-    /// All files are rewritten, and then the earlier versions are deleted.
-    Rewrite,
-    /// An interrupted job has rewritten the files.
-    DeleteHistory,
-}
 
 /// A request to hide columns, resolved against a version.
 #[derive(Debug)]
@@ -70,24 +60,15 @@ impl HidePlan {
             stored.fingerprint = stored.fingerprint.or(found);
         }
         let erasures = Erasures::of(snapshot)?;
-        let hidden = before.hidden();
-        let may_hold = stored.identity.is_none() || stored.may_hold_values;
-        let is_known =
-            |name: &str| before.column_of_field(name).is_some() || before.is_dropped(name);
-        let mut columns = request.columns.iter();
-        let has_values = columns.any(|(name, hiding)| {
-            is_known(name) && (may_hold || has_defaults || hidden.get(name) != Some(*hiding))
-        });
-        let is_interrupted = erasures.unfinished.is_some()
-            && stored.rewritten_by.as_ref() == Some(&erasures.attempt);
-        let is_pending = erasures.unfinished.is_some() && stored.rewritten_by.is_some();
-        let step = match after == *before {
-            true if is_interrupted => HideStep::DeleteHistory,
-            is_same if has_values || request.columns.is_empty() || (is_same && is_pending) => {
-                HideStep::Rewrite
-            }
-            _ => HideStep::Alter,
+        let facts = HideFacts {
+            request,
+            before,
+            after: &after,
+            stored: &stored,
+            has_defaults,
+            unfinished_attempt: erasures.unfinished.map(|_| erasures.attempt.as_str()),
         };
+        let step = facts.step();
         let reshape = match step {
             HideStep::Rewrite if before.layout().is_err() => {
                 let message = format!(
@@ -100,12 +81,7 @@ impl HidePlan {
             HideStep::Rewrite => Reshape::hiding(snapshot, before, &after)?,
             HideStep::Alter | HideStep::DeleteHistory => None,
         };
-        let message = "the table has no such column, so check the spelling; one that arrives under this name will be hidden; \
-                       if rejects have the field, run `tidegate table hide` again without columns";
-        let unknown = request.columns.keys().filter(|name| !is_known(name));
-        let mut warnings = Vec::from_iter(
-            unknown.map(|name| Warning::new(WarningCode::MaskUnused, message).in_column(name)),
-        );
+        let mut warnings = facts.unknown_column_warnings();
         warnings.extend(alias_warning(&erasures, request));
         warnings.extend(retired_warnings(&after));
         warnings.extend(reshape.as_ref().and_then(redelivery_warning));
@@ -141,23 +117,7 @@ impl HidePlan {
         after: &ResolvedSpec,
     ) -> Result<()> {
         let stored: StoredMasks = snapshot.domain(MASK_DOMAIN)?;
-        let was_hidden = before.hidden();
-        let is_hidden = after.hidden();
-        let mut names = after.columns.iter().map(|known| &known.column.name);
-        let revealed = names.find(|name| {
-            was_hidden.get(name).is_some()
-                && is_hidden.get(name).is_none()
-                && !after.spec.excludes(name)
-        });
-        let Some(name) = revealed.filter(|_| stored.rewritten_by.is_some()) else {
-            return Ok(());
-        };
-        let message = format!(
-            "table {}: cannot be replaced, because it would store the hidden column {name}",
-            before.spec.name
-        );
-        Err(Error::new(Code::InvalidAlter, message)
-            .with_hint("omit the column, or drop the table first"))
+        check_replacement(&stored, before, after)
     }
 
     /// The files that are left to rewrite.
@@ -369,22 +329,6 @@ fn safe_rejects(
         }
     }
     RecordBatch::try_new(rejects.schema(), columns).map_err(failed)
-}
-
-/// The clear columns in which a history table keeps the values from before a hidden column's drop or change of type.
-fn retired_warnings(resolved: &ResolvedSpec) -> Vec<Warning> {
-    let hidden = resolved.hidden();
-    let is_left = |name: &&String| {
-        let original = name.split_once(RETIRED).map(|(original, _)| original);
-        hidden.get(name).is_none()
-            && original.is_some_and(|original| hidden.get(original).is_some())
-    };
-    let message = "holds the earlier values of a name that is hidden; hide this column too";
-    let names = resolved.columns.iter().map(|known| &known.column.name);
-    names
-        .filter(is_left)
-        .map(|name| Warning::new(WarningCode::HiddenValuesStored, message).in_column(name))
-        .collect()
 }
 
 /// A table without a key recognizes its erased rows by hashes of their clear values.

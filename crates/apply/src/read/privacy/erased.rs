@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, StructArray};
+use arrow::array::{Array, StructArray};
 use arrow::buffer::NullBuffer;
-use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
@@ -15,68 +14,17 @@ use tidegate_change::spec::{TableLayout, TableMode};
 use tidegate_change::{Result, SourceBatch};
 use tidegate_merge::EventKind;
 use tidegate_privacy::hashes::{ErasedHash, KeyHasher, aliases};
+use tidegate_privacy::ledger::{ErasedEvent, EventAction, judge, was_committed_before};
 
 use crate::events::event_part::EventPart;
 use crate::read::classify::Classified;
 use crate::read::privacy::ledger::records::{RecordKeys, former_names};
-use crate::read::privacy::ledger::{self, Entry, Ledger};
+use crate::read::privacy::ledger::{self, Ledger};
 use crate::read::spec::ReadSpec;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 
 /// Stands for an invalid record.
 const WITHHELD: &str = r#""withheld, because its key was erased before""#;
-
-/// What happens to an event of an erased key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Apply,
-    /// It is applied, and the key is a new record.
-    Return,
-    Drop,
-    /// It is dropped, and so are all events up to it. A tombstone would store the key.
-    RaiseFloor,
-    /// It is dropped, and shows that the source still has the row.
-    InSource,
-}
-
-fn judge(entry: &Entry, kind: EventKind, is_snapshot: bool, is_newer: bool) -> Verdict {
-    match (kind, is_newer) {
-        (_, true) if entry.has_returned => Verdict::Apply,
-        _ if entry.has_returned => Verdict::Drop,
-        (EventKind::Upsert, _) if is_snapshot => Verdict::InSource,
-        (EventKind::Upsert, true) if entry.is_blocked => Verdict::InSource,
-        (EventKind::Upsert, true) if !entry.is_pending => Verdict::Return,
-        (_, true) if !entry.is_blocked => Verdict::RaiseFloor,
-        _ => Verdict::Drop,
-    }
-}
-
-/// Whether a mirror's database committed a change before the erasure, which the mirror had not read by then.
-fn was_committed_before(entry: &Entry, batch: &SourceBatch, row: usize) -> bool {
-    let member = |name: &str| {
-        let values = batch
-            .position
-            .as_ref()?
-            .as_struct_opt()?
-            .column_by_name(name)?;
-        Some(values.as_primitive_opt::<Int64Type>()?.value(row))
-    };
-    if let Some(end) = entry.log_end
-        && let Some((epoch, position)) = member("epoch").zip(member("lsn"))
-        && epoch <= end.epoch
-        && position < end.position
-    {
-        return true;
-    }
-    // A standby may not have received the change by then.
-    let times = batch
-        .commit_times
-        .as_ref()
-        .and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>());
-    times
-        .zip(entry.source_time)
-        .is_some_and(|(times, erased)| times.is_valid(row) && times.value(row) <= erased)
-}
 
 /// What the events of a batch change in the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -222,20 +170,25 @@ impl ErasedKeys {
                 let is_newer = self.is_ordered
                     && !is_backlog
                     && floor.is_ok_and(|floor| floor.as_ref() < Some(&sequence));
-                let verdict = judge(entry, kind, self.is_snapshot || is_copy, is_newer);
+                let facts = ErasedEvent {
+                    is_upsert: kind == EventKind::Upsert,
+                    is_snapshot: self.is_snapshot || is_copy,
+                    is_newer,
+                };
+                let verdict = judge(entry, facts);
                 match verdict {
-                    Verdict::Apply | Verdict::Drop => {}
-                    Verdict::Return => returned.push(hash),
-                    Verdict::RaiseFloor => changes.raise(
+                    EventAction::Apply | EventAction::Drop => {}
+                    EventAction::Return => returned.push(hash),
+                    EventAction::RaiseFloor => changes.raise(
                         hash,
                         (
                             sequence.0.to_vec(),
                             sequence_to_json(encoder, Some(&sequence))?,
                         ),
                     ),
-                    Verdict::InSource => in_source += 1,
+                    EventAction::InSource => in_source += 1,
                 }
-                if !matches!(verdict, Verdict::Apply | Verdict::Return) {
+                if !matches!(verdict, EventAction::Apply | EventAction::Return) {
                     continue 'events;
                 }
             }

@@ -7,12 +7,13 @@ use serde_json::Value;
 use tidegate_change::{Code, Result, Warning, WarningCode};
 use tidegate_delta::dv;
 use tidegate_privacy::hashes::ErasedHash;
+use tidegate_privacy::ledger::Entry;
 
 use super::files::{File, Listing};
 use super::finder::{Found, ScanTask, Scanner};
 use super::selection::Selection;
 use super::traces;
-use crate::read::privacy::ledger::{Entry, Erasures, Ledger, Rewritten};
+use crate::read::privacy::ledger::{Erasures, Ledger, Rewritten};
 use crate::table::TableView;
 
 /// What an erasure would do to a version.

@@ -3,10 +3,11 @@
 use tidegate_change::{AttemptId, Result};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot, names};
+use tidegate_privacy::ledger::LogEnd;
 
 use super::estimate::Estimate;
 use super::selection::Selection;
-use crate::read::privacy::ledger::{Erasures, Ledger, LogEnd};
+use crate::read::privacy::ledger::{Erasures, Ledger};
 use crate::table::TableView;
 use crate::table::progress::sequence_from_json;
 

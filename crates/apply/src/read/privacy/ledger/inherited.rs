@@ -8,8 +8,9 @@ use tidegate_change::{AttemptId, Result};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot, names};
 use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
+use tidegate_privacy::ledger::Entry;
 
-use super::{Entry, Erasures, HistoryStart, Ledger};
+use super::{Erasures, HistoryStart, Ledger};
 
 /// A ledger outside of its table. It has only hashes.
 #[derive(Clone, Debug, Serialize, Deserialize)]

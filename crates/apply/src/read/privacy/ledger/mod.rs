@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch, StringArray};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tidegate_change::{AttemptId, Error, Result, Warning, WarningCode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows};
 use tidegate_delta::{Domain, TableRoot, TableSnapshot};
 use tidegate_privacy::hashes::{ErasedHash, KeyHasher};
+use tidegate_privacy::ledger::Entry;
 
 use crate::table::state_files::write_file;
 
@@ -146,49 +146,6 @@ impl Erasures {
             .chain(self.start)
             .fold(next, skip)
     }
-}
-
-/// The end of a database's log at an erasure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogEnd {
-    /// The latest epoch that a copy had then. A later copy may read another server, whose positions are unrelated.
-    pub epoch: i64,
-    pub position: i64,
-}
-
-/// One erased key.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Entry {
-    /// Events up to this sequence are older than the erasure.
-    pub floor: Value,
-    /// So are the changes that a mirror's database committed up to this time, in microseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub source_time: Option<i64>,
-    /// And so are those before this position, whatever the database's clock was.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub log_end: Option<LogEnd>,
-    /// The id that keys its hash, if that is one of [`Erasures::other_hash_ids`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub hash_id: Option<String>,
-    /// Whether the floor has a personal value of an erased row.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_erased_floor: bool,
-    /// Whether it stands for a reject or a row without a key.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_alias: bool,
-    /// Whether no erasure has found it in a file.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_unmatched: bool,
-    /// Whether its erasure has yet to finish. Until then it gets no events.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_pending: bool,
-    /// Whether newer events are dropped too.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_blocked: bool,
-    /// Whether a newer event has made it a new record.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_returned: bool,
 }
 
 /// The erased keys of one version.

@@ -1,0 +1,117 @@
+//! What a table remembers about an erased key, and what happens to the key's later events.
+//!
+//! Only an upsert that is newer than a finished erasure makes the key a new record. A replay or a copy never does.
+
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidegate_change::SourceBatch;
+
+/// The end of a database's log at an erasure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEnd {
+    /// The latest epoch that a copy had then. A later copy may read another server, whose positions are unrelated.
+    pub epoch: i64,
+    pub position: i64,
+}
+
+/// One erased key.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entry {
+    /// Events up to this sequence are older than the erasure.
+    pub floor: Value,
+    /// So are the changes that a mirror's database committed up to this time, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_time: Option<i64>,
+    /// And so are those before this position, whatever the database's clock was.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<LogEnd>,
+    /// The id that keys its hash, if that is one of the ledger's `other_hash_ids`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash_id: Option<String>,
+    /// Whether the floor has a personal value of an erased row.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_erased_floor: bool,
+    /// Whether it stands for a reject or a row without a key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_alias: bool,
+    /// Whether no erasure has found it in a file.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unmatched: bool,
+    /// Whether its erasure has yet to finish. Until then it gets no events.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_pending: bool,
+    /// Whether newer events are dropped too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_blocked: bool,
+    /// Whether a newer event has made it a new record.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_returned: bool,
+}
+
+/// An event of an erased key.
+#[derive(Clone, Copy, Debug)]
+pub struct ErasedEvent {
+    /// Whether the event writes a row.
+    pub is_upsert: bool,
+    /// Whether the event belongs to a snapshot or a copy.
+    pub is_snapshot: bool,
+    /// Whether the event is known to be newer than the erasure.
+    pub is_newer: bool,
+}
+
+/// What happens to an event of an erased key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventAction {
+    Apply,
+    /// It is applied, and the key is a new record.
+    Return,
+    Drop,
+    /// It is dropped, and so are all events up to it. A tombstone would store the key.
+    RaiseFloor,
+    /// It is dropped, and shows that the source still has the row.
+    InSource,
+}
+
+/// Decides what happens to an event of an erased key.
+#[must_use]
+pub fn judge(entry: &Entry, event: ErasedEvent) -> EventAction {
+    match (event.is_upsert, event.is_newer) {
+        (_, true) if entry.has_returned => EventAction::Apply,
+        _ if entry.has_returned => EventAction::Drop,
+        (true, _) if event.is_snapshot => EventAction::InSource,
+        (true, true) if entry.is_blocked => EventAction::InSource,
+        (true, true) if !entry.is_pending => EventAction::Return,
+        (_, true) if !entry.is_blocked => EventAction::RaiseFloor,
+        _ => EventAction::Drop,
+    }
+}
+
+/// Whether a mirror's database committed a change before the erasure, which the mirror had not read by then.
+pub fn was_committed_before(entry: &Entry, batch: &SourceBatch, row: usize) -> bool {
+    let member = |name: &str| {
+        let values = batch
+            .position
+            .as_ref()?
+            .as_struct_opt()?
+            .column_by_name(name)?;
+        Some(values.as_primitive_opt::<Int64Type>()?.value(row))
+    };
+    if let Some(end) = entry.log_end
+        && let Some((epoch, position)) = member("epoch").zip(member("lsn"))
+        && epoch <= end.epoch
+        && position < end.position
+    {
+        return true;
+    }
+    // A standby may not have received the change by then.
+    let times = batch
+        .commit_times
+        .as_ref()
+        .and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>());
+    times
+        .zip(entry.source_time)
+        .is_some_and(|(times, erased)| times.is_valid(row) && times.value(row) <= erased)
+}
