@@ -36,11 +36,39 @@ pub fn member_name(table: &str, source: &str) -> String {
     format!("{table}{SEPARATOR}{source}")
 }
 
-/// The table of a mirror, and its source if it is a member.
-#[must_use]
-pub fn split_member(name: &str) -> (&str, Option<&str>) {
-    let parts = name.split_once(SEPARATOR);
-    parts.map_or((name, None), |(table, source)| (table, Some(source)))
+/// The parts of a mirror's name: `TABLE`, or `TABLE@SOURCE` for a member of a merged table.
+///
+/// Maps and checkpoints use the text as their key, so that the members of a table are adjacent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MirrorName<'a> {
+    /// The target table.
+    pub table: &'a str,
+    /// The source table, if the mirror is a member.
+    pub source: Option<&'a str>,
+}
+
+impl<'a> MirrorName<'a> {
+    /// Splits a name at its first separator, because the name of a source may contain more.
+    #[must_use]
+    pub fn parse(name: &'a str) -> Self {
+        let parts = name.split_once(SEPARATOR);
+        Self {
+            table: parts.map_or(name, |(table, _)| table),
+            source: parts.map(|(_, source)| source),
+        }
+    }
+
+    /// Whether the mirror is a member of a merged table.
+    #[must_use]
+    pub fn is_member(self) -> bool {
+        self.source.is_some()
+    }
+
+    /// The table and the source, if the mirror is a member.
+    #[must_use]
+    pub fn member(self) -> Option<(&'a str, &'a str)> {
+        Some((self.table, self.source?))
+    }
 }
 
 /// The entries of a table's members.
@@ -51,4 +79,22 @@ pub fn members_of<'a, V>(
     let prefix = member_name(table, "");
     let later = map.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
     later.take_while(move |(name, _)| name.starts_with(&prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_name_is_split_at_its_first_separator() {
+        for (name, table, source) in [
+            ("orders", "orders", None),
+            ("orders@eu.orders", "orders", Some("eu.orders")),
+            ("orders@eu.a@b", "orders", Some("eu.a@b")),
+            ("@eu.orders", "", Some("eu.orders")),
+            ("@", "", Some("")),
+        ] {
+            assert_eq!(MirrorName::parse(name), MirrorName { table, source });
+        }
+    }
 }
