@@ -21,6 +21,7 @@ tokio::task_local! {
 pub struct Activity {
     report: Mutex<ActivityReport>,
     outage: watch::Sender<Option<Arc<Error>>>,
+    is_of_job: bool,
 }
 
 /// A job's activity at one moment.
@@ -58,6 +59,31 @@ pub struct Retry {
 }
 
 impl Activity {
+    /// Creates the activity of a recorded job, which waits for the end of an outage instead of failing.
+    #[must_use]
+    pub fn of_job() -> Self {
+        Self {
+            is_of_job: true,
+            ..Self::default()
+        }
+    }
+
+    /// Creates the activity of a step that reports its outages to this one, but not its progress.
+    #[must_use]
+    pub fn for_step(&self) -> Self {
+        Self {
+            report: Mutex::default(),
+            outage: self.outage.clone(),
+            is_of_job: self.is_of_job,
+        }
+    }
+
+    /// Whether the work belongs to a recorded job.
+    #[must_use]
+    pub fn is_of_job(&self) -> bool {
+        self.is_of_job
+    }
+
     /// Runs work that reports to this activity.
     pub fn scope<F: Future>(self: Arc<Self>, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
