@@ -29,7 +29,7 @@ pub mod workers;
 pub use cancellation::Cancellation;
 pub use coordinator::{
     BatchRequest, Compacted, CompactionJob, ConflictCounts, Coordinator, CoordinatorOptions,
-    CoordinatorParts, JobRun, MemoryShare, Restored, VacuumReport,
+    CoordinatorParts, JobRun, MemoryShare, Recovery, Restored, VacuumReport, WriterContext,
 };
 pub use metadata::consensus::{Applied, Consensus};
 pub use remote::RemoteWorkers;

@@ -1,4 +1,4 @@
-//! Submits, claims, cancels and finishes [jobs](crate::metadata::Jobs), and ties a run's attempts to its job.
+//! Submits, claims, cancels and finishes [jobs](crate::metadata::Jobs).
 
 use std::sync::Arc;
 
@@ -6,17 +6,13 @@ use futures::future::BoxFuture;
 use tidegate_apply::job::Activity;
 use tidegate_change::{Code, Error, Result};
 
-use super::Coordinator;
+use super::ClusterAccess;
 use crate::Cancellation;
 use crate::format::Feature;
 use crate::metadata::{
     Entry, Epoch, Job, JobChange, JobNumber, JobOutage, JobOutcome, JobRequest, Outcome, Refusal,
     State,
 };
-
-tokio::task_local! {
-    static RUN: JobRun;
-}
 
 /// One owner's run of a job.
 #[derive(Clone, Debug)]
@@ -39,20 +35,8 @@ impl JobRun {
             job,
             owner,
             cancellation: Cancellation::default(),
-            activity: Arc::default(),
+            activity: Arc::new(Activity::of_job()),
         }
-    }
-
-    /// Runs work whose attempts all belong to the job. A task that it spawns needs its own scope.
-    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        let activity = Arc::clone(&self.activity);
-        activity.scope(RUN.scope(self, work))
-    }
-
-    /// The run that the calling task works for.
-    #[must_use]
-    pub fn current() -> Option<Self> {
-        RUN.try_with(Clone::clone).ok()
     }
 
     /// Whether the job has another owner, or has ended without a commit.
@@ -68,31 +52,29 @@ impl JobRun {
             ),
         }
     }
-
-    /// Runs work that may be dropped, until the calling task's run is stopped.
-    pub(crate) async fn guard<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-        let cancellation = Self::current()
-            .map(|run| run.cancellation)
-            .unwrap_or_default();
-        cancellation.guard(work).await
-    }
 }
 
-impl Coordinator {
+/// Records jobs and their owners in the metadata log.
+#[derive(Debug)]
+pub struct JobRegistry {
+    pub(super) cluster: Arc<ClusterAccess>,
+}
+
+impl JobRegistry {
     /// Records a job that this coordinator owns. Returns it, or the earlier job that stands for it.
     ///
     /// # Errors
     /// `UNSUPPORTED` before the cluster is upgraded, `RESOURCE_EXHAUSTED`, `TABLE_NOT_FOUND`, or a failure of the log.
     pub fn submit_job(&self, mut request: JobRequest) -> BoxFuture<'_, Result<Arc<Job>>> {
         Box::pin(async move {
-            let state = self.state().await?;
+            let state = self.cluster.state().await?;
             Feature::JOBS.require(state.protocol)?;
             if !Feature::PASSING.is_in(state.protocol) {
                 request.passable = None;
             }
             drop(state);
             let (table, request) = (request.table_name.clone(), Box::new(request));
-            let owner = self.live_epoch().await?;
+            let owner = self.cluster.live_epoch().await?;
             match self
                 .change_job(JobChange::Submit { request, owner })
                 .await?
@@ -110,7 +92,7 @@ impl Coordinator {
     /// `NOT_FOUND` if it is no longer retained, or a failure of the log.
     pub fn job(&self, number: JobNumber) -> BoxFuture<'_, Result<Arc<Job>>> {
         Box::pin(async move {
-            let job = self.state().await?.jobs.get(number).cloned();
+            let job = self.cluster.state().await?.jobs.get(number).cloned();
             job.ok_or_else(|| Error::new(Code::NotFound, "the job is no longer retained"))
         })
     }
@@ -121,7 +103,7 @@ impl Coordinator {
     /// A failure of the log.
     pub fn claim_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<Option<JobRun>>> {
         Box::pin(async move {
-            let owner = self.live_epoch().await?;
+            let owner = self.cluster.live_epoch().await?;
             let claim = JobChange::Claim {
                 job: job.number,
                 owner,
@@ -131,38 +113,13 @@ impl Coordinator {
         })
     }
 
-    /// Publishes the commit that an earlier run may have prepared.
-    ///
-    /// # Errors
-    /// `TABLE_NOT_FOUND` if the job's table was dropped, or a failure of the store or the log.
-    pub fn resume_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let (id, table) = self.known_table_named(&job.request.table_name).await?;
-            if id != job.request.table {
-                return Err(Refusal::TableUnknown
-                    .into_error(&table.name)
-                    .with_hint("the table was dropped and recreated while the job was queued"));
-            }
-            if table
-                .pending
-                .as_ref()
-                .is_some_and(|pending| pending.opened.attempt.job == Some(job.number))
-            {
-                let lock = self.locks.of(&id);
-                let _working = lock.lock().await;
-                self.resolve(&id).await?;
-            }
-            Ok(())
-        })
-    }
-
     /// Gives up this coordinator's jobs, so that another takes them at once.
     ///
     /// # Errors
     /// A failure of the log.
     pub fn release_jobs(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let held = *self.right.0.lock().await;
+            let held = *self.cluster.right.0.lock().await;
             match held {
                 Some(owner) => self.change_job(JobChange::Release(owner)).await.map(drop),
                 None => Ok(()),
@@ -224,7 +181,7 @@ impl Coordinator {
     /// A failure of the log.
     pub fn cancel_job(&self, job: JobNumber) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            let now_ms = self.parts.clock.now_ms();
+            let now_ms = self.cluster.clock.now_ms();
             self.change_job(JobChange::Cancel { job, now_ms })
                 .await
                 .map(|outcome| has_finished(&outcome))
@@ -241,7 +198,7 @@ impl Coordinator {
         outcome: JobOutcome,
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let now_ms = self.parts.clock.now_ms();
+            let now_ms = self.cluster.clock.now_ms();
             let finish = JobChange::Finish {
                 job: run.job,
                 owner: run.owner,
@@ -255,7 +212,7 @@ impl Coordinator {
     }
 
     async fn change_job(&self, change: JobChange) -> Result<Outcome> {
-        self.propose_idempotent(Entry::Job(change)).await
+        self.cluster.propose_idempotent(Entry::Job(change)).await
     }
 }
 

@@ -18,7 +18,6 @@ use tokio::runtime::Handle;
 
 use super::backoff::Backoff;
 use super::{RemoteWorkers, pause, within};
-use crate::JobRun;
 use crate::format::Feature;
 use crate::links::Verdict;
 use crate::metadata::{Exclude, NodeId};
@@ -125,7 +124,7 @@ impl JobPool {
             table: job.table.to_owned(),
             is_background: job.kind == JobKind::Background,
             secret: cluster.parts.random.next_u64(),
-            activity: JobRun::current().map(|run| run.activity),
+            activity: Activity::current().filter(|activity| activity.is_of_job()),
             state: Mutex::new(state),
             cluster,
         });

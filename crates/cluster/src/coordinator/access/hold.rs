@@ -3,7 +3,7 @@
 
 use tidegate_change::{Code, Error, Result};
 
-use crate::coordinator::Coordinator;
+use super::ClusterAccess;
 use crate::metadata::{Epoch, TableId, TableStatus};
 
 /// How long the group's word counts. Others take over from a node that was silent for several times as long.
@@ -12,7 +12,7 @@ const CONFIRMED_NS: u64 = 500_000_000;
 /// The hold of one task on the place of a table.
 #[derive(Debug)]
 pub(crate) struct Hold<'a> {
-    coordinator: &'a Coordinator,
+    cluster: &'a ClusterAccess,
     id: &'a TableId,
     /// Whoever drops the table; none for upkeep of one that stays.
     drops_as: Option<Epoch>,
@@ -21,12 +21,12 @@ pub(crate) struct Hold<'a> {
 
 impl<'a> Hold<'a> {
     pub(crate) fn new(
-        coordinator: &'a Coordinator,
+        cluster: &'a ClusterAccess,
         id: &'a TableId,
         drops_as: Option<Epoch>,
     ) -> Self {
         Self {
-            coordinator,
+            cluster,
             id,
             drops_as,
             confirmed_ns: None,
@@ -39,13 +39,13 @@ impl<'a> Hold<'a> {
     /// # Errors
     /// `TABLE_NOT_FOUND`, `FENCED`, `QUARANTINED`, or when nobody can tell.
     pub(crate) async fn check(&mut self) -> Result<()> {
-        let now_ns = self.coordinator.parts.clock.monotonic_ns();
+        let now_ns = self.cluster.clock.monotonic_ns();
         let confirmed = self
             .confirmed_ns
             .filter(|then| now_ns.saturating_sub(*then) < CONFIRMED_NS);
         let table = match confirmed {
-            Some(_) => self.coordinator.known_table(self.id).await?,
-            None => self.coordinator.table(self.id).await?,
+            Some(_) => self.cluster.known_table(self.id).await?,
+            None => self.cluster.table(self.id).await?,
         };
         self.confirmed_ns = confirmed.or(Some(now_ns));
         let is_dropping = matches!(table.status, TableStatus::Dropping { .. });

@@ -2,8 +2,8 @@
 
 use tidegate_change::{Code, Error, Result};
 
-use crate::coordinator::Coordinator;
-use crate::metadata::{Abort, Entry, Epoch, Grant, Outcome, Role, State, TableId, TableState};
+use super::ClusterAccess;
+use crate::metadata::{Entry, Epoch, Grant, Outcome, Role, State};
 
 /// Times that a proposal or a batch goes on after an answer was lost, or its epoch.
 pub(crate) const LOSSES_MAX: u32 = 8;
@@ -12,7 +12,7 @@ pub(crate) const LOSSES_MAX: u32 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Right(pub(crate) tokio::sync::Mutex<Option<Epoch>>);
 
-impl Coordinator {
+impl ClusterAccess {
     /// The epoch, which is asked for when it is first needed, and again when it was lost.
     ///
     /// # Errors
@@ -23,7 +23,7 @@ impl Coordinator {
             return Ok(epoch);
         }
         let grant = Grant {
-            node: self.parts.node,
+            node: self.node,
             role: Role::Coordinator,
         };
         // A grant whose answer was lost is killed by the next one.
@@ -48,58 +48,12 @@ impl Coordinator {
         self.epoch().await
     }
 
-    async fn forget_epoch(&self, dead: Epoch) {
+    pub(crate) async fn forget_epoch(&self, dead: Epoch) {
         let mut held = self.right.0.lock().await;
         // Work on another table may have got the next one already.
         if *held == Some(dead) {
             *held = None;
         }
-    }
-
-    /// Readies a table for another try of the same work, where the error says no more than that an answer
-    /// was lost, or the epoch; false for any other error, and where the table cannot be readied: then the error
-    /// itself is what the caller must hear. The caller holds the table's lock, so that no open attempt of this
-    /// coordinator is anybody's work but that of the background.
-    pub(crate) async fn may_go_on(&self, id: &TableId, error: &Error) -> bool {
-        let readied = self.ready_again(id, error).await;
-        readied.unwrap_or_else(|failure| {
-            tracing::debug!(%failure, "failed to read a table's state after a lost response");
-            false
-        })
-    }
-
-    async fn ready_again(&self, id: &TableId, error: &Error) -> Result<bool> {
-        if !matches!(error.code(), Code::OutcomeUnknown | Code::Fenced) {
-            return Ok(false);
-        }
-        let epoch = self.epoch().await?;
-        let state = self.state().await?;
-        if !state.is_current(&epoch) {
-            // Whoever took it for dead closes what it had open.
-            self.forget_epoch(epoch).await;
-            return Ok(true);
-        }
-        if let Some(table) = state.tables.get(id) {
-            self.close_leftovers(id, table).await?;
-        }
-        Ok(true)
-    }
-
-    /// Closes what this coordinator has open on a table whose lock it holds: tries that could not be closed
-    /// when they ended. Work in the background goes on.
-    pub(crate) async fn close_leftovers(&self, id: &TableId, table: &TableState) -> Result<()> {
-        let epoch = self.epoch().await?;
-        for (attempt, open) in &table.attempts {
-            if open.epoch == epoch && !self.background.knows(*attempt) {
-                let entry = Abort {
-                    table: id.clone(),
-                    attempt: *attempt,
-                    evidence: None,
-                };
-                self.propose(Entry::Abort(entry)).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Proposes an entry that may be applied twice, again after a lost response.

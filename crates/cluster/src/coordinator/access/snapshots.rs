@@ -7,8 +7,9 @@ use futures::future::BoxFuture;
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
+use super::ClusterAccess;
+use super::locks::TableLocks;
 use crate::coordinator::commit::draft::CommitDraft;
-use crate::coordinator::{Coordinator, TableLocks};
 use crate::metadata::{Refusal, TableId, TableState};
 
 /// Commits up to which a cached snapshot is advanced instead of read anew.
@@ -301,7 +302,7 @@ fn require(version: TableVersion, found: Option<Digest>, known: Option<Digest>) 
     }
 }
 
-impl Coordinator {
+impl ClusterAccess {
     /// The newest decided version of a table.
     ///
     /// # Errors

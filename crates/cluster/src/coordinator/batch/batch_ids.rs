@@ -15,7 +15,7 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{DeltaLog, Domain, SidePath};
 
 use super::replay::{CommittedBatch, committed_between, committed_in};
-use crate::coordinator::Coordinator;
+use crate::coordinator::ClusterAccess;
 use crate::coordinator::commit::attempt::OpenTry;
 use crate::coordinator::restore::Restores;
 use crate::metadata::limits::BATCH_MARKS_MAX;
@@ -56,7 +56,7 @@ struct Archive {
 
 /// The latest archive of each table.
 #[derive(Debug, Default)]
-pub(crate) struct ArchiveCache(Mutex<BTreeMap<TableId, Arc<Archive>>>);
+struct ArchiveCache(Mutex<BTreeMap<TableId, Arc<Archive>>>);
 
 impl ArchiveCache {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<TableId, Arc<Archive>>> {
@@ -106,7 +106,21 @@ impl Archive {
     }
 }
 
-impl Coordinator {
+/// Finds and stores the batch ids that the metadata no longer holds.
+#[derive(Debug)]
+pub(crate) struct BatchIdArchive {
+    cluster: Arc<ClusterAccess>,
+    cache: ArchiveCache,
+}
+
+impl BatchIdArchive {
+    pub(crate) fn new(cluster: Arc<ClusterAccess>) -> Self {
+        Self {
+            cluster,
+            cache: ArchiveCache::default(),
+        }
+    }
+
     /// Finds a batch whose id the metadata has forgotten.
     pub(crate) async fn archived_batch(
         &self,
@@ -117,7 +131,7 @@ impl Coordinator {
         if table.first_mark_number() == 0 {
             return Ok(None);
         }
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         for version in self.archive(id, table, &log).await?.candidates(batch) {
             let mut batches = committed_in(log.clone(), version).await?.into_iter();
             if let Some(found) = batches.find(|found| found.id == *batch) {
@@ -164,7 +178,7 @@ impl Coordinator {
             let path = format!(
                 "{}/{}-0.run",
                 SidePath::Batches,
-                self.attempt_id(open.attempt)
+                self.cluster.attempt_id(open.attempt)
             );
             let digest = Digest::of(&bytes);
             open.log.root().write(&path, bytes).await?;
@@ -183,9 +197,9 @@ impl Coordinator {
         table: &TableState,
         log: &DeltaLog,
     ) -> Result<Arc<Archive>> {
-        let snapshot = self.head_snapshot(id, table).await?;
+        let snapshot = self.cluster.head_snapshot(id, table).await?;
         let source: (ArchiveManifest, _) = (snapshot.domain(DOMAIN)?, Restores::of(&snapshot)?);
-        let cached = self.batch_ids.lock().get(id).map(Arc::clone);
+        let cached = self.cache.lock().get(id).map(Arc::clone);
         let remembered_from = table.marks.front().map(|mark| mark.version);
         let is_current = |cached: &&Arc<Archive>| {
             cached.source == source
@@ -225,7 +239,7 @@ impl Coordinator {
             runs,
             unarchived,
         });
-        self.batch_ids.insert(id, &archive);
+        self.cache.insert(id, &archive);
         Ok(archive)
     }
 }

@@ -94,12 +94,12 @@ impl Coordinator {
         writer: Option<&mut Writer<'_>>,
     ) -> Result<Executed> {
         let (id, key) = (&batch.id, &batch.request.key);
-        self.resolve(id).await?;
-        let mut table = self.known_table(id).await?;
+        self.publisher.resolve(id).await?;
+        let mut table = self.cluster.known_table(id).await?;
         let is_new = table.standing(key) == Standing::New;
         if (is_new && table.require_active().is_ok()) || self.is_behind(&table).await? {
-            self.close_leftovers(id, &table).await?;
-            table = self.follow_log(id).await?;
+            self.committer.close_leftovers(id, &table).await?;
+            table = self.reconciler.follow_log(id).await?;
         }
         // `Prepare` expects the head of this lookup, so no commit can come between the two.
         if batch.tries_count == 0 || !is_on(Mutant::NoDedup) {
@@ -123,11 +123,12 @@ impl Coordinator {
         if let Some(keyed) = Box::pin(self.key_request(batch, &table)).await? {
             return Ok(Executed::Ended(keyed));
         }
-        let log = self.log(&table)?;
+        let log = self.cluster.log(&table)?;
         let entry = self
+            .committer
             .opening(id, CommitKind::Batch, vec![key.clone()])
             .await?;
-        let attempt = match self.propose(entry).await?.outcome {
+        let attempt = match self.cluster.propose(entry).await?.outcome {
             Outcome::AttemptOpened(attempt) => attempt.index,
             Outcome::Refused(Refusal::BatchFinal { .. }) => return Ok(Executed::Ended(Try::Lost)),
             Outcome::Refused(refusal) => return Err(refusal.into_error(&table.name)),
@@ -141,7 +142,7 @@ impl Coordinator {
         };
         match Box::pin(self.run_attempt(&open, &table, batch, writer)).await {
             Ok(Executed::Ready(ready)) => Ok(Executed::Ready(ready)),
-            ended => open.ended(ended, self.give_up(&open).await),
+            ended => open.ended(ended, self.committer.give_up(&open).await),
         }
     }
 
@@ -152,7 +153,7 @@ impl Coordinator {
         batch: &Submitted<'_>,
         writer: Option<&mut Writer<'_>>,
     ) -> Result<Executed> {
-        let started_ns = self.parts.clock.monotonic_ns();
+        let started_ns = self.cluster.clock.monotonic_ns();
         // Only now does this node know every job whose branch began before the attempt.
         let passing_key = match self.clearance(batch, table).await? {
             Clearance::Free => None,
@@ -177,7 +178,12 @@ impl Coordinator {
         if manifest.must_wait {
             return Ok(Executed::Ended(Try::NeedsTable));
         }
-        if Box::pin(self.reshape_first(open, &base.snapshot, batch, &mut manifest)).await? {
+        if Box::pin(
+            self.definitions
+                .reshape_first(open, &base.snapshot, batch, &mut manifest),
+        )
+        .await?
+        {
             return Ok(Executed::Ended(Try::Lost));
         }
         if let Some(key) = passing_key {
@@ -207,18 +213,20 @@ impl Coordinator {
         let request = batch.request;
         let snapshot = Arc::clone(&base.snapshot);
         watermark::check(&table.name, &snapshot, &manifest.actions)?;
-        let elapsed = seconds(self.parts.clock.monotonic_ns().saturating_sub(started_ns));
+        let elapsed = seconds(self.cluster.clock.monotonic_ns().saturating_sub(started_ns));
         manifest.warnings.extend(request.view_counts.warnings());
         let mut result = batch.result(table, &manifest, elapsed);
         if request.dry_run {
             return Ok(Executed::Ended(Try::Answered(Box::new(result))));
         }
         tell_committing(request, &manifest);
-        let archived = Box::pin(self.archive_ids(open)).await?;
+        let archived = Box::pin(self.batch_ids.archive_ids(open)).await?;
         manifest.actions.extend(archived);
-        let boundaries = self.free_boundaries(open, &snapshot, &manifest.actions)?;
+        let boundaries = self
+            .compactor
+            .free_boundaries(open, &snapshot, &manifest.actions)?;
         manifest.actions.extend(boundaries);
-        let time_ms = self.commit_time(open.table);
+        let time_ms = self.committer.commit_time(open.table);
         let warnings =
             warnings::of_batch(&snapshot, &manifest.warnings, &manifest.actions, time_ms)?;
         manifest.actions.extend(warnings);
@@ -228,7 +236,7 @@ impl Coordinator {
         let draft = Draft {
             id: open.id,
             table: open.table,
-            attempt: self.attempt_id(open.attempt),
+            attempt: self.cluster.attempt_id(open.attempt),
             kind: CommitKind::Batch,
             batches: std::slice::from_ref(&request.key),
             sources: &request.sources,
@@ -246,7 +254,10 @@ impl Coordinator {
             rewind: None,
         };
         request.cancellation.check()?;
-        let part = self.part_of(open, &draft, time_ms, progress).await?;
+        let part = self
+            .committer
+            .part_of(open, &draft, time_ms, progress)
+            .await?;
         Ok(Executed::Ready(Box::new(ReadyBatch {
             table: Arc::clone(table),
             log: open.log.clone(),
@@ -274,7 +285,7 @@ impl Coordinator {
         };
         match tried {
             Ok(Try::Answered(_)) => tried,
-            _ => open.ended(tried, self.give_up(&open).await),
+            _ => open.ended(tried, self.committer.give_up(&open).await),
         }
     }
 
@@ -289,9 +300,9 @@ impl Coordinator {
         if is_on(Mutant::AnswersEarly) {
             return Ok(Try::Answered(Box::new(result)));
         }
-        let resolved = self.resolve_seen(open.id, seen_ns).await;
+        let resolved = self.publisher.resolve_seen(open.id, seen_ns).await;
         resolved.map_err(|e| open.undecided(e))?;
-        let table = self.known_table(open.id).await?;
+        let table = self.cluster.known_table(open.id).await?;
         match table.standing(&request.key) {
             Standing::Final { version: at } if at == version => Ok(Try::Answered(Box::new(result))),
             Standing::Final { version: at } => {
@@ -311,26 +322,25 @@ impl Coordinator {
         batch: &Submitted<'_>,
     ) -> Result<Work> {
         let request = batch.request;
-        let mut limits = self.options.limits.clone();
+        let mut limits = self.cluster.options.limits.clone();
         limits.memory_bytes = batch.memory_bytes;
         Ok(Work {
             role: BatchRole::Ordinary,
-            ancestors: self.snapshots.ancestors(open.id, &snapshot),
+            ancestors: self.cluster.snapshots.ancestors(open.id, &snapshot),
             source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),
             location: open.table.location.clone(),
             resolved: resolved_spec(&open.table.name, &snapshot)?,
             snapshot,
-            attempt: self.attempt_id(open.attempt),
-            now_ms: self.parts.clock.now_ms(),
+            attempt: self.cluster.attempt_id(open.attempt),
+            now_ms: self.cluster.clock.now_ms(),
             sources: request.sources.clone(),
             rebuild_index: batch.rebuild_index,
             can_convert_to_doubles: Feature::DOUBLE_CONVERSIONS
-                .is_in(self.parts.consensus.known_state().protocol),
-            has_unguarded_nodes: !Feature::HIDING
-                .is_in(self.parts.consensus.known_state().protocol),
+                .is_in(self.cluster.known_state().protocol),
+            has_unguarded_nodes: !Feature::HIDING.is_in(self.cluster.known_state().protocol),
             limits,
-            indexes: self.indexes.clone(),
+            indexes: self.cluster.indexes.clone(),
             observer: request.observer.clone(),
         })
     }
@@ -350,7 +360,7 @@ impl Coordinator {
                 .guard(tidegate_apply::execute(&work, None))
                 .await;
         }
-        let manifest = self.parts.workers.execute(work);
+        let manifest = self.cluster.workers.execute(work);
         request.cancellation.guard(manifest).await
     }
 }

@@ -88,22 +88,22 @@ impl Coordinator {
     ) -> Result<StartingVersion> {
         let edited = request.editor.as_ref().and_then(|own| own.replacement());
         let spec = if let Some(replacement) = &request.replacement {
-            let head = self.head_snapshot(open.id, open.table).await?;
+            let head = self.cluster.head_snapshot(open.id, open.table).await?;
             replacement.spec_after(&resolved_spec(&open.table.name, &head)?)?
         } else if let Some(spec) = edited {
             spec.clone()
         } else {
-            let head = self.head_snapshot(open.id, open.table).await?;
+            let head = self.cluster.head_snapshot(open.id, open.table).await?;
             return Ok(StartingVersion::of(head));
         };
         let spec = ResolvedSpec::declared(spec);
-        let now_ms = self.parts.clock.now_ms();
+        let now_ms = self.cluster.clock.now_ms();
         if open.table.head.is_none() {
             let actions = TableDefinition::create(&spec, &open.id.0, now_ms)?.actions();
             let snapshot = Arc::new(TableSnapshot::first(&actions)?);
             return Ok(StartingVersion { snapshot, actions });
         }
-        let head = self.head_snapshot(open.id, open.table).await?;
+        let head = self.cluster.head_snapshot(open.id, open.table).await?;
         // A source that replaces its own table continues its positions, and its warnings still apply.
         let is_by_source = !request.offsets.is_empty();
         check_replaceable(open.table, &head, &spec.spec, is_by_source)?;
@@ -134,12 +134,12 @@ impl Coordinator {
         {
             return Ok(());
         }
-        let before = self.head_snapshot(open.id, open.table).await?;
+        let before = self.cluster.head_snapshot(open.id, open.table).await?;
         let after = base
             .snapshot
             .advance(base.snapshot.version.next(), &manifest.actions)?;
         let actions = [base.actions.as_slice(), manifest.actions.as_slice()].concat();
-        let attempt = self.attempt_id(open.attempt);
+        let attempt = self.cluster.attempt_id(open.attempt);
         let feed = RewriteFeed::write(
             &open.table.name,
             open.log,

@@ -62,7 +62,7 @@ impl Coordinator {
         key: &'a BatchKey,
     ) -> BoxFuture<'a, Result<(Option<BatchResult>, Arc<TableState>)>> {
         Box::pin(async move {
-            let (id, mut table) = self.known_table_named(table).await?;
+            let (id, mut table) = self.cluster.known_table_named(table).await?;
             if self.standing(&id, &table, key).await? == Standing::New {
                 return Ok((None, table));
             }
@@ -81,11 +81,11 @@ impl Coordinator {
         batch: &'a BatchId,
     ) -> BoxFuture<'a, Result<Option<CommittedBatch>>> {
         Box::pin(async move {
-            let (id, table) = self.known_table_named(table).await?;
+            let (id, table) = self.cluster.known_table_named(table).await?;
             let Some(mark) = table.marks.iter().rev().find(|mark| mark.id == *batch) else {
-                return Box::pin(self.archived_batch(&id, &table, batch)).await;
+                return Box::pin(self.batch_ids.archived_batch(&id, &table, batch)).await;
             };
-            let batches = committed_in(self.log(&table)?, mark.version).await?;
+            let batches = committed_in(self.cluster.log(&table)?, mark.version).await?;
             Ok(batches.into_iter().find(|found| found.id == *batch))
         })
     }
@@ -100,12 +100,12 @@ impl Coordinator {
         batch: &'a BatchId,
     ) -> BoxFuture<'a, Result<Option<BatchResult>>> {
         Box::pin(async move {
-            let (id, table) = self.table_named(table).await?;
+            let (id, table) = self.cluster.table_named(table).await?;
             let table = self.refreshed(&id, table).await?;
-            let log = self.log(&table)?;
+            let log = self.cluster.log(&table)?;
             let version = match table.marks.iter().rev().find(|mark| mark.id == *batch) {
                 Some(mark) => Some(mark.version),
-                None => Box::pin(self.archived_batch(&id, &table, batch))
+                None => Box::pin(self.batch_ids.archived_batch(&id, &table, batch))
                     .await?
                     .map(|found| found.version),
             };
@@ -122,7 +122,7 @@ impl Coordinator {
             {
                 return Ok(None);
             }
-            let restores = Restores::of(&*self.head_snapshot(&id, &table).await?)?;
+            let restores = Restores::of(&*self.cluster.head_snapshot(&id, &table).await?)?;
             let mut below = table.marks.front().map(|mark| mark.version);
             while below.is_some() {
                 let entries = log.history_below(below, Some(HISTORY_PAGE)).await?;
@@ -151,7 +151,7 @@ impl Coordinator {
     ) -> Result<Option<BatchResult>> {
         match self.standing(id, table, key).await? {
             Standing::Final { version } => {
-                stored_answer(&self.log(table)?, &table.name, &key.id, version)
+                stored_answer(&self.cluster.log(table)?, &table.name, &key.id, version)
                     .await
                     .map(Some)
             }
@@ -168,7 +168,7 @@ impl Coordinator {
             return Ok(standing);
         }
         Ok(
-            match Box::pin(self.archived_batch(id, table, &key.id)).await? {
+            match Box::pin(self.batch_ids.archived_batch(id, table, &key.id)).await? {
                 None => standing,
                 Some(found) if found.digest == key.input_digest => Standing::Final {
                     version: found.version,
@@ -186,7 +186,11 @@ impl Coordinator {
         if table.pending.is_some() || table.require_active().is_err() {
             return Ok(false);
         }
-        foreign::is_there(&self.log(table)?, &names::commit(table.next_version())).await
+        foreign::is_there(
+            &self.cluster.log(table)?,
+            &names::commit(table.next_version()),
+        )
+        .await
     }
 
     /// The state of a table after following such commits.
@@ -195,14 +199,14 @@ impl Coordinator {
             return Ok(table);
         }
         // A concurrent batch is the usual reason, and needs no lock.
-        let current = self.table(id).await?;
+        let current = self.cluster.table(id).await?;
         if current.head != table.head || current.pending.is_some() {
             return Ok(current);
         }
-        let lock = self.locks.of(id);
+        let lock = self.writers.locks.of(id);
         let _working = lock.lock().await;
-        match Box::pin(self.follow_log(id)).await {
-            Err(error) if error.kind() == Kind::Conflict => self.table(id).await,
+        match Box::pin(self.reconciler.follow_log(id)).await {
+            Err(error) if error.kind() == Kind::Conflict => self.cluster.table(id).await,
             followed => followed,
         }
     }

@@ -18,7 +18,7 @@ use crate::coordinator::access::right::LOSSES_MAX;
 use crate::coordinator::commit::attempt::{TRIES_MAX, contended};
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::{MemoryShare, Stake, Writer};
-use crate::coordinator::{Coordinator, JobRun, Replacement, ViewCounts};
+use crate::coordinator::{Coordinator, Replacement, ViewCounts};
 use crate::metadata::limits::ATTEMPT_AGE_MS_MAX;
 use crate::metadata::{Arrival, BatchKey, OffsetRange, Refusal, Standing, TableId, WriterPlace};
 
@@ -126,7 +126,7 @@ impl Coordinator {
     /// `BATCH_CONTENT_MISMATCH` for an id that was used with other content, what refuses the batch, or what
     /// keeps its outcome from being known; then the same batch may be submitted again.
     pub fn submit<'a>(&'a self, request: &'a BatchRequest) -> BoxFuture<'a, Result<BatchResult>> {
-        self.submit_within(request, &self.options.limits.memory_bytes)
+        self.submit_within(request, &self.cluster.options.limits.memory_bytes)
     }
 
     /// Like [`Self::submit`], with a share of memory other than the configured one.
@@ -140,11 +140,13 @@ impl Coordinator {
     ) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
             let keyed_request = OnceLock::new();
-            let mut batch = self.accept(request, self.arrival(request.arrival)).await?;
+            let mut batch = self
+                .accept(request, self.writers.arrival(request.arrival))
+                .await?;
             let tables = BTreeSet::from([batch.id.clone()]);
-            let mut writer = Writer::new(self, memory);
-            let _job = match JobRun::current() {
-                Some(_) => Some(self.job_locks.of(&batch.id).lock_owned().await),
+            let mut writer = Writer::new(&self.writers, memory);
+            let _job = match self.writers.context.run() {
+                Some(_) => Some(self.writers.job_locks.of(&batch.id).lock_owned().await),
                 None => None,
             };
             writer.add_table(&batch.id);
@@ -157,7 +159,7 @@ impl Coordinator {
                 };
                 let tried = match request.cancellation.guard(begun).await {
                     Ok(memory_bytes) => {
-                        batch.start_try(memory_bytes, self.parts.clock.monotonic_ns());
+                        batch.start_try(memory_bytes, self.cluster.clock.monotonic_ns());
                         self.try_batch(&batch, &mut writer).await
                     }
                     Err(error) => Err(error),
@@ -179,7 +181,7 @@ impl Coordinator {
         request: &'a BatchRequest,
         arrival: Arrival,
     ) -> Result<Submitted<'a>> {
-        let (id, table) = self.known_table_named(&request.table).await?;
+        let (id, table) = self.cluster.known_table_named(&request.table).await?;
         if request.table_id.as_ref().is_some_and(|meant| *meant != id) {
             // Its offsets and ids are those of the one that was dropped.
             return Err(Refusal::TableUnknown
@@ -187,10 +189,10 @@ impl Coordinator {
                 .with_hint("the table was dropped and recreated while the batch was queued"));
         }
         let mut batch = Submitted {
-            rebuild_index: self.background.take_damaged(&id),
+            rebuild_index: self.writers.background.take_damaged(&id),
             id,
             request,
-            memory_bytes: self.options.limits.memory_bytes,
+            memory_bytes: self.cluster.options.limits.memory_bytes,
             column_warnings: OnceLock::new(),
             arrival,
             cannot_pass: false,
@@ -216,7 +218,7 @@ impl Coordinator {
         tried: Result<Try>,
     ) -> Option<Result<BatchResult>> {
         let table = &batch.request.table;
-        let now_ns = self.parts.clock.monotonic_ns();
+        let now_ns = self.cluster.clock.monotonic_ns();
         let started_ns = batch.started_ns.take().unwrap_or(now_ns);
         let elapsed_ms = now_ns.saturating_sub(started_ns) / 1_000_000;
         match &tried {
@@ -258,17 +260,15 @@ impl Coordinator {
             }
             Err(error) => {
                 batch.losses_count += 1;
-                if batch.losses_count > LOSSES_MAX || !self.may_go_on(&batch.id, &error).await {
+                if batch.losses_count > LOSSES_MAX
+                    || !self.committer.may_go_on(&batch.id, &error).await
+                {
                     return Some(Err(error));
                 }
                 // A new epoch helps a fenced coordinator, but not a fenced pipeline.
                 if error.code() == Code::Fenced
                     && let Some(sequence) = &batch.request.key.sequence
-                    && self
-                        .parts
-                        .consensus
-                        .known_state()
-                        .has_fenced_pipeline(sequence)
+                    && self.cluster.known_state().has_fenced_pipeline(sequence)
                 {
                     return Some(Err(error));
                 }
@@ -287,8 +287,9 @@ impl Coordinator {
             Executed::Ready(ready) => ready,
             Executed::Ended(tried) => return Ok(tried),
         };
-        let seen_ns = self.parts.clock.monotonic_ns();
+        let seen_ns = self.cluster.clock.monotonic_ns();
         let prepared = self
+            .committer
             .prepare(&ready.open(), &ready.draft, ready.part.clone())
             .await;
         Box::pin(self.end_try(batch, &ready, prepared, seen_ns)).await

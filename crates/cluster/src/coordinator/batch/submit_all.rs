@@ -29,7 +29,7 @@ impl Coordinator {
         &'a self,
         requests: &'a [BatchRequest],
     ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
-        self.submit_all_within(requests, &self.options.limits.memory_bytes)
+        self.submit_all_within(requests, &self.cluster.options.limits.memory_bytes)
     }
 
     /// Like [`Self::submit_all`], with a share of memory other than the configured one.
@@ -41,7 +41,9 @@ impl Coordinator {
         Box::pin(async move {
             let mut results = BTreeMap::new();
             let mut tables = BTreeMap::new();
-            let arrival = self.arrival(requests.first().and_then(|request| request.arrival));
+            let arrival = self
+                .writers
+                .arrival(requests.first().and_then(|request| request.arrival));
             for (position, request) in requests.iter().enumerate() {
                 match self.accept(request, arrival).await {
                     Ok(batch) if tables.contains_key(&batch.id) => {
@@ -57,7 +59,7 @@ impl Coordinator {
                     }
                 }
             }
-            let mut writer = Writer::new(self, memory);
+            let mut writer = Writer::new(&self.writers, memory);
             let mut waiting = Vec::new();
             for (id, (position, batch)) in tables {
                 writer.add_table(&id);
@@ -106,7 +108,7 @@ impl Coordinator {
             Err(error) => return waiting.iter().map(|_| Err(error.duplicate())).collect(),
         };
         let concurrency = waiting.len().clamp(1, CONCURRENT_EXECUTIONS) as u64;
-        let now_ns = self.parts.clock.monotonic_ns();
+        let now_ns = self.cluster.clock.monotonic_ns();
         for (_, batch) in waiting.iter_mut() {
             batch.start_try(memory_bytes / concurrency, now_ns);
         }
@@ -152,7 +154,7 @@ impl Coordinator {
                 }
             }
         }
-        let seen_ns = self.parts.clock.monotonic_ns();
+        let seen_ns = self.cluster.clock.monotonic_ns();
         failures.append(&mut self.prepare_all(ready).await);
         let mut commits = Vec::new();
         for (position, (executed, batch)) in executed.into_iter().zip(batches).enumerate() {
@@ -175,11 +177,14 @@ impl Coordinator {
     async fn fit(&self, ready: &mut ReadyBatch, inline_bytes: &mut usize) -> Result<()> {
         let open = ready.open();
         let version = open.table.next_version();
-        self.snapshots.expect(open.id, version, &ready.draft);
+        self.cluster
+            .snapshots
+            .expect(open.id, version, &ready.draft);
         if let CommitBytes::Inline(text) = &ready.part.bytes {
             *inline_bytes += text.len();
             if *inline_bytes > INLINE_BYTES_MAX {
                 ready.part.bytes = self
+                    .publisher
                     .stage_file(open.log, open.attempt, version, &ready.draft)
                     .await?;
             }
@@ -191,15 +196,16 @@ impl Coordinator {
     async fn prepare_all(&self, mut ready: BTreeMap<usize, &ReadyBatch>) -> BTreeMap<usize, Error> {
         let mut failures = BTreeMap::new();
         while !ready.is_empty() {
-            let proposed_ms = self.parts.clock.now_ms();
+            let proposed_ms = self.cluster.clock.now_ms();
             let parts = ready.values().map(|ready| ready.part.clone()).collect();
             let state = match self
+                .cluster
                 .propose(Entry::Prepare(Prepare { parts, proposed_ms }))
                 .await
             {
                 Ok(applied) if matches!(applied.outcome, Outcome::Prepared(_)) => break,
                 // The refusal does not name its table, so each part is checked against the state.
-                Ok(_) => self.state().await,
+                Ok(_) => self.cluster.state().await,
                 Err(error) => Err(error),
             };
             let count = ready.len();

@@ -1,20 +1,21 @@
 //! The steps that all commits share: open an attempt, stage and prepare its commit, or give it up.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::sync::Arc;
 
 use tidegate_apply::job::Activity;
 use tidegate_change::mutants::{Mutant, is_on};
-use tidegate_change::{Code, Error, Kind, Result, TableVersion};
+use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
+use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::Action;
-use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::draft::{CommitDraft, Draft};
 use crate::coordinator::writers::writer::{NO_SHARE, Stake, Writer};
-use crate::coordinator::{Coordinator, JobRun};
+use crate::coordinator::{ClusterAccess, FileCollector, Publisher, WriterQueue};
 use crate::metadata::{
-    Abort, CommitKind, Entry, LogProgress, OffsetRange, Outcome, Prepare, PreparePart, Refusal,
-    TableId, TableState, Watermark, WriterPlace,
+    Abort, BatchKey, CommitKind, Entry, LogProgress, OffsetRange, OpenAttempt, Outcome, Prepare,
+    PreparePart, Refusal, TableId, TableState, Watermark, WriterPlace,
 };
 
 /// Maximum attempts of one batch before it fails with a conflict.
@@ -69,7 +70,16 @@ impl OpenTry<'_> {
     }
 }
 
-impl Coordinator {
+/// Opens, prepares, retries and aborts attempts.
+#[derive(Debug)]
+pub(crate) struct Committer {
+    pub(crate) cluster: Arc<ClusterAccess>,
+    pub(crate) publisher: Arc<Publisher>,
+    pub(crate) collector: Arc<FileCollector>,
+    pub(crate) writers: Arc<WriterQueue>,
+}
+
+impl Committer {
     /// Repeats a try as the table's writer while it conflicts, or returns None because another commit was first.
     pub(crate) async fn retry_locked<T, F>(
         &self,
@@ -94,8 +104,8 @@ impl Coordinator {
     where
         F: Future<Output = Result<Option<T>>>,
     {
-        let arrival = self.arrival(None);
-        let place = WriterPlace::of_edit(id, arrival, JobRun::current().map(|run| run.job));
+        let arrival = self.writers.arrival(None);
+        let place = WriterPlace::of_edit(id, arrival, self.writers.context.job());
         self.retry_at(&place, name, may_repeat, one_try).await
     }
 
@@ -124,7 +134,7 @@ impl Coordinator {
         F: Future<Output = Result<Option<T>>>,
     {
         let id = &place.table;
-        let mut writer = Writer::new(self, NO_SHARE);
+        let mut writer = Writer::new(&self.writers, NO_SHARE);
         writer.add_table(id);
         let mut result = Err(contended(name));
         for _ in 0..TRIES_MAX {
@@ -145,20 +155,6 @@ impl Coordinator {
         result
     }
 
-    /// An active table and its latest version, including the commits of other writers.
-    pub(crate) async fn writable_head(
-        &self,
-        id: &TableId,
-        name: &str,
-    ) -> Result<(Arc<TableState>, Arc<TableSnapshot>)> {
-        self.resolve(id).await?;
-        let status = self.table(id).await?.require_active();
-        status.map_err(|refusal| refusal.into_error(name))?;
-        let table = self.follow_log(id).await?;
-        let snapshot = self.head_snapshot(id, &table).await?;
-        Ok((table, snapshot))
-    }
-
     /// Opens an attempt that belongs to no batch; returns its index.
     pub(crate) async fn open_plain(
         &self,
@@ -167,7 +163,7 @@ impl Coordinator {
         kind: CommitKind,
     ) -> Result<u64> {
         let entry = self.opening(id, kind, Vec::new()).await?;
-        match self.require(&table.name, entry).await? {
+        match self.cluster.require(&table.name, entry).await? {
             Outcome::AttemptOpened(attempt) => Ok(attempt.index),
             _ => Err(Error::internal("an attempt was not opened")),
         }
@@ -196,7 +192,7 @@ impl Coordinator {
         let draft = Draft {
             id: open.id,
             table: open.table,
-            attempt: self.attempt_id(open.attempt),
+            attempt: self.cluster.attempt_id(open.attempt),
             kind,
             batches: &[],
             sources: &[],
@@ -211,10 +207,10 @@ impl Coordinator {
         if !self.prepare(open, &draft, part).await? {
             return Ok(None);
         }
-        let resolved = self.resolve(open.id).await;
+        let resolved = self.publisher.resolve(open.id).await;
         resolved.map_err(|e| open.undecided(e))?;
         // The head may be a later one by now; this attempt is in when its slot holds its bytes.
-        let table = self.table(open.id).await?;
+        let table = self.cluster.table(open.id).await?;
         if table.head_attempt == Some(open.attempt) {
             return Ok(table.head);
         }
@@ -233,7 +229,10 @@ impl Coordinator {
         progress: Progress,
     ) -> Result<PreparePart> {
         let version = open.table.next_version();
-        let bytes = self.stage(open.log, open.attempt, version, draft).await?;
+        let bytes = self
+            .publisher
+            .stage(open.log, open.attempt, version, draft)
+            .await?;
         Ok(PreparePart {
             table: open.id.clone(),
             attempt: open.attempt,
@@ -257,14 +256,14 @@ impl Coordinator {
         let version = open.table.next_version();
         let entry = Prepare {
             parts: vec![part],
-            proposed_ms: self.parts.clock.now_ms(),
+            proposed_ms: self.cluster.clock.now_ms(),
         };
         Activity::begin_phase("commit", 0);
-        self.snapshots.expect(open.id, version, draft);
+        self.cluster.snapshots.expect(open.id, version, draft);
         if is_on(Mutant::PublishesFirst) {
             let _ = open.log.create_commit(version, draft.bytes.clone()).await;
         }
-        let proposed = self.propose(Entry::Prepare(entry)).await;
+        let proposed = self.cluster.propose(Entry::Prepare(entry)).await;
         match proposed.map_err(|e| open.unknown(e))?.outcome {
             Outcome::Prepared(_) => Ok(true),
             Outcome::Refused(
@@ -281,7 +280,8 @@ impl Coordinator {
     /// Closes an attempt that got no version and collects its files; one that is prepared stays.
     pub(crate) async fn give_up(&self, open: &OpenTry<'_>) -> Result<()> {
         if is_on(Mutant::CleansUnknown) {
-            self.delete_files(open.log, &BTreeSet::from([open.attempt]))
+            self.collector
+                .delete_files(open.log, &BTreeSet::from([open.attempt]))
                 .await?;
         }
         let entry = Abort {
@@ -289,9 +289,9 @@ impl Coordinator {
             attempt: open.attempt,
             evidence: None,
         };
-        self.propose(Entry::Abort(entry)).await?;
+        self.cluster.propose(Entry::Abort(entry)).await?;
         // Files that stay are found again at the next opening.
-        if let Err(error) = Box::pin(self.clean_up_after(open)).await {
+        if let Err(error) = Box::pin(self.collector.clean_up_after(open)).await {
             tracing::warn!(table = open.table.name, %error, "failed to delete the files of an aborted attempt");
         }
         Ok(())
@@ -299,11 +299,147 @@ impl Coordinator {
 
     /// The time of the next commit, which rises with every version whatever the clock does.
     pub(crate) fn commit_time(&self, table: &TableState) -> i64 {
-        let now = self.parts.clock.now_ms();
+        let now = self.cluster.clock.now_ms();
         if table.head.is_some() {
             now.max(table.head_time_ms + 1)
         } else {
             now
+        }
+    }
+
+    /// Readies a table for another try of the same work, where the error says no more than that an answer
+    /// was lost, or the epoch; false for any other error, and where the table cannot be readied: then the error
+    /// itself is what the caller must hear. The caller holds the table's lock, so that no open attempt of this
+    /// coordinator is anybody's work but that of the background.
+    pub(crate) async fn may_go_on(&self, id: &TableId, error: &Error) -> bool {
+        let readied = self.ready_again(id, error).await;
+        readied.unwrap_or_else(|failure| {
+            tracing::debug!(%failure, "failed to read a table's state after a lost response");
+            false
+        })
+    }
+
+    async fn ready_again(&self, id: &TableId, error: &Error) -> Result<bool> {
+        if !matches!(error.code(), Code::OutcomeUnknown | Code::Fenced) {
+            return Ok(false);
+        }
+        let epoch = self.cluster.epoch().await?;
+        let state = self.cluster.state().await?;
+        if !state.is_current(&epoch) {
+            // Whoever took it for dead closes what it had open.
+            self.cluster.forget_epoch(epoch).await;
+            return Ok(true);
+        }
+        if let Some(table) = state.tables.get(id) {
+            self.close_leftovers(id, table).await?;
+        }
+        Ok(true)
+    }
+
+    /// Closes what this coordinator has open on a table whose lock it holds: tries that could not be closed
+    /// when they ended. Work in the background goes on.
+    pub(crate) async fn close_leftovers(&self, id: &TableId, table: &TableState) -> Result<()> {
+        let epoch = self.cluster.epoch().await?;
+        for (attempt, open) in &table.attempts {
+            if open.epoch == epoch && !self.writers.background.knows(*attempt) {
+                let entry = Abort {
+                    table: id.clone(),
+                    attempt: *attempt,
+                    evidence: None,
+                };
+                self.cluster.propose(Entry::Abort(entry)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The entry that opens an attempt.
+    pub(crate) async fn opening(
+        &self,
+        id: &TableId,
+        kind: CommitKind,
+        batches: Vec<BatchKey>,
+    ) -> Result<Entry> {
+        let epoch = self.cluster.epoch().await?;
+        let proposed_ms = self.cluster.clock.now_ms();
+        Ok(Entry::OpenAttempt(OpenAttempt {
+            table: id.clone(),
+            epoch,
+            kind,
+            batches,
+            proposed_ms,
+            job: self.writers.context.job(),
+            number_min: u64::try_from(proposed_ms).unwrap_or_default(),
+        }))
+    }
+
+    /// Commits actions that replace the table's progress. Returns None if another commit was first.
+    pub(crate) async fn commit_progress(
+        &self,
+        id: &TableId,
+        table: &TableState,
+        operation: &'static str,
+        actions: Vec<Action>,
+        replacement: LogProgress,
+    ) -> Result<Option<TableVersion>> {
+        let progress = Progress {
+            rewind: Some(Box::new(replacement)),
+            ..Progress::default()
+        };
+        let log = self.cluster.log(table)?;
+        let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
+        let open = OpenTry {
+            id,
+            table,
+            log: &log,
+            attempt,
+        };
+        let commit =
+            self.try_with_progress(&open, (CommitKind::Schema, operation), actions, progress);
+        match Box::pin(commit).await {
+            Ok(Some(version)) => Ok(Some(version)),
+            tried => open.ended(tried, self.give_up(&open).await),
+        }
+    }
+
+    /// Commits actions of kind `Schema`; None when another commit was first.
+    pub(crate) async fn commit_schema(
+        &self,
+        id: &TableId,
+        table: &TableState,
+        operation: &'static str,
+        actions: Vec<Action>,
+    ) -> Result<Option<TableVersion>> {
+        self.commit_schema_with(id, table, operation, |_| ready(Ok(actions)))
+            .await
+    }
+
+    /// Like [`Self::commit_schema`], for actions that name files, which `write` creates under the attempt.
+    pub(crate) async fn commit_schema_with<F: Future<Output = Result<Vec<Action>>>>(
+        &self,
+        id: &TableId,
+        table: &TableState,
+        operation: &'static str,
+        write: impl FnOnce(AttemptId) -> F,
+    ) -> Result<Option<TableVersion>> {
+        let log = self.cluster.log(table)?;
+        let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
+        let open = OpenTry {
+            id,
+            table,
+            log: &log,
+            attempt,
+        };
+        let tried = match write(self.cluster.attempt_id(attempt)).await {
+            Ok(actions) => {
+                self.try_plain(&open, (CommitKind::Schema, operation), actions)
+                    .await
+            }
+            Err(error) => Err(error),
+        };
+        match tried {
+            Ok(Some(version)) => Ok(Some(version)),
+            tried => open.ended(tried, self.give_up(&open).await),
         }
     }
 }

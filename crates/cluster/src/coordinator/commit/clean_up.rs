@@ -1,6 +1,7 @@
 //! Files of attempts that came to nothing.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -11,7 +12,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::{DeltaLog, names};
 
 use super::attempt::OpenTry;
-use crate::coordinator::Coordinator;
+use crate::coordinator::ClusterAccess;
 use crate::coordinator::reconcile::catch_up::is_replaced;
 use crate::metadata::{Collected, Entry, TableId, TableState, TableStatus};
 
@@ -25,14 +26,20 @@ pub(crate) fn is_left_to_vacuum(table: &TableState) -> bool {
         .is_some_and(|head| head.0.saturating_sub(table.oldest_kept.0) > LISTED_VERSIONS_MAX)
 }
 
-impl Coordinator {
+/// Deletes the files of aborted attempts.
+#[derive(Debug)]
+pub struct FileCollector {
+    pub(crate) cluster: Arc<ClusterAccess>,
+}
+
+impl FileCollector {
     /// Deletes the files of aborted attempts, unless that is left to vacuum; returns how many.
     ///
     /// # Errors
     /// A storage error; what is left is tried again.
     pub fn clean_up<'a>(&'a self, id: &'a TableId) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            let table = self.table(id).await?;
+            let table = self.cluster.table(id).await?;
             self.clean_up_table(id, &table).await
         })
     }
@@ -47,7 +54,7 @@ impl Coordinator {
     /// Like [`Self::clean_up`], for an attempt whose table another node may have dropped. A drop forgets the open
     /// attempts, and misses the files that they write after its listing.
     pub(crate) async fn clean_up_after(&self, open: &OpenTry<'_>) -> Result<u64> {
-        let is_deleted = match self.parts.consensus.table(open.id).await? {
+        let is_deleted = match self.cluster.consensus.table(open.id).await? {
             Some(table) if matches!(table.status, TableStatus::Dropping { keep_files: false }) => {
                 true
             }
@@ -68,7 +75,7 @@ impl Coordinator {
     pub(crate) async fn delete_late_files(&self, location: &str, log: &DeltaLog) -> Result<()> {
         let keys = self.files_of(log, |_| true).await?;
         // ORDER: a table is registered before it has files, so none of the listed ones belongs to a later table.
-        let state = self.state().await?;
+        let state = self.cluster.state().await?;
         let nearest = state.locations.iter_from(location).next();
         if !nearest.is_some_and(|(taken, _)| taken.starts_with(location)) {
             delete_objects(log, &keys).await?;
@@ -90,18 +97,18 @@ impl Coordinator {
         if closed.is_empty() || table.is_quarantined() {
             return Ok(0);
         }
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         let collected = Entry::Collected(Collected {
             table: id.clone(),
             attempts: closed.iter().copied().collect(),
         });
         Box::pin(self.retain_unreferenced(id, table, &log, &mut closed)).await?;
         if is_on(Mutant::NotedBeforeDeleted) {
-            self.propose(collected).await?;
+            self.cluster.propose(collected).await?;
             return self.delete_files(&log, &closed).await;
         }
         let deleted = self.delete_files(&log, &closed).await?;
-        self.propose(collected).await?;
+        self.cluster.propose(collected).await?;
         Ok(deleted)
     }
 
@@ -126,7 +133,7 @@ impl Coordinator {
     ) -> Result<Vec<Path>> {
         let store = log.root().store();
         let root = log.root().path();
-        let writer = self.parts.consensus.writer();
+        let writer = self.cluster.consensus.writer();
         let closed = |key: &Path| {
             let below = key.as_ref().strip_prefix(root.as_ref()).unwrap_or_default();
             names::attempt_of(below.trim_start_matches('/')).is_some_and(|attempt| {

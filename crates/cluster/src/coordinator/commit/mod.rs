@@ -3,9 +3,10 @@
 pub mod answer;
 pub(super) mod attempt;
 pub(super) mod clean_up;
+pub(super) mod conflicts;
 pub(super) mod draft;
 pub(super) mod marks;
 pub(super) mod observer;
-mod publish;
+pub(super) mod publish;
 pub(super) mod references;
 pub(super) mod rewrite_feed;

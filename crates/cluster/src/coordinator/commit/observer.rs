@@ -6,7 +6,7 @@ use tidegate_change::TableVersion;
 use tidegate_delta::actions::{Action, CommitInfo};
 
 use super::draft::CommitDraft;
-use crate::coordinator::Coordinator;
+use crate::coordinator::Publisher;
 
 /// Sees each commit that a coordinator finalizes. During a failover, two coordinators can report the same one.
 pub trait CommitObserver: Debug + Send + Sync {
@@ -14,14 +14,14 @@ pub trait CommitObserver: Debug + Send + Sync {
     fn committed(&self, table: &str, version: TableVersion, info: Option<&CommitInfo>);
 }
 
-impl Coordinator {
+impl Publisher {
     pub(crate) fn report_commit(
         &self,
         table: &str,
         version: TableVersion,
         draft: Option<&CommitDraft>,
     ) {
-        let Some(observer) = &self.options.observer else {
+        let Some(observer) = &self.cluster.options.observer else {
             return;
         };
         let mut actions = draft.into_iter().flat_map(|draft| draft.actions.iter());

@@ -17,13 +17,13 @@ use tidegate_delta::actions::parse_commit;
 use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
 use tidegate_delta::{CreateOutcome, DeltaLog, names};
 
+use super::conflicts::{ConflictCounts, Conflicts};
 use super::draft::{CommitDraft, fence, rebased, time_of};
 use super::references::files_of_attempt;
-use crate::coordinator::Coordinator;
+use crate::coordinator::ClusterAccess;
 use crate::coordinator::batch::submit::resolved_spec;
 use crate::coordinator::reconcile::catch_up::is_obsolete;
 use crate::coordinator::reconcile::foreign;
-use crate::coordinator::reconcile::integration::Conflicts;
 use crate::metadata::{
     Abort, CommitBytes, Entry, Finalize, Outcome, Pending, Rebase, SlotEvidence, TableId,
     TableState,
@@ -40,7 +40,21 @@ const LOOKS_AT_ONCE: usize = 16;
 /// Steps of one resolution: each ends a prepared commit or moves it by a version.
 const STEPS_MAX: u32 = 64;
 
-impl Coordinator {
+/// Publishes prepared commits in the Delta log.
+#[derive(Debug)]
+pub struct Publisher {
+    pub(crate) cluster: Arc<ClusterAccess>,
+    pub(crate) conflicts: Conflicts,
+}
+
+impl Publisher {
+    pub(crate) fn new(cluster: Arc<ClusterAccess>) -> Self {
+        Self {
+            cluster,
+            conflicts: Conflicts::default(),
+        }
+    }
+
     /// Decides what is prepared on a table, until nothing is.
     ///
     /// # Errors
@@ -48,11 +62,11 @@ impl Coordinator {
     pub fn resolve<'a>(&'a self, id: &'a TableId) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             // Where nothing is known to be prepared, the next entry tells whether that was old.
-            if self.known_table(id).await?.pending.is_none() {
+            if self.cluster.known_table(id).await?.pending.is_none() {
                 return Ok(());
             }
-            let seen_ns = self.parts.clock.monotonic_ns();
-            self.table(id).await?;
+            let seen_ns = self.cluster.clock.monotonic_ns();
+            self.cluster.table(id).await?;
             self.resolve_seen(id, seen_ns).await
         })
     }
@@ -60,11 +74,11 @@ impl Coordinator {
     /// The same where this member's state is known to be no older than a time: that of a proposal, or of a look.
     pub(crate) async fn resolve_seen(&self, id: &TableId, mut seen_ns: u64) -> Result<()> {
         for _ in 0..STEPS_MAX {
-            let table = self.known_table(id).await?;
+            let table = self.cluster.known_table(id).await?;
             let Some(pending) = &table.pending else {
                 return Ok(());
             };
-            let next_ns = self.parts.clock.monotonic_ns();
+            let next_ns = self.cluster.clock.monotonic_ns();
             self.resolve_step(id, &table, pending, seen_ns).await?;
             // A step ends with an entry or a look, with which the state is as new as that.
             seen_ns = next_ns;
@@ -82,8 +96,9 @@ impl Coordinator {
         pending: &Pending,
         seen_ns: u64,
     ) -> Result<()> {
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         let is_inherited = self
+            .cluster
             .snapshots
             .draft(id, pending.version, pending.commit_digest)
             .is_none();
@@ -93,7 +108,13 @@ impl Coordinator {
         let ours = self.prepared_commit(id, &log, pending).await?;
         let to_write = match &ours {
             Some(draft) => draft.bytes.clone(),
-            None => fence(self.attempt_id(pending.opened.index), pending.time_ms)?.bytes,
+            None => {
+                fence(
+                    self.cluster.attempt_id(pending.opened.index),
+                    pending.time_ms,
+                )?
+                .bytes
+            }
         };
         let written = self.write_slot(&log, (id, pending), &to_write, seen_ns);
         let Some(slot) = written.await? else {
@@ -101,7 +122,7 @@ impl Coordinator {
         };
         if Digest::of(&slot) == pending.commit_digest {
             if let Some(draft) = &ours {
-                self.snapshots.confirm(id, pending.version, draft);
+                self.cluster.snapshots.confirm(id, pending.version, draft);
             }
             self.finalize(id, table, pending, &log).await?;
             self.report_commit(&table.name, pending.version, ours.as_deref());
@@ -136,7 +157,7 @@ impl Coordinator {
             (CommitOrigin::Harmless, _) => Ok(true),
             (CommitOrigin::Foreign { .. }, Some(head)) if foreign::is_append(commit) => {
                 let head = (head, table.head_digest);
-                let snapshot = self.snapshots.at(id, log, head).await?;
+                let snapshot = self.cluster.snapshots.at(id, log, head).await?;
                 let resolved = resolved_spec(&table.name, &snapshot)?;
                 Ok(resolved.spec.mode == TableMode::Append)
             }
@@ -151,8 +172,9 @@ impl Coordinator {
         log: &DeltaLog,
         pending: &Pending,
     ) -> Result<Option<Arc<CommitDraft>>> {
-        let attempt = self.attempt_id(pending.opened.index);
+        let attempt = self.cluster.attempt_id(pending.opened.index);
         let drafted = self
+            .cluster
             .snapshots
             .draft(id, pending.version, pending.commit_digest);
         let draft = match drafted {
@@ -179,7 +201,7 @@ impl Coordinator {
         let bytes = match &pending.bytes {
             CommitBytes::Inline(text) => Some(Bytes::copy_from_slice(text.as_bytes())),
             CommitBytes::Staged => {
-                let attempt = self.attempt_id(pending.opened.index);
+                let attempt = self.cluster.attempt_id(pending.opened.index);
                 let staged = names::staged_commit(attempt, pending.version);
                 log.root().read_if_there(&staged).await?
             }
@@ -234,12 +256,12 @@ impl Coordinator {
         pending: &Pending,
         seen_ns: &mut u64,
     ) -> Result<bool> {
-        let now_ns = self.parts.clock.monotonic_ns();
+        let now_ns = self.cluster.clock.monotonic_ns();
         if now_ns.saturating_sub(*seen_ns) <= SIGHT_NS_MAX {
             return Ok(true);
         }
         *seen_ns = now_ns;
-        Ok(self.table(id).await?.pending.as_deref() == Some(pending))
+        Ok(self.cluster.table(id).await?.pending.as_deref() == Some(pending))
     }
 
     async fn finalize(
@@ -253,7 +275,7 @@ impl Coordinator {
         // The slot is ours, so nobody needs the staged bytes any more; they go before the entry after which
         // nobody would look for them.
         if pending.bytes == CommitBytes::Staged
-            && let Err(error) = remove_staged(log, self.attempt_id(attempt)).await
+            && let Err(error) = remove_staged(log, self.cluster.attempt_id(attempt)).await
         {
             tracing::warn!(table = table.name, %error, "failed to delete a staged commit");
         }
@@ -263,7 +285,7 @@ impl Coordinator {
             attempt,
         };
         // A refusal means that somebody else was first with the same decision.
-        self.propose(Entry::Finalize(entry)).await?;
+        self.cluster.propose(Entry::Finalize(entry)).await?;
         self.delete_if_erased(id, pending.version, &names::commit(pending.version))
             .await;
         Ok(())
@@ -293,7 +315,7 @@ impl Coordinator {
             bytes,
             time_ms,
         };
-        if let Outcome::Rebased(_) = self.propose(Entry::Rebase(entry)).await?.outcome {
+        if let Outcome::Rebased(_) = self.cluster.propose(Entry::Rebase(entry)).await?.outcome {
             Conflicts::count(&self.conflicts.rebased);
         }
         Ok(())
@@ -309,7 +331,7 @@ impl Coordinator {
             attempt: pending.opened.index,
             evidence: Some(evidence),
         };
-        if let Outcome::Aborted = self.propose(Entry::Abort(entry)).await?.outcome {
+        if let Outcome::Aborted = self.cluster.propose(Entry::Abort(entry)).await?.outcome {
             Conflicts::count(&self.conflicts.recomputed);
         }
         self.delete_if_erased(id, pending.version, &names::commit(pending.version))
@@ -325,7 +347,7 @@ impl Coordinator {
         version: TableVersion,
         draft: &CommitDraft,
     ) -> Result<CommitBytes> {
-        if draft.bytes.len() <= self.options.inline_bytes_max
+        if draft.bytes.len() <= self.cluster.options.inline_bytes_max
             && let Ok(text) = std::str::from_utf8(&draft.bytes)
         {
             return Ok(CommitBytes::Inline(text.to_owned()));
@@ -341,9 +363,15 @@ impl Coordinator {
         version: TableVersion,
         draft: &CommitDraft,
     ) -> Result<CommitBytes> {
-        let path = names::staged_commit(self.attempt_id(attempt), version);
+        let path = names::staged_commit(self.cluster.attempt_id(attempt), version);
         log.root().write(&path, draft.bytes.clone()).await?;
         Ok(CommitBytes::Staged)
+    }
+
+    /// How often commits of others met those of this coordinator.
+    #[must_use]
+    pub fn conflicts(&self) -> ConflictCounts {
+        self.conflicts.read()
     }
 }
 

@@ -9,12 +9,12 @@ use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
 use tidegate_delta::stored::NamedFiles;
 use tidegate_delta::{DeltaLog, Domain, TableSnapshot, names};
 
-use crate::coordinator::Coordinator;
+use crate::coordinator::FileCollector;
 use crate::coordinator::reconcile::catch_up::has_head;
 use crate::coordinator::schema::removal;
 use crate::metadata::{TableId, TableState};
 
-impl Coordinator {
+impl FileCollector {
     /// Takes out of `attempts` those whose files the Delta log needs, including commits that `table` does not know.
     pub(crate) async fn retain_unreferenced(
         &self,
@@ -24,7 +24,10 @@ impl Coordinator {
         attempts: &mut BTreeSet<u64>,
     ) -> Result<()> {
         let (snapshot, mut next) = if has_head(table, log).await? {
-            (self.head_snapshot(id, table).await?, table.next_version())
+            (
+                self.cluster.head_snapshot(id, table).await?,
+                table.next_version(),
+            )
         } else if log.latest_version().await?.is_some() {
             let first = log
                 .commit_range()
@@ -34,7 +37,7 @@ impl Coordinator {
         } else {
             return Ok(());
         };
-        let writer = self.parts.consensus.writer();
+        let writer = self.cluster.consensus.writer();
         let mut spare = |attempt: Option<AttemptId>| {
             if let Some(attempt) = attempt.filter(|attempt| attempt.writer == writer) {
                 attempts.remove(&attempt.index);

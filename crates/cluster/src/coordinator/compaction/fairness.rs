@@ -12,8 +12,9 @@ use tidegate_apply::compaction;
 use tidegate_change::Result;
 use tokio::sync::OwnedMutexGuard;
 
+use super::Compactor;
+use crate::coordinator::access::locks::TableLocks;
 use crate::coordinator::writers::writer::Writer;
-use crate::coordinator::{Coordinator, TableLocks};
 use crate::metadata::TableId;
 
 /// How often a running compaction checks whether it is behind. Shorter jobs never delay a batch.
@@ -21,14 +22,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause of a batch, so that a hanging task cannot stop the stream.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-impl Coordinator {
+impl Compactor {
     /// Waits until this node's batch job has ended, and keeps the next one from starting.
     pub(crate) async fn between_batch_jobs(&self, id: &TableId) -> Option<OwnedMutexGuard<()>> {
         // A drop holds this lock while it waits for the caller.
-        if self.background.turns(id).is_stopping() {
+        if self.writers.background.turns(id).is_stopping() {
             return None;
         }
-        Some(self.job_locks.of(id).lock_owned().await)
+        Some(self.writers.job_locks.of(id).lock_owned().await)
     }
 
     /// The same, but only if a job works on a branch. The writer holds the table's lock before and after.
@@ -37,7 +38,7 @@ impl Coordinator {
         id: &TableId,
         writer: &mut Writer<'_>,
     ) -> Result<Option<OwnedMutexGuard<()>>> {
-        if self.parts.consensus.known_state().open_branch(id).is_none() {
+        if self.cluster.known_state().open_branch(id).is_none() {
             return Ok(None);
         }
         writer.pause().await;
@@ -48,7 +49,7 @@ impl Coordinator {
 
     /// Whether batches have passed an unfinished job, which will replay them on an earlier version.
     pub(crate) fn has_passed_job(&self, id: &TableId) -> bool {
-        let state = self.parts.consensus.known_state();
+        let state = self.cluster.known_state();
         let mut jobs = state.writing_jobs(id);
         jobs.any(|job| job.order.first_passed.is_some())
     }
@@ -60,8 +61,8 @@ impl Coordinator {
         tasks: impl Future<Output = T>,
     ) -> T {
         let pausing = pin!(join(
-            self.pause_holders(id, &self.job_locks),
-            self.pause_holders(id, &self.locks),
+            self.pause_holders(id, &self.writers.job_locks),
+            self.pause_holders(id, &self.writers.locks),
         ));
         let tasks = pin!(tasks);
         match select(tasks, pausing).await {
@@ -76,9 +77,9 @@ impl Coordinator {
             pause(CHECK_INTERVAL).await;
             match Box::pin(self.has_backlog(id)).await {
                 Ok(true) => {
-                    let asked_ns = self.parts.clock.monotonic_ns();
+                    let asked_ns = self.cluster.clock.monotonic_ns();
                     let _held = locks.of(id).lock_owned().await;
-                    let waited_ns = self.parts.clock.monotonic_ns().saturating_sub(asked_ns);
+                    let waited_ns = self.cluster.clock.monotonic_ns().saturating_sub(asked_ns);
                     pause(Duration::from_nanos(waited_ns).min(PAUSE_MAX)).await;
                 }
                 Ok(false) => {}
@@ -90,8 +91,8 @@ impl Coordinator {
     }
 
     async fn has_backlog(&self, id: &TableId) -> Result<bool> {
-        let table = self.known_table(id).await?;
-        let snapshot = self.head_snapshot(id, &table).await?;
+        let table = self.cluster.known_table(id).await?;
+        let snapshot = self.cluster.head_snapshot(id, &table).await?;
         compaction::has_backlog(&snapshot)
     }
 }

@@ -21,16 +21,15 @@ use tidegate_change::spec::MaintenanceMode;
 use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
-use tokio::sync::OwnedMutexGuard;
 
 use super::batch::submit::resolved_spec;
-use super::commit::attempt::OpenTry;
+use super::commit::attempt::{Committer, OpenTry};
 use super::passing::branches;
 use super::restore::Restores;
 use super::writers::background::{OpenAttempt, Turn};
 use super::writers::writer::{NO_SHARE, Stake, Writer};
-use super::{Coordinator, JobRun};
-use crate::metadata::{CommitKind, Refusal, TableId, TableState, WriterPlace};
+use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
+use crate::metadata::{CommitKind, TableId, TableState, WriterPlace};
 use crate::workers::{JobKind, JobSize, with_range_pool};
 
 /// What history shows.
@@ -39,10 +38,6 @@ pub(crate) const OPERATION: &str = "OPTIMIZE";
 const TRIES_MAX: u32 = 32;
 /// Input from which a job takes long enough for batches to starve it.
 const LARGE_JOB_BYTES: u64 = 8 << 20;
-
-/// While it is held, this coordinator does not drop the table.
-#[derive(Debug)]
-pub struct KeptPlace(#[expect(dead_code, reason = "held, not read")] OwnedMutexGuard<()>);
 
 /// A job whose files are written and whose commit is still to come. Dropped, it leaves an open attempt, which
 /// the next batch closes.
@@ -83,23 +78,18 @@ enum Committed {
     InVain,
 }
 
-impl Coordinator {
-    /// Keeps the table from being dropped while names are used that tell of no attempt: those of the log.
-    ///
-    /// # Errors
-    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or what the log says.
-    pub fn keep_place<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<KeptPlace>> {
-        Box::pin(async move {
-            let (id, _) = self.table_named(table).await?;
-            let kept = KeptPlace(self.background.turns(&id).place.lock_owned().await);
-            let state = self.table(&id).await?;
-            state
-                .require_active()
-                .map_err(|refusal| refusal.into_error(table))?;
-            Ok(kept)
-        })
-    }
+/// Merges files while batches continue.
+#[derive(Debug)]
+pub struct Compactor {
+    pub(super) cluster: Arc<ClusterAccess>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) collector: Arc<FileCollector>,
+    pub(super) writers: Arc<WriterQueue>,
+    pub(super) committer: Arc<Committer>,
+    pub(super) reconciler: Arc<Reconciler>,
+}
 
+impl Compactor {
     /// The boundaries that a batch commits itself, because they need no rebuild only until the next batch crosses them.
     pub(crate) fn free_boundaries(
         &self,
@@ -109,8 +99,9 @@ impl Coordinator {
     ) -> Result<Option<Action>> {
         let name = &open.table.name;
         let target = RangeTarget {
-            workers: self.parts.workers.range_workers(name).len(),
+            workers: self.cluster.workers.range_workers(name).len(),
             keys_per_range: self
+                .cluster
                 .options
                 .keys_per_range
                 .unwrap_or(RangeTarget::KEYS_PER_RANGE),
@@ -118,13 +109,9 @@ impl Coordinator {
         let Some(action) = TableRanges::free_boundaries(snapshot, actions, target)? else {
             return Ok(None);
         };
-        let has_job = self
-            .parts
-            .consensus
-            .known_state()
-            .passing_key(open.id)
-            .is_some();
-        let is_frozen = self.has_passed_job(open.id) || (has_job && JobRun::current().is_none());
+        let has_job = self.cluster.known_state().passing_key(open.id).is_some();
+        let is_frozen =
+            self.has_passed_job(open.id) || (has_job && self.writers.context.run().is_none());
         let mode = resolved_spec(name, snapshot)?.spec.maintenance;
         Ok((mode == MaintenanceMode::Auto && !is_frozen).then_some(action))
     }
@@ -159,12 +146,12 @@ impl Coordinator {
         bounds: CompactionBounds,
     ) -> BoxFuture<'a, Result<Option<CompactionJob>>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(table).await?;
-            let turns = self.background.turns(&id);
+            let (id, _) = self.cluster.table_named(table).await?;
+            let turns = self.writers.background.turns(&id);
             // Most calls find nothing to do: they cost a look at what is known.
-            let snapshot = self.snapshot(table).await?;
+            let snapshot = self.cluster.snapshot(table).await?;
             let bounds = CompactionBounds {
-                workers: self.parts.workers.range_workers(table).len().max(1),
+                workers: self.cluster.workers.range_workers(table).len().max(1),
                 keeps_boundaries: self.has_passed_job(&id),
                 ..bounds
             };
@@ -199,14 +186,17 @@ impl Coordinator {
             let rewriting = Box::pin(async {
                 let run = |pool| job::compact(&work, pool);
                 let tasks =
-                    with_range_pool(&*self.parts.workers, size, is_divided || is_shared, run);
+                    with_range_pool(&*self.cluster.workers, size, is_divided || is_shared, run);
                 if is_long && scope == CompactionScope::Due && size.bytes >= LARGE_JOB_BYTES {
                     self.with_back_pressure(&id, tasks).await
                 } else {
                     tasks.await
                 }
             });
-            let result = turn.cancellation.guard(JobRun::guard(rewriting)).await;
+            let result = turn
+                .cancellation
+                .guard(self.writers.context.guard(rewriting))
+                .await;
             match result {
                 Ok(rewritten) => Ok(Some(CompactionJob {
                     id,
@@ -221,7 +211,7 @@ impl Coordinator {
                 })),
                 Err(error) => {
                     if is_index_damage(&error) {
-                        self.background.note_damaged(&id);
+                        self.writers.background.note_damaged(&id);
                     }
                     self.close_compaction(&id, &attempt, &root).await;
                     Err(error)
@@ -239,7 +229,7 @@ impl Coordinator {
         bounds: CompactionBounds,
         turn: &mut Turn,
     ) -> Result<Option<(OpenAttempt, CompactionWork)>> {
-        let has_branch = self.parts.consensus.known_state().open_branch(id).is_some();
+        let has_branch = self.cluster.known_state().open_branch(id).is_some();
         if scope == CompactionScope::Young && has_branch && !bounds.keeps_boundaries {
             // No batch has passed the job, whose commit would undo a merge of tombstones.
             return Ok(None);
@@ -249,7 +239,11 @@ impl Coordinator {
         }
         let between_jobs = async { Ok(self.between_batch_jobs(id).await) };
         let _between_jobs = turn.cancellation.guard(between_jobs).await?;
-        self.background.turns(id).take_second_lane(turn).await?;
+        self.writers
+            .background
+            .turns(id)
+            .take_second_lane(turn)
+            .await?;
         let bounds = CompactionBounds {
             keeps_boundaries: self.has_passed_job(id),
             ..bounds
@@ -272,31 +266,31 @@ impl Coordinator {
         bounds: CompactionBounds,
         turn: &mut Turn,
     ) -> Result<Option<(OpenAttempt, CompactionWork)>> {
-        let mut writer = Writer::new(self, NO_SHARE);
+        let mut writer = Writer::new(&self.writers, NO_SHARE);
         writer.lock(id).await?;
         let table = writer.refresh(id, || self.ready(id)).await?;
-        let log = self.log(&table)?;
-        let head = table.head;
-        let head = head.ok_or_else(|| Refusal::TableUnknown.into_error(&table.name))?;
-        let snapshot = self.snapshots.at(id, &log, (head, table.head_digest));
-        let snapshot = snapshot.await?;
-        let branch = self.parts.consensus.known_state().open_branch(id);
+        let log = self.cluster.log(&table)?;
+        let snapshot = self.cluster.head_snapshot(id, &table).await?;
+        let branch = self.cluster.known_state().open_branch(id);
         let branch = branch.filter(|_| is_automatic(scope));
         let plan = turn.plan(&snapshot, scope, bounds, branch)?;
         if plan.is_empty() {
             return Ok(None);
         }
         let resolved = resolved_spec(&table.name, &snapshot)?;
-        let index = self.open_plain(id, &table, CommitKind::Maintenance).await?;
+        let index = self
+            .committer
+            .open_plain(id, &table, CommitKind::Maintenance)
+            .await?;
         let table = JobTable {
             root: log.root().clone(),
             location: table.location.clone(),
             snapshot,
             resolved,
-            attempt: self.attempt_id(index),
-            now_ms: self.parts.clock.now_ms(),
+            attempt: self.cluster.attempt_id(index),
+            now_ms: self.cluster.clock.now_ms(),
             sources: Vec::new(),
-            indexes: self.indexes.clone(),
+            indexes: self.cluster.indexes.clone(),
         };
         let work = CompactionWork {
             mark: CompactionWork::mark(&table, &plan),
@@ -304,20 +298,20 @@ impl Coordinator {
             plan,
             target_bytes: bounds.target_bytes,
             prefers_speed: matches!(scope, CompactionScope::All { .. }),
-            limits: self.options.limits.clone(),
+            limits: self.cluster.options.limits.clone(),
         };
-        Ok(Some((self.background.open(index), work)))
+        Ok(Some((self.writers.background.open(index), work)))
     }
 
     /// The state of a table on which a commit may be built; the caller holds its lock.
     async fn ready(&self, id: &TableId) -> Result<Arc<TableState>> {
-        self.resolve(id).await?;
-        let table = self.table(id).await?;
+        self.publisher.resolve(id).await?;
+        let table = self.cluster.table(id).await?;
         table
             .require_active()
             .map_err(|refusal| refusal.into_error(&table.name))?;
-        self.close_leftovers(id, &table).await?;
-        self.follow_log(id).await
+        self.committer.close_leftovers(id, &table).await?;
+        self.reconciler.follow_log(id).await
     }
 
     /// The second half of [`Self::compact`]: commits what was rewritten, on whatever version is the newest.
@@ -350,7 +344,7 @@ impl Coordinator {
         };
         job.turn.free_second_lane();
         let cancellation = job.turn.cancellation.clone();
-        let mut writer = Writer::new(self, NO_SHARE);
+        let mut writer = Writer::new(&self.writers, NO_SHARE);
         cancellation.guard(writer.lock(&job.id)).await?;
         let committed = async {
             let _between_jobs = if job.is_shared && !job.turn.is_short() {
@@ -388,9 +382,12 @@ impl Coordinator {
         if !table.attempts.contains_key(&attempt) {
             return Ok(Committed::InVain);
         }
-        let log = self.log(&table)?;
+        let log = self.cluster.log(&table)?;
         let head = table.head.unwrap_or_default();
-        let snapshot = self.snapshots.at(id, &log, (head, table.head_digest));
+        let snapshot = self
+            .cluster
+            .snapshots
+            .at(id, &log, (head, table.head_digest));
         let snapshot = snapshot.await?;
         // An erasure stops only its own node's compactions, and has not checked what the others wrote.
         if Erasures::of(&snapshot)?.attempt != job.erasure_attempt {
@@ -403,7 +400,7 @@ impl Coordinator {
         {
             return Ok(Committed::InVain);
         }
-        let branch = self.parts.consensus.known_state().open_branch(id);
+        let branch = self.cluster.known_state().open_branch(id);
         if branch.is_some() && branch != job.turn.branch {
             return Ok(if job.turn.is_short() {
                 Committed::InVain
@@ -415,7 +412,7 @@ impl Coordinator {
             return Ok(Committed::InVain);
         }
         let resolved = resolved_spec(&table.name, &snapshot)?;
-        let now_ms = self.parts.clock.now_ms();
+        let now_ms = self.cluster.clock.now_ms();
         let finished = job.rewritten.finish(&snapshot, &resolved, now_ms).await?;
         let Some(commit) = finished else {
             return Ok(Committed::InVain);
@@ -432,7 +429,7 @@ impl Coordinator {
             attempt,
         };
         let kind = (CommitKind::Maintenance, OPERATION);
-        let Some(version) = self.try_plain(&open, kind, actions).await? else {
+        let Some(version) = self.committer.try_plain(&open, kind, actions).await? else {
             return Ok(Committed::Lost);
         };
         for path in unused {
@@ -442,17 +439,17 @@ impl Coordinator {
         }
         Ok(Committed::Done(Compacted {
             version,
-            attempt: self.attempt_id(attempt),
+            attempt: self.cluster.attempt_id(attempt),
             counts,
         }))
     }
 
     /// Closes the attempt of a job that came to nothing, and collects its files.
     async fn close_compaction(&self, id: &TableId, attempt: &OpenAttempt, root: &TableRoot) {
-        let lock = self.locks.of(id);
+        let lock = self.writers.locks.of(id);
         let _working = lock.lock().await;
         let closed = async {
-            let state = self.state().await?;
+            let state = self.cluster.state().await?;
             let Some(table) = state.tables.get(id) else {
                 // Another node dropped the table meanwhile, and saw only what was written by then.
                 let attempts = BTreeSet::from([attempt.index]);
@@ -461,16 +458,16 @@ impl Coordinator {
                 if log.latest_version().await?.is_some() {
                     return Ok(());
                 }
-                return self.delete_files(&log, &attempts).await.map(drop);
+                return self.collector.delete_files(&log, &attempts).await.map(drop);
             };
-            let log = self.log(table)?;
+            let log = self.cluster.log(table)?;
             let open = OpenTry {
                 id,
                 table,
                 log: &log,
                 attempt: attempt.index,
             };
-            self.give_up(&open).await
+            self.committer.give_up(&open).await
         };
         if let Err(error) = closed.await {
             tracing::warn!(table = %id, %error, "failed to abort a compaction");

@@ -8,8 +8,7 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_iceberg::shared_location_warning;
 
-use super::old_files;
-use crate::coordinator::Coordinator;
+use super::{TableNotes, old_files};
 use crate::metadata::TableId;
 
 /// The action that adds a batch's warnings to the table's, and withdraws any that its actions resolve.
@@ -75,7 +74,7 @@ fn store(warnings: &LastingWarnings) -> Result<Action> {
     DomainMetadata::of(Domain::Warnings, warnings).map(Action::Domain)
 }
 
-impl Coordinator {
+impl TableNotes {
     /// Records a warning that belongs to no batch, as a new version.
     ///
     /// # Errors
@@ -86,7 +85,7 @@ impl Coordinator {
         warning: &'a Warning,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            let now_ms = self.parts.clock.now_ms();
+            let now_ms = self.cluster.clock.now_ms();
             let record = |stored: &mut LastingWarnings| stored.record(warning, now_ms);
             Ok(self.edit_warnings(name, "WARN", record).await?.0)
         })
@@ -134,9 +133,9 @@ impl Coordinator {
         operation: &'static str,
         edit: impl Fn(&mut LastingWarnings) -> T,
     ) -> Result<(TableVersion, T)> {
-        let (id, _) = self.table_named(name).await?;
+        let (id, _) = self.cluster.table_named(name).await?;
         let one_try = || self.try_edit_warnings(&id, name, operation, &edit);
-        self.retry_beside_jobs(&id, name, one_try).await
+        self.committer.retry_beside_jobs(&id, name, one_try).await
     }
 
     /// Returns none if another commit was first.
@@ -147,7 +146,7 @@ impl Coordinator {
         operation: &'static str,
         edit: &impl Fn(&mut LastingWarnings) -> T,
     ) -> Result<Option<(TableVersion, T)>> {
-        let (table, snapshot) = self.writable_head(id, name).await?;
+        let (table, snapshot) = self.reconciler.writable_head(id, name).await?;
         let before: LastingWarnings = snapshot.domain(Domain::Warnings)?;
         let mut after = before.clone();
         let outcome = edit(&mut after);
@@ -155,7 +154,10 @@ impl Coordinator {
             return Ok(Some((snapshot.version, outcome)));
         }
         let actions = vec![store(&after)?];
-        let version = self.commit_schema(id, &table, operation, actions).await?;
+        let version = self
+            .committer
+            .commit_schema(id, &table, operation, actions)
+            .await?;
         Ok(version.map(|version| (version, outcome)))
     }
 }

@@ -68,11 +68,11 @@ struct CatchUp<'a> {
 
 impl Coordinator {
     pub(crate) fn passable_job(&self, spec: &TableSpec) -> Option<PassableJob> {
-        let run = JobRun::current().filter(|_| allows_branch(spec))?;
-        let state = self.parts.consensus.known_state();
+        let run = self.writers.context.run().filter(|_| allows_branch(spec))?;
+        let state = self.cluster.known_state();
         let job = state.jobs.active(run.job)?;
         Some(PassableJob {
-            run,
+            run: run.clone(),
             key: job.request.passable.as_ref()?.key,
             effect: OrderEffect::of(spec),
             first_passed: job.order.first_passed,
@@ -89,9 +89,9 @@ impl Coordinator {
         writer: &'a mut Writer<'_>,
     ) -> BoxFuture<'a, Result<Executed>> {
         Box::pin(async move {
-            let started_ns = self.parts.clock.monotonic_ns();
+            let started_ns = self.cluster.clock.monotonic_ns();
             let cancellation = &batch.request.cancellation;
-            let _attempt = self.background.open(open.attempt);
+            let _attempt = self.writers.background.open(open.attempt);
             let is_behind = |first: TableVersion| first.0 + HELD_VERSIONS_MAX <= head.version.0;
             let is_long = batch.stake() == Stake::High || job.first_passed.is_some_and(is_behind);
             if is_long {
@@ -100,7 +100,7 @@ impl Coordinator {
                     owner: job.run.owner,
                     attempt: open.attempt,
                 });
-                self.require(&open.table.name, entry).await?;
+                self.cluster.require(&open.table.name, entry).await?;
                 writer.pause().await;
             }
             let started = self.start_branch(open, batch, job, head).boxed();
@@ -129,7 +129,7 @@ impl Coordinator {
             {
                 return Ok(Executed::Ended(Try::Answered(Box::new(result))));
             }
-            let head = self.head_snapshot(open.id, &table).await?;
+            let head = self.cluster.head_snapshot(open.id, &table).await?;
             let manifest = catch_up.into_manifest(&head)?;
             let open = OpenTry {
                 table: &table,
@@ -168,7 +168,7 @@ impl Coordinator {
         if let Some(first) = plan.batches.first() {
             work.now_ms = work.now_ms.min(first.note.now_ms);
         }
-        let mut manifest = self.parts.workers.execute(work.clone()).await?;
+        let mut manifest = self.cluster.workers.execute(work.clone()).await?;
         if let Some(after) = &manifest.resolved
             && Reshape::between(&base, &work.resolved, after)?.is_some()
         {
@@ -207,7 +207,7 @@ impl CatchUp<'_> {
         let coordinator = self.coordinator;
         let mut previous_backlog = usize::MAX;
         loop {
-            self.examine(open, &*coordinator.table(open.id).await?)
+            self.examine(open, &*coordinator.cluster.table(open.id).await?)
                 .await?;
             // Once the backlog stops shrinking, the job can finish only if the stream waits.
             if self.backlog.is_empty() || self.backlog.len() >= previous_backlog {
@@ -218,8 +218,8 @@ impl CatchUp<'_> {
         }
         let tables = BTreeSet::from([open.id.clone()]);
         writer.take_tables(&tables, Stake::High).await?;
-        coordinator.resolve(open.id).await?;
-        let table = coordinator.follow_log(open.id).await?;
+        coordinator.publisher.resolve(open.id).await?;
+        let table = coordinator.reconciler.follow_log(open.id).await?;
         self.examine(open, &table).await?;
         let limits = &mut self.work.limits;
         limits.memory_bytes = limits.memory_bytes.min(LAST_REPLAY_BYTES);
@@ -282,8 +282,10 @@ impl CatchUp<'_> {
             "replaying batches that passed a job"
         );
         // The phases of a replay are not those of the job.
-        let replay = self.coordinator.parts.workers.execute(work);
-        let replay = Arc::new(Activity::default()).scope(replay).await?;
+        let replay = self.coordinator.cluster.workers.execute(work);
+        let replay = Arc::new(self.job.run.activity.for_step())
+            .scope(replay)
+            .await?;
         let results: Vec<_> = batches.iter().map(|batch| &batch.result).collect();
         self.branch.add_replay(replay, &results)
     }
@@ -293,7 +295,7 @@ impl CatchUp<'_> {
             let message = "the table changed while a job replayed later batches";
             return Err(Error::new(Code::CommitConflict, message));
         }
-        let now_ms = self.coordinator.parts.clock.now_ms();
+        let now_ms = self.coordinator.cluster.clock.now_ms();
         let has_independent_rows = self.job.effect != OrderEffect::Events
             && self.work.resolved.spec.stored_as_scd_type == ScdType::One;
         let mut manifest = self

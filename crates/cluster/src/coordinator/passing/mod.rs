@@ -19,10 +19,10 @@ use tidegate_change::{Digest, Result};
 use tidegate_delta::actions::{Action, DomainMetadata};
 
 use self::history::PassingNote;
+use super::Coordinator;
 use super::batch::submit::{Submitted, resolved_spec};
 use super::commit::attempt::OpenTry;
-use super::{Coordinator, JobRun};
-use crate::metadata::{Entry, JobChange, Passage, TableState, WriterPlace};
+use crate::metadata::{Entry, JobChange, JobNumber, Passage, TableState, WriterPlace};
 
 /// The most input of a batch that passes a job. It is held in memory to be encrypted and replayed.
 pub const PASSING_BYTES_MAX: u64 = 64 << 20;
@@ -45,10 +45,9 @@ impl Submitted<'_> {
     }
 
     /// Its place among the jobs of its table.
-    pub(crate) fn place(&self, passage: Passage) -> WriterPlace {
+    pub(crate) fn place(&self, passage: Passage, job: Option<JobNumber>) -> WriterPlace {
         let key = &self.request.key;
         let numbered = key.sequence.iter().map(|sequence| &sequence.source);
-        let job = JobRun::current().map(|run| run.job);
         WriterPlace {
             batch_id: Some(key.id.clone()),
             sources: numbered
@@ -68,24 +67,24 @@ impl Coordinator {
         table: &TableState,
     ) -> Result<Clearance> {
         let request = batch.request;
-        let consensus = &self.parts.consensus;
+        let consensus = &self.cluster.consensus;
         if request.dry_run || !consensus.known_state().has_order(&batch.id, batch.arrival) {
             return Ok(Clearance::Free);
         }
-        let passage = if JobRun::current().is_some() {
+        let passage = if self.writers.context.run().is_some() {
             Passage::Queued
         } else if request.editor.is_some() || request.replacement.is_some() {
             Passage::Edit
         } else if request.snapshot.is_some() || batch.cannot_pass {
             Passage::None
         } else {
-            let snapshot = self.head_snapshot(&batch.id, table).await?;
+            let snapshot = self.cluster.head_snapshot(&batch.id, table).await?;
             let is_small = batch
                 .input_bytes()
                 .is_some_and(|bytes| bytes <= PASSING_BYTES_MAX);
             rules::passage(&resolved_spec(&table.name, &snapshot)?.spec, is_small)
         };
-        let place = batch.place(passage);
+        let place = batch.place(passage, self.writers.context.job());
         let state = consensus.known_state();
         if state.must_wait(&place) {
             return Ok(Clearance::Blocked(place));
@@ -105,11 +104,10 @@ impl Coordinator {
         key: Digest,
         now_ms: i64,
     ) -> Result<Action> {
-        let attempt = self.attempt_id(open.attempt);
+        let attempt = self.cluster.attempt_id(open.attempt);
         keep_input(open.log.root(), attempt, &batch.request.sources, key).await?;
         let unpassed = self
-            .parts
-            .consensus
+            .cluster
             .known_state()
             .unpassed_jobs(open.id, batch.arrival.index);
         if !unpassed.is_empty() {
@@ -117,7 +115,9 @@ impl Coordinator {
                 table: open.id.clone(),
                 arrival: batch.arrival.index,
             };
-            self.require(&open.table.name, Entry::Job(pass)).await?;
+            self.cluster
+                .require(&open.table.name, Entry::Job(pass))
+                .await?;
         }
         let note = PassingNote {
             arrival: batch.arrival.index,

@@ -7,13 +7,14 @@ use tidegate_change::{AttemptId, Result};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 
-use crate::coordinator::Coordinator;
+use super::PrivacyCommits;
+use crate::coordinator::TableDefinitions;
 use crate::format::{self, Feature};
 use crate::metadata::TableState;
 
 const OPERATION: &str = "ERASE";
 
-impl Coordinator {
+impl PrivacyCommits {
     /// Commits a domain that is derived from the table's latest version.
     ///
     /// # Errors
@@ -24,13 +25,18 @@ impl Coordinator {
         derive: &'a (dyn Fn(&TableSnapshot) -> Result<DomainMetadata> + Sync),
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             let one_try = || async {
-                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = self.reconciler.writable_head(&id, name).await?;
                 let actions = vec![Action::Domain(derive(&snapshot)?)];
-                self.commit_schema(&id, &table, OPERATION, actions).await
+                self.committer
+                    .commit_schema(&id, &table, OPERATION, actions)
+                    .await
             };
-            self.retry_locked(&id, name, one_try).await.map(drop)
+            self.committer
+                .retry_locked(&id, name, one_try)
+                .await
+                .map(drop)
         })
     }
 
@@ -44,22 +50,28 @@ impl Coordinator {
         keys: &'a InheritedKeys,
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             let one_try = || async {
-                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = self.reconciler.writable_head(&id, name).await?;
                 if !snapshot.files.is_empty() {
                     return Ok(Some(keys.are_in(&Erasures::of(&snapshot)?)));
                 }
-                let write = |attempt| self.key_actions(keys, &table, Some(&*snapshot), attempt);
+                let write = |attempt| {
+                    self.definitions
+                        .key_actions(keys, &table, Some(&*snapshot), attempt)
+                };
                 let version = self
+                    .committer
                     .commit_schema_with(&id, &table, OPERATION, write)
                     .await?;
                 Ok(version.map(|_| true))
             };
-            self.retry_locked(&id, name, one_try).await
+            self.committer.retry_locked(&id, name, one_try).await
         })
     }
+}
 
+impl TableDefinitions {
     /// Adds the actions by which a table takes over erased keys.
     pub(crate) async fn with_keys(
         &self,
@@ -81,9 +93,9 @@ impl Coordinator {
         snapshot: Option<&TableSnapshot>,
         attempt: AttemptId,
     ) -> Result<Vec<Action>> {
-        Feature::TARGETED_ERASURES.require(self.parts.consensus.known_state().protocol)?;
+        Feature::TARGETED_ERASURES.require(self.cluster.known_state().protocol)?;
         let mut actions = keys
-            .write(self.log(table)?.root(), snapshot, attempt)
+            .write(self.cluster.log(table)?.root(), snapshot, attempt)
             .await?;
         actions.push(format::declare_erasures());
         Ok(actions)

@@ -14,9 +14,10 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, classify};
 use tidegate_delta::{DeltaLog, TableSnapshot, names};
 
+use super::PrivacyCommits;
 use crate::coordinator::access::hold::Hold;
 use crate::coordinator::batch::batch_ids;
-use crate::coordinator::{Coordinator, JobRun, VacuumReport};
+use crate::coordinator::{Publisher, VacuumReport};
 use crate::format::{self, Feature};
 use crate::metadata::{Entry, Scrub, TableId};
 use crate::workers::with_pool;
@@ -25,7 +26,7 @@ const OPERATION: &str = "ERASE";
 /// Most versions that are read to find the last one that changed rows.
 const LOOK_BACK: u64 = 64;
 
-impl Coordinator {
+impl PrivacyCommits {
     /// Commits a version whose files and index lack the keys. Batches wait meanwhile.
     ///
     /// # Errors
@@ -36,23 +37,28 @@ impl Coordinator {
         removal: Removal<'a>,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            Feature::ERASURES.require(self.state().await?.protocol)?;
-            let (id, _) = self.table_named(name).await?;
-            let _quiet = self.background.stop(&id).await;
+            Feature::ERASURES.require(self.cluster.state().await?.protocol)?;
+            let (id, _) = self.cluster.table_named(name).await?;
+            let _quiet = self.writers.background.stop(&id).await;
             let one_try = || async {
-                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = self.reconciler.writable_head(&id, name).await?;
                 let (table, snapshot) = (&table, &snapshot);
                 let write = |attempt| async move {
-                    let (work, size) = self.rewriting(table, snapshot, attempt)?;
-                    let run = |pool| job::erase(removal, &work, &self.options.limits, pool);
-                    let mut actions =
-                        JobRun::guard(with_pool(&*self.parts.workers, size, run)).await?;
+                    let (work, size) = self.definitions.rewriting(table, snapshot, attempt)?;
+                    let run = |pool| job::erase(removal, &work, &self.cluster.options.limits, pool);
+                    let mut actions = self
+                        .writers
+                        .context
+                        .guard(with_pool(&*self.cluster.workers, size, run))
+                        .await?;
                     actions.push(format::declare_erasures());
                     Ok(actions)
                 };
-                self.commit_schema_with(&id, table, OPERATION, write).await
+                self.committer
+                    .commit_schema_with(&id, table, OPERATION, write)
+                    .await
             };
-            self.retry_locked(&id, name, one_try).await
+            self.committer.retry_locked(&id, name, one_try).await
         })
     }
 
@@ -62,18 +68,19 @@ impl Coordinator {
     /// Those of any commit.
     pub fn start_history<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<HistoryStart>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             let one_try = || async {
-                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = self.reconciler.writable_head(&id, name).await?;
                 // The erasure would wait for an attempt that a failed try has left open.
-                self.close_leftovers(&id, &table).await?;
+                self.committer.close_leftovers(&id, &table).await?;
                 let erasures = Erasures::of(&snapshot)?;
                 if erasures.start.is_some() {
                     return Ok(erasures.start);
                 }
                 let start = Some(HistoryStart {
                     version: table.next_version().0,
-                    unchanged_from: unchanged_from(&self.log(&table)?, snapshot.version).await?,
+                    unchanged_from: unchanged_from(&self.cluster.log(&table)?, snapshot.version)
+                        .await?,
                     time_ms: table.head_time_ms,
                 });
                 let mut actions = vec![Erasures { start, ..erasures }.action()?];
@@ -81,11 +88,12 @@ impl Coordinator {
                     actions.push(batch_ids::emptied(table.next_version())?);
                 }
                 Ok(self
+                    .committer
                     .commit_schema(&id, &table, OPERATION, actions)
                     .await?
                     .and(start))
             };
-            self.retry_locked(&id, name, one_try).await
+            self.committer.retry_locked(&id, name, one_try).await
         })
     }
 
@@ -100,9 +108,10 @@ impl Coordinator {
         start: HistoryStart,
     ) -> BoxFuture<'a, Result<Option<u64>>> {
         Box::pin(async move {
-            let (_, table) = self.table_named(name).await?;
+            let (_, table) = self.cluster.table_named(name).await?;
             let version = TableVersion(start.version);
-            self.first_attempt(&self.log(&table)?, (version, version))
+            self.retention
+                .first_attempt(&self.cluster.log(&table)?, (version, version))
                 .await
         })
     }
@@ -117,15 +126,16 @@ impl Coordinator {
         start: HistoryStart,
     ) -> BoxFuture<'a, Result<VacuumReport>> {
         Box::pin(async move {
-            let (_, table) = self.table_named(name).await?;
+            let (_, table) = self.cluster.table_named(name).await?;
             let first = TableVersion(start.version);
             if self
+                .cluster
                 .log(&table)?
                 .commit_range()
                 .await?
                 .is_some_and(|(oldest, _)| oldest < first)
             {
-                let checkpoint = || Box::pin(self.checkpoint_at(name, Some(first)));
+                let checkpoint = || Box::pin(self.retention.checkpoint_at(name, Some(first)));
                 match checkpoint().await {
                     // A former owner of the job has written this checkpoint meanwhile, and deletes the commits before it.
                     Err(error) if matches!(error.code(), Code::Expired | Code::NotFound) => {
@@ -134,33 +144,8 @@ impl Coordinator {
                     written => written?,
                 };
             }
-            Box::pin(self.vacuum_before(name, false, Some(first))).await
+            Box::pin(self.retention.vacuum_with(name, false, Some(first), None)).await
         })
-    }
-
-    /// Deletes a file that this node has written to the log if an erasure has deleted its version meanwhile, as can
-    /// happen while a node is paused. A later vacuum deletes the file if this fails.
-    ///
-    /// The caller must have proposed an entry since the write. An erasure expires the versions before it lists the log,
-    /// so either it lists the file, or this node knows of the expiry.
-    pub(crate) async fn delete_if_erased(&self, id: &TableId, version: TableVersion, path: &str) {
-        let deletion = async {
-            let table = self.parts.consensus.known_table(id).await?;
-            let Some(table) = table.filter(|table| version < table.oldest_kept) else {
-                return Ok(());
-            };
-            let newest = self.head_snapshot(id, &table).await?;
-            let log = self.log(&table)?;
-            let first = erased_before(&log, &newest, table.oldest_kept).await?;
-            if first.is_none_or(|first| version >= first) {
-                return Ok(());
-            }
-            Hold::new(self, id, None).check().await?;
-            log.root().delete(path).await
-        };
-        if let Err(error) = Box::pin(deletion).await {
-            tracing::warn!(table_id = %id, path, %error, "failed to delete the log file of an expired version");
-        }
     }
 
     /// The random secret of the metadata, which is created at its first use.
@@ -169,14 +154,15 @@ impl Coordinator {
     /// `UNSUPPORTED` before the cluster is upgraded, and those of the log.
     pub fn secret(&self) -> BoxFuture<'_, Result<Digest>> {
         Box::pin(async move {
-            let known = self.parts.consensus.known_state();
+            let known = self.cluster.known_state();
             if let Some(secret) = known.secret {
                 return Ok(secret);
             }
             Feature::KEYED_DIGESTS.require(known.protocol)?;
             let key = tidegate_apply::passing::new_key()?;
-            self.propose(Entry::Secret { key }).await?;
-            self.state()
+            self.cluster.propose(Entry::Secret { key }).await?;
+            self.cluster
+                .state()
                 .await?
                 .secret
                 .ok_or_else(|| Error::internal("the metadata has no secret"))
@@ -188,7 +174,7 @@ impl Coordinator {
     /// # Errors
     /// Those of the log.
     pub fn scrub(&self, step: Scrub) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.propose(Entry::Scrub(step)).await.map(drop) })
+        Box::pin(async move { self.cluster.propose(Entry::Scrub(step)).await.map(drop) })
     }
 
     /// Ends the erasure whose history has this start.
@@ -201,15 +187,16 @@ impl Coordinator {
         start: HistoryStart,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             let one_try = || async {
-                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = self.reconciler.writable_head(&id, name).await?;
                 if Erasures::of(&snapshot)?.start != Some(start) {
                     return Ok(Some(None));
                 }
-                let log = self.log(&table)?;
+                let log = self.cluster.log(&table)?;
                 let write = |attempt| erasure::finish(log.root(), &snapshot, attempt);
                 Ok(self
+                    .committer
                     .commit_schema_with(&id, &table, OPERATION, write)
                     .await?
                     .map(Some))
@@ -221,10 +208,38 @@ impl Coordinator {
                 )
                 .with_hint("repeat this one")
             };
-            self.retry_locked(&id, name, one_try)
+            self.committer
+                .retry_locked(&id, name, one_try)
                 .await?
                 .ok_or_else(overtaken)
         })
+    }
+}
+
+impl Publisher {
+    /// Deletes a file that this node has written to the log if an erasure has deleted its version meanwhile, as can
+    /// happen while a node is paused. A later vacuum deletes the file if this fails.
+    ///
+    /// The caller must have proposed an entry since the write. An erasure expires the versions before it lists the log,
+    /// so either it lists the file, or this node knows of the expiry.
+    pub(crate) async fn delete_if_erased(&self, id: &TableId, version: TableVersion, path: &str) {
+        let deletion = async {
+            let table = self.cluster.consensus.known_table(id).await?;
+            let Some(table) = table.filter(|table| version < table.oldest_kept) else {
+                return Ok(());
+            };
+            let newest = self.cluster.head_snapshot(id, &table).await?;
+            let log = self.cluster.log(&table)?;
+            let first = erased_before(&log, &newest, table.oldest_kept).await?;
+            if first.is_none_or(|first| version >= first) {
+                return Ok(());
+            }
+            Hold::new(&self.cluster, id, None).check().await?;
+            log.root().delete(path).await
+        };
+        if let Err(error) = Box::pin(deletion).await {
+            tracing::warn!(table_id = %id, path, %error, "failed to delete the log file of an expired version");
+        }
     }
 }
 

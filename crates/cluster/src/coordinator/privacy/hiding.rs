@@ -5,9 +5,10 @@ use tidegate_apply::{HidePlan, HideStep, NameKey};
 use tidegate_change::spec::HideRequest;
 use tidegate_change::{Result, TableVersion};
 
+use super::PrivacyCommits;
+use crate::coordinator::Coordinator;
 use crate::coordinator::batch::submit::{Submitted, Try, resolved_spec};
 use crate::coordinator::commit::marks;
-use crate::coordinator::{Coordinator, JobRun};
 use crate::format::{self, Feature};
 use crate::metadata::{BatchMark, Entry, Job, JobChange, LogProgress, TableState};
 use crate::workers::with_pool;
@@ -15,30 +16,7 @@ use crate::workers::with_pool;
 /// That of an erasure, so that a flow which accepts only inserts passes the version.
 const OPERATION: &str = "ERASE";
 
-impl Coordinator {
-    /// Ends a try that would commit plain digests on top of a version with hidden columns.
-    pub(crate) async fn key_request(
-        &self,
-        batch: &Submitted<'_>,
-        table: &TableState,
-    ) -> Result<Option<Try>> {
-        let is_supported =
-            Feature::KEYED_DIGESTS.is_in(self.parts.consensus.known_state().protocol);
-        let Some(keying) = batch.request.keying.filter(|_| is_supported) else {
-            return Ok(None);
-        };
-        let snapshot = self.head_snapshot(&batch.id, table).await?;
-        let spec = resolved_spec(&table.name, &snapshot)?.spec;
-        if !spec.guards_rejects() {
-            return Ok(None);
-        }
-        let secret = self.secret().await?;
-        let mut request = Box::new(batch.request.clone());
-        request.keying = None;
-        keying(&mut request, &spec, secret);
-        Ok(Some(Try::Keyed(request)))
-    }
-
+impl PrivacyCommits {
     /// Commits a change to the marks of the latest batches, which outlive their versions.
     ///
     /// # Errors
@@ -49,19 +27,23 @@ impl Coordinator {
         edit: &'a (dyn Fn(&mut BatchMark) + Sync),
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             let one_try = || async {
-                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = self.reconciler.writable_head(&id, name).await?;
                 let mut edited = LogProgress::without_sources(&table, &[]);
                 edited.marks.iter_mut().for_each(edit);
                 let actions = marks::edit_actions(&table, &edited.marks)?;
                 if actions.is_empty() {
                     return Ok(Some(snapshot.version));
                 }
-                self.commit_progress(&id, &table, OPERATION, actions, edited)
+                self.committer
+                    .commit_progress(&id, &table, OPERATION, actions, edited)
                     .await
             };
-            self.retry_locked(&id, name, one_try).await.map(drop)
+            self.committer
+                .retry_locked(&id, name, one_try)
+                .await
+                .map(drop)
         })
     }
 
@@ -71,7 +53,8 @@ impl Coordinator {
     /// Those of the metadata log.
     pub fn redact_jobs(&self, jobs: Vec<Job>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.propose(Entry::Job(JobChange::Redact(jobs)))
+            self.cluster
+                .propose(Entry::Job(JobChange::Redact(jobs)))
                 .await
                 .map(drop)
         })
@@ -88,11 +71,11 @@ impl Coordinator {
         name_key: Option<NameKey>,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            Feature::HIDING.require(self.state().await?.protocol)?;
-            let (id, _) = self.table_named(name).await?;
-            let _quiet = self.background.stop(&id).await;
+            Feature::HIDING.require(self.cluster.state().await?.protocol)?;
+            let (id, _) = self.cluster.table_named(name).await?;
+            let _quiet = self.writers.background.stop(&id).await;
             let one_try = || async {
-                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = self.reconciler.writable_head(&id, name).await?;
                 let plan = HidePlan::new(&snapshot, &resolved_spec(name, &snapshot)?, request)?
                     .with_name_key(name_key);
                 if plan.step != HideStep::Rewrite {
@@ -100,16 +83,47 @@ impl Coordinator {
                 }
                 let (table, snapshot, plan) = (&table, &snapshot, &plan);
                 let write = |attempt| async move {
-                    let (work, size) = self.rewriting(table, snapshot, attempt)?;
-                    let run = |pool| plan.rewrite(&work, &self.options.limits, pool);
-                    let mut actions =
-                        JobRun::guard(with_pool(&*self.parts.workers, size, run)).await?;
+                    let (work, size) = self.definitions.rewriting(table, snapshot, attempt)?;
+                    let run = |pool| plan.rewrite(&work, &self.cluster.options.limits, pool);
+                    let mut actions = self
+                        .writers
+                        .context
+                        .guard(with_pool(&*self.cluster.workers, size, run))
+                        .await?;
                     actions.push(format::declare_erasures());
                     Ok(actions)
                 };
-                Box::pin(self.commit_schema_with(&id, table, OPERATION, write)).await
+                Box::pin(
+                    self.committer
+                        .commit_schema_with(&id, table, OPERATION, write),
+                )
+                .await
             };
-            self.retry_locked(&id, name, one_try).await
+            self.committer.retry_locked(&id, name, one_try).await
         })
+    }
+}
+
+impl Coordinator {
+    /// Ends a try that would commit plain digests on top of a version with hidden columns.
+    pub(crate) async fn key_request(
+        &self,
+        batch: &Submitted<'_>,
+        table: &TableState,
+    ) -> Result<Option<Try>> {
+        let is_supported = Feature::KEYED_DIGESTS.is_in(self.cluster.known_state().protocol);
+        let Some(keying) = batch.request.keying.filter(|_| is_supported) else {
+            return Ok(None);
+        };
+        let snapshot = self.cluster.head_snapshot(&batch.id, table).await?;
+        let spec = resolved_spec(&table.name, &snapshot)?.spec;
+        if !spec.guards_rejects() {
+            return Ok(None);
+        }
+        let secret = self.privacy.secret().await?;
+        let mut request = Box::new(batch.request.clone());
+        request.keying = None;
+        keying(&mut request, &spec, secret);
+        Ok(Some(Try::Keyed(request)))
     }
 }

@@ -8,8 +8,7 @@ use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::{DeltaLog, Domain, TableSnapshot};
 
-use super::foreign;
-use crate::coordinator::Coordinator;
+use super::{Reconciler, foreign};
 use crate::coordinator::batch::submit::resolved_spec;
 use crate::coordinator::commit::marks::read_marks;
 use crate::coordinator::notes::sources;
@@ -21,7 +20,7 @@ const PROGRESS_DOMAIN: Domain = Domain::Progress;
 /// Offset of a partition that a restore removed: a Delta `txn` can be replaced but not deleted.
 pub(crate) const NO_OFFSET: i64 = -1;
 
-impl Coordinator {
+impl Reconciler {
     /// Takes a Tidegate table that this directory does not know, with its progress; returns its name.
     ///
     /// # Errors
@@ -33,7 +32,7 @@ impl Coordinator {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
-            let log = DeltaLog::new(self.parts.stores.open(location)?);
+            let log = DeltaLog::new(self.cluster.stores.open(location)?);
             if log.latest_version().await?.is_none() {
                 let message = format!("location {location}: holds no table");
                 return Err(Error::new(Code::TableNotFound, message));
@@ -51,7 +50,9 @@ impl Coordinator {
             let stored = resolved_spec(location, &snapshot)?;
             let name = name.unwrap_or(&stored.spec.name).to_owned();
             let entry = self.read_table(&log, &snapshot, &name, location).await?;
-            self.require(&name, Entry::Adopt(Box::new(entry))).await?;
+            self.cluster
+                .require(&name, Entry::Adopt(Box::new(entry)))
+                .await?;
             Ok(name)
         })
     }
@@ -70,7 +71,7 @@ impl Coordinator {
                 "location {location}: version {head} has no commit timestamp"
             ))
         })?;
-        let protocol = self.parts.consensus.known_state().protocol;
+        let protocol = self.cluster.known_state().protocol;
         Ok(Adopt {
             table: TableId(snapshot.metadata.id.clone()),
             name: name.to_owned(),

@@ -9,26 +9,26 @@ use tidegate_change::{AttemptId, Code, Digest, Error, Kind, Result, TableVersion
 use tidegate_delta::error::storage;
 use tidegate_delta::{DeltaLog, names};
 
-use crate::coordinator::Coordinator;
+use super::Reconciler;
 use crate::coordinator::commit::references::attempt_of_commit;
 use crate::coordinator::writers::writer::{NO_SHARE, Writer};
 use crate::metadata::{CatchUp, Entry, Pending, TableId, TableState};
 
-impl Coordinator {
+impl Reconciler {
     /// Brings a table's metadata up to date with its Delta log, as the next batch would, and returns its version.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED` or the cause of a new quarantine, or a storage error.
     pub fn synchronize<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            let (id, table) = self.table_named(name).await?;
+            let (id, table) = self.cluster.table_named(name).await?;
             table
                 .require_active()
                 .map_err(|refusal| refusal.into_error(name))?;
-            let mut writer = Writer::new(self, NO_SHARE);
+            let mut writer = Writer::new(&self.writers, NO_SHARE);
             writer.lock(&id).await?;
             let follow = || async {
-                self.resolve(&id).await?;
+                self.publisher.resolve(&id).await?;
                 self.follow_log(&id).await
             };
             Ok(writer.refresh(&id, follow).await?.head.unwrap_or_default())
@@ -40,12 +40,12 @@ impl Coordinator {
     /// # Errors
     /// `COMMIT_CONFLICT` if `table` is no longer current, or a storage error.
     pub(crate) async fn catch_up(&self, id: &TableId, table: &TableState) -> Result<bool> {
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         let latest = log.latest_version().await?;
         let Some(latest) = latest.filter(|latest| Some(*latest) > table.head) else {
             return Ok(false);
         };
-        let writer = self.parts.consensus.writer();
+        let writer = self.cluster.consensus.writer();
         let last = last_own_commit(&log, table.next_version(), latest).await?;
         let Some((version, _)) = last.filter(|(_, attempt)| attempt.writer == writer) else {
             return Ok(false);
@@ -61,7 +61,8 @@ impl Coordinator {
             expected: table.head,
             found,
         };
-        self.require(&table.name, Entry::CatchUp(Box::new(entry)))
+        self.cluster
+            .require(&table.name, Entry::CatchUp(Box::new(entry)))
             .await?;
         tracing::warn!(table = table.name, %version, "metadata was stale and caught up with the Delta log");
         Ok(true)
@@ -69,7 +70,7 @@ impl Coordinator {
 
     /// The highest attempt number of this metadata log in a table's file names and its last commit.
     pub(crate) async fn highest_attempt(&self, log: &DeltaLog, head: TableVersion) -> Result<u64> {
-        let (root, writer) = (log.root(), self.parts.consensus.writer());
+        let (root, writer) = (log.root(), self.cluster.consensus.writer());
         let number = |attempt: Option<AttemptId>| {
             attempt
                 .filter(|attempt| attempt.writer == writer)
@@ -93,7 +94,7 @@ impl Coordinator {
 
     /// Fails with `COMMIT_CONFLICT` unless `table` has the current head and nothing is prepared.
     pub(crate) async fn require_current(&self, id: &TableId, table: &TableState) -> Result<()> {
-        let current = self.table(id).await?;
+        let current = self.cluster.table(id).await?;
         if current.head == table.head && current.pending.is_none() {
             return Ok(());
         }

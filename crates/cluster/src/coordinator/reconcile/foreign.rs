@@ -9,8 +9,8 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
 use tidegate_delta::{DeltaLog, Domain, TableDefinition, TableSnapshot, names};
 
+use super::Reconciler;
 use super::remedy::Remedy;
-use crate::coordinator::Coordinator;
 use crate::coordinator::commit::draft::time_of;
 use crate::metadata::limits::REASON_BYTES_MAX;
 use crate::metadata::{
@@ -20,7 +20,7 @@ use crate::metadata::{
 /// Integrations of one call: each is lost to a commit of others that came meanwhile.
 const INTEGRATIONS_MAX: u32 = 32;
 
-impl Coordinator {
+impl Reconciler {
     /// Takes commits of others into the history and into what Tidegate keeps beside the rows; quarantines the
     /// table for those that cannot be taken in.
     ///
@@ -31,13 +31,13 @@ impl Coordinator {
         for _ in 0..INTEGRATIONS_MAX {
             self.sync_log(id).await?;
             if let Some(known) = Box::pin(self.integrate(id)).await? {
-                let table = self.known_table(id).await?;
+                let table = self.cluster.known_table(id).await?;
                 if table.head_attempt.is_some() || table.head == known.head {
                     return Ok(table);
                 }
                 continue;
             }
-            self.resolve(id).await?;
+            self.publisher.resolve(id).await?;
         }
         Err(Error::new(
             Code::CommitConflict,
@@ -50,8 +50,8 @@ impl Coordinator {
     /// A log is cleaned from its old end. So where the head's commit is, all behind it are, and the first slot
     /// that is empty is the log's end: a look at two slots, however long the log is.
     pub(crate) async fn sync_log(&self, id: &TableId) -> Result<()> {
-        let mut table = self.known_table(id).await?;
-        let log = self.log(&table)?;
+        let mut table = self.cluster.known_table(id).await?;
+        let log = self.cluster.log(&table)?;
         let (is_head_there, next) = futures::join!(
             self.has_head(id, &table, &log),
             log.read_commit_if_there(table.next_version())
@@ -62,7 +62,7 @@ impl Coordinator {
         }
         if !is_head_there {
             // An old head may have been cleaned away behind others' commits: the group knows the newest.
-            table = self.table(id).await?;
+            table = self.cluster.table(id).await?;
         }
         let listed = match is_head_there {
             true => None,
@@ -81,7 +81,7 @@ impl Coordinator {
                 }
                 unknown => Box::pin(self.follow_unknown(id, &table, unknown.is_some())).await?,
             }
-            table = self.known_table(id).await?;
+            table = self.cluster.known_table(id).await?;
         }
     }
 
@@ -145,8 +145,8 @@ impl Coordinator {
         let (Some(head), Some(known)) = (table.head, table.head_digest) else {
             return Ok(());
         };
-        if self.snapshots.cached(id, head, known).is_some()
-            && self.published_head(id, table).is_none()
+        if self.cluster.snapshots.cached(id, head, known).is_some()
+            && self.cluster.published_head(id, table).is_none()
         {
             return Ok(());
         }
@@ -176,9 +176,14 @@ impl Coordinator {
             digest: commit.digest(),
             time_ms: time_of(commit.info()).unwrap_or(table.head_time_ms),
         };
-        match self.propose(Entry::SyncForeign(entry)).await?.outcome {
+        match self
+            .cluster
+            .propose(Entry::SyncForeign(entry))
+            .await?
+            .outcome
+        {
             // The prepared commit moves the head over this version, or is aborted.
-            Outcome::Refused(Refusal::PendingExists { .. }) => self.resolve(id).await,
+            Outcome::Refused(Refusal::PendingExists { .. }) => self.publisher.resolve(id).await,
             // Any other refusal means that somebody else was first with the same decision.
             _ => Ok(()),
         }
@@ -204,7 +209,11 @@ impl Coordinator {
             expected: table.head,
             reason,
         };
-        match self.require(&table.name, Entry::Quarantine(entry)).await {
+        match self
+            .cluster
+            .require(&table.name, Entry::Quarantine(entry))
+            .await
+        {
             Err(error) => error,
             Ok(_) => Error::new(code, format!("table {}: {why}", table.name)).with_hint(hint),
         }

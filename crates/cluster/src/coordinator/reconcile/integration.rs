@@ -2,53 +2,20 @@
 //! hidden state know every row again (commit protocol, "Foreign commits").
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidegate_apply::{ForeignWork, Integration, is_index_damage};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableSnapshot;
 
+use super::Reconciler;
 use super::foreign::{self, Tail};
-use crate::coordinator::Coordinator;
 use crate::coordinator::batch::submit::resolved_spec;
 use crate::coordinator::commit::attempt::OpenTry;
+use crate::coordinator::commit::conflicts::Conflicts;
 use crate::metadata::{CommitKind, TableId, TableState};
 
 /// What history shows.
 const OPERATION: &str = "INTEGRATE";
-
-/// How often commits of others met those of this coordinator.
-#[derive(Debug, Default)]
-pub(crate) struct Conflicts {
-    pub(crate) rebased: AtomicU64,
-    pub(crate) recomputed: AtomicU64,
-    pub(crate) integrated: AtomicU64,
-}
-
-/// How often commits of others met those of a coordinator, since it started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ConflictCounts {
-    /// Prepared commits that moved behind a commit of others.
-    pub rebased: u64,
-    /// Prepared commits that ended because a commit of others took their version; they were made anew.
-    pub recomputed: u64,
-    /// Commits that took in what others had done.
-    pub integrated: u64,
-}
-
-impl Conflicts {
-    pub(crate) fn count(of: &AtomicU64) {
-        of.fetch_add(1, Ordering::Relaxed);
-    }
-
-    fn read(&self) -> ConflictCounts {
-        ConflictCounts {
-            rebased: self.rebased.load(Ordering::Relaxed),
-            recomputed: self.recomputed.load(Ordering::Relaxed),
-            integrated: self.integrated.load(Ordering::Relaxed),
-        }
-    }
-}
 
 /// What others did, up to the head.
 struct Found {
@@ -68,20 +35,14 @@ enum Taken {
     Lost,
 }
 
-impl Coordinator {
-    /// How often commits of others met those of this coordinator.
-    #[must_use]
-    pub fn conflicts(&self) -> ConflictCounts {
-        self.conflicts.read()
-    }
-
+impl Reconciler {
     /// Takes in what others committed behind the newest own commit, and returns the state that has nothing to
     /// be taken in; none when yet another commit was first.
     ///
     /// # Errors
     /// `FOREIGN_DUPLICATE` or `FOREIGN_REWRITE` after the table was put into quarantine; failures of storage.
     pub(crate) async fn integrate(&self, id: &TableId) -> Result<Option<Arc<TableState>>> {
-        let table = self.known_table(id).await?;
+        let table = self.cluster.known_table(id).await?;
         // A head of our own: what was below it was taken in before it.
         if table.head_attempt.is_some() {
             return Ok(Some(table));
@@ -94,7 +55,7 @@ impl Coordinator {
         let restored = self.foreign_restore(id, &table, &found.before, &found.after);
         if let Some(version) = Box::pin(restored).await? {
             Box::pin(self.commit_restore(id, &table, version)).await?;
-            let table = self.known_table(id).await?;
+            let table = self.cluster.known_table(id).await?;
             return Ok(table.head_attempt.is_some().then_some(table));
         }
         if let Err(error) = foreign::check_declared(id, &found.before, &found.after) {
@@ -111,7 +72,7 @@ impl Coordinator {
             Err(error) => Err(self.refused(id, &table, error, Some(&found.change)).await),
             Ok(Taken::Nothing) => Ok(Some(table)),
             Ok(Taken::Committed) => {
-                let table = self.known_table(id).await?;
+                let table = self.cluster.known_table(id).await?;
                 Ok(table.head_attempt.is_some().then_some(table))
             }
             Ok(Taken::Lost) => Ok(None),
@@ -122,12 +83,16 @@ impl Coordinator {
         let Some(head) = table.head else {
             return Ok(None);
         };
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         let Tail::Foreign(base, change) = foreign::tail(&log, head).await? else {
             return Ok(None);
         };
-        let before = self.snapshots.at(id, &log, (base, None)).await?;
-        let after = self.snapshots.at(id, &log, (head, table.head_digest)).await;
+        let before = self.cluster.snapshots.at(id, &log, (base, None)).await?;
+        let after = self
+            .cluster
+            .snapshots
+            .at(id, &log, (head, table.head_digest))
+            .await;
         let after = after.map_err(|e| match e.code() {
             // Such as a protocol that this build does not have.
             Code::Unsupported => Error::new(Code::ForeignRewrite, e.to_string()).with_source(e),
@@ -174,23 +139,26 @@ impl Coordinator {
         found: &Found,
         rebuild_index: bool,
     ) -> Result<Taken> {
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         let mut work = ForeignWork {
             root: log.root().clone(),
             resolved: resolved_spec(&table.name, &found.before)?,
             before: Arc::clone(&found.before),
             after: Arc::clone(&found.after),
-            attempt: self.attempt_id(0),
-            now_ms: self.parts.clock.now_ms(),
+            attempt: self.cluster.attempt_id(0),
+            now_ms: self.cluster.clock.now_ms(),
             rebuild_index,
-            limits: self.options.limits.clone(),
-            indexes: self.indexes.clone(),
+            limits: self.cluster.options.limits.clone(),
+            indexes: self.cluster.indexes.clone(),
         };
         if !work.is_needed() {
             return Ok(Taken::Nothing);
         }
-        let attempt = self.open_plain(id, table, CommitKind::Maintenance).await?;
-        work.attempt = self.attempt_id(attempt);
+        let attempt = self
+            .committer
+            .open_plain(id, table, CommitKind::Maintenance)
+            .await?;
+        work.attempt = self.cluster.attempt_id(attempt);
         let open = OpenTry {
             id,
             table,
@@ -200,20 +168,23 @@ impl Coordinator {
         match self.publish_integration(&open, work).await {
             Ok(true) => Ok(Taken::Committed),
             tried => {
-                let ended = open.ended(tried, self.give_up(&open).await);
+                let ended = open.ended(tried, self.committer.give_up(&open).await);
                 ended.map(|_| Taken::Lost)
             }
         }
     }
 
     async fn publish_integration(&self, open: &OpenTry<'_>, work: ForeignWork) -> Result<bool> {
-        let Integration { actions, counts } = self.parts.workers.integrate(work).await?;
+        let Integration { actions, counts } = self.cluster.workers.integrate(work).await?;
         let kind = CommitKind::Maintenance;
-        let committed = self.try_plain(open, (kind, OPERATION), actions).await?;
+        let committed = self
+            .committer
+            .try_plain(open, (kind, OPERATION), actions)
+            .await?;
         if committed.is_none() {
             return Ok(false);
         }
-        Conflicts::count(&self.conflicts.integrated);
+        Conflicts::count(&self.publisher.conflicts.integrated);
         tracing::info!(
             table = open.table.name,
             inserted = counts.inserted,

@@ -4,10 +4,10 @@ use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Result, TableVersion};
 
-use crate::coordinator::Coordinator;
+use super::Reconciler;
 use crate::metadata::{Entry, Refusal, Release, State, TableId, TableStatus};
 
-impl Coordinator {
+impl Reconciler {
     /// Lets a table in quarantine take writes again and returns its newest version; a table that is not in
     /// quarantine is looked at all the same.
     ///
@@ -18,27 +18,29 @@ impl Coordinator {
     /// `TABLE_NOT_FOUND`; the reason, when it is still there; what the store says.
     pub fn release<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             let one_try = || self.try_release(&id, name).map_ok(Some);
-            self.retry_beside_jobs(&id, name, one_try).await
+            self.committer.retry_beside_jobs(&id, name, one_try).await
         })
     }
 
     async fn try_release(&self, id: &TableId, name: &str) -> Result<TableVersion> {
-        self.resolve(id).await?;
+        self.publisher.resolve(id).await?;
         let entry = Release { table: id.clone() };
         let is_released = |state: &State| {
             let table = state.tables.get(id);
             table.is_some_and(|table| !matches!(table.status, TableStatus::Quarantined { .. }))
         };
-        self.insist(name, Entry::Release(entry), is_released)
+        self.cluster
+            .insist(name, Entry::Release(entry), is_released)
             .await?;
-        self.table(id)
+        self.cluster
+            .table(id)
             .await?
             .require_active()
             .map_err(|refusal| refusal.into_error(name))?;
         // What is remembered of the head is no evidence for what the store holds now.
-        self.snapshots.forget(id);
+        self.cluster.snapshots.forget(id);
         let table = self.follow_log(id).await?;
         table
             .head

@@ -2,8 +2,8 @@
 
 use tidegate_change::{Kind, Result, TableVersion};
 
+use super::Reconciler;
 use super::catch_up::last_own_commit;
-use crate::coordinator::Coordinator;
 use crate::metadata::{TableId, TableState};
 
 /// What an operator can do about a quarantine.
@@ -42,10 +42,10 @@ impl Remedy {
     }
 }
 
-impl Coordinator {
+impl Reconciler {
     /// The remedy for commits of another engine that cannot be reconciled.
     pub(crate) async fn foreign_remedy(&self, id: &TableId, table: &TableState) -> Result<Remedy> {
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         let own = last_own_commit(&log, TableVersion(0), table.head.unwrap_or_default()).await?;
         let Some((version, _)) = own else {
             return Ok(Remedy::Reload);

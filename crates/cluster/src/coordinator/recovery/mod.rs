@@ -2,16 +2,29 @@
 
 pub(super) mod take_over;
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_delta::names;
 
-use super::Coordinator;
 use super::commit::clean_up;
-use crate::metadata::{Abort, Entry, Finalize, TableId, TableState, TableStatus};
+use super::{ClusterAccess, FileCollector, Publisher, Reconciler, TableDefinitions, WriterQueue};
+use crate::metadata::{Abort, Entry, Finalize, Job, Refusal, TableId, TableState, TableStatus};
 
-impl Coordinator {
+/// Finishes or aborts the work of dead coordinators.
+#[derive(Debug)]
+pub struct Recovery {
+    pub(super) cluster: Arc<ClusterAccess>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) collector: Arc<FileCollector>,
+    pub(super) writers: Arc<WriterQueue>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) definitions: Arc<TableDefinitions>,
+}
+
+impl Recovery {
     /// Ends what dead coordinators began: publishes what they prepared, closes what they had open, finishes
     /// drops, forgets tables that never got a version, and collects files of closed attempts.
     ///
@@ -21,11 +34,11 @@ impl Coordinator {
     /// When the log cannot be read or written.
     pub fn recover(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let mut state = self.state().await?;
+            let mut state = self.cluster.state().await?;
             if !state.tables.values().all(|table| is_settled(table)) {
                 // Until this coordinator has an epoch, that of its predecessor on this node counts as alive.
-                self.epoch().await?;
-                state = self.state().await?;
+                self.cluster.epoch().await?;
+                state = self.cluster.state().await?;
             }
             for (id, table) in &state.tables {
                 let recovered = match is_settled(table) {
@@ -46,13 +59,13 @@ impl Coordinator {
             return Ok(());
         }
         let log = format!("{}/{}", table.location, names::LOG_DIRECTORY);
-        self.parts.stores.remove_temporaries(&log)?;
+        self.cluster.stores.remove_temporaries(&log)?;
         Ok(())
     }
 
     /// Ends what dead coordinators began on a table; what a live one works on stays.
     pub(crate) async fn recover_table(&self, id: &TableId, table: &TableState) -> Result<()> {
-        let state = self.state().await?;
+        let state = self.cluster.state().await?;
         for (attempt, open) in &table.attempts {
             if !state.is_current(&open.epoch) {
                 let entry = Abort {
@@ -60,7 +73,7 @@ impl Coordinator {
                     attempt: *attempt,
                     evidence: None,
                 };
-                self.propose(Entry::Abort(entry)).await?;
+                self.cluster.propose(Entry::Abort(entry)).await?;
             }
         }
         if let Some(pending) = table
@@ -73,40 +86,63 @@ impl Coordinator {
                 version: pending.version,
                 attempt: pending.opened.index,
             };
-            self.propose(Entry::Finalize(entry)).await?;
+            self.cluster.propose(Entry::Finalize(entry)).await?;
         }
-        self.resolve(id).await?;
-        let now = self.table(id).await?;
+        self.publisher.resolve(id).await?;
+        let now = self.cluster.table(id).await?;
         if now.is_quarantined() {
             return Ok(());
         }
-        self.parts.stores.remove_temporaries(&table.location)?;
+        self.cluster.stores.remove_temporaries(&table.location)?;
         let is_owned = now.owner.is_some_and(|owner| state.is_current(&owner));
         if let TableStatus::Dropping { keep_files } = now.status {
             if is_owned {
                 return Ok(());
             }
-            self.begin_drop(id, &now.name, keep_files).await?;
-            return self.finish_drop(id, &now, keep_files).await;
+            self.definitions
+                .begin_drop(id, &now.name, keep_files)
+                .await?;
+            return self.definitions.finish_drop(id, &now, keep_files).await;
         }
-        if now.pending.is_none() && Box::pin(self.catch_up(id, &now)).await? {
+        if now.pending.is_none() && Box::pin(self.reconciler.catch_up(id, &now)).await? {
             return Ok(());
         }
         if now.head.is_none() && now.attempts.is_empty() {
             return match is_owned {
                 true => Ok(()),
-                false => self.forget_unborn(id, &now).await,
+                false => self.definitions.forget_unborn(id, &now).await,
             };
         }
-        self.clean_up(id).await?;
+        self.collector.clean_up(id).await?;
         Ok(())
     }
 
-    /// Takes back a table whose version 0 was never decided: to everybody it never existed.
-    pub(crate) async fn forget_unborn(&self, id: &TableId, table: &TableState) -> Result<()> {
-        self.clean_up(id).await?;
-        self.begin_drop(id, &table.name, true).await?;
-        self.end_drop(id, &table.name).await
+    /// Publishes the commit that an earlier run may have prepared.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND` if the job's table was dropped, or a failure of the store or the log.
+    pub fn resume_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (id, table) = self
+                .cluster
+                .known_table_named(&job.request.table_name)
+                .await?;
+            if id != job.request.table {
+                return Err(Refusal::TableUnknown
+                    .into_error(&table.name)
+                    .with_hint("the table was dropped and recreated while the job was queued"));
+            }
+            if table
+                .pending
+                .as_ref()
+                .is_some_and(|pending| pending.opened.attempt.job == Some(job.number))
+            {
+                let lock = self.writers.locks.of(&id);
+                let _working = lock.lock().await;
+                self.publisher.resolve(&id).await?;
+            }
+            Ok(())
+        })
     }
 }
 

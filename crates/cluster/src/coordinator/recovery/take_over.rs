@@ -19,8 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::BoxFuture;
 use tidegate_change::{Result, TableVersion};
 
-use super::is_settled;
-use crate::coordinator::Coordinator;
+use super::{Recovery, is_settled};
 use crate::metadata::{Entry, Epoch, Grant, NodeId, Role, State, TableId, TableState, TableStatus};
 
 /// Looks in a row that find a table as it was, after which its work stands still.
@@ -118,7 +117,7 @@ fn has_owner_work(table: &TableState) -> bool {
     table.head.is_none() || matches!(table.status, TableStatus::Dropping { .. })
 }
 
-impl Coordinator {
+impl Recovery {
     /// Ends what coordinators that are gone left behind, and what stands still. The leader of a group calls
     /// it again and again; anybody else may, without harm.
     ///
@@ -133,16 +132,18 @@ impl Coordinator {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let duties = {
-                let state = self.state().await?;
-                watch.duties(&state, &|node| node != self.parts.node && gone(node))
+                let state = self.cluster.state().await?;
+                watch.duties(&state, &|node| node != self.cluster.node && gone(node))
             };
             for node in duties.revoked {
                 tracing::warn!(%node, "taking over the work of an unreachable coordinator");
                 let role = Role::Coordinator;
-                self.propose(Entry::Grant(Grant { node, role })).await?;
+                self.cluster
+                    .propose(Entry::Grant(Grant { node, role }))
+                    .await?;
             }
             for id in duties.tables {
-                let Ok(table) = self.table(&id).await else {
+                let Ok(table) = self.cluster.table(&id).await else {
                     continue;
                 };
                 if let Err(error) = self.recover_table(&id, &table).await {
@@ -160,11 +161,11 @@ impl Coordinator {
     /// When the log cannot be read or written.
     pub fn replace_earlier(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let state = self.state().await?;
+            let state = self.cluster.state().await?;
             let epochs = state.tables.values().flat_map(|table| epochs_of(table));
             let mut epochs = epochs.chain(state.live_turns().map(|turn| turn.ticket.epoch));
-            if epochs.any(|epoch| epoch.node == self.parts.node && state.is_current(&epoch)) {
-                self.epoch().await?;
+            if epochs.any(|epoch| epoch.node == self.cluster.node && state.is_current(&epoch)) {
+                self.cluster.epoch().await?;
             }
             Ok(())
         })

@@ -15,7 +15,7 @@ use tidegate_delta::TableDefinition;
 use tidegate_delta::actions::Action;
 use tidegate_delta::feed::record_changes;
 
-use super::Coordinator;
+use super::Reconciler;
 use super::batch::submit::resolved_spec;
 use super::commit::attempt::{OpenTry, Progress};
 use super::commit::rewrite_feed::RewriteFeed;
@@ -45,7 +45,7 @@ pub struct Restored {
     pub spec_changed: bool,
 }
 
-impl Coordinator {
+impl Reconciler {
     /// Returns a table to an earlier version, including its tombstones, watermark, offsets and batch ids. This
     /// also ends a quarantine that another engine's commits caused.
     ///
@@ -57,19 +57,22 @@ impl Coordinator {
         version: TableVersion,
     ) -> BoxFuture<'a, Result<Restored>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             // An unknown outcome is not retried: a second restore would undo batches that followed the first.
             let may_repeat = |error: &Error| error.code() == Code::Fenced;
-            self.retry_locked_if(&id, name, may_repeat, || self.try_restore(&id, version))
+            self.committer
+                .retry_locked_if(&id, name, may_repeat, || self.try_restore(&id, version))
                 .await
         })
     }
 
     async fn try_restore(&self, id: &TableId, version: TableVersion) -> Result<Option<Restored>> {
-        self.resolve(id).await?;
-        self.close_leftovers(id, &*self.table(id).await?).await?;
+        self.publisher.resolve(id).await?;
+        self.committer
+            .close_leftovers(id, &*self.cluster.table(id).await?)
+            .await?;
         self.sync_log(id).await?;
-        self.commit_restore(id, &*self.table(id).await?, version)
+        self.commit_restore(id, &*self.cluster.table(id).await?, version)
             .await
     }
 
@@ -80,8 +83,11 @@ impl Coordinator {
         table: &TableState,
         version: TableVersion,
     ) -> Result<Option<Restored>> {
-        let log = self.log(table)?;
-        let attempt = self.open_plain(id, table, CommitKind::Restore).await?;
+        let log = self.cluster.log(table)?;
+        let attempt = self
+            .committer
+            .open_plain(id, table, CommitKind::Restore)
+            .await?;
         let open = OpenTry {
             id,
             table,
@@ -90,7 +96,7 @@ impl Coordinator {
         };
         match Box::pin(self.publish_restore(&open, version)).await {
             Ok(Some(restored)) => Ok(Some(restored)),
-            tried => open.ended(tried, self.give_up(&open).await),
+            tried => open.ended(tried, self.committer.give_up(&open).await),
         }
     }
 
@@ -103,14 +109,14 @@ impl Coordinator {
         // ORDER: the target is checked after the attempt is open. No version expires until it is closed.
         let target = self.restore_target(open.id, open.table, version).await;
         let target = target.map_err(|e: Error| e.context(format!("table {name}")))?;
-        let current = self.head_snapshot(open.id, open.table).await?;
+        let current = self.cluster.head_snapshot(open.id, open.table).await?;
         let target = TableDefinition::restorable(&current, target)?;
-        let now_ms = self.parts.clock.now_ms();
+        let now_ms = self.cluster.clock.now_ms();
         let (mut actions, rewind) =
             actions::plan(&current, &target, &open.table.producers, now_ms)?;
         let spec = resolved_spec(name, &target)?.spec;
         if spec.change_data_feed == FeedMode::True {
-            let attempt = self.attempt_id(open.attempt);
+            let attempt = self.cluster.attempt_id(open.attempt);
             record_changes(open.log, (&current, &target), attempt, &mut actions).await?;
             let feed =
                 RewriteFeed::write(name, open.log, (&current, &target), attempt, &actions).await?;
@@ -123,12 +129,13 @@ impl Coordinator {
             |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;
         let files_added = count(|action| matches!(action, Action::Add(_)));
         let files_removed = count(|action| matches!(action, Action::Remove(_)));
-        let protocol = self.parts.consensus.known_state().protocol;
+        let protocol = self.cluster.known_state().protocol;
         let progress = Progress {
             rewind: Some(Box::new(rewind.for_protocol(protocol))),
             ..Progress::default()
         };
         let committed = self
+            .committer
             .try_with_progress(open, (CommitKind::Restore, OPERATION), actions, progress)
             .await?;
         let Some(committed) = committed else {

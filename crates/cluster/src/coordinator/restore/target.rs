@@ -8,7 +8,7 @@ use tidegate_delta::{DeltaLog, TableDefinition, TableSnapshot};
 
 use super::OPERATION;
 use super::actions::only_in;
-use crate::coordinator::Coordinator;
+use crate::coordinator::Reconciler;
 use crate::coordinator::batch::submit::resolved_spec;
 use crate::coordinator::commit::references::files_of_version;
 use crate::coordinator::reconcile::foreign::{self, Tail};
@@ -17,7 +17,7 @@ use crate::metadata::{TableId, TableState};
 /// Files whose existence is checked concurrently.
 const CONCURRENT_CHECKS: usize = 16;
 
-impl Coordinator {
+impl Reconciler {
     /// Reads a version and checks that it can be restored.
     pub(crate) async fn restore_target(
         &self,
@@ -25,8 +25,8 @@ impl Coordinator {
         table: &TableState,
         version: TableVersion,
     ) -> Result<TableSnapshot> {
-        let log = self.log(table)?;
-        let current = self.head_snapshot(id, table).await?;
+        let log = self.cluster.log(table)?;
+        let current = self.cluster.head_snapshot(id, table).await?;
         crate::format::check_table(&table.name, &current)?;
         let head = current.version;
         if version > head {
@@ -43,7 +43,7 @@ impl Coordinator {
             ));
         }
         // A vacuum that has started may still be deleting the files of older versions.
-        let oldest = self.table(id).await?.oldest_kept;
+        let oldest = self.cluster.table(id).await?.oldest_kept;
         if version < oldest {
             return Err(Error::new(
                 Code::Expired,
@@ -68,7 +68,7 @@ impl Coordinator {
         before: &TableSnapshot,
         after: &TableSnapshot,
     ) -> Result<Option<TableVersion>> {
-        let log = self.log(table)?;
+        let log = self.cluster.log(table)?;
         let Some(info) = last_restore(&log, before.version, after.version).await? else {
             return Ok(None);
         };

@@ -4,27 +4,27 @@ pub(super) mod removal;
 mod reshape;
 
 use std::future::ready;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use tidegate_apply::{InheritedKeys, Reshape, keep_record_identity};
 use tidegate_change::spec::{ResolvedSpec, TableSpec, alter};
-use tidegate_change::{AttemptId, Code, Error, Result, TableVersion};
+use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableDefinition, names};
 
-use super::Coordinator;
 use super::access::hold::Hold;
 use super::access::right::LOSSES_MAX;
 use super::batch::submit::resolved_spec;
-use super::commit::attempt::OpenTry;
+use super::commit::attempt::Committer;
 use super::notes::warnings;
 use super::reconcile::catch_up::is_replaced;
+use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
 use crate::format::Feature;
 use crate::metadata::{
-    CommitKind, CreateTable, DropStage, DropTable, Entry, Refusal, State, TableId, TableState,
-    TableStatus,
+    CreateTable, DropStage, DropTable, Entry, Refusal, State, TableId, TableState, TableStatus,
 };
 
 /// Starts the name of every private table in which a view keeps its state.
@@ -33,7 +33,18 @@ pub const STATE_PREFIX: &str = "_view_state.";
 /// Computes a table's next spec from its current one. After a lost response, the current one may be its own result.
 pub type DeriveSpec<'a> = dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync + 'a;
 
-impl Coordinator {
+/// Creates, alters and drops tables.
+#[derive(Debug)]
+pub struct TableDefinitions {
+    pub(super) cluster: Arc<ClusterAccess>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) collector: Arc<FileCollector>,
+    pub(super) writers: Arc<WriterQueue>,
+    pub(super) committer: Arc<Committer>,
+    pub(super) reconciler: Arc<Reconciler>,
+}
+
+impl TableDefinitions {
     /// Creates a table at a location, which must be empty; its version 0 holds the declared columns.
     ///
     /// # Errors
@@ -59,7 +70,7 @@ impl Coordinator {
         Box::pin(async move {
             self.check_free(&spec, location).await?;
             let id = self.new_table_id();
-            let lock = self.locks.of(&id);
+            let lock = self.writers.locks.of(&id);
             let _working = lock.lock().await;
             let actions = self.register(&id, &spec, location).await?;
             let committed = self.commit_first(&id, actions, keys).await;
@@ -99,7 +110,7 @@ impl Coordinator {
     /// When the metadata cannot be read or written, or a storage error.
     pub fn cancel_reservation<'a>(&'a self, id: &'a TableId) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let table = self.table(id).await?;
+            let table = self.cluster.table(id).await?;
             if table.pending.is_none() && table.head.is_none() {
                 self.forget_unborn(id, &table).await?;
             }
@@ -110,12 +121,12 @@ impl Coordinator {
     async fn check_free(&self, spec: &TableSpec, location: &str) -> Result<()> {
         spec.validate()?;
         let name = &spec.name;
-        let state = self.state().await?;
+        let state = self.cluster.state().await?;
         Feature::require_for(spec, state.protocol)?;
         if state.names.contains_key(name) {
             return Err(Refusal::TableExists.into_error(name));
         }
-        let log = DeltaLog::new(self.parts.stores.open(location)?);
+        let log = DeltaLog::new(self.cluster.stores.open(location)?);
         if let Some(version) = log.latest_version().await? {
             let message =
                 format!("table {name}: its location {location} holds a table at version {version}");
@@ -125,11 +136,11 @@ impl Coordinator {
         }
         // Any other table's files may be all that is left of it after its log was lost.
         if name.starts_with(STATE_PREFIX) && name == location {
-            Box::pin(self.delete_late_files(location, &log)).await?;
+            Box::pin(self.collector.delete_late_files(location, &log)).await?;
         }
         let emptiness = require_empty(name, location, &log).await;
         // The files may be those of a concurrent creation.
-        if emptiness.is_err() && self.state().await?.names.contains_key(name) {
+        if emptiness.is_err() && self.cluster.state().await?.names.contains_key(name) {
             return Err(Refusal::TableExists.into_error(name));
         }
         emptiness
@@ -144,7 +155,7 @@ impl Coordinator {
     ) -> Result<Vec<Action>> {
         let (resolved, created_ms) = (
             ResolvedSpec::declared(spec.clone()),
-            self.parts.clock.now_ms(),
+            self.cluster.clock.now_ms(),
         );
         let mut actions = TableDefinition::create(&resolved, &id.0, created_ms)?.actions();
         warnings::follow_spec(&mut actions, None, spec, created_ms)?;
@@ -152,10 +163,11 @@ impl Coordinator {
             table: id.clone(),
             name: spec.name.clone(),
             location: location.to_owned(),
-            epoch: Some(self.epoch().await?),
+            epoch: Some(self.cluster.epoch().await?),
         };
         let is_there = |state: &State| state.tables.contains_key(id);
-        self.insist(&spec.name, Entry::CreateTable(entry), is_there)
+        self.cluster
+            .insist(&spec.name, Entry::CreateTable(entry), is_there)
             .await?;
         Ok(actions)
     }
@@ -168,20 +180,21 @@ impl Coordinator {
         keys: Option<&InheritedKeys>,
     ) -> Result<Option<TableVersion>> {
         for _ in 0..LOSSES_MAX {
-            let table = self.table(id).await?;
+            let table = self.cluster.table(id).await?;
             let write = |attempt| self.with_keys(actions.clone(), keys, &table, attempt);
             let committed = self
+                .committer
                 .commit_schema_with(id, &table, "CREATE TABLE", write)
                 .await;
             let Err(error) = committed else {
                 return committed;
             };
-            if !self.may_go_on(id, &error).await {
+            if !self.committer.may_go_on(id, &error).await {
                 return Err(error);
             }
-            self.resolve(id).await?;
+            self.publisher.resolve(id).await?;
             // The id is this call's, so what has a head is what it committed.
-            if let Some(version) = self.table(id).await?.head {
+            if let Some(version) = self.cluster.table(id).await?.head {
                 return Ok(Some(version));
             }
         }
@@ -217,8 +230,9 @@ impl Coordinator {
         derive: &'a DeriveSpec<'a>,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
-            self.retry_locked(&id, name, || self.try_alter(&id, name, derive))
+            let (id, _) = self.cluster.table_named(name).await?;
+            self.committer
+                .retry_locked(&id, name, || self.try_alter(&id, name, derive))
                 .await
         })
     }
@@ -229,20 +243,20 @@ impl Coordinator {
         name: &str,
         derive: &DeriveSpec<'_>,
     ) -> Result<Option<TableVersion>> {
-        let (table, snapshot) = self.writable_head(id, name).await?;
+        let (table, snapshot) = self.reconciler.writable_head(id, name).await?;
         let stored = resolved_spec(name, &snapshot)?;
         let mut spec = derive(&stored)?;
         if spec.gains_commit_times(&stored.spec)
             && let Some(columns) = &mut spec.history_columns
         {
-            Feature::ADDED_COMMIT_TIMES.require(self.parts.consensus.known_state().protocol)?;
+            Feature::ADDED_COMMIT_TIMES.require(self.cluster.known_state().protocol)?;
             // The source committed every stored event before the table's latest version.
             columns.times_since_ms = snapshot
                 .in_commit_timestamp_ms
                 .filter(|_| !snapshot.files.is_empty());
         }
         spec.validate()?;
-        Feature::require_for(&spec, self.parts.consensus.known_state().protocol)?;
+        Feature::require_for(&spec, self.cluster.known_state().protocol)?;
         let resolved = alter::alter(&stored, spec)?;
         if let Some(reshape) = Reshape::between(&snapshot, &stored, &resolved)? {
             let (head, warnings) = ((id, &*table, &*snapshot), &mut Vec::new());
@@ -255,12 +269,14 @@ impl Coordinator {
             &mut actions,
             previous,
             &resolved.spec,
-            self.parts.clock.now_ms(),
+            self.cluster.clock.now_ms(),
         )?;
         if actions.is_empty() {
             return Ok(Some(snapshot.version));
         }
-        self.commit_schema(id, &table, "ALTER TABLE", actions).await
+        self.committer
+            .commit_schema(id, &table, "ALTER TABLE", actions)
+            .await
     }
 
     /// Drops a table; its objects go too unless they are kept, and nobody else's.
@@ -272,30 +288,30 @@ impl Coordinator {
     /// `TABLE_NOT_FOUND`, or what the store says; a drop that began is continued at the next opening.
     pub fn drop_table<'a>(&'a self, name: &'a str, keep_files: bool) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
+            let (id, _) = self.cluster.table_named(name).await?;
             // ORDER: a batch job may be waiting for an erasure, which also stops the background.
-            let _no_job = self.job_locks.of(&id).lock_owned().await;
-            let _quiet = self.background.stop(&id).await;
-            let lock = self.locks.of(&id);
+            let _no_job = self.writers.job_locks.of(&id).lock_owned().await;
+            let _quiet = self.writers.background.stop(&id).await;
+            let lock = self.writers.locks.of(&id);
             let _working = lock.lock().await;
-            if let Err(error) = self.resolve(&id).await {
+            if let Err(error) = self.publisher.resolve(&id).await {
                 return Err(self.not_dropped(&id, error).await);
             }
             let mut begun = self.begin_drop(&id, name, keep_files).await;
             if let Err(error) = &begun
-                && self.may_go_on(&id, error).await
+                && self.committer.may_go_on(&id, error).await
             {
                 begun = self.begin_drop(&id, name, keep_files).await;
             }
             begun?;
-            let table = self.table(&id).await?;
+            let table = self.cluster.table(&id).await?;
             self.finish_drop(&id, &table, keep_files).await
         })
     }
 
     /// Why a table is not dropped whose prepared commit is not decided.
     async fn not_dropped(&self, id: &TableId, error: Error) -> Error {
-        let Ok(table) = self.table(id).await else {
+        let Ok(table) = self.cluster.table(id).await else {
             return error;
         };
         let Some(pending) = &table.pending else {
@@ -316,7 +332,7 @@ impl Coordinator {
         name: &str,
         keep_files: bool,
     ) -> Result<()> {
-        let epoch = Some(self.epoch().await?);
+        let epoch = Some(self.cluster.epoch().await?);
         let entry = DropTable {
             table: id.clone(),
             stage: DropStage::Begin { keep_files },
@@ -328,7 +344,9 @@ impl Coordinator {
                 matches!(table.status, TableStatus::Dropping { .. }) && table.owner == epoch
             })
         };
-        self.insist(name, Entry::DropTable(entry), has_begun).await
+        self.cluster
+            .insist(name, Entry::DropTable(entry), has_begun)
+            .await
     }
 
     pub(crate) async fn finish_drop(
@@ -338,17 +356,17 @@ impl Coordinator {
         keep_files: bool,
     ) -> Result<()> {
         // Stale metadata may name a location that belongs to a newer table by now.
-        if !keep_files && !is_replaced(id, &self.log(table)?).await? {
-            self.parts.stores.remove_temporaries(&table.location)?;
-            let hold = Hold::new(self, id, Some(self.epoch().await?));
-            removal::delete_table(&self.log(table)?, hold).await?;
-            self.parts
+        if !keep_files && !is_replaced(id, &self.cluster.log(table)?).await? {
+            self.cluster.stores.remove_temporaries(&table.location)?;
+            let hold = Hold::new(&self.cluster, id, Some(self.cluster.epoch().await?));
+            removal::delete_table(&self.cluster.log(table)?, hold).await?;
+            self.cluster
                 .stores
                 .remove_empty_directories(&table.location)?;
         }
         self.end_drop(id, &table.name).await?;
-        self.snapshots.forget(id);
-        self.background.forget(id);
+        self.cluster.snapshots.forget(id);
+        self.writers.background.forget(id);
         Ok(())
     }
 
@@ -356,55 +374,16 @@ impl Coordinator {
         let entry = DropTable {
             table: id.clone(),
             stage: DropStage::Finish,
-            epoch: Some(self.epoch().await?),
+            epoch: Some(self.cluster.epoch().await?),
         };
         let is_gone = |state: &State| !state.tables.contains_key(id);
-        self.insist(name, Entry::DropTable(entry), is_gone).await
-    }
-
-    /// Commits actions of kind `Schema`; None when another commit was first.
-    pub(crate) async fn commit_schema(
-        &self,
-        id: &TableId,
-        table: &TableState,
-        operation: &'static str,
-        actions: Vec<Action>,
-    ) -> Result<Option<TableVersion>> {
-        self.commit_schema_with(id, table, operation, |_| ready(Ok(actions)))
+        self.cluster
+            .insist(name, Entry::DropTable(entry), is_gone)
             .await
     }
 
-    /// Like [`Self::commit_schema`], for actions that name files, which `write` creates under the attempt.
-    pub(crate) async fn commit_schema_with<F: Future<Output = Result<Vec<Action>>>>(
-        &self,
-        id: &TableId,
-        table: &TableState,
-        operation: &'static str,
-        write: impl FnOnce(AttemptId) -> F,
-    ) -> Result<Option<TableVersion>> {
-        let log = self.log(table)?;
-        let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
-        let open = OpenTry {
-            id,
-            table,
-            log: &log,
-            attempt,
-        };
-        let tried = match write(self.attempt_id(attempt)).await {
-            Ok(actions) => {
-                self.try_plain(&open, (CommitKind::Schema, operation), actions)
-                    .await
-            }
-            Err(error) => Err(error),
-        };
-        match tried {
-            Ok(Some(version)) => Ok(Some(version)),
-            tried => open.ended(tried, self.give_up(&open).await),
-        }
-    }
-
     fn new_table_id(&self) -> TableId {
-        let random = &self.parts.random;
+        let random = &self.cluster.random;
         let bits = (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64());
         // RFC 9562: version 4, variant 10.
         let bits = (bits & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
@@ -418,6 +397,13 @@ impl Coordinator {
             part(16, 20),
             part(20, 32)
         ))
+    }
+
+    /// Takes back a table whose version 0 was never decided: to everybody it never existed.
+    pub(crate) async fn forget_unborn(&self, id: &TableId, table: &TableState) -> Result<()> {
+        self.collector.clean_up(id).await?;
+        self.begin_drop(id, &table.name, true).await?;
+        self.end_drop(id, &table.name).await
     }
 }
 

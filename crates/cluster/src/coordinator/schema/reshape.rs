@@ -6,11 +6,11 @@ use tidegate_apply::{JobTable, Manifest, Reshape, job};
 use tidegate_change::{AttemptId, Result, TableVersion, Warning, WarningCode};
 use tidegate_delta::TableSnapshot;
 
+use super::TableDefinitions;
 use crate::coordinator::batch::submit::{Submitted, resolved_spec};
 use crate::coordinator::commit::attempt::OpenTry;
 use crate::coordinator::commit::rewrite_feed::RewriteFeed;
 use crate::coordinator::notes::warnings;
-use crate::coordinator::{Coordinator, JobRun};
 use crate::metadata::{TableId, TableState};
 use crate::workers::{JobKind, JobSize, with_pool};
 
@@ -22,7 +22,7 @@ impl Submitted<'_> {
     }
 }
 
-impl Coordinator {
+impl TableDefinitions {
     /// Rewrites the table if the columns of a batch require it; true if the batch must run again.
     pub(crate) async fn reshape_first(
         &self,
@@ -64,14 +64,14 @@ impl Coordinator {
         attempt: AttemptId,
     ) -> Result<(JobTable, JobSize<'a>)> {
         let work = JobTable {
-            root: self.log(table)?.root().clone(),
+            root: self.cluster.log(table)?.root().clone(),
             location: table.location.clone(),
             snapshot: Arc::clone(snapshot),
             resolved: resolved_spec(&table.name, snapshot)?,
             attempt,
-            now_ms: self.parts.clock.now_ms(),
+            now_ms: self.cluster.clock.now_ms(),
             sources: Vec::new(),
-            indexes: self.indexes.clone(),
+            indexes: self.cluster.indexes.clone(),
         };
         let bytes = snapshot
             .files
@@ -98,12 +98,15 @@ impl Coordinator {
     ) -> Result<Option<TableVersion>> {
         let write = move |attempt| async move {
             let (work, size) = self.rewriting(table, reshape.snapshot(), attempt)?;
-            let run = |pool| job::reshape(reshape, &work, &self.options.limits, pool);
-            let (mut actions, own) =
-                JobRun::guard(with_pool(&*self.parts.workers, size, run)).await?;
+            let run = |pool| job::reshape(reshape, &work, &self.cluster.options.limits, pool);
+            let (mut actions, own) = self
+                .writers
+                .context
+                .guard(with_pool(&*self.cluster.workers, size, run))
+                .await?;
             warnings.extend(own.into_vec());
             let after = snapshot.advance(snapshot.version.next(), &actions)?;
-            let log = self.log(table)?;
+            let log = self.cluster.log(table)?;
             let feed = Box::pin(RewriteFeed::write(
                 &table.name,
                 &log,
@@ -114,7 +117,7 @@ impl Coordinator {
             .await?;
             actions.extend(feed.change_files);
             warnings.extend(feed.warning);
-            let time_ms = self.commit_time(table);
+            let time_ms = self.committer.commit_time(table);
             actions.extend(warnings::of_batch(snapshot, warnings, &[], time_ms)?);
             let stored = resolved_spec(&table.name, snapshot)?;
             let altered = resolved_spec(&table.name, &after)?;
@@ -126,7 +129,8 @@ impl Coordinator {
             )?;
             Ok(actions)
         };
-        self.commit_schema_with(id, table, "ALTER TABLE", write)
+        self.committer
+            .commit_schema_with(id, table, "ALTER TABLE", write)
             .await
     }
 }

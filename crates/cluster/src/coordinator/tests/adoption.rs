@@ -31,12 +31,12 @@ async fn what_another_engine_committed_last_is_judged_after_the_adoption() {
     put_commit(&lake.store, 2, VACUUM).await;
     let directory = tempfile::tempdir().unwrap();
     let adopted = stranger(&lake, directory.path()).await;
-    adopted.adopt(TABLE, None).await.unwrap();
+    adopted.reconciler.adopt(TABLE, None).await.unwrap();
 
     put_commit(&lake.store, 3, APPEND).await;
     let directory = tempfile::tempdir().unwrap();
     let other = stranger(&lake, directory.path()).await;
-    other.adopt(TABLE, None).await.unwrap();
+    other.reconciler.adopt(TABLE, None).await.unwrap();
     let error = other.submit(&request("b2", "y")).await.unwrap_err();
     assert_eq!(error.code(), Code::ForeignRewrite);
     let text = error.to_string();
@@ -69,7 +69,7 @@ async fn a_foreign_file_is_found_without_the_commit_that_brought_it() {
     }
     let directory = tempfile::tempdir().unwrap();
     let other = stranger(&lake, directory.path()).await;
-    let error = other.adopt(TABLE, None).await.unwrap_err();
+    let error = other.reconciler.adopt(TABLE, None).await.unwrap_err();
     assert_eq!(error.code(), Code::ForeignRewrite);
     assert!(error.to_string().contains("part-0.parquet"), "{error}");
 }
@@ -81,6 +81,7 @@ async fn a_table_is_not_made_where_files_lie() {
     lake.store.put(&file, "mine".into()).await.unwrap();
     let error = lake
         .coordinator
+        .definitions
         .create(named("other"), "other")
         .await
         .unwrap_err();
@@ -115,7 +116,11 @@ async fn a_dropped_table_takes_its_own_files_along_and_no_others() {
     }
     // The table is quarantined by the foreign commit, and can still be dropped.
     lake.submit("b2", "y").await.unwrap_err();
-    lake.coordinator.drop_table(TABLE, false).await.unwrap();
+    lake.coordinator
+        .definitions
+        .drop_table(TABLE, false)
+        .await
+        .unwrap();
     let mut left = Vec::new();
     let mut listed = lake.store.list(Some(&Path::from(TABLE)));
     while let Some(object) = futures::TryStreamExt::try_next(&mut listed).await.unwrap() {
@@ -125,7 +130,12 @@ async fn a_dropped_table_takes_its_own_files_along_and_no_others() {
     let mut expected = others.map(|name| format!("{TABLE}/{name}"));
     expected.sort();
     assert_eq!(left, expected);
-    let error = lake.coordinator.create(spec(), TABLE).await.unwrap_err();
+    let error = lake
+        .coordinator
+        .definitions
+        .create(spec(), TABLE)
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Code::InvalidLocation);
 }
 
@@ -135,18 +145,26 @@ async fn other_nodes_forget_the_versions_of_a_log_that_was_rolled_back() {
         let lake = lake().await;
         lake.submit("lost", "x").await.unwrap();
         let other = lake.another(1).await;
-        let lost = other.snapshot(TABLE).await.unwrap();
+        let lost = other.cluster.snapshot(TABLE).await.unwrap();
         lake.log()
             .root()
             .delete(&names::commit(TableVersion(1)))
             .await
             .unwrap();
-        lake.coordinator.drop_table(TABLE, true).await.unwrap();
-        lake.coordinator.adopt(TABLE, None).await.unwrap();
+        lake.coordinator
+            .definitions
+            .drop_table(TABLE, true)
+            .await
+            .unwrap();
+        lake.coordinator
+            .reconciler
+            .adopt(TABLE, None)
+            .await
+            .unwrap();
         for n in 0..later {
             lake.submit(&n.to_string(), "x").await.unwrap();
         }
-        let current = other.snapshot(TABLE).await.unwrap();
+        let current = other.cluster.snapshot(TABLE).await.unwrap();
         assert!(
             lost.files
                 .iter()

@@ -12,7 +12,7 @@ async fn ids_are_honoured_while_their_commits_exist() {
     for n in 0..520 {
         results.push(lake.submit(&format!("b{n}"), "x").await.unwrap());
     }
-    lake.coordinator.checkpoint(TABLE).await.unwrap();
+    lake.coordinator.retention.checkpoint(TABLE).await.unwrap();
     for (n, result) in results.iter().enumerate() {
         assert_eq!(lake.submit(&format!("b{n}"), "x").await.unwrap(), *result);
     }
@@ -22,6 +22,7 @@ async fn ids_are_honoured_while_their_commits_exist() {
     );
 
     lake.coordinator
+        .reconciler
         .restore(TABLE, TableVersion(519))
         .await
         .unwrap();

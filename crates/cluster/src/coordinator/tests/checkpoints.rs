@@ -21,22 +21,22 @@ struct Paused {
 #[async_trait]
 impl Consensus for Paused {
     fn known_state(&self) -> Arc<State> {
-        self.other.parts.consensus.known_state()
+        self.other.cluster.known_state()
     }
 
     fn writer(&self) -> WriterId {
-        self.other.parts.consensus.writer()
+        self.other.cluster.consensus.writer()
     }
 
     async fn propose(&self, entry: Entry) -> Result<Applied> {
-        self.other.propose(entry).await
+        self.other.cluster.propose(entry).await
     }
 
     async fn read(&self) -> Result<Arc<State>> {
-        let state = self.other.state().await;
+        let state = self.other.cluster.state().await;
         if self.reads_left.fetch_sub(1, Ordering::SeqCst) == 0 {
-            self.other.drop_table(TABLE, false).await?;
-            self.other.create(spec(), TABLE).await?;
+            self.other.definitions.drop_table(TABLE, false).await?;
+            self.other.definitions.create(spec(), TABLE).await?;
         }
         state
     }
@@ -59,6 +59,7 @@ async fn a_checkpoint_never_enters_the_log_of_a_recreated_table() {
         let mut parts = parts(&lake.member, &lake.store, &lake.workers, 1);
         parts.consensus = Arc::clone(&paused) as _;
         let written = Coordinator::new(parts, CoordinatorOptions::default())
+            .retention
             .checkpoint(TABLE)
             .await;
         if paused.reads_left.load(Ordering::SeqCst) >= 0 {

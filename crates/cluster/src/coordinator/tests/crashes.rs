@@ -84,7 +84,7 @@ async fn start(dir: &Path, hook: Option<Arc<dyn StepHook>>, inline: usize) -> Re
         },
     )
     .await?;
-    coordinator.recover().await?;
+    coordinator.recovery.recover().await?;
     Ok(Process {
         coordinator,
         store,
@@ -94,7 +94,7 @@ async fn start(dir: &Path, hook: Option<Arc<dyn StepHook>>, inline: usize) -> Re
 
 /// The work of a process: a table, two batches, one of them again. Every step may be repeated.
 async fn work(process: &Process) -> Result<Vec<BatchResult>> {
-    match process.coordinator.create(spec(), TABLE).await {
+    match process.coordinator.definitions.create(spec(), TABLE).await {
         Ok(_) => {}
         Err(error) if error.code() == Code::TableExists => {}
         Err(error) => return Err(error),
@@ -172,7 +172,12 @@ async fn a_crash_while_recovering_is_recovered() {
         let dir = directory();
         {
             let process = start(dir.path(), None, 0).await.unwrap();
-            process.coordinator.create(spec(), TABLE).await.unwrap();
+            process
+                .coordinator
+                .definitions
+                .create(spec(), TABLE)
+                .await
+                .unwrap();
             let ends = EndsAt::new(step % 90, false);
             drop(process);
             if let Ok(process) = start(dir.path(), Some(ends as _), 0).await {

@@ -15,9 +15,8 @@ use tidegate_delta::{DeltaLog, TableRoot, names};
 use super::races::lake;
 use super::support::{FakeWorkers, OneStore, TABLE, check, member, objects, parts, request, spec};
 use crate::coordinator::access::hold::Hold;
-use crate::coordinator::{
-    BatchRequest, Coordinator, CoordinatorOptions, STATE_PREFIX, Watch, removal,
-};
+use crate::coordinator::schema::removal;
+use crate::coordinator::{BatchRequest, Coordinator, CoordinatorOptions, STATE_PREFIX, Watch};
 use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::replicated::Member;
 use crate::metadata::{Entry, NodeId, State};
@@ -78,9 +77,13 @@ async fn a_drop_says_that_a_prepared_commit_keeps_the_table() {
     parts.consensus = Arc::clone(&cut_off) as Arc<dyn Consensus>;
     parts.stores = Arc::clone(&cut_off) as Arc<dyn Stores>;
     let coordinator = Coordinator::new(parts, CoordinatorOptions::default());
-    coordinator.create(spec(), TABLE).await.unwrap();
+    coordinator.definitions.create(spec(), TABLE).await.unwrap();
     coordinator.submit(&request("b1", "x")).await.unwrap_err();
-    let error = coordinator.drop_table(TABLE, false).await.unwrap_err();
+    let error = coordinator
+        .definitions
+        .drop_table(TABLE, false)
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
     let text = error.to_string();
     assert!(
@@ -90,7 +93,11 @@ async fn a_drop_says_that_a_prepared_commit_keeps_the_table() {
     assert!(error.hint().is_some());
     assert_eq!(member.state().tables.len(), 1);
     cut_off.is_lost.store(false, Ordering::SeqCst);
-    coordinator.drop_table(TABLE, false).await.unwrap();
+    coordinator
+        .definitions
+        .drop_table(TABLE, false)
+        .await
+        .unwrap();
     assert!(member.state().tables.is_empty());
 }
 
@@ -99,21 +106,26 @@ async fn a_drop_says_that_a_prepared_commit_keeps_the_table() {
 async fn a_drop_that_others_finished_leaves_the_next_table_alone() {
     let lake = lake().await;
     lake.submit("b1", "x").await.unwrap();
-    let (id, table) = lake.coordinator.table_named(TABLE).await.unwrap();
+    let (id, table) = lake.coordinator.cluster.table_named(TABLE).await.unwrap();
     lake.coordinator
+        .definitions
         .begin_drop(&id, TABLE, false)
         .await
         .unwrap();
-    let epoch = lake.coordinator.epoch().await.unwrap();
-    let mut hold = Hold::new(&lake.coordinator, &id, Some(epoch));
+    let epoch = lake.coordinator.cluster.epoch().await.unwrap();
+    let mut hold = Hold::new(&lake.coordinator.cluster, &id, Some(epoch));
     hold.check().await.unwrap();
     // Others take the first for dead and finish its drop.
     let other = lake.another(1).await;
     let gone = |node: NodeId| node == NodeId(0);
-    other.take_over(&mut Watch::default(), &gone).await.unwrap();
-    other.create(spec(), TABLE).await.unwrap();
+    other
+        .recovery
+        .take_over(&mut Watch::default(), &gone)
+        .await
+        .unwrap();
+    other.definitions.create(spec(), TABLE).await.unwrap();
     other.submit(&request("b2", "y")).await.unwrap();
-    let log = lake.coordinator.log(&table).unwrap();
+    let log = lake.coordinator.cluster.log(&table).unwrap();
     let error = removal::delete_table(&log, hold).await.unwrap_err();
     assert_eq!(error.code(), Code::TableNotFound, "{error:?}");
     assert_eq!(check(&lake.store).await.len(), 1);
@@ -123,14 +135,15 @@ async fn a_drop_that_others_finished_leaves_the_next_table_alone() {
 async fn a_drop_deletes_a_checkpoint_that_arrives_after_it_has_listed_the_log() {
     let lake = lake().await;
     lake.submit("b1", "x").await.unwrap();
-    let (id, table) = lake.coordinator.table_named(TABLE).await.unwrap();
+    let (id, table) = lake.coordinator.cluster.table_named(TABLE).await.unwrap();
     lake.coordinator
+        .definitions
         .begin_drop(&id, TABLE, false)
         .await
         .unwrap();
-    let epoch = lake.coordinator.epoch().await.unwrap();
-    let hold = Hold::new(&lake.coordinator, &id, Some(epoch));
-    let root = lake.coordinator.log(&table).unwrap().root().clone();
+    let epoch = lake.coordinator.cluster.epoch().await.unwrap();
+    let hold = Hold::new(&lake.coordinator.cluster, &id, Some(epoch));
+    let root = lake.coordinator.cluster.log(&table).unwrap().root().clone();
     // Each delete suspends, so that the upload runs between two of them.
     let config = ThrottleConfig {
         wait_delete_per_call: Duration::from_millis(50),
@@ -154,13 +167,21 @@ async fn a_drop_deletes_a_checkpoint_that_arrives_after_it_has_listed_the_log() 
 #[tokio::test]
 async fn a_batch_for_a_dropped_table_is_none_for_the_next_of_its_name() {
     let lake = lake().await;
-    let (id, _) = lake.coordinator.table_named(TABLE).await.unwrap();
+    let (id, _) = lake.coordinator.cluster.table_named(TABLE).await.unwrap();
     let sent = BatchRequest {
         table_id: Some(id),
         ..request("b1", "x")
     };
-    lake.coordinator.drop_table(TABLE, false).await.unwrap();
-    lake.coordinator.create(spec(), TABLE).await.unwrap();
+    lake.coordinator
+        .definitions
+        .drop_table(TABLE, false)
+        .await
+        .unwrap();
+    lake.coordinator
+        .definitions
+        .create(spec(), TABLE)
+        .await
+        .unwrap();
     let error = lake.coordinator.submit(&sent).await.unwrap_err();
     assert_eq!(error.code(), Code::TableNotFound, "{error:?}");
     assert!(error.hint().is_some());
@@ -177,13 +198,17 @@ async fn a_batch_deletes_the_file_that_it_wrote_after_another_node_dropped_its_t
             let written = objects(&store).await;
             assert_eq!(written.len(), 1, "{written:?}");
             if stage == "begun" {
-                let (id, _) = other.table_named(TABLE).await.unwrap();
-                other.begin_drop(&id, TABLE, false).await.unwrap();
+                let (id, _) = other.cluster.table_named(TABLE).await.unwrap();
+                other
+                    .definitions
+                    .begin_drop(&id, TABLE, false)
+                    .await
+                    .unwrap();
             } else {
-                other.drop_table(TABLE, false).await.unwrap();
+                other.definitions.drop_table(TABLE, false).await.unwrap();
             }
             if stage == "recreated" {
-                other.create(spec(), TABLE).await.unwrap();
+                other.definitions.create(spec(), TABLE).await.unwrap();
             }
             let late_file = Path::from(written[0].as_str());
             store.put(&late_file, "rows".into()).await.unwrap();
@@ -199,7 +224,11 @@ async fn a_batch_deletes_the_file_that_it_wrote_after_another_node_dropped_its_t
 async fn only_a_state_table_replaces_the_late_files_of_a_dropped_table() {
     let lake = lake().await;
     let state_table = format!("{STATE_PREFIX}view.groups");
-    let file_name = names::data_file(names::FileLevel::Fresh, lake.coordinator.attempt_id(7), 0);
+    let file_name = names::data_file(
+        names::FileLevel::Fresh,
+        lake.coordinator.cluster.attempt_id(7),
+        0,
+    );
     for (name, location, expected_error) in [
         ("orders", "orders", Some(Code::InvalidLocation)),
         (state_table.as_str(), "orders", Some(Code::InvalidLocation)),
@@ -211,7 +240,7 @@ async fn only_a_state_table_replaces_the_late_files_of_a_dropped_table() {
             name: name.to_owned(),
             ..spec()
         };
-        let created = lake.coordinator.create(table, location).await;
+        let created = lake.coordinator.definitions.create(table, location).await;
         assert_eq!(created.err().map(|error| error.code()), expected_error);
         let is_kept = lake.store.head(&late_file).await.is_ok();
         assert_eq!(is_kept, expected_error.is_some(), "{name} at {location}");

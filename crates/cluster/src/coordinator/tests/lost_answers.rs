@@ -66,10 +66,14 @@ async fn live(lost: u32, is_applied: bool) -> u32 {
     let coordinator = Coordinator::new(parts, CoordinatorOptions::default());
     if lost == 0 {
         // The grant of an epoch is asked for again by whoever needs it.
-        let epoch = coordinator.create(spec(), TABLE).await.unwrap_err();
+        let epoch = coordinator
+            .definitions
+            .create(spec(), TABLE)
+            .await
+            .unwrap_err();
         assert_eq!(epoch.code(), Code::OutcomeUnknown);
     }
-    coordinator.create(spec(), TABLE).await.unwrap();
+    coordinator.definitions.create(spec(), TABLE).await.unwrap();
     for n in 1..=2_u64 {
         let result = coordinator.submit(&request(&format!("b{n}"), "x")).await;
         assert_eq!(
@@ -83,7 +87,11 @@ async fn live(lost: u32, is_applied: bool) -> u32 {
     let table = state.tables.values().next().unwrap();
     assert!(table.attempts.is_empty(), "{lost} {is_applied}: {table:?}");
     drop(state);
-    coordinator.drop_table(TABLE, false).await.unwrap();
+    coordinator
+        .definitions
+        .drop_table(TABLE, false)
+        .await
+        .unwrap();
     assert!(member.state().tables.is_empty(), "{lost} {is_applied}");
     lossy.proposals_count.load(Ordering::SeqCst)
 }
@@ -156,7 +164,7 @@ async fn an_unknown_outcome_stays_one_when_the_group_is_lost() {
     let mut parts = parts(&member, &store, &Arc::new(FakeWorkers::default()), 0);
     parts.consensus = Arc::clone(&silent) as Arc<dyn Consensus>;
     let coordinator = Coordinator::new(parts, CoordinatorOptions::default());
-    coordinator.create(spec(), TABLE).await.unwrap();
+    coordinator.definitions.create(spec(), TABLE).await.unwrap();
     let error = coordinator.submit(&request("b1", "x")).await.unwrap_err();
     assert_eq!(error.code(), Code::OutcomeUnknown, "{error:?}");
     silent.is_silent.store(false, Ordering::SeqCst);
@@ -190,8 +198,8 @@ impl Consensus for Overtaken {
     async fn read(&self) -> Result<Arc<State>> {
         let coordinator = self.coordinator.get().and_then(Weak::upgrade);
         if let Some(coordinator) = coordinator.filter(|_| self.next.get().is_none()) {
-            *coordinator.right.0.lock().await = None;
-            let next = coordinator.epoch().await?;
+            *coordinator.cluster.right.0.lock().await = None;
+            let next = coordinator.cluster.epoch().await?;
             self.next.set(next).unwrap();
         }
         self.member.read().await
@@ -211,9 +219,9 @@ async fn an_epoch_that_other_work_got_is_not_thrown_away() {
     let mut parts = parts(&member, &store, &Arc::new(FakeWorkers::default()), 0);
     parts.consensus = Arc::clone(&overtaken) as Arc<dyn Consensus>;
     let coordinator = Arc::new(Coordinator::new(parts, CoordinatorOptions::default()));
-    coordinator.create(spec(), TABLE).await.unwrap();
-    let (id, _) = coordinator.table_named(TABLE).await.unwrap();
-    let first = coordinator.epoch().await.unwrap();
+    coordinator.definitions.create(spec(), TABLE).await.unwrap();
+    let (id, _) = coordinator.cluster.table_named(TABLE).await.unwrap();
+    let first = coordinator.cluster.epoch().await.unwrap();
     let grant = Grant {
         node: NodeId(0),
         role: Role::Coordinator,
@@ -224,8 +232,8 @@ async fn an_epoch_that_other_work_got_is_not_thrown_away() {
         .set(Arc::downgrade(&coordinator))
         .unwrap();
     let fenced = Error::new(Code::Fenced, "another epoch");
-    assert!(coordinator.may_go_on(&id, &fenced).await);
+    assert!(coordinator.committer.may_go_on(&id, &fenced).await);
     let next = *overtaken.next.get().unwrap();
     assert_ne!(next, first);
-    assert_eq!(coordinator.epoch().await.unwrap(), next);
+    assert_eq!(coordinator.cluster.epoch().await.unwrap(), next);
 }

@@ -28,8 +28,8 @@ async fn nodes() -> (Lake, [Coordinator; 2]) {
     });
     let mut spec = spec();
     spec.apply_as_deletes = Some("id < 0".into());
-    nodes[0].drop_table(TABLE, false).await.unwrap();
-    nodes[0].create(spec, TABLE).await.unwrap();
+    nodes[0].definitions.drop_table(TABLE, false).await.unwrap();
+    nodes[0].definitions.create(spec, TABLE).await.unwrap();
     for key in [1, 2] {
         insert_and_delete(&nodes[0], key).await;
     }
@@ -44,7 +44,9 @@ async fn insert_and_delete(node: &Coordinator, key: i64) {
 }
 
 async fn begin(node: &Coordinator, scope: CompactionScope) -> CompactionJob {
-    let job = node.begin_compaction(TABLE, scope, CompactionBounds::of_memory(1 << 28));
+    let job = node
+        .compactor
+        .begin_compaction(TABLE, scope, CompactionBounds::of_memory(1 << 28));
     Box::pin(job).await.unwrap().unwrap()
 }
 
@@ -73,8 +75,12 @@ async fn overlapping_compactions_store_each_tombstone_once() {
     let first = begin(&a, CompactionScope::Asked).await;
     insert_and_delete(&b, 3).await;
     let second = begin(&b, CompactionScope::Asked).await;
-    a.finish_compaction(first).await.unwrap().unwrap();
-    b.finish_compaction(second).await.unwrap().unwrap();
+    a.compactor.finish_compaction(first).await.unwrap().unwrap();
+    b.compactor
+        .finish_compaction(second)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(counts(&lake).await, (3, 3, 0));
 }
 
@@ -82,8 +88,8 @@ async fn overlapping_compactions_store_each_tombstone_once() {
 async fn a_compaction_does_not_commit_across_a_restore() {
     let (lake, [a, b]) = nodes().await;
     let job = begin(&a, CompactionScope::Asked).await;
-    b.restore(TABLE, TableVersion(1)).await.unwrap();
-    assert_eq!(a.finish_compaction(job).await.unwrap(), None);
+    b.reconciler.restore(TABLE, TableVersion(1)).await.unwrap();
+    assert_eq!(a.compactor.finish_compaction(job).await.unwrap(), None);
     assert_eq!(counts(&lake).await, (1, 1, 0));
 }
 
@@ -99,14 +105,24 @@ async fn an_erasure_awaits_and_discards_the_compaction_of_another_node() {
         },
         rebuilds_index: false,
     };
-    b.remove_keys(TABLE, removal).await.unwrap();
-    assert_eq!(a.finish_compaction(job).await.unwrap(), None);
+    b.privacy.remove_keys(TABLE, removal).await.unwrap();
+    assert_eq!(a.compactor.finish_compaction(job).await.unwrap(), None);
 
     // Its attempt is later than the removal's, as is that of a compaction that starts during the removal.
     let later_job = begin(&a, CompactionScope::Asked).await;
-    let start = b.start_history(TABLE).await.unwrap();
-    let first_clean = b.first_clean_attempt(TABLE, start).await.unwrap().unwrap();
-    let compacted = a.finish_compaction(later_job).await.unwrap().unwrap();
+    let start = b.privacy.start_history(TABLE).await.unwrap();
+    let first_clean = b
+        .privacy
+        .first_clean_attempt(TABLE, start)
+        .await
+        .unwrap()
+        .unwrap();
+    let compacted = a
+        .compactor
+        .finish_compaction(later_job)
+        .await
+        .unwrap()
+        .unwrap();
     assert!(compacted.attempt.index < first_clean);
     assert_eq!(counts(&lake).await, (2, 2, 0));
 }
@@ -114,15 +130,22 @@ async fn an_erasure_awaits_and_discards_the_compaction_of_another_node() {
 #[tokio::test]
 async fn a_full_compaction_removes_duplicate_tombstones() {
     let (lake, [node, _]) = nodes().await;
-    let ((id, table), log) = (node.table_named(TABLE).await.unwrap(), lake.log());
+    let ((id, table), log) = (node.cluster.table_named(TABLE).await.unwrap(), lake.log());
     let attempt = node
+        .committer
         .open_plain(&id, &table, CommitKind::Maintenance)
         .await
         .unwrap();
-    let mut states: StateManifest = node.snapshot(TABLE).await.unwrap().domain(STATE).unwrap();
+    let mut states: StateManifest = node
+        .cluster
+        .snapshot(TABLE)
+        .await
+        .unwrap()
+        .domain(STATE)
+        .unwrap();
     let mut copy = states.files[0].clone();
     let bytes = log.root().read(&copy.path).await.unwrap();
-    copy.path = names::state_file(node.attempt_id(attempt), 0);
+    copy.path = names::state_file(node.cluster.attempt_id(attempt), 0);
     log.root().write(&copy.path, bytes).await.unwrap();
     states.files.push(copy);
     let actions = vec![Action::Domain(DomainMetadata::of(STATE, &states).unwrap())];
@@ -132,12 +155,13 @@ async fn a_full_compaction_removes_duplicate_tombstones() {
         log: &log,
         attempt,
     };
-    node.try_plain(&open, (CommitKind::Maintenance, "OPTIMIZE"), actions)
+    node.committer
+        .try_plain(&open, (CommitKind::Maintenance, "OPTIMIZE"), actions)
         .await
         .unwrap();
     assert_eq!(counts(&lake).await, (2, 3, 1));
 
     let job = begin(&node, CompactionScope::All { since: None }).await;
-    node.finish_compaction(job).await.unwrap();
+    node.compactor.finish_compaction(job).await.unwrap();
     assert_eq!(counts(&lake).await, (2, 2, 0));
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use async_trait::async_trait;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
+use tidegate_apply::job::Activity;
 use tidegate_apply::{BatchRole, Manifest, Work};
 use tidegate_change::spec::TableSpec;
 use tidegate_change::{BatchResult, Digest, Result, TableVersion, WarningCode};
@@ -16,7 +17,7 @@ use super::races::lake;
 use super::support::{Lake, TABLE, parts, request};
 use crate::coordinator::passing::branches;
 use crate::metadata::{JobRequest, JobType, Passable};
-use crate::{Coordinator, CoordinatorOptions, JobRun, Workers};
+use crate::{Coordinator, CoordinatorOptions, JobRun, Workers, WriterContext};
 
 /// Holds a job after its execution, until `resume` is closed.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ impl Workers for HeldWorkers {
         let manifest = tidegate_apply::execute(&work, None).await;
         if matches!(work.role, BatchRole::Replay { .. }) {
             self.replays.fetch_add(1, Ordering::SeqCst);
-        } else if JobRun::current().is_some() {
+        } else if Activity::current().is_some_and(|activity| activity.is_of_job()) {
             self.executions.fetch_add(1, Ordering::SeqCst);
             self.has_executed.notify_one();
             self.resume.acquire().await.unwrap_err();
@@ -65,8 +66,8 @@ impl Scene {
         });
         let text = format!("name: {TABLE}\nkeys: [id]\nsequence_by: seq\n{setting}");
         let spec = TableSpec::from_yaml(&text).unwrap();
-        owner.drop_table(TABLE, false).await.unwrap();
-        owner.create(spec, TABLE).await.unwrap();
+        owner.definitions.drop_table(TABLE, false).await.unwrap();
+        owner.definitions.create(spec, TABLE).await.unwrap();
         let load = request("load", &events(0..10, 1));
         other.submit(&load).await.unwrap();
         Self {
@@ -78,9 +79,9 @@ impl Scene {
     }
 
     async fn submit_job(&self, id: &str) -> JobRun {
-        let (table, _) = self.owner.table_named(TABLE).await.unwrap();
+        let (table, _) = self.owner.cluster.table_named(TABLE).await.unwrap();
         let key = request(id, id).key;
-        let job = self.owner.submit_job(JobRequest {
+        let job = self.owner.jobs.submit_job(JobRequest {
             id: id.into(),
             kind: JobType::Batch,
             table,
@@ -95,15 +96,18 @@ impl Scene {
             }),
         });
         let job = job.await.unwrap();
-        self.owner.claim_job(&job).await.unwrap().unwrap()
+        self.owner.jobs.claim_job(&job).await.unwrap().unwrap()
     }
 
     /// Starts a long job for the keys 5 to 14, and returns when it has written its files.
     async fn start_job(&self) -> JoinHandle<Result<BatchResult>> {
         let run = self.submit_job("job").await;
-        let owner = Arc::clone(&self.owner);
+        let owner = self.owner.with_context(WriterContext::of_job(run.clone()));
         let batch = request("job", &(events(5..15, 2) + &" ".repeat(2 << 20)));
-        let job = tokio::spawn(run.scope(async move { owner.submit(&batch).await }));
+        let job = tokio::spawn(
+            run.activity
+                .scope(async move { owner.submit(&batch).await }),
+        );
         self.workers.has_executed.notified().await;
         job
     }
@@ -128,11 +132,15 @@ async fn a_job_runs_once_and_replays_a_compacted_stream_in_one_merge() {
     let mut bounds = CompactionBounds::of_memory(1 << 28);
     bounds.files_due = 2;
     scene.stream(8..16).await;
-    let compacted = scene.other.compact(TABLE, CompactionScope::Due, bounds);
+    let compacted = scene
+        .other
+        .compactor
+        .compact(TABLE, CompactionScope::Due, bounds);
     assert_eq!(compacted.await.unwrap().unwrap().counts.rows, 8);
     scene.stream(16..24).await;
     let late = scene
         .other
+        .compactor
         .begin_compaction(TABLE, CompactionScope::Young, bounds);
     let late = late.await.unwrap().unwrap();
     scene.workers.resume.close();
@@ -141,7 +149,10 @@ async fn a_job_runs_once_and_replays_a_compacted_stream_in_one_merge() {
     assert_eq!((counters.updated, counters.inserted), (5, 5));
     assert_eq!(scene.workers.executions.load(Ordering::SeqCst), 1);
     assert_eq!(scene.workers.replays.load(Ordering::SeqCst), 1);
-    assert_eq!(scene.other.finish_compaction(late).await.unwrap(), None);
+    assert_eq!(
+        scene.other.compactor.finish_compaction(late).await.unwrap(),
+        None
+    );
     assert_eq!(counts(&scene.lake).await, (24, 0, 0));
 }
 
@@ -172,7 +183,8 @@ async fn a_branch_is_found_after_the_table_has_stopped_listing_it() {
         let run = scene.submit_job(&id).await;
         scene.stream(key..key + 1).await;
         let batch = request(&id, &events(0..1, key));
-        run.scope(scene.owner.submit(&batch)).await.unwrap();
+        let owner = scene.owner.with_context(WriterContext::of_job(run.clone()));
+        run.activity.scope(owner.submit(&batch)).await.unwrap();
     }
     let log = scene.lake.log();
     let head = log.snapshot(None).await.unwrap();

@@ -17,8 +17,8 @@ async fn a_batch_that_lowers_the_watermark_is_rejected() {
     }
     // The fake worker's watermark is the number of files, so it goes from 10 to 9.
     let (node, log) = (&lake.coordinator, lake.log());
-    let (id, table) = node.table_named(TABLE).await.unwrap();
-    let snapshot = node.snapshot(TABLE).await.unwrap();
+    let (id, table) = node.cluster.table_named(TABLE).await.unwrap();
+    let snapshot = node.cluster.snapshot(TABLE).await.unwrap();
     let removals = snapshot
         .files
         .iter()
@@ -26,6 +26,7 @@ async fn a_batch_that_lowers_the_watermark_is_rejected() {
         .map(|file| Action::Remove(file.to_remove(0, true)))
         .collect();
     let attempt = node
+        .committer
         .open_plain(&id, &table, CommitKind::Maintenance)
         .await
         .unwrap();
@@ -36,6 +37,7 @@ async fn a_batch_that_lowers_the_watermark_is_rejected() {
         attempt,
     };
     let head = node
+        .committer
         .try_plain(&open, (CommitKind::Maintenance, "DELETE"), removals)
         .await
         .unwrap();
@@ -49,7 +51,7 @@ async fn a_restore_rewinds_offsets_in_the_metadata_and_in_the_log() {
     let lake = lake().await;
     let node = &lake.coordinator;
     let progress = async || {
-        let (_, table) = node.table_named(TABLE).await.unwrap();
+        let (_, table) = node.cluster.table_named(TABLE).await.unwrap();
         (
             table.offsets.clone(),
             table.marks.clone(),
@@ -67,10 +69,13 @@ async fn a_restore_rewinds_offsets_in_the_metadata_and_in_the_log() {
         },
     );
     node.submit(&second).await.unwrap();
-    node.restore(TABLE, TableVersion(1)).await.unwrap();
+    node.reconciler
+        .restore(TABLE, TableVersion(1))
+        .await
+        .unwrap();
     assert_eq!(progress().await, before);
-    node.drop_table(TABLE, true).await.unwrap();
-    node.adopt(TABLE, None).await.unwrap();
+    node.definitions.drop_table(TABLE, true).await.unwrap();
+    node.reconciler.adopt(TABLE, None).await.unwrap();
     assert_eq!(progress().await, before);
     assert_eq!(node.submit(&second).await.unwrap().version, TableVersion(4));
 }
@@ -78,8 +83,9 @@ async fn a_restore_rewinds_offsets_in_the_metadata_and_in_the_log() {
 #[tokio::test]
 async fn vacuum_does_not_run_during_a_restore() {
     let lake = lake().await;
-    let (id, table) = lake.coordinator.table_named(TABLE).await.unwrap();
+    let (id, table) = lake.coordinator.cluster.table_named(TABLE).await.unwrap();
     lake.coordinator
+        .committer
         .open_plain(&id, &table, CommitKind::Restore)
         .await
         .unwrap();
@@ -89,6 +95,7 @@ async fn vacuum_does_not_run_during_a_restore() {
     });
     assert_eq!(
         lake.coordinator
+            .cluster
             .require(TABLE, entry)
             .await
             .unwrap_err()
@@ -104,27 +111,29 @@ async fn clean_up_spares_committed_files_and_quarantined_tables() {
     {
         let lake = lake().await;
         let node = &lake.coordinator;
-        let (id, table) = node.table_named(TABLE).await.unwrap();
+        let (id, table) = node.cluster.table_named(TABLE).await.unwrap();
         let attempt = node
+            .committer
             .open_plain(&id, &table, CommitKind::Maintenance)
             .await
             .unwrap();
-        let path = names::data_file(FileLevel::Fresh, node.attempt_id(attempt), 0);
+        let path = names::data_file(FileLevel::Fresh, node.cluster.attempt_id(attempt), 0);
         lake.log().root().write(&path, "rows").await.unwrap();
-        node.require(
-            TABLE,
-            Entry::Abort(Abort {
-                table: id.clone(),
-                attempt,
-                evidence: None,
-            }),
-        )
-        .await
-        .unwrap();
+        node.cluster
+            .require(
+                TABLE,
+                Entry::Abort(Abort {
+                    table: id.clone(),
+                    attempt,
+                    evidence: None,
+                }),
+            )
+            .await
+            .unwrap();
         if is_committed {
             let info = CommitInfo {
                 engine_info: Some("Tidegate/0".into()),
-                txn_id: Some(node.attempt_id(attempt).to_string()),
+                txn_id: Some(node.cluster.attempt_id(attempt).to_string()),
                 ..CommitInfo::default()
             };
             let bytes = to_bytes(&[
@@ -143,9 +152,12 @@ async fn clean_up_spares_committed_files_and_quarantined_tables() {
                 expected: table.head,
                 reason: "test".into(),
             };
-            node.require(TABLE, Entry::Quarantine(entry)).await.unwrap();
+            node.cluster
+                .require(TABLE, Entry::Quarantine(entry))
+                .await
+                .unwrap();
         }
-        node.clean_up(&id).await.unwrap();
+        node.collector.clean_up(&id).await.unwrap();
         assert_eq!(objects(&lake.store).await.len(), files_left);
     }
 }

@@ -151,10 +151,18 @@ async fn a_foreign_commit_without_a_time_keeps_nobody_up() {
 async fn locks_of_tables_that_are_gone_do_not_pile_up() {
     let lake = lake().await;
     for _ in 0..3 {
-        lake.coordinator.drop_table(TABLE, false).await.unwrap();
-        lake.coordinator.create(spec(), TABLE).await.unwrap();
+        lake.coordinator
+            .definitions
+            .drop_table(TABLE, false)
+            .await
+            .unwrap();
+        lake.coordinator
+            .definitions
+            .create(spec(), TABLE)
+            .await
+            .unwrap();
     }
-    assert_eq!(lake.coordinator.locks.0.lock().unwrap().len(), 1);
+    assert_eq!(lake.coordinator.writers.locks.0.lock().unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -225,7 +233,12 @@ async fn a_release_looks_at_the_log_again() {
         rolled_back
     );
     // The reason is still there: the table is in quarantine again.
-    let error = lake.coordinator.release("customers").await.unwrap_err();
+    let error = lake
+        .coordinator
+        .reconciler
+        .release("customers")
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), rolled_back, "{error:?}");
     assert_eq!(
         lake.submit("b2", "x").await.unwrap_err().code(),
@@ -233,12 +246,27 @@ async fn a_release_looks_at_the_log_again() {
     );
     // Something else in its place is no better.
     lake.store.put(&head, APPEND.into()).await.unwrap();
-    let error = lake.coordinator.release("customers").await.unwrap_err();
+    let error = lake
+        .coordinator
+        .reconciler
+        .release("customers")
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Code::Corrupt, "{error:?}");
     lake.store.put(&head, kept.into()).await.unwrap();
-    let version = lake.coordinator.release("customers").await.unwrap();
+    let version = lake
+        .coordinator
+        .reconciler
+        .release("customers")
+        .await
+        .unwrap();
     assert_eq!(version, TableVersion(1));
-    let version = lake.coordinator.release("customers").await.unwrap();
+    let version = lake
+        .coordinator
+        .reconciler
+        .release("customers")
+        .await
+        .unwrap();
     assert_eq!(version, TableVersion(1), "nothing to release");
     let result = lake.submit("b2", "x").await.unwrap();
     assert_eq!(result.version, TableVersion(2));
@@ -268,7 +296,7 @@ async fn who_wrote_a_commit_notices_that_it_was_changed() {
     lake.submit("b1", "x").await.unwrap();
     put_commit(&lake.store, 1, "").await;
     // Upkeep caches the version that it wrote, without reading it.
-    lake.coordinator.snapshot(TABLE).await.unwrap();
+    lake.coordinator.cluster.snapshot(TABLE).await.unwrap();
     let error = lake.submit("b2", "x").await.unwrap_err();
     assert_eq!(error.code(), Code::Corrupt, "{error:?}");
 }
@@ -308,7 +336,7 @@ async fn an_adopted_table_remembers_its_batches() {
     let adopter = crate::Coordinator::start(parts, CoordinatorOptions::default())
         .await
         .unwrap();
-    assert_eq!(adopter.adopt(TABLE, None).await.unwrap(), TABLE);
+    assert_eq!(adopter.reconciler.adopt(TABLE, None).await.unwrap(), TABLE);
     for (n, result) in results.iter().enumerate() {
         assert_eq!(
             adopter
@@ -345,12 +373,20 @@ async fn an_adopted_table_remembers_its_batches() {
 async fn a_dropped_name_is_free_again() {
     let lake = lake().await;
     lake.submit("b1", "x").await.unwrap();
-    lake.coordinator.drop_table(TABLE, false).await.unwrap();
+    lake.coordinator
+        .definitions
+        .drop_table(TABLE, false)
+        .await
+        .unwrap();
     assert_eq!(
         lake.submit("b1", "x").await.unwrap_err().code(),
         Code::TableNotFound
     );
-    lake.coordinator.create(spec(), TABLE).await.unwrap();
+    lake.coordinator
+        .definitions
+        .create(spec(), TABLE)
+        .await
+        .unwrap();
     assert_eq!(
         lake.submit("b1", "y").await.unwrap().version,
         TableVersion(1)
@@ -374,14 +410,27 @@ async fn a_spec_is_altered_once() {
             format: None,
         });
     assert_eq!(
-        lake.coordinator.alter(TABLE, wider.clone()).await.unwrap(),
+        lake.coordinator
+            .definitions
+            .alter(TABLE, wider.clone())
+            .await
+            .unwrap(),
         TableVersion(1)
     );
     assert_eq!(
-        lake.coordinator.alter(TABLE, wider).await.unwrap(),
+        lake.coordinator
+            .definitions
+            .alter(TABLE, wider)
+            .await
+            .unwrap(),
         TableVersion(1)
     );
-    let error = lake.coordinator.alter(TABLE, spec()).await.unwrap_err();
+    let error = lake
+        .coordinator
+        .definitions
+        .alter(TABLE, spec())
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Code::InvalidAlter);
     let log = DeltaLog::new(lake.log().root().clone());
     assert!(

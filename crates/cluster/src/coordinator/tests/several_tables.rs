@@ -55,7 +55,11 @@ async fn three_tables(dies_after_prepare: bool) -> (Lake, Arc<Recording>, Coordi
     for name in ["b", "c"] {
         let mut spec = spec();
         spec.name = name.into();
-        lake.coordinator.create(spec, name).await.unwrap();
+        lake.coordinator
+            .definitions
+            .create(spec, name)
+            .await
+            .unwrap();
     }
     let log = Arc::new(Recording {
         member: Arc::clone(&lake.member),
@@ -127,7 +131,7 @@ async fn another_node_publishes_all_tables_of_a_decision() {
         [Err(Code::Io); 3]
     );
     assert_eq!(*log.decided.lock().unwrap(), [3]);
-    lake.coordinator.recover().await.unwrap();
+    lake.coordinator.recovery.recover().await.unwrap();
     assert!(
         lake.member
             .state()

@@ -163,7 +163,7 @@ impl Lake {
         let workers = Arc::new(FakeWorkers::default());
         let parts = parts(&member, &store, &workers, 0);
         let coordinator = Arc::new(Coordinator::start(parts, options).await.unwrap());
-        coordinator.create(spec(), TABLE).await.unwrap();
+        coordinator.definitions.create(spec(), TABLE).await.unwrap();
         Self {
             _dir: dir,
             store,

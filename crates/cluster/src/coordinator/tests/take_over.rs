@@ -36,7 +36,11 @@ async fn a_coordinator_that_is_taken_for_gone_goes_on_under_a_new_epoch() {
     *lake.workers.during.lock().unwrap() = Some(Box::new(move || {
         Box::pin(async move {
             let gone = |node: NodeId| node == NodeId(0);
-            other.take_over(&mut Watch::default(), &gone).await.unwrap();
+            other
+                .recovery
+                .take_over(&mut Watch::default(), &gone)
+                .await
+                .unwrap();
         })
     }));
     let result = lake.submit("b1", "x").await.unwrap();
@@ -62,6 +66,7 @@ async fn a_live_coordinator_is_left_alone() {
             let before = member.state().last_applied;
             for _ in 0..10 {
                 other
+                    .recovery
                     .take_over(&mut Watch::default(), &|_| false)
                     .await
                     .unwrap();
@@ -95,15 +100,20 @@ async fn tables_that_were_being_made_or_dropped_are_finished_when_their_owner_is
     }
     let mut watch = Watch::default();
     let coordinator = &lake.coordinator;
-    coordinator.take_over(&mut watch, &|_| false).await.unwrap();
+    coordinator
+        .recovery
+        .take_over(&mut watch, &|_| false)
+        .await
+        .unwrap();
     assert_eq!(lake.member.state().tables.len(), 2, "their owner lives");
     coordinator
+        .recovery
         .take_over(&mut watch, &|node| node == GONE)
         .await
         .unwrap();
     assert!(lake.member.state().tables.is_empty());
     assert!(objects(&lake.store).await.is_empty());
-    coordinator.create(spec(), TABLE).await.unwrap();
+    coordinator.definitions.create(spec(), TABLE).await.unwrap();
     coordinator.submit(&request("b1", "x")).await.unwrap();
     assert_eq!(check(&lake.store).await.len(), 1);
 }

@@ -77,14 +77,14 @@ async fn a_short_batch_waits_without_memory_for_a_long_one_on_another_node() {
 async fn a_refresh_that_conflicts_is_repeated_in_a_turn() {
     let lake = lake().await;
     lake.another(1).await;
-    let (id, _) = lake.coordinator.table_named(TABLE).await.unwrap();
+    let (id, _) = lake.coordinator.cluster.table_named(TABLE).await.unwrap();
     let needs_turn = || async {
         match lake.member.state().first_turn(&id) {
             Some(_) => Ok(()),
             None => Err(Error::new(Code::CommitConflict, "the table changed")),
         }
     };
-    let mut writer = Writer::new(&lake.coordinator, NO_SHARE);
+    let mut writer = Writer::new(&lake.coordinator.writers, NO_SHARE);
     writer.lock(&id).await.unwrap();
     writer.refresh(&id, needs_turn).await.unwrap();
     assert_eq!(lake.member.state().live_turns().count(), 0);
@@ -116,7 +116,10 @@ async fn the_turn_of_a_coordinator_that_is_gone_passes_on() {
     let take_over = async {
         has_turns(&lake, 2).await;
         let is_gone = |node| node == NodeId(0);
-        other.take_over(&mut Watch::default(), &is_gone).await
+        other
+            .recovery
+            .take_over(&mut Watch::default(), &is_gone)
+            .await
     };
     let (short, taken_over) = tokio::join!(other.submit(&short), take_over);
     taken_over.unwrap();
@@ -139,12 +142,12 @@ async fn the_turn_of_dropped_work_is_released_and_no_other() {
         result = &mut short => panic!("{result:?}"),
         () = has_turns(&lake, 2) => {}
     }
-    lake.coordinator.release_abandoned_turns().await;
-    other.release_abandoned_turns().await;
+    lake.coordinator.writers.release_abandoned_turns().await;
+    other.writers.release_abandoned_turns().await;
     assert_eq!(lake.member.state().live_turns().count(), 2);
 
     long.abort();
     assert!(long.await.unwrap_err().is_cancelled());
-    lake.coordinator.release_abandoned_turns().await;
+    lake.coordinator.writers.release_abandoned_turns().await;
     assert_eq!(short.await.unwrap().version, TableVersion(1));
 }

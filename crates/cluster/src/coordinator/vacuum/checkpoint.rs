@@ -11,10 +11,10 @@ use tidegate_change::Result;
 use tidegate_delta::log::CheckpointBudget;
 use tidegate_delta::{TableSnapshot, names};
 
-use crate::coordinator::Coordinator;
+use super::Retention;
 use crate::metadata::{Abort, Collected, CommitKind, Entry};
 
-impl Coordinator {
+impl Retention {
     /// Writes a checkpoint of a table's latest version and returns that version.
     ///
     /// # Errors
@@ -25,7 +25,7 @@ impl Coordinator {
 
     /// A quarter of a rewrite's memory, so that two concurrent checkpoints fit in the reserve of the process.
     fn checkpoint_budget(&self) -> CheckpointBudget {
-        let limits = &self.options.limits;
+        let limits = &self.cluster.options.limits;
         let share = usize::try_from(limits.memory_bytes / 4).unwrap_or(usize::MAX);
         CheckpointBudget {
             memory_bytes: share.max(CheckpointBudget::default().memory_bytes),
@@ -38,48 +38,52 @@ impl Coordinator {
         name: &str,
         version: Option<tidegate_change::TableVersion>,
     ) -> Result<Arc<TableSnapshot>> {
-        let _place = self.keep_place(name).await?;
-        let (id, table) = self.table_named(name).await?;
-        let log = self.log(&table)?;
+        let _place = self.writers.keep_place(name).await?;
+        let (id, table) = self.cluster.table_named(name).await?;
+        let log = self.cluster.log(&table)?;
         let snapshot = match version {
             Some(_) => Arc::new(Box::pin(log.snapshot(version)).await?),
-            None => self.head_snapshot(&id, &table).await?,
+            None => self.cluster.head_snapshot(&id, &table).await?,
         };
         let erased_ms = tidegate_apply::erasure::Erasures::of(&snapshot)?
             .last_start()
             .map(|start| start.time_ms);
         // The attempt never commits. It lets recovery delete the staged files after a crash.
         let attempt = self
+            .committer
             .open_plain(&id, &table, CommitKind::Maintenance)
             .await?;
-        let _open = self.background.open(attempt);
-        let staged = log.staged_checkpoint(self.attempt_id(attempt));
+        let _open = self.writers.background.open(attempt);
+        let staged = log.staged_checkpoint(self.cluster.attempt_id(attempt));
         let written = async {
             let budget = self.checkpoint_budget();
             let bytes = staged
-                .write(&snapshot, self.parts.clock.now_ms(), erased_ms, &budget)
+                .write(&snapshot, self.cluster.clock.now_ms(), erased_ms, &budget)
                 .await?;
-            let confirmed = self.table(&id).await?.require_active();
+            let confirmed = self.cluster.table(&id).await?.require_active();
             confirmed.map_err(|refusal| refusal.into_error(name))?;
             staged.publish(snapshot.version, bytes).await
         }
         .await;
-        self.propose(Entry::Abort(Abort {
-            table: id.clone(),
-            attempt,
-            evidence: None,
-        }))
-        .await?;
-        self.delete_if_erased(&id, snapshot.version, &names::checkpoint(snapshot.version))
+        self.cluster
+            .propose(Entry::Abort(Abort {
+                table: id.clone(),
+                attempt,
+                evidence: None,
+            }))
+            .await?;
+        self.publisher
+            .delete_if_erased(&id, snapshot.version, &names::checkpoint(snapshot.version))
             .await;
         if written.is_err() {
             staged.discard().await?;
         }
-        self.propose(Entry::Collected(Collected {
-            table: id,
-            attempts: vec![attempt],
-        }))
-        .await?;
+        self.cluster
+            .propose(Entry::Collected(Collected {
+                table: id,
+                attempts: vec![attempt],
+            }))
+            .await?;
         written.map(|()| snapshot)
     }
 }

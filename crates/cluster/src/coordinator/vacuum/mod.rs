@@ -32,15 +32,16 @@ use tidegate_iceberg::Expiry;
 
 use self::pace::Pace;
 use self::rules::Rules;
-use super::Coordinator;
 use super::access::hold::Hold;
 use super::batch::submit::resolved_spec;
+use super::commit::attempt::Committer;
 use super::passing::branches;
 use super::privacy::erasure::erased_before;
 use super::reconcile::foreign::{self, Tail};
 use super::restore::Restores;
 use super::schema::removal::{FILES_AT_ONCE_MAX, below, delete_all};
 use super::writers::writer::{NO_SHARE, Writer};
+use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
 use crate::metadata::{Entry, Expire, GcFloor, Job, Refusal, TableId, TableState};
 
 /// Files that a dry run lists at most.
@@ -69,7 +70,18 @@ pub struct VacuumReport {
     pub paths: Vec<String>,
 }
 
-impl Coordinator {
+/// Writes checkpoints, and deletes what no retained version needs.
+#[derive(Debug)]
+pub struct Retention {
+    pub(super) cluster: Arc<ClusterAccess>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) collector: Arc<FileCollector>,
+    pub(super) writers: Arc<WriterQueue>,
+    pub(super) committer: Arc<Committer>,
+    pub(super) reconciler: Arc<Reconciler>,
+}
+
+impl Retention {
     /// Deletes files and log entries that no version inside retention needs; a dry run only says which.
     /// `retention_ms` replaces the table's `deleted_file_retention` for this run.
     ///
@@ -85,30 +97,23 @@ impl Coordinator {
     }
 
     /// With `first`, deletes all versions before that one, which must have a checkpoint, whatever the retention.
-    pub(crate) async fn vacuum_before(
-        &self,
-        name: &str,
-        dry_run: bool,
-        first: Option<TableVersion>,
-    ) -> Result<VacuumReport> {
-        self.vacuum_with(name, dry_run, first, None).await
-    }
-
-    async fn vacuum_with(
+    pub(crate) async fn vacuum_with(
         &self,
         name: &str,
         dry_run: bool,
         first: Option<TableVersion>,
         retention_ms: Option<i64>,
     ) -> Result<VacuumReport> {
-        let (id, table) = self.table_named(name).await?;
+        let (id, table) = self.cluster.table_named(name).await?;
         table
             .require_active()
             .map_err(|refusal| refusal.into_error(name))?;
         if !dry_run {
             self.close_old_attempts(&id, name).await?;
-            self.collect_aborted(&id, &*self.table(&id).await?).await?;
-        } else if let Err(error) = Box::pin(self.catch_up(&id, &table)).await
+            self.collector
+                .collect_aborted(&id, &*self.cluster.table(&id).await?)
+                .await?;
+        } else if let Err(error) = Box::pin(self.reconciler.catch_up(&id, &table)).await
             && error.code() != Code::CommitConflict
         {
             return Err(error);
@@ -116,15 +121,15 @@ impl Coordinator {
         let (base, iceberg) = Box::pin(self.choose_base(&id, dry_run, first, retention_ms)).await?;
         // ORDER: the head is read after the floor and the base were set.
         let (table, jobs) = self.table_with_jobs(&id).await?;
-        let log = self.log(&table)?;
-        let newest = self.head_snapshot(&id, &table).await?;
+        let log = self.cluster.log(&table)?;
+        let newest = self.cluster.head_snapshot(&id, &table).await?;
         let mut report = VacuumReport {
             table: name.to_owned(),
             oldest_version: base,
             ..VacuumReport::default()
         };
         let mut rules = Box::pin(self.rules(&table, &log, (base, &newest), dry_run)).await?;
-        let mut hold = (!dry_run).then(|| Hold::new(self, &id, None));
+        let mut hold = (!dry_run).then(|| Hold::new(&self.cluster, &id, None));
         // ORDER: a snapshot leaves the Iceberg metadata before its files are deleted.
         if let Some((iceberg, hold)) = iceberg.as_ref().zip(hold.as_mut()) {
             hold.check().await?;
@@ -153,7 +158,7 @@ impl Coordinator {
         }
         self.clean_log((&id, &log), name, cleanup, &mut pace)
             .await?;
-        self.parts
+        self.cluster
             .stores
             .remove_empty_directories(&table.location)?;
         tracing::info!(
@@ -179,14 +184,14 @@ impl Coordinator {
             |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
         let mut objects = root.store().list(Some(root.path()));
         let (mut chosen, mut listed) = (Vec::new(), 0_usize);
-        let at_once = match self.options.paces_vacuum {
+        let at_once = match self.cluster.options.paces_vacuum {
             true => STEP_FILES,
             false => FILES_AT_ONCE_MAX,
         };
         while let Some(object) = objects.try_next().await.map_err(failed)? {
             listed += 1;
             if listed.is_multiple_of(STEP_FILES) && hold.is_some() {
-                pace.pause(self, id).await?;
+                pace.pause(&self.cluster, id).await?;
             }
             let Some(path) = below(root.path(), &object.location) else {
                 continue;
@@ -226,7 +231,7 @@ impl Coordinator {
         pace: &mut Pace,
     ) -> Result<()> {
         // Another table may come to the place, and its commits have the same names.
-        let mut hold = Hold::new(self, id, None);
+        let mut hold = Hold::new(&self.cluster, id, None);
         let mut paths = cleanup.into_paths();
         loop {
             let mut some = Vec::new();
@@ -236,9 +241,9 @@ impl Coordinator {
             if some.is_empty() {
                 return Ok(());
             }
-            pace.pause(self, id).await?;
+            pace.pause(&self.cluster, id).await?;
             // Taken for each chunk, because checkpoints wait for it too.
-            let _place = self.keep_place(name).await?;
+            let _place = self.writers.keep_place(name).await?;
             hold.check().await?;
             delete_all(log, some).await?;
         }
@@ -246,21 +251,25 @@ impl Coordinator {
 
     /// Takes in what others committed, and closes all attempts that nobody works on.
     async fn close_old_attempts(&self, id: &TableId, name: &str) -> Result<()> {
-        let mut writer = Writer::new(self, NO_SHARE);
+        let mut writer = Writer::new(&self.writers, NO_SHARE);
         writer.lock(id).await?;
         writer.refresh(id, || self.raise_floor(id, name)).await
     }
 
     /// The caller holds the table's lock.
     async fn raise_floor(&self, id: &TableId, name: &str) -> Result<()> {
-        self.resolve(id).await?;
-        self.close_leftovers(id, &*self.table(id).await?).await?;
-        self.follow_log(id).await?;
+        self.publisher.resolve(id).await?;
+        self.committer
+            .close_leftovers(id, &*self.cluster.table(id).await?)
+            .await?;
+        self.reconciler.follow_log(id).await?;
         let floor = self
+            .cluster
             .state()
             .await
             .map(|state| state.attempt_number(state.last_applied + 1))?;
         let floor = self
+            .cluster
             .table(id)
             .await?
             .oldest_alive()
@@ -268,9 +277,9 @@ impl Coordinator {
         let entry = GcFloor {
             table: id.clone(),
             floor,
-            time_ms: Some(self.parts.clock.now_ms()),
+            time_ms: Some(self.cluster.clock.now_ms()),
         };
-        self.require(name, Entry::GcFloor(entry)).await?;
+        self.cluster.require(name, Entry::GcFloor(entry)).await?;
         Ok(())
     }
 
@@ -285,12 +294,12 @@ impl Coordinator {
     ) -> Result<(TableVersion, Option<Expiry>)> {
         let (table, jobs) = self.table_with_jobs(id).await?;
         let read_by_jobs = jobs.iter().filter_map(|job| job.version_before);
-        let compacted = self.background.turns(id).kept_version();
+        let compacted = self.writers.background.turns(id).kept_version();
         let needed_by_jobs = read_by_jobs.chain(compacted).min();
-        let newest = self.head_snapshot(id, &table).await?;
+        let newest = self.cluster.head_snapshot(id, &table).await?;
         let (files_ms, _) = retentions_ms(&table.name, &newest)?;
         let files_ms = retention_ms.or(files_ms);
-        let (log, now_ms) = (self.log(&table)?, self.parts.clock.now_ms());
+        let (log, now_ms) = (self.cluster.log(&table)?, self.cluster.clock.now_ms());
         let mut base = match first {
             // An erasure must not read earlier commits: a former owner of its job may be deleting them, in any order.
             Some(first) => {
@@ -332,21 +341,22 @@ impl Coordinator {
             ));
         }
         if !dry_run && base > table.oldest_kept {
-            self.require(
-                &table.name,
-                Entry::Expire(Expire {
-                    table: id.clone(),
-                    oldest_kept: base,
-                }),
-            )
-            .await?;
+            self.cluster
+                .require(
+                    &table.name,
+                    Entry::Expire(Expire {
+                        table: id.clone(),
+                        oldest_kept: base,
+                    }),
+                )
+                .await?;
         }
         Ok((base, iceberg))
     }
 
     /// A table and the jobs that batches may pass, from one state: a job's commit replaces it by a record of its branch.
     async fn table_with_jobs(&self, id: &TableId) -> Result<(Arc<TableState>, Vec<Arc<Job>>)> {
-        let state = self.state().await?;
+        let state = self.cluster.state().await?;
         let table = state.tables.get(id);
         let table = table.ok_or_else(|| Refusal::TableUnknown.into_error(&id.0))?;
         let jobs = state
@@ -375,8 +385,13 @@ impl Coordinator {
         };
         let first = self.first_attempt(log, (base, head)).await?;
         let below = first.map_or(floor, |first| first.min(floor));
-        let mut rules =
-            Rules::read(log, (self.parts.consensus.writer(), below), &oldest, newest).await?;
+        let mut rules = Rules::read(
+            log,
+            (self.cluster.consensus.writer(), below),
+            &oldest,
+            newest,
+        )
+        .await?;
         // A restore references files of attempts that may be older than the base.
         let restores: Vec<_> = Restores::of(newest)?.after(base).collect();
         for version in restores {
@@ -393,7 +408,7 @@ impl Coordinator {
         newest: &TableSnapshot,
     ) -> Result<LogCleanup> {
         let (files_ms, log_ms) = retentions_ms(name, newest)?;
-        let now_ms = self.parts.clock.now_ms();
+        let now_ms = self.cluster.clock.now_ms();
         // Who keeps the log for longer than the files sees what was done, but not the rows; who keeps it for
         // less keeps what the versions need.
         let kept_ms = files_ms.zip(log_ms).map(|(files, log)| files.max(log));
@@ -426,7 +441,7 @@ impl Coordinator {
         log: &DeltaLog,
         (base, head): (TableVersion, TableVersion),
     ) -> Result<Option<u64>> {
-        let writer = self.parts.consensus.writer();
+        let writer = self.cluster.consensus.writer();
         for version in (base.0..=head.0).map(TableVersion) {
             let Some(commit) = log.read_commit_if_there(version).await? else {
                 continue;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidegate_change::{Result, TableVersion};
 
-use crate::coordinator::Coordinator;
+use crate::coordinator::ClusterAccess;
 use crate::metadata::TableId;
 
 /// A table is busy for so long after a commit.
@@ -32,12 +32,9 @@ impl Pace {
         clippy::disallowed_methods,
         reason = "pacing decides nothing about what is deleted"
     )]
-    pub(super) async fn pause(&mut self, coordinator: &Coordinator, id: &TableId) -> Result<()> {
-        if coordinator.options.paces_vacuum {
-            let (clock, head) = (
-                &coordinator.parts.clock,
-                coordinator.known_table(id).await?.head,
-            );
+    pub(super) async fn pause(&mut self, cluster: &ClusterAccess, id: &TableId) -> Result<()> {
+        if cluster.options.paces_vacuum {
+            let (clock, head) = (&cluster.clock, cluster.known_table(id).await?.head);
             if let Some(pause) = self.after_step(head, clock.monotonic_ns()) {
                 tokio::time::sleep(pause).await;
                 self.working_since_ns = clock.monotonic_ns();

@@ -3,21 +3,16 @@
 use futures::future::BoxFuture;
 use tidegate_change::Result;
 
+use super::WriterQueue;
 use super::writer::{NO_SHARE, Writer};
-use crate::coordinator::{Coordinator, JobRun};
+use crate::coordinator::WriterContext;
 use crate::metadata::{Arrival, Passage, TableId, WriterPlace};
 
-tokio::task_local! {
-    static KEPT: Arrival;
-}
-
-impl Coordinator {
-    /// The arrival of the calling task's work: that of its job or its first step, or else at this log index or now.
+impl WriterQueue {
+    /// The arrival of this writer: that of its job or its first step, or else at this log index or now.
     pub(crate) fn arrival(&self, index: Option<u64>) -> Arrival {
-        let of_job = JobRun::current().map(|run| Arrival::of_job(run.job));
-        let kept = of_job.or_else(|| KEPT.try_with(|arrival| *arrival).ok());
-        kept.unwrap_or_else(|| Arrival {
-            index: index.unwrap_or_else(|| self.parts.consensus.known_state().last_applied),
+        self.context.arrival().unwrap_or_else(|| Arrival {
+            index: index.unwrap_or_else(|| self.cluster.known_state().last_applied),
             serial: self.tickets.next_number(),
         })
     }
@@ -25,22 +20,24 @@ impl Coordinator {
     /// Runs work after the jobs and the waiting writers that were submitted before it, and keeps later ones behind all its
     /// steps. `local_queue` completes when the batches that this node has queued have committed or have their own place.
     ///
+    /// The work must write with the context that it receives. Otherwise it waits behind its own reservation.
+    ///
     /// # Errors
     /// Those of the work, or of the log.
-    pub async fn in_order<T>(
+    pub async fn in_order<'w, T>(
         &self,
         table: &TableId,
         passage: Passage,
         local_queue: BoxFuture<'_, ()>,
-        work: BoxFuture<'_, Result<T>>,
+        work: impl FnOnce(WriterContext) -> BoxFuture<'w, Result<T>>,
     ) -> Result<T> {
         let arrival = self.arrival(None);
-        if !self.parts.consensus.known_state().has_order(table, arrival) {
-            return work.await;
+        if !self.cluster.known_state().has_order(table, arrival) {
+            return work(self.context.clone()).await;
         }
         let place = WriterPlace {
             passage,
-            ..WriterPlace::of_edit(table, arrival, JobRun::current().map(|run| run.job))
+            ..WriterPlace::of_edit(table, arrival, self.context.job())
         };
         let mut writer = Writer::new(self, NO_SHARE);
         writer.add_table(table);
@@ -48,7 +45,7 @@ impl Coordinator {
             writer.reserve(&place).await?;
             local_queue.await;
             writer.wait_for_jobs(&place).await?;
-            KEPT.scope(arrival, work).await
+            work(self.context.with_arrival(arrival)).await
         });
         let result = ordered.await;
         writer.finish().await;
@@ -61,9 +58,9 @@ impl Coordinator {
     /// `TABLE_NOT_FOUND`, `CANCELLED`, or a failure of the log.
     pub fn wait_for_branch<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (id, _) = self.known_table_named(table).await?;
+            let (id, _) = self.cluster.known_table_named(table).await?;
             let place = WriterPlace::of_compaction(&id);
-            if !self.parts.consensus.known_state().must_wait(&place) {
+            if !self.cluster.known_state().must_wait(&place) {
                 return Ok(());
             }
             Writer::new(self, NO_SHARE).wait_for_jobs(&place).await

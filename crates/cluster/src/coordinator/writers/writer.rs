@@ -12,8 +12,8 @@ use tidegate_apply::job::Activity;
 use tidegate_change::{Code, Error, Kind, Result};
 use tokio::sync::OwnedMutexGuard;
 
+use super::WriterQueue;
 use crate::coordinator::commit::attempt::TRIES_MAX;
-use crate::coordinator::{Coordinator, JobRun};
 use crate::format::Feature;
 use crate::metadata::{
     Arrival, Entry, NodeId, Outcome, Passage, Refusal, Role, State, TableId, Ticket, Turn,
@@ -79,9 +79,9 @@ impl Tickets {
 }
 
 /// One piece of work that writes tables. If it is dropped without [`Self::finish`], its turn remains until
-/// [`Coordinator::release_abandoned_turns`].
+/// [`WriterQueue::release_abandoned_turns`].
 pub(crate) struct Writer<'a> {
-    coordinator: &'a Coordinator,
+    queue: &'a WriterQueue,
     memory: &'a dyn MemoryShare,
     /// A paused writer holds none of them.
     locks: BTreeMap<TableId, Option<OwnedMutexGuard<()>>>,
@@ -91,9 +91,9 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(coordinator: &'a Coordinator, memory: &'a dyn MemoryShare) -> Self {
+    pub(crate) fn new(queue: &'a WriterQueue, memory: &'a dyn MemoryShare) -> Self {
         Self {
-            coordinator,
+            queue,
             memory,
             locks: BTreeMap::new(),
             ticket: None,
@@ -108,7 +108,7 @@ impl<'a> Writer<'a> {
 
     /// Takes the lock of a table. Callers lock tables by ascending id, and before the first turn.
     pub(crate) async fn lock(&mut self, table: &TableId) -> Result<()> {
-        let locks = &self.coordinator.locks;
+        let locks = &self.queue.locks;
         let guard = match locks.of(table).try_lock_owned() {
             Ok(guard) => guard,
             Err(_) => {
@@ -123,7 +123,7 @@ impl<'a> Writer<'a> {
     /// Releases the tables until the next try.
     pub(crate) async fn pause(&mut self) {
         if let Some(ticket) = self.forget_turn() {
-            self.coordinator.release_turn(ticket).await;
+            self.queue.release_turn(ticket).await;
         }
         self.locks.values_mut().for_each(|guard| *guard = None);
     }
@@ -159,7 +159,7 @@ impl<'a> Writer<'a> {
     ) -> BoxFuture<'b, Result<()>> {
         Box::pin(async move {
             let tables = BTreeSet::from([place.table.clone()]);
-            let consensus = &self.coordinator.parts.consensus;
+            let consensus = &self.queue.cluster.consensus;
             loop {
                 if consensus.known_state().must_wait(place) {
                     self.wait_for_jobs(place).await?;
@@ -195,10 +195,10 @@ impl<'a> Writer<'a> {
     }
 
     async fn watch_jobs(&self, place: &WriterPlace) -> Result<()> {
-        let coordinator = self.coordinator;
+        let queue = self.queue;
         let mut reported = None;
         loop {
-            let state = coordinator.state().await?;
+            let state = queue.cluster.state().await?;
             if !state.must_wait(place) {
                 return Ok(());
             }
@@ -227,9 +227,9 @@ impl<'a> Writer<'a> {
             }
             drop(state);
             // Nothing else releases an abandoned reservation of a node without peers.
-            coordinator.release_abandoned_turns().await;
+            queue.release_abandoned_turns().await;
             let may_start = |state: &State| !state.must_wait(place);
-            coordinator.parts.consensus.pause_until(&may_start).await;
+            queue.cluster.consensus.pause_until(&may_start).await;
         }
     }
 
@@ -263,7 +263,7 @@ impl<'a> Writer<'a> {
             };
         }
         if let Some(ticket) = self.forget_turn() {
-            self.coordinator.release_turn(ticket).await;
+            self.queue.release_turn(ticket).await;
         }
         result
     }
@@ -271,23 +271,23 @@ impl<'a> Writer<'a> {
     /// Ends the work, so that the next writer can start.
     pub(crate) async fn finish(mut self) {
         if let Some(ticket) = &self.reservation {
-            self.coordinator.release_turn(*ticket).await;
+            self.queue.release_turn(*ticket).await;
         }
         self.pause().await;
     }
 
     fn lacks_turn(&self, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
-        let state = self.coordinator.parts.consensus.known_state();
+        let state = self.queue.cluster.known_state();
         match self.ticket.and_then(|ticket| state.turn(ticket)) {
             Some(turn) => state.turn_before(turn).is_some(),
-            None => needs_turn(&state, self.coordinator.parts.node, tables, stake),
+            None => needs_turn(&state, self.queue.cluster.node, tables, stake),
         }
     }
 
     async fn new_ticket(&self) -> Result<Ticket> {
-        let tickets = &self.coordinator.tickets;
+        let tickets = &self.queue.tickets;
         let ticket = Ticket {
-            epoch: self.coordinator.live_epoch().await?,
+            epoch: self.queue.cluster.live_epoch().await?,
             number: tickets.next_number(),
         };
         tickets.in_use().insert(ticket.number);
@@ -303,26 +303,26 @@ impl<'a> Writer<'a> {
         let request = Entry::Turn(TurnChange::Request(Turn {
             ticket,
             tables,
-            job: JobRun::current().map(|run| run.job),
+            job: self.queue.context.job(),
             reserved_at,
         }));
-        match self.coordinator.propose_idempotent(request).await? {
+        match self.queue.cluster.propose_idempotent(request).await? {
             Outcome::Refused(refusal) => Err(turn_refused(&refusal)),
             _ => Ok(()),
         }
     }
 
     async fn take_turn(&mut self, tables: &BTreeSet<TableId>) -> Result<()> {
-        let coordinator = self.coordinator;
+        let queue = self.queue;
         self.forget_turn();
         let ticket = self.new_ticket().await?;
         self.ticket = Some(ticket);
         self.request(ticket, tables.clone(), None).await?;
-        let consensus = &coordinator.parts.consensus;
+        let consensus = &queue.cluster.consensus;
         if is_waiting(&consensus.known_state(), ticket) {
             tracing::debug!(turn = ticket.number, "waiting for another writer");
             let granted = async {
-                while is_waiting(&*coordinator.state().await?, ticket) {
+                while is_waiting(&*queue.cluster.state().await?, ticket) {
                     let has_ended = |state: &State| !is_waiting(state, ticket);
                     consensus.pause_until(&has_ended).await;
                 }
@@ -340,14 +340,14 @@ impl<'a> Writer<'a> {
         self.memory.release();
         tokio::select! {
             biased;
-            waited = JobRun::guard(Activity::wait_for_table(wait)) => waited,
+            waited = self.queue.context.guard(Activity::wait_for_table(wait)) => waited,
             error = self.memory.interrupted() => Err(error),
         }
     }
 
     fn forget_turn(&mut self) -> Option<Ticket> {
         let ticket = self.ticket.take()?;
-        self.coordinator.tickets.in_use().remove(&ticket.number);
+        self.queue.tickets.in_use().remove(&ticket.number);
         Some(ticket)
     }
 }
@@ -356,20 +356,20 @@ impl Drop for Writer<'_> {
     fn drop(&mut self) {
         self.forget_turn();
         if let Some(ticket) = &self.reservation {
-            self.coordinator.tickets.in_use().remove(&ticket.number);
+            self.queue.tickets.in_use().remove(&ticket.number);
         }
     }
 }
 
-impl Coordinator {
+impl WriterQueue {
     /// Releases this coordinator's turns that no writer uses: their work was dropped, or their release was lost. Other
     /// coordinators wait until then, so a node of a cluster calls this regularly.
     pub fn release_abandoned_turns(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let epoch = *self.right.0.lock().await;
+            let epoch = *self.cluster.right.0.lock().await;
             // The state is read first, because a writer marks its ticket as used before it requests the turn.
             let abandoned: Vec<Ticket> = {
-                let state = self.parts.consensus.known_state();
+                let state = self.cluster.known_state();
                 let in_use = self.tickets.in_use();
                 let tickets = state.turns_and_reservations().map(|turn| turn.ticket);
                 tickets
@@ -386,7 +386,7 @@ impl Coordinator {
     /// A failure does not fail the work, which may have committed: the turn is released later as an abandoned one.
     async fn release_turn(&self, ticket: Ticket) {
         let release = Entry::Turn(TurnChange::Release(ticket));
-        if let Err(error) = self.propose(release).await {
+        if let Err(error) = self.cluster.propose(release).await {
             tracing::debug!(turn = ticket.number, %error, "failed to release a turn");
         }
     }

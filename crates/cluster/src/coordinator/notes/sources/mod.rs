@@ -5,17 +5,15 @@ pub(crate) mod domains;
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableSnapshot;
-use tidegate_delta::actions::Action;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1::TableSource;
 
-use crate::coordinator::Coordinator;
-use crate::coordinator::commit::attempt::{OpenTry, Progress};
+use super::TableNotes;
 use crate::coordinator::commit::marks;
 use crate::format::Feature;
-use crate::metadata::{CommitKind, LogProgress, PIPELINE_PREFIX, State, TableId, TableState};
+use crate::metadata::{LogProgress, PIPELINE_PREFIX, State, TableId};
 
 /// The operation in the table's history.
 const OPERATION: &str = "FORGET SOURCES";
@@ -48,7 +46,7 @@ pub fn sources_of(snapshot: &TableSnapshot) -> Result<Vec<TableSource>> {
     Ok(sources)
 }
 
-impl Coordinator {
+impl TableNotes {
     /// Removes the numbers and epochs of sources, as one new version. Returns the names that the table had.
     ///
     /// # Errors
@@ -60,11 +58,12 @@ impl Coordinator {
         sources: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<String>>> {
         Box::pin(async move {
-            let (id, _) = self.table_named(name).await?;
-            let state = self.state().await?;
+            let (id, _) = self.cluster.table_named(name).await?;
+            let state = self.cluster.state().await?;
             Feature::MANY_SOURCES.require(state.protocol)?;
             reject_pipelines(&state, name, sources)?;
-            self.retry_beside_jobs(&id, name, || self.try_forget(&id, name, sources))
+            self.committer
+                .retry_beside_jobs(&id, name, || self.try_forget(&id, name, sources))
                 .await
         })
     }
@@ -76,7 +75,7 @@ impl Coordinator {
         name: &str,
         sources: &[String],
     ) -> Result<Option<Vec<String>>> {
-        let (table, _) = self.writable_head(id, name).await?;
+        let (table, _) = self.reconciler.writable_head(id, name).await?;
         let mut known: BTreeSet<String> = sources.iter().cloned().collect();
         known.retain(|source| table.producers.contains_key(source));
         if known.is_empty() {
@@ -86,41 +85,13 @@ impl Coordinator {
         let mut actions = domains::actions(&table.producers, &remaining.producers)?;
         actions.extend(marks::edit_actions(&table, &remaining.marks)?);
         let version = self
+            .committer
             .commit_progress(id, &table, OPERATION, actions, remaining)
             .await?;
         Ok(version.map(|version| {
             tracing::info!(table = name, %version, sources = known.len(), "sources forgotten");
             known.into_iter().collect()
         }))
-    }
-
-    /// Commits actions that replace the table's progress. Returns None if another commit was first.
-    pub(crate) async fn commit_progress(
-        &self,
-        id: &TableId,
-        table: &TableState,
-        operation: &'static str,
-        actions: Vec<Action>,
-        replacement: LogProgress,
-    ) -> Result<Option<TableVersion>> {
-        let progress = Progress {
-            rewind: Some(Box::new(replacement)),
-            ..Progress::default()
-        };
-        let log = self.log(table)?;
-        let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
-        let open = OpenTry {
-            id,
-            table,
-            log: &log,
-            attempt,
-        };
-        let commit =
-            self.try_with_progress(&open, (CommitKind::Schema, operation), actions, progress);
-        match Box::pin(commit).await {
-            Ok(Some(version)) => Ok(Some(version)),
-            tried => open.ended(tried, self.give_up(&open).await),
-        }
     }
 }
 

@@ -1,0 +1,59 @@
+//! What decides a writer's place in the order of submission.
+
+use tidegate_change::Result;
+
+use crate::cancellation::Cancellation;
+use crate::coordinator::JobRun;
+use crate::metadata::{Arrival, JobNumber};
+
+/// The job that a writer works for, and the place that it keeps. By default, each write takes a new place.
+#[derive(Clone, Debug, Default)]
+pub struct WriterContext {
+    run: Option<JobRun>,
+    arrival: Option<Arrival>,
+}
+
+impl WriterContext {
+    /// Creates the context of a run. Its attempts belong to the job, and have the job's place.
+    #[must_use]
+    pub fn of_job(run: JobRun) -> Self {
+        Self {
+            arrival: Some(Arrival::of_job(run.job)),
+            run: Some(run),
+        }
+    }
+
+    /// The run that the writer works for.
+    #[must_use]
+    pub fn run(&self) -> Option<&JobRun> {
+        self.run.as_ref()
+    }
+
+    /// The run's cancellation, or a new one if there is no job.
+    #[must_use]
+    pub fn cancellation(&self) -> Cancellation {
+        self.run()
+            .map(|run| run.cancellation.clone())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn job(&self) -> Option<JobNumber> {
+        self.run().map(|run| run.job)
+    }
+
+    pub(super) fn arrival(&self) -> Option<Arrival> {
+        self.arrival
+    }
+
+    pub(super) fn with_arrival(&self, arrival: Arrival) -> Self {
+        Self {
+            run: self.run.clone(),
+            arrival: Some(arrival),
+        }
+    }
+
+    /// Runs work that may be dropped, until the run is stopped.
+    pub(crate) async fn guard<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.cancellation().guard(work).await
+    }
+}
