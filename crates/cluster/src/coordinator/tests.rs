@@ -1,6 +1,7 @@
 //! The coordinator against stores that lie and processes that end.
 
 mod adoption;
+mod back_pressure;
 mod batch_ids;
 mod checkpoints;
 mod crashes;
