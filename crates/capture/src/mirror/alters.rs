@@ -9,7 +9,7 @@ use tidegate_change::{Error, Result};
 use tokio::task::{JoinError, JoinSet};
 
 use super::driver::Driver;
-use super::members::split_member;
+use super::members::MirrorName;
 use super::source::Database;
 use super::target::{Alteration, Altered, Checkpoint, MemberAlterations, Status, Tables};
 use crate::{CopyPlan, Rank, sleep};
@@ -66,7 +66,7 @@ impl<D: Database> Driver<'_, D> {
             );
             return Ok(());
         }
-        if !queue.running.is_empty() || split_member(table).1.is_some() {
+        if !queue.running.is_empty() || MirrorName::parse(table).is_member() {
             tracing::debug!(table, "queued an alter");
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl<D: Database> Driver<'_, D> {
         let mut tables = BTreeMap::<_, MemberAlterations>::new();
         let members = self
             .alters
-            .extract_if(.., |name, _| split_member(name).1.is_some());
+            .extract_if(.., |name, _| MirrorName::parse(name).is_member());
         for (name, mut queue) in Vec::from_iter(members) {
             if let Some((alteration, mirror)) =
                 queue.waiting.pop_front().zip(self.mirrors().get(&name))
@@ -137,7 +137,9 @@ impl<D: Database> Driver<'_, D> {
                     rank: Rank::Comparison(self.target.next_version(&name)),
                     ..self.plan(mirror)
                 };
-                let table = tables.entry(split_member(&name).0.to_owned()).or_default();
+                let table = tables
+                    .entry(MirrorName::parse(&name).table.to_owned())
+                    .or_default();
                 table.members.insert(name, (alteration, plan));
             }
         }

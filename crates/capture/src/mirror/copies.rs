@@ -374,7 +374,7 @@ impl<D: Database> Driver<'_, D> {
             false => Some(self.target.row_ids(table, &layout).await?),
         };
         if row_ids.as_ref().is_some_and(|ids| ids.is_revealing) {
-            let warning = super::revealing_row_ids(super::split_member(table).0);
+            let warning = super::revealing_row_ids(super::MirrorName::parse(table).table);
             self.target.warn(table, warning).await?;
         }
         let warnings = source.warnings(self.target.profile(table).await?.can_compare);

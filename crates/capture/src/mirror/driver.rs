@@ -440,8 +440,8 @@ impl<'a, D: Database> Driver<'a, D> {
     /// Records an error as one table's, unless it ends the run or the connection is broken.
     pub(super) async fn fail(&mut self, table: &str, error: Error) -> Result<()> {
         // A poll has its own connection, so its timeout concerns no other table.
-        let ends_run = matches!(error.code(), Code::Cancelled | Code::Fenced)
-            || (D::HAS_LOG && error.code() == Code::TimedOut);
+        let ends_run =
+            error.code().is_interruption() || (D::HAS_LOG && error.code() == Code::TimedOut);
         if ends_run || !self.database.is_usable().await {
             return Err(error);
         }

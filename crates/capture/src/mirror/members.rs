@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-pub use tidegate_change::pipeline::{member_name, members_of, split_member};
+pub use tidegate_change::pipeline::{MirrorName, member_name, members_of};
 use tidegate_change::{Code, Error, Result};
 
 use super::driver::Driver;
@@ -19,7 +19,7 @@ impl<D: Database> Driver<'_, D> {
     pub(super) async fn describe_members(&mut self) -> Vec<String> {
         let mut tables = BTreeMap::<String, BTreeMap<_, _>>::new();
         for (name, source) in &self.sources {
-            if let (table, Some(_)) = split_member(name) {
+            if let Some((table, _)) = MirrorName::parse(name).member() {
                 let layouts = tables.entry(table.to_owned()).or_default();
                 layouts.insert(name.clone(), source.layout());
             }
@@ -60,7 +60,7 @@ impl<D: Database> Driver<'_, D> {
                 .is_some_and(|own| !own.is_copying() && own.source.layout() == source.layout())
         };
         let mut rejected = self.lookup.rejected.iter();
-        !rejected.any(|name| split_member(name).0 == table)
+        !rejected.any(|name| MirrorName::parse(name).table == table)
             && members_of(&self.sources, table).all(is_level)
     }
 
@@ -78,7 +78,7 @@ impl<D: Database> Driver<'_, D> {
     /// Has the other members of a table copied jointly with one whose copy has begun.
     pub(super) fn join_copy(&mut self, name: &str) {
         self.reads.join(name);
-        let mut others = self.capture().mirror_names(split_member(name).0);
+        let mut others = self.capture().mirror_names(MirrorName::parse(name).table);
         others.retain(|own| !self.reads.is_joint(own) && self.capture().get(own).is_some());
         for other in others {
             self.recopy(&other, "the merged table gets another key or other types");
@@ -98,7 +98,7 @@ impl<D: Database> Driver<'_, D> {
             // A single run does not retry.
             let is_lost = |name: &&&String| self.target.options().once && !self.target.is_due(name);
             let lost = awaited.iter().find(is_lost).map(|name| {
-                let source = split_member(name).1.unwrap_or_default();
+                let source = MirrorName::parse(name).source.unwrap_or_default();
                 format!("all sources must be copied together, and {source} failed")
             });
             if awaited.is_empty() || lost.is_some() {
@@ -115,7 +115,7 @@ impl<D: Database> Driver<'_, D> {
 
     /// Whether a mirror holds its position for a reason that may last.
     pub(super) fn is_stuck(&self, name: &str, mirror: &Mirror<D::Tracking>) -> bool {
-        let mut members = members_of(&self.sources, split_member(name).0);
+        let mut members = members_of(&self.sources, MirrorName::parse(name).table);
         self.target.has_failed(name)
             || (mirror.is_held()
                 && self.reads.has_ended(name)

@@ -40,7 +40,7 @@ mod waiting;
 
 pub use batch::not_visible;
 pub use catalog::missing_source;
-pub use members::{member_name, members_of, split_member};
+pub use members::{MirrorName, member_name, members_of};
 pub use polled::PollProgress;
 pub use privacy::revealing_row_ids;
 pub use run::run;

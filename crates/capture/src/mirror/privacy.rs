@@ -3,7 +3,7 @@
 use tidegate_change::{Code, Result, Warning, WarningCode};
 
 use super::driver::Driver;
-use super::members::split_member;
+use super::members::MirrorName;
 use super::source::{Database, SourceTable, Tracking};
 use super::target::{Status, Tables};
 use crate::{Layout, RowIds};
@@ -73,7 +73,7 @@ impl<D: Database> Driver<'_, D> {
             }
             // A logged delete finds its row by the id. A poll compares values, so its ids may change.
             None if D::HAS_LOG && wanted != RowIds::default() => {
-                let warning = revealing_row_ids(split_member(table).0);
+                let warning = revealing_row_ids(MirrorName::parse(table).table);
                 self.target.warn(table, warning).await?;
                 wanted = RowIds::revealing();
             }

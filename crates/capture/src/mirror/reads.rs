@@ -8,7 +8,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use super::driver::Driver;
-use super::members::split_member;
+use super::members::MirrorName;
 use super::source::{Database, Span, TableCopy};
 use super::state::Phase;
 use super::target::{Comparer, Status, Target};
@@ -88,14 +88,14 @@ impl Reads {
     pub(super) fn joint_tables(&self) -> BTreeSet<String> {
         let ended = self.joint.iter().filter(|(_, last)| last.is_some());
         ended
-            .map(|(name, _)| split_member(name).0.to_owned())
+            .map(|(name, _)| MirrorName::parse(name).table.to_owned())
             .collect()
     }
 
     /// The last chunks of a table's joint copies.
     pub(super) fn take_ended(&mut self, table: &str) -> Vec<(String, Chunk)> {
         let members = self.joint.iter_mut();
-        let members = members.filter(|(name, _)| split_member(name).0 == table);
+        let members = members.filter(|(name, _)| MirrorName::parse(name).table == table);
         members
             .filter_map(|(name, last)| Some((name.clone(), last.take()?)))
             .collect()

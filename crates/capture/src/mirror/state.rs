@@ -166,6 +166,11 @@ impl<L, T> Capture<L, T> {
 
     /// The names of a table's mirrors, also of those that wait for a copy: its own, or those of its members.
     pub fn mirror_names(&self, table: &str) -> Vec<String> {
+        let names = self.borrowed_names(table).into_iter();
+        names.map(str::to_owned).collect()
+    }
+
+    fn borrowed_names<'a>(&'a self, table: &'a str) -> Vec<&'a str> {
         let prefix = member_name(table, "");
         let is_member = |name: &&String| name.starts_with(&prefix);
         let idle = self.idle.iter_from(&prefix).map(|(name, _)| name);
@@ -176,14 +181,14 @@ impl<L, T> Capture<L, T> {
             .chain(uncopied.take_while(is_member));
         let has_own = self.get(table).is_some() || self.uncopied.contains_key(table);
         members
-            .cloned()
-            .chain(has_own.then(|| table.to_owned()))
+            .map(String::as_str)
+            .chain(has_own.then_some(table))
             .collect()
     }
 
     /// Whether the log has all changes of a table; none unless the table follows it and a source of it exists.
     pub fn is_logged(&self, table: &str) -> Option<bool> {
-        let names = self.mirror_names(table);
+        let names = self.borrowed_names(table);
         let mirrors = names.iter().filter_map(|name| self.get(name));
         let live = mirrors.filter(|mirror| mirror.gone.is_none());
         live.map(|mirror| mirror.compared.is_none()).min()
@@ -191,12 +196,12 @@ impl<L, T> Capture<L, T> {
 
     /// The rows that a table's unfinished copies have committed; none unless one runs or waits.
     pub fn copied_rows(&self, table: &str) -> Option<u64> {
-        let rows = |name: &String| match self.get(name) {
+        let rows = |name: &str| match self.get(name) {
             Some(mirror) => mirror.copy.as_ref().map(|copy| copy.rows),
             None => Some(0),
         };
-        self.mirror_names(table)
-            .iter()
+        self.borrowed_names(table)
+            .into_iter()
             .filter_map(rows)
             .reduce(u64::saturating_add)
     }
@@ -217,7 +222,7 @@ impl<L, T> Capture<L, T> {
 
     /// Up to where a table has every change, once it is copied. Rows that were read later may be ahead of that.
     pub fn reached(&self, table: &str) -> Option<i64> {
-        let names = self.mirror_names(table);
+        let names = self.borrowed_names(table);
         names.iter().map(|name| self.reached_by(name)).min()?
     }
 

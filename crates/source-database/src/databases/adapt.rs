@@ -1,7 +1,7 @@
 //! Fits a source table to the settings and the key of a target that follows the log.
 
 use tidegate_capture::Dialect;
-use tidegate_capture::mirror::split_member;
+use tidegate_capture::mirror::MirrorName;
 use tidegate_change::Result;
 use tidegate_change::spec::SOURCE_TABLE;
 use tidegate_privacy::identity::Followed;
@@ -56,7 +56,7 @@ pub(super) async fn to_table<T: Adapt>(
     table: &str,
     source: T,
 ) -> Result<T> {
-    let (table, _) = split_member(table);
+    let table = MirrorName::parse(table).table;
     let Some(target) = session.target(table) else {
         return Ok(source);
     };

@@ -1,6 +1,6 @@
 //! What a mirror keeps in the lake, so that it can resume without its data directory.
 
-use tidegate_capture::mirror::{Capture, Tracking, split_member};
+use tidegate_capture::mirror::{Capture, MirrorName, Tracking};
 use tidegate_change::Result;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 use tidegate_stream::session::Session;
@@ -24,7 +24,7 @@ fn require_same_selection(spec: &StreamSpec, backup: &Checkpoint) -> Result<()> 
         postgres.or_else(|| database.mysql.get(name).map(|mirror| mirror.selection))
     };
     for (name, state) in &backup.states {
-        let (table, Some(source)) = split_member(name) else {
+        let Some((table, source)) = MirrorName::parse(name).member() else {
             continue;
         };
         let target = spec

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use tidegate_capture::mirror::{Checkpoint, Level, Refreshed, split_member};
+use tidegate_capture::mirror::{Checkpoint, Level, MirrorName, Refreshed};
 use tidegate_change::Result;
 use tidegate_stream::checkpoint::parts;
 
@@ -60,12 +60,14 @@ impl Checkpoint for MirrorSession {
     }
 
     fn position(&self, mirror: &str, name: &str) -> Option<i64> {
-        self.session
-            .position(split_member(mirror).0, &self.position_name(mirror, name))
+        self.session.position(
+            MirrorName::parse(mirror).table,
+            &self.position_name(mirror, name),
+        )
     }
 
     fn next_version(&self, name: &str) -> i64 {
-        self.stored(split_member(name).0)
+        self.stored(MirrorName::parse(name).table)
             .map_or(0, |state| state.next_version().0.cast_signed())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_capture::Staged;
-use tidegate_capture::mirror::{self, split_member};
+use tidegate_capture::mirror::{self, MirrorName};
 use tidegate_change::{Code, Error, Kind, LastingWarnings, Result, Warning, WarningCode};
 use tidegate_decode::FileFormat;
 use tidegate_engine::StagedRange;
@@ -51,7 +51,10 @@ impl MirrorSession {
         for name in copying {
             if !committed.contains(&name) {
                 delivered.remove(&name);
-            } else if let Err(error) = self.continue_after_commit(split_member(&name).0).await {
+            } else if let Err(error) = self
+                .continue_after_commit(MirrorName::parse(&name).table)
+                .await
+            {
                 delivered.remove(&name);
                 self.fail(&name, &error);
             }
@@ -66,7 +69,9 @@ impl MirrorSession {
         let mut committed = BTreeSet::from_iter(delivered.keys().cloned());
         let mut tables = BTreeMap::<String, Shares>::new();
         for (name, delivery) in delivered {
-            let shares = tables.entry(split_member(&name).0.to_owned()).or_default();
+            let shares = tables
+                .entry(MirrorName::parse(&name).table.to_owned())
+                .or_default();
             shares.push((name, Arc::new(delivery)));
         }
         let mut errors = Vec::new();
@@ -108,7 +113,7 @@ impl MirrorSession {
             };
             match delivery {
                 Ok(delivery) => drop(deliveries.insert(table.clone(), delivery)),
-                Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+                Err(error) if error.code().is_interruption() => {
                     return Err(error);
                 }
                 Err(error) => drop(errors.insert(table.clone(), error)),
@@ -119,7 +124,7 @@ impl MirrorSession {
             if !errors.contains_key(table)
                 && let Err(error) = Box::pin(self.warn_of_rounding(table, shares)).await
             {
-                if matches!(error.code(), Code::Cancelled | Code::Fenced) {
+                if error.code().is_interruption() {
                     return Err(error);
                 }
                 self.fail(table, &error);
@@ -218,7 +223,7 @@ impl MirrorSession {
         }
         let stored = self.host.sink.resolved(table).await?;
         for (name, share) in shares {
-            let source = split_member(name).1.unwrap_or_default();
+            let source = MirrorName::parse(name).source.unwrap_or_default();
             let layout = self.received(table, &share.layout).await?;
             let events = match &joint {
                 Some(union) => MemberEvents::new(source, &layout, &union.keys(), |name| {

@@ -12,7 +12,7 @@ use arrow::datatypes::DataType;
 use arrow::util::display::array_value_to_string;
 use futures::TryStreamExt;
 use tidegate_apply::{Limits, VerifyWork, has_rows};
-use tidegate_capture::mirror::split_member;
+use tidegate_capture::mirror::MirrorName;
 use tidegate_capture::{CopyPlan, Layout, Lsn, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation::{Delete, Truncate};
 use tidegate_change::{Code, Error, Result, capture};
@@ -182,7 +182,7 @@ impl MirrorSession {
         layout: &Layout,
         file: Staged,
     ) -> Result<Staged> {
-        let target = self.target(split_member(name).0);
+        let target = self.target(MirrorName::parse(name).table);
         let Some(filter) = target
             .filter(|target| target.filter.is_some() && lacks_values(&file))
             .map(|own| RowFilter::of(own, layout))
@@ -225,7 +225,8 @@ impl MirrorSession {
         layout: &Layout,
         events: &RecordBatch,
     ) -> Result<Vec<bool>> {
-        let ((table, source), sink) = (split_member(name), &self.host.sink);
+        let MirrorName { table, source } = MirrorName::parse(name);
+        let sink = &self.host.sink;
         let source =
             source.map(|own| Arc::new(StringArray::from(vec![own; events.num_rows()])) as ArrayRef);
         let mut own = layout
@@ -266,7 +267,7 @@ impl MirrorSession {
         keys: BTreeSet<String>,
         directory: &std::path::Path,
     ) -> Result<RecordBatch> {
-        let (table, source) = split_member(name);
+        let MirrorName { table, source } = MirrorName::parse(name);
         let mut reader = Reader::open(&crate::spec::address(&self.spec)?).await?;
         let mut relations = reader
             .catalog(&self.spec, |own| own.name == table, source.is_some())

@@ -2,7 +2,7 @@
 
 use arrow::datatypes::DataType;
 use tidegate_capture::Layout;
-use tidegate_capture::mirror::{Status, Tables, split_member};
+use tidegate_capture::mirror::{MirrorName, Status, Tables};
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Result, Warning, WarningCode};
 
@@ -17,7 +17,7 @@ const COMPARES_STRINGS: &str = "the transform's WHERE clause reads this column a
 
 impl MirrorSession {
     fn never_deletes(&self, name: &str) -> Result<bool> {
-        let Some(target) = self.target(split_member(name).0) else {
+        let Some(target) = self.target(MirrorName::parse(name).table) else {
             return Ok(false);
         };
         Ok(target.settings()?.mode == TableMode::InsertOnly)
@@ -25,7 +25,7 @@ impl MirrorSession {
 
     /// The warnings for a table's filter. Fails if the filter cannot be evaluated.
     pub(super) async fn check_filter(&self, name: &str, layout: &Layout) -> Result<Vec<Warning>> {
-        let target = self.target(split_member(name).0);
+        let target = self.target(MirrorName::parse(name).table);
         match target
             .map(|target| RowFilter::of(target, layout))
             .transpose()?
@@ -47,7 +47,7 @@ impl MirrorSession {
 
     /// The warnings for the strings that a transform selects rows by. Only the catalog has their types.
     async fn check_transform(&self, name: &str, layout: &Layout) -> Result<Vec<Warning>> {
-        let target = self.target(split_member(name).0);
+        let target = self.target(MirrorName::parse(name).table);
         let clause = target.and_then(|target| WhereClause::of(target.transform.as_deref()?));
         let Some((target, clause)) = target.zip(clause) else {
             return Ok(Vec::new());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidegate_capture::Dialect;
-use tidegate_capture::mirror::{Routing, member_name, split_member};
+use tidegate_capture::mirror::{MirrorName, Routing, member_name};
 
 use super::MirrorSession;
 use crate::progress::HasDatabaseTable;
@@ -23,7 +23,7 @@ impl MirrorSession {
 
     /// Whether the pipeline writes a table or member in any way.
     fn is_selected(&self, name: &str) -> bool {
-        let (table, Some(source)) = split_member(name) else {
+        let Some((table, source)) = MirrorName::parse(name).member() else {
             return self.target(name).is_some();
         };
         let progress = self.checkpoint.tables.get(table);
@@ -50,7 +50,7 @@ impl Routing for MirrorSession {
     }
 
     fn follows_log(&self, name: &str) -> bool {
-        let (table, source) = split_member(name);
+        let MirrorName { table, source } = MirrorName::parse(name);
         self.target(table).is_some_and(|own| own.poll.is_none())
             && self.is_merged(table) == source.is_some()
             && self.is_selected(name)

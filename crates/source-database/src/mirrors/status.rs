@@ -1,7 +1,7 @@
 //! Records the messages, warnings, errors and lag of mirrored tables.
 
 use futures::future::BoxFuture;
-use tidegate_capture::mirror::{Lag, News, Status, split_member};
+use tidegate_capture::mirror::{Lag, MirrorName, News, Status};
 use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_stream::run::Event;
@@ -15,7 +15,7 @@ impl Status for MirrorSession {
             News::Notice(text) => return self.notify(Event::Notice(text)),
             News::Progress(name, message) | News::Event(name, message) => (name, message),
         };
-        let (table, source) = split_member(name);
+        let MirrorName { table, source } = MirrorName::parse(name);
         let message = match source.filter(|own| !message.contains(own)) {
             Some(source) => format!("{source}: {message}"),
             None => message.to_owned(),
@@ -32,13 +32,14 @@ impl Status for MirrorSession {
 
     fn warn<'a>(&'a mut self, name: &'a str, warning: Warning) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            match split_member(name) {
-                (table, Some(source)) => {
+            let MirrorName { table, source } = MirrorName::parse(name);
+            match source {
+                Some(source) => {
                     self.session
                         .warn(Some(table), of_source(source, warning))
                         .await
                 }
-                (table, None) => self.session.warn(Some(table), warning).await,
+                None => self.session.warn(Some(table), warning).await,
             }
         })
     }
@@ -49,7 +50,7 @@ impl Status for MirrorSession {
         codes: &'a [WarningCode],
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (table, source) = split_member(name);
+            let MirrorName { table, source } = MirrorName::parse(name);
             let has_ended = |warning: &Warning| {
                 codes.iter().any(|code| warning.is(*code))
                     && source.is_none_or(|own| is_of_source(own, warning))
@@ -75,9 +76,10 @@ impl Status for MirrorSession {
     }
 
     fn lag(&self, name: &str) -> Lag {
-        match split_member(name) {
-            (table, Some(_)) => self.member_lag(table, name),
-            (table, None) => self
+        let MirrorName { table, source } = MirrorName::parse(name);
+        match source {
+            Some(_) => self.member_lag(table, name),
+            None => self
                 .checkpoint
                 .tables
                 .get(table)
@@ -87,9 +89,10 @@ impl Status for MirrorSession {
     }
 
     fn set_lag(&mut self, name: &str, lag: Lag) {
-        match split_member(name) {
-            (table, Some(_)) => self.set_member_lag(table, name, lag),
-            (table, None) => self.progress(table).lag = lag,
+        let MirrorName { table, source } = MirrorName::parse(name);
+        match source {
+            Some(_) => self.set_member_lag(table, name, lag),
+            None => self.progress(table).lag = lag,
         }
     }
 }

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tidegate_capture::mirror::{
-    self, Alteration, Altered, Comparer, MemberAlterations, Merged, Prepared, Profile, Tables,
-    split_member,
+    self, Alteration, Altered, Comparer, MemberAlterations, Merged, MirrorName, Prepared, Profile,
+    Tables,
 };
 use tidegate_capture::{CopyPlan, Layout, Ranges, RowIds, Staged};
 use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode};
@@ -62,16 +62,16 @@ impl MirrorSession {
 
 impl Tables for MirrorSession {
     fn selection(&self, name: &str) -> u64 {
-        self.selection_of(split_member(name).0)
+        self.selection_of(MirrorName::parse(name).table)
     }
 
     fn reads_source(&self, name: &str, changes: &Staged) -> bool {
-        let target = self.target(split_member(name).0);
+        let target = self.target(MirrorName::parse(name).table);
         target.is_some_and(|own| own.filter.is_some()) && entering::lacks_values(changes)
     }
 
     fn has_transform(&self, name: &str) -> bool {
-        self.transform_of(split_member(name).0).is_some()
+        self.transform_of(MirrorName::parse(name).table).is_some()
     }
 
     fn note_filter_types<'a>(
@@ -96,16 +96,16 @@ impl Tables for MirrorSession {
         name: &'a str,
         fills: &'a BTreeMap<String, String>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, Option<String>>>> {
-        Box::pin(self.mask_fills(split_member(name).0, fills))
+        Box::pin(self.mask_fills(MirrorName::parse(name).table, fills))
     }
 
     fn row_ids<'a>(&'a self, name: &'a str, layout: &'a Layout) -> BoxFuture<'a, Result<RowIds>> {
-        Box::pin(self.choose_row_ids(split_member(name).0, layout))
+        Box::pin(self.choose_row_ids(MirrorName::parse(name).table, layout))
     }
 
     fn profile<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Profile>> {
         Box::pin(async move {
-            let (table, _) = split_member(name);
+            let table = MirrorName::parse(name).table;
             let (_, spec) = self.host.sink.latest(table).await?;
             let target = self
                 .target(table)
@@ -133,7 +133,7 @@ impl Tables for MirrorSession {
         is_indexed: bool,
     ) -> BoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
-            let (table, source) = split_member(name);
+            let MirrorName { table, source } = MirrorName::parse(name);
             let filter_warnings = Box::pin(self.check_filter(name, layout)).await?;
             let warnings = Box::pin(self.hide_before_copy(table, layout)).await?;
             let prepared = match source {
@@ -174,7 +174,7 @@ impl Tables for MirrorSession {
     ) -> BoxFuture<'a, Result<BoxFuture<'static, Result<Altered>>>> {
         Box::pin(async move {
             let now_ms = self.host.now_ms();
-            let progress = self.progress(split_member(name).0).database_mut();
+            let progress = self.progress(MirrorName::parse(name).table).database_mut();
             let source = alteration.layout.source.clone();
             progress.verify.samples.insert(source, now_ms);
             self.ensure_table(name, &alteration.layout.keys()).await?;
@@ -217,7 +217,7 @@ impl Tables for MirrorSession {
         is_logged: bool,
     ) -> BoxFuture<'a, Result<Option<Staged>>> {
         Box::pin(async move {
-            let (table, source) = split_member(name);
+            let MirrorName { table, source } = MirrorName::parse(name);
             let Some(target) = self.target(table) else {
                 return Ok(Some(file));
             };
@@ -264,7 +264,7 @@ impl Tables for MirrorSession {
         ranges: Option<&'a Ranges>,
     ) -> BoxFuture<'a, Result<Option<BoxStream<'static, Result<RecordBatch>>>>> {
         Box::pin(async move {
-            let (table, source) = split_member(name);
+            let MirrorName { table, source } = MirrorName::parse(name);
             let stored = Stored::open(&self.host, table).await?.of_source(source);
             if columns
                 .iter()
@@ -302,7 +302,7 @@ impl Tables for MirrorSession {
         plan: &'a CopyPlan,
     ) -> BoxFuture<'a, Result<Comparer>> {
         Box::pin(async move {
-            let (table, source) = split_member(name);
+            let MirrorName { table, source } = MirrorName::parse(name);
             let (transform, directory) =
                 (self.transform(table, layout).await?, plan.directory.clone());
             let stored = Stored::open(&self.host, table).await?.of_source(source);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidegate_capture::mirror::{member_name, split_member};
+use tidegate_capture::mirror::{MirrorName, member_name};
 use tidegate_change::{Code, Error, Result};
 use tidegate_privacy::identity::{
     Ancestry, Descent, Followed, MemberColumns, Needed, Rules, SourceIdentity, compare_with_table,
@@ -123,7 +123,7 @@ impl Review<'_> {
         let written = self.written.get_or_insert_with(|| {
             let mut written = BTreeMap::<String, Vec<String>>::new();
             for name in states.keys() {
-                if let (table, Some(source)) = split_member(name) {
+                if let Some((table, source)) = MirrorName::parse(name).member() {
                     written
                         .entry(source.to_owned())
                         .or_default()

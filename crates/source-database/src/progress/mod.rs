@@ -10,11 +10,12 @@ pub(crate) mod verification;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use tidegate_capture::mirror::{CapturePart, member_name, split_member};
+use tidegate_capture::mirror::{CapturePart, MirrorName, member_name};
 use tidegate_privacy::identity::{Identities, SourceIdentity};
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{
-    Checkpoint, Lag, Progress, RetainedLog, StateKind, StoredFields, TableProgress,
+    Checkpoint, MirrorStatus, MirroredTableStatus, Progress, RetainedLog, StateKind, StoredFields,
+    TableProgress,
 };
 
 pub(crate) use verification::Verification;
@@ -202,8 +203,8 @@ impl Progress for DatabaseProgress {
     }
 
     fn part_json(&self, name: &str) -> serde_json::Result<Option<String>> {
-        let identity = |identities: &Identities| match split_member(name) {
-            ("", Some(source)) => identities.get(source).cloned(),
+        let identity = |identities: &Identities| match MirrorName::parse(name).member() {
+            Some(("", source)) => identities.get(source).cloned(),
             _ => None,
         };
         let part = DatabasePart {
@@ -222,7 +223,7 @@ impl Progress for DatabaseProgress {
     fn load_part(&mut self, name: &str, json: &str) -> serde_json::Result<()> {
         let part: DatabasePart = serde_json::from_str(json)?;
         for (is_polled, identity) in [(false, part.logged_identity), (true, part.polled_identity)] {
-            if let Some((source, identity)) = split_member(name).1.zip(identity) {
+            if let Some((source, identity)) = MirrorName::parse(name).source.zip(identity) {
                 self.identities_mut(is_polled)
                     .insert(source.to_owned(), identity);
             }
@@ -259,34 +260,38 @@ impl Progress for DatabaseProgress {
         progress.numeric_strings.clear();
     }
 
+    fn mirror_status(&self) -> Option<&dyn MirrorStatus> {
+        Some(self)
+    }
+}
+
+impl MirrorStatus for DatabaseProgress {
     fn has_transactions(&self) -> bool {
         !self.postgres.is_unused() || !self.mysql.is_unused()
     }
 
-    fn has_left(&self, name: &str, table: &TableProgress) -> bool {
-        self.has_transactions() && table.database().poll.is_none() && self.is_logged(name).is_none()
-    }
-
-    fn is_exact(&self, name: &str) -> bool {
-        self.is_logged(name) == Some(true)
-    }
-
-    /// Idle tables share one lag. A merged table keeps its own while another of its members is behind.
-    fn lag(&self, name: &str, table: Option<&TableProgress>) -> Option<Lag> {
-        let idle = self
-            .postgres
-            .lag_of(name)
-            .or_else(|| self.mysql.lag_of(name))?;
+    fn table(&self, name: &str, table: Option<&TableProgress>) -> MirroredTableStatus {
+        let Self {
+            postgres, mysql, ..
+        } = self;
+        let polled = table.and_then(|table| table.database().poll.as_ref());
+        let is_logged = self.is_logged(name);
+        // Idle tables share one lag. A merged table keeps its own while another of its members is behind.
+        let idle_lag = postgres.lag_of(name).or_else(|| mysql.lag_of(name));
         let has_late_member =
-            table.is_some_and(|table| table.database().merged.is_some() && table.lag.pending > 0);
-        (!has_late_member).then_some(idle)
-    }
-
-    fn source_position(&self, name: &str, table: Option<&TableProgress>) -> Option<i64> {
-        let polled = table.and_then(|table| table.database().poll.as_ref()?.position);
-        polled
-            .or_else(|| self.postgres.reached(name))
-            .or_else(|| self.mysql.reached(name))
+            table.is_some_and(|table| self.merges_sources(table) && table.lag.pending > 0);
+        MirroredTableStatus {
+            shared_lag: idle_lag.filter(|_| !has_late_member),
+            source_position: polled
+                .and_then(|polled| polled.position)
+                .or_else(|| postgres.reached(name))
+                .or_else(|| mysql.reached(name)),
+            copied_rows: postgres
+                .copied_rows(name)
+                .or_else(|| mysql.copied_rows(name)),
+            is_exact: is_logged == Some(true),
+            has_left: self.has_transactions() && polled.is_none() && is_logged.is_none(),
+        }
     }
 
     fn activity(&self, name: &str, source: &str, table: &TableProgress) -> Option<StateKind> {
@@ -314,12 +319,6 @@ impl Progress for DatabaseProgress {
         };
         // MySQL can create several tables in one second, so the time is no id without the name.
         Some(format!("created {created} {source}"))
-    }
-
-    fn copied_rows(&self, name: &str) -> Option<u64> {
-        self.postgres
-            .copied_rows(name)
-            .or_else(|| self.mysql.copied_rows(name))
     }
 
     fn verification(&self, table: &TableProgress, now_ms: i64) -> Option<v1::PipelineVerification> {

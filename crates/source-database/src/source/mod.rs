@@ -6,7 +6,7 @@ mod origin;
 mod release;
 
 use futures::future::BoxFuture;
-use tidegate_capture::mirror::{self, Capture, Database, SourceTable, member_name, split_member};
+use tidegate_capture::mirror::{self, Capture, Database, MirrorName, SourceTable, member_name};
 use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
@@ -408,7 +408,7 @@ fn set_lags<D: Database>(
     // A merged table has the lag of its slowest member.
     lags.sort_by_key(|(_, pending)| *pending);
     for (name, pending) in lags {
-        if let Some(table) = checkpoint.tables.get_mut(split_member(&name).0) {
+        if let Some(table) = checkpoint.tables.get_mut(MirrorName::parse(&name).table) {
             (table.lag.pending, table.lag.events) = (pending, None);
         }
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
-use tidegate_change::pipeline::{member_name, split_member};
+use tidegate_change::pipeline::{MirrorName, member_name};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
@@ -121,7 +121,7 @@ fn abandon_passes(earlier: &Checkpoint, checkpoint: &mut Checkpoint) {
         }) {
             continue;
         }
-        let (table, source) = split_member(name);
+        let MirrorName { table, source } = MirrorName::parse(name);
         if let Some(progress) = checkpoint.tables.get_mut(table) {
             let pass = &mut progress.database_mut().verify.pass;
             pass.take_if(|pass| Some(pass.source.as_str()) == source);

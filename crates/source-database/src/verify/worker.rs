@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_engine::reader::tickets;
 use tidegate_query::Rows;
 use tidegate_rpc::flight::Ticket;
-use tidegate_stream::checkpoint::{Checkpoint, Progress, StateKind, TableProgress};
+use tidegate_stream::checkpoint::{Checkpoint, MirrorStatus, StateKind, TableProgress};
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::spec::StreamSpec;
 

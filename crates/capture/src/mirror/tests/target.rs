@@ -19,8 +19,8 @@ use super::merged::{Definition, MERGED, has_text};
 use super::world::{PERMANENT, Row, TENANTS, World};
 use crate::mirror::{
     self, Alteration, Altered, Capture, Checkpoint, Comparer, Delivery, Lag, Level,
-    MemberAlterations, Merged, Mirror, News, Options, Prepared, Profile, Refreshed, Routing,
-    Status, Target, member_name, split_member,
+    MemberAlterations, Merged, Mirror, MirrorName, News, Options, Prepared, Profile, Refreshed,
+    Routing, Status, Target, member_name,
 };
 use crate::{Cell, CopyPlan, EventFile, Layout, Ranges, Staged, sleep};
 
@@ -77,7 +77,7 @@ pub(super) fn mirror_name(source: &str) -> String {
 }
 
 fn source_name(mirror: &str) -> &str {
-    split_member(mirror).1.unwrap_or(mirror)
+    MirrorName::parse(mirror).source.unwrap_or(mirror)
 }
 
 fn events(files: &[&Staged], layout: &Layout) -> Vec<Event> {
@@ -319,7 +319,8 @@ impl Status for Tables {
     }
 
     fn fail(&mut self, table: &str, error: &Error) {
-        let awaits_tenant = split_member(table).0 == MERGED && error.code() == Code::Unavailable;
+        let awaits_tenant =
+            MirrorName::parse(table).table == MERGED && error.code() == Code::Unavailable;
         assert!(
             awaits_tenant || error.code() == Code::Io,
             "{table}: {error}"
@@ -438,7 +439,7 @@ impl mirror::Tables for Tables {
     ) -> BoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
             drop(self.world.step()?);
-            let is_member = split_member(table).0 == MERGED;
+            let is_member = MirrorName::parse(table).table == MERGED;
             let is_joint = is_member && self.merged.prepare();
             let replaces = self.stored.contains_key(table);
             let stored = self
@@ -566,7 +567,7 @@ impl mirror::Tables for Tables {
             // The members of a table are one batch.
             let tenants_fail = is_faulty() || !self.merged.commit(&deliveries);
             for (table, delivery) in deliveries {
-                let fails = if split_member(&table).0 == MERGED {
+                let fails = if MirrorName::parse(&table).table == MERGED {
                     tenants_fail
                 } else {
                     is_faulty()

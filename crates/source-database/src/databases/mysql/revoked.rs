@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidegate_capture::mirror::split_member;
+use tidegate_capture::mirror::MirrorName;
 use tidegate_change::{Code, Kind, Result};
 use tidegate_mysql::{Connection, identifier};
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
@@ -19,7 +19,7 @@ pub(crate) async fn add_revoked_tables(
         .iter()
         .filter(|(_, state)| state.written_to.is_some() && state.kind != StateKind::Retired);
     let mut missing: BTreeSet<&str> = stated
-        .filter_map(|(name, _)| split_member(name).1)
+        .filter_map(|(name, _)| MirrorName::parse(name).source)
         .collect();
     // The checkpoint of an earlier release has no states.
     for (table, progress) in &checkpoint.tables {

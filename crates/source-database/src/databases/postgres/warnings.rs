@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_change::{Code, Result, Warning, WarningCode};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_postgres::{Preflight, Table, TriggerProblem};
 use tidegate_stream::run::Event;
@@ -76,7 +76,7 @@ pub(crate) async fn watch_key_grants(
     for (table, grant) in changed {
         match Box::pin(set_key_grant_warning(session, &table, grant)).await {
             Ok(()) => {}
-            Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+            Err(error) if error.code().is_interruption() => {
                 return Err(error);
             }
             Err(error) => session.fail(&table, &error),
@@ -138,7 +138,7 @@ pub(crate) async fn watch_numeric_strings(
         }
         match Box::pin(warn_of_strings(session, &table, columns)).await {
             Ok(()) => {}
-            Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+            Err(error) if error.code().is_interruption() => {
                 return Err(error);
             }
             Err(error) => session.fail(&table, &error),

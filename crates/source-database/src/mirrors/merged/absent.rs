@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tidegate_capture::mirror::split_member;
+use tidegate_capture::mirror::MirrorName;
 use tidegate_capture::{CopyPlan, Lsn, Staged};
 use tidegate_change::spec::{SOURCE_TABLE, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec};
@@ -16,7 +16,10 @@ use crate::rows::union::{ROW_ID, is_row_id_key};
 impl Members {
     /// The condition for the rows of all other sources.
     fn absent_filter(&self) -> String {
-        let sources = self.layouts.keys().filter_map(|name| split_member(name).1);
+        let sources = self
+            .layouts
+            .keys()
+            .filter_map(|name| MirrorName::parse(name).source);
         format!("NOT ({})", of_sources(sources))
     }
 }

@@ -14,7 +14,7 @@ mod stored_events;
 use std::collections::BTreeMap;
 
 use tidegate_capture::Layout;
-use tidegate_capture::mirror::{Lag, Merged, Prepared, member_name, split_member};
+use tidegate_capture::mirror::{Lag, Merged, MirrorName, Prepared, member_name};
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, ScdType, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning};
 use tidegate_cluster::format::Feature;
@@ -125,7 +125,7 @@ impl MirrorSession {
     /// The name under which a table stores a mirror's position. A member keeps its names for all its copies, because a
     /// table has room for only so many.
     pub(super) fn position_name(&self, mirror: &str, name: &str) -> String {
-        let (table, Some(source)) = split_member(mirror) else {
+        let Some((table, source)) = MirrorName::parse(mirror).member() else {
             return name.to_owned();
         };
         let stream = self
@@ -162,7 +162,7 @@ impl MirrorSession {
 
     /// Whether a table has one of a member's columns in another type than the source.
     pub(super) fn has_other_type(&self, member: &str, stored: &Stored, column: &str) -> bool {
-        let members = self.merged.get(split_member(member).0);
+        let members = self.merged.get(MirrorName::parse(member).table);
         let fields = members.and_then(|own| own.layouts.get(member)).into_iter();
         let field = fields
             .flat_map(|(_, own)| &own.fields)

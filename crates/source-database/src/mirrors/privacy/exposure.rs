@@ -3,7 +3,7 @@
 //! MySQL delivers them all, so a table excludes those that it does not have yet. A column that is stored gets a warning.
 
 use tidegate_capture::Dialect;
-use tidegate_change::{Code, Result, Warning, WarningCode};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_privacy::identity::GeneratedInputs;
 use tidegate_stream::spec::Target;
 
@@ -35,7 +35,7 @@ impl MirrorSession {
                     outcome = Box::pin(self.warn_of_exposure(&target.name, &source)).await;
                 }
                 match outcome {
-                    Err(error) if !matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+                    Err(error) if !error.code().is_interruption() => {
                         self.fail(&target.name, &error);
                     }
                     outcome => outcome?,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_apply::{Masks, load_masks};
-use tidegate_capture::mirror::{member_name, split_member};
+use tidegate_capture::mirror::{MirrorName, member_name};
 use tidegate_capture::{Dialect, Layout};
 use tidegate_change::spec::{Hiding, ResolvedSpec};
 use tidegate_change::{Result, Warning, WarningCode};
@@ -105,7 +105,7 @@ impl MirrorSession {
 
     /// Why a table that follows a source must be copied again. Fails if it must stop.
     pub(crate) fn identity_change(&self, name: &str, source: &str) -> Result<Option<&'static str>> {
-        let table = split_member(name).0;
+        let table = MirrorName::parse(name).table;
         // Its rows cannot change while its files are missing, and it must keep its position.
         if self.has_missing_files(table) {
             return Ok(None);
