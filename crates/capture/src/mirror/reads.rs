@@ -43,12 +43,7 @@ pub(super) struct Reads {
 
 /// All rows of a read, as one chunk of corrections.
 async fn compare(mut copy: Box<dyn TableCopy>, comparer: Comparer) -> Result<Chunk> {
-    let mut all = Chunk::default();
-    while !all.is_last {
-        let chunk = copy.next_chunk().await?;
-        all.files.extend(chunk.files);
-        (all.rows, all.is_last) = (all.rows + chunk.rows, chunk.is_last);
-    }
+    let mut all = copy.read_to_end().await?;
     copy.close().await;
     all.files = comparer(all.files).await?;
     Ok(all)

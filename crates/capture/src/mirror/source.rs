@@ -153,6 +153,18 @@ pub trait TableCopy: Send {
     /// Reads the next chunk.
     async fn next_chunk(&mut self) -> Result<Chunk>;
 
+    /// Reads the files and the row count of all remaining chunks, as fast as the database sends them.
+    async fn read_to_end(&mut self) -> Result<Chunk> {
+        let mut all = Chunk::default();
+        while !all.is_last {
+            let chunk = self.next_chunk().await?;
+            all.files.extend(chunk.files);
+            all.rows += chunk.rows;
+            all.is_last = chunk.is_last;
+        }
+        Ok(all)
+    }
+
     /// Ends the session.
     async fn close(self: Box<Self>);
 }

@@ -1,11 +1,13 @@
 //! Reads either database with nothing but `SELECT`, for polls and comparisons.
+//!
+//! It needs no session and no replication stream, unlike a mirror's `Database`, which `polling` implements with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use serde::{Deserialize, Serialize};
-use tidegate_capture::mirror::member_name;
+use tidegate_capture::mirror::{TableCopy, member_name};
 use tidegate_capture::{
     Address, Chunk, CopyPlan, Dialect, FilterTypes, Layout, Lsn, SourceTypes, Staged,
 };
@@ -548,11 +550,15 @@ impl Relation {
 }
 
 impl Scan {
-    pub(crate) async fn next_chunk(&mut self) -> Result<Chunk> {
+    fn copy(&mut self) -> &mut dyn TableCopy {
         match self {
-            Self::Postgres(own) => own.next_chunk().await,
-            Self::Mysql(own) => own.next_chunk().await,
+            Self::Postgres(copy) => copy.as_mut(),
+            Self::Mysql(copy) => copy.as_mut(),
         }
+    }
+
+    pub(crate) async fn next_chunk(&mut self) -> Result<Chunk> {
+        self.copy().next_chunk().await
     }
 
     /// Returns the connection, after the last chunk.
@@ -565,13 +571,7 @@ impl Scan {
 
     /// Reads all chunks into files, as fast as the database sends them.
     pub(crate) async fn export(mut self) -> Result<(Reader, Vec<Staged>)> {
-        let mut files = Vec::new();
-        loop {
-            let chunk = self.next_chunk().await?;
-            files.extend(chunk.files);
-            if chunk.is_last {
-                return Ok((self.finish(), files));
-            }
-        }
+        let all = self.copy().read_to_end().await?;
+        Ok((self.finish(), all.files))
     }
 }

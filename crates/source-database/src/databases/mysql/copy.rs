@@ -73,13 +73,7 @@ impl Copier for Mysql {
                     ..plan.clone()
                 };
                 let mut copy = my::TableCopy::on(connection, source.shape.clone(), plan);
-                loop {
-                    let chunk = copy.next_chunk().await?;
-                    files.extend(chunk.files);
-                    if chunk.is_last {
-                        break;
-                    }
-                }
+                files.extend(copy.read_to_end().await?.files);
                 connection = copy.into_connection();
             }
             self.reader = Some(connection);
