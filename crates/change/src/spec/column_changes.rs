@@ -448,3 +448,37 @@ impl ResolvedSpec {
         )
     }
 }
+
+/// Identifies a column across renames: its first name, with a suffix if another column had that name before.
+#[must_use]
+pub fn column_id<'a>(changes: &'a [ColumnChange], mut name: &'a str) -> String {
+    for (position, change) in changes.iter().enumerate().rev() {
+        match &change.kind {
+            ChangeKind::Renamed(to) if to.eq_ignore_ascii_case(name) => name = &change.name,
+            ChangeKind::Added => {}
+            _ if change.name.eq_ignore_ascii_case(name) => {
+                return format!("{}#{position}", name.to_ascii_lowercase());
+            }
+            _ => {}
+        }
+    }
+    name.to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_column_keeps_its_id_through_a_swap_and_does_not_pass_it_on() {
+        let changes = [
+            ("a", Some("t")),
+            ("b", Some("a")),
+            ("t", Some("b")),
+            ("c", None),
+        ];
+        let changes = changes.map(|(name, to)| ColumnChange::new(name, to));
+        let ids = ["A", "b", "c", "d"].map(|name| column_id(&changes, name));
+        assert_eq!(ids, ["b", "a", "c#3", "d"]);
+    }
+}

@@ -20,7 +20,7 @@ mod validate_history;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use column_changes::{ChangeKind, ColumnChange, RETIRED};
+pub use column_changes::{ChangeKind, ColumnChange, RETIRED, column_id};
 pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
 pub use layout::{ResolvedSpec, SOURCE_TABLE, TableLayout};
