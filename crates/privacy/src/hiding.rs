@@ -116,3 +116,46 @@ pub fn retired_warnings(resolved: &ResolvedSpec) -> Vec<Warning> {
         .map(|name| Warning::new(WarningCode::HiddenValuesStored, message).in_column(name))
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use tidegate_change::spec::{Hiding, Mask};
+
+    use super::*;
+    use crate::row_ids::RecordIdentity;
+    use crate::test_tables::{NULL_MASK, table};
+
+    #[test]
+    fn files_are_rewritten_only_if_they_may_hold_the_values() {
+        let before = table(NULL_MASK);
+        let stored = StoredMasks {
+            identity: Some(RecordIdentity::NotHidden),
+            rewritten_by: Some("hide".to_owned()),
+            ..StoredMasks::default()
+        };
+        for (column, unfinished_attempt, expected) in [
+            (Some("note"), None, HideStep::Rewrite),
+            (None, None, HideStep::Rewrite),
+            (Some("unknown"), None, HideStep::Alter),
+            (Some("email"), None, HideStep::Alter),
+            (Some("email"), Some("hide"), HideStep::DeleteHistory),
+            (Some("email"), Some("erasure"), HideStep::Rewrite),
+            (Some("note"), Some("hide"), HideStep::Rewrite),
+        ] {
+            let masked = column.map(|name| (name.to_owned(), Hiding::Masked(Mask::Null)));
+            let request = HideRequest {
+                columns: masked.into_iter().collect(),
+                mask_secret: None,
+            };
+            let facts = HideFacts {
+                request: &request,
+                before: &before,
+                after: &request.apply_to(&before).unwrap(),
+                stored: &stored,
+                has_defaults: false,
+                unfinished_attempt,
+            };
+            assert_eq!(facts.step(), expected, "{column:?} {unfinished_attempt:?}");
+        }
+    }
+}

@@ -115,3 +115,43 @@ pub fn was_committed_before(entry: &Entry, batch: &SourceBatch, row: usize) -> b
         .zip(entry.source_time)
         .is_some_and(|(times, erased)| times.is_valid(row) && times.value(row) <= erased)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::EventAction::{Apply, Drop, InSource, RaiseFloor, Return};
+    use super::*;
+
+    #[test]
+    fn only_a_later_upsert_makes_an_erased_key_a_new_record() {
+        let upsert = ErasedEvent {
+            is_upsert: true,
+            is_snapshot: false,
+            is_newer: true,
+        };
+        let replay = ErasedEvent {
+            is_newer: false,
+            ..upsert
+        };
+        let copy = ErasedEvent {
+            is_snapshot: true,
+            ..upsert
+        };
+        let delete = ErasedEvent {
+            is_upsert: false,
+            ..upsert
+        };
+        for (stored, expected) in [
+            ("{}", [Return, Drop, InSource, RaiseFloor]),
+            (r#"{"is_blocked":true}"#, [InSource, Drop, InSource, Drop]),
+            (
+                r#"{"is_pending":true}"#,
+                [RaiseFloor, Drop, InSource, RaiseFloor],
+            ),
+            (r#"{"has_returned":true}"#, [Apply, Drop, Apply, Apply]),
+        ] {
+            let entry: Entry = serde_json::from_str(stored).unwrap();
+            let found = [upsert, replay, copy, delete].map(|event| judge(&entry, event));
+            assert_eq!(found, expected, "{stored}");
+        }
+    }
+}

@@ -18,6 +18,8 @@ pub mod masks;
 pub mod pipeline;
 pub mod polling;
 pub mod row_ids;
+#[cfg(test)]
+mod test_tables;
 
 use tidegate_change::{Result, Warning};
 

@@ -295,6 +295,7 @@ impl Masks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_tables::{HASH_MASK, NULL_MASK, table, text_column};
 
     /// Test case 2 of RFC 4231.
     const TEXT: &str = "what do ya want for nothing?";
@@ -329,5 +330,47 @@ mod tests {
             masks().apply(&masks().mark(&masked).unwrap()).unwrap(),
             masked
         );
+    }
+
+    fn with_secret(settings: &str, secret: &str) -> Result<Masks> {
+        Masks::new(&table(settings), |_| Ok(secret.to_owned())).map(Option::unwrap)
+    }
+
+    #[test]
+    fn a_column_is_stored_as_its_mask_requires() {
+        // Test case 1 of RFC 4231.
+        let secret = "\x0b".repeat(20);
+        let text = Some("Hi There");
+        let hash = Some("b0344c61d8db38535ca8afceaf0bf12b881dc200c9833da726e9376c2e32cff7");
+        for (settings, column, value, expected) in [
+            (HASH_MASK, "email", text, hash),
+            (HASH_MASK, "email", None, None),
+            (HASH_MASK, "note", text, text),
+            (NULL_MASK, "email", text, None),
+        ] {
+            let masks = with_secret(settings, &secret).unwrap();
+            let stored = masks.column(column, &text_column(value)).unwrap();
+            assert_eq!(Vec::from_iter(stored.as_string::<i32>()), [expected]);
+        }
+    }
+
+    #[test]
+    fn only_a_hash_needs_a_secret_of_16_bytes() {
+        for (settings, bytes, is_accepted) in [
+            (HASH_MASK, 15, false),
+            (HASH_MASK, 16, true),
+            (NULL_MASK, 0, true),
+        ] {
+            let masks = with_secret(settings, &"s".repeat(bytes));
+            assert_eq!(masks.is_ok(), is_accepted, "{bytes} bytes");
+        }
+    }
+
+    #[test]
+    fn the_secret_cannot_change() {
+        let stored = masks().fingerprint("t", None).unwrap();
+        let changed = with_secret(HASH_MASK, "0123456789abcdef").unwrap();
+        assert!(masks().fingerprint("t", stored.as_ref()).is_ok());
+        assert!(changed.fingerprint("t", stored.as_ref()).is_err());
     }
 }

@@ -10,6 +10,8 @@ mod renames;
 mod repeats;
 pub mod samples;
 mod state;
+#[cfg(test)]
+mod tests;
 mod unguarded;
 
 use std::collections::BTreeMap;

@@ -93,3 +93,31 @@ impl KeyHasher {
             .collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::{Int32Array, Int64Array};
+
+    use super::*;
+    use crate::test_tables::text_column;
+
+    #[test]
+    fn a_hash_is_the_keyed_blake3_of_the_canonical_key() {
+        let secret = blake3::derive_key("tidegate erased keys", b"table");
+        let hex =
+            |bytes: &[u8]| blake3::keyed_hash(&secret, bytes).to_hex().as_str()[..32].to_owned();
+        let seven = hex(&7_i64.to_le_bytes());
+        let cases: [(ArrayRef, _); 4] = [
+            (Arc::new(Int32Array::from(vec![7])), Some(seven.clone())),
+            (Arc::new(Int64Array::from(vec![7])), Some(seven)),
+            (text_column(Some("ann")), Some(hex(b"\x03\0\0\0ann"))),
+            (text_column(None), None),
+        ];
+        for (key, expected) in cases {
+            let hashes = KeyHasher::new("table").hashes(&[key]).unwrap();
+            assert_eq!(hashes[0].map(String::from), expected);
+        }
+    }
+}

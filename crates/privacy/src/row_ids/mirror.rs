@@ -92,3 +92,42 @@ impl RowIds {
         self.omitted == other.omitted && one == another
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: &str = "0123456789abcdef";
+
+    fn keyed(omitted: usize, place: &str, secret: &str) -> RowIds {
+        let place = SecretPlace::parse(place).unwrap();
+        RowIds::new(vec![omitted], Some((place, RowIdKey::new(secret))))
+    }
+
+    /// The expected digests were computed with Python's `hashlib`.
+    #[test]
+    fn stored_ids_and_checkpoints_keep_their_values() {
+        let signed = format!("{:032x}", RowIdKey::new(SECRET).sign(1));
+        assert_eq!(signed, "52c122db8587514a97e34d9892c3066e");
+        assert_eq!(
+            serde_json::to_string(&keyed(2, "env:A", SECRET)).unwrap(),
+            r#"{"omitted":[2],"secret":["env:A","686f4d3f34135492803587555f58826b"]}"#
+        );
+    }
+
+    #[test]
+    fn hashes_depend_on_the_columns_and_the_secret_but_not_its_location() {
+        for (other, expected) in [
+            (keyed(2, "file:b", SECRET), true),
+            (keyed(2, "env:A", "another secret"), false),
+            (keyed(3, "env:A", SECRET), false),
+            (RowIds::new(vec![2], None), false),
+        ] {
+            assert_eq!(
+                keyed(2, "env:A", SECRET).hashes_like(&other),
+                expected,
+                "{other:?}"
+            );
+        }
+    }
+}

@@ -144,3 +144,30 @@ fn mirror_id(id: &str, file: u64, position: u32) -> String {
         None => id.to_owned(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidegate_change::spec::SourceFormat;
+
+    use super::*;
+    use crate::test_tables::{NULL_MASK, table};
+
+    #[test]
+    fn hiding_a_column_replaces_only_the_ids_of_rows_without_a_key() {
+        let recomputed = RowIdRewrite::Recomputed(HashSet::new());
+        for (mode, key, rows, expected) in [
+            (TableMode::Cdc, "id", 1, RowIdRewrite::Kept),
+            (TableMode::Cdc, "_row_id", 1, RowIdRewrite::Numbered),
+            (TableMode::Cdc, "_row_id_", 1, RowIdRewrite::Numbered),
+            (TableMode::Append, "id", RECOMPUTED_ROWS_MAX, recomputed),
+            (TableMode::Append, "id", u64::MAX, RowIdRewrite::Numbered),
+        ] {
+            let mut after = table(NULL_MASK);
+            after.spec.source.format = SourceFormat::Postgres;
+            after.spec.mode = mode;
+            after.spec.keys = vec![key.to_owned()];
+            let found = RowIdRewrite::of(&StoredMasks::default(), &table(""), &after, || Ok(rows));
+            assert_eq!(found.unwrap(), expected, "{mode:?} {key} {rows}");
+        }
+    }
+}

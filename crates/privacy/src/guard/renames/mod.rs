@@ -7,7 +7,7 @@
 //! add no sign, threshold or option. A user who needs certainty hides both names before a rename.
 
 pub(super) mod forms;
-mod moves;
+pub(super) mod moves;
 pub(super) mod versions;
 
 use std::collections::BTreeSet;
