@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
-use tidegate_apply::erasure::{Erasures, Estimate};
+use tidegate_apply::erasure::{Erasures, Estimate, Selection};
 use tidegate_apply::{HidePlan, HideStep, VerifyWork};
 use tidegate_change::spec::{HideRequest, Hiding, Mask, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SecretPlace, Warning, WarningCode};
@@ -13,9 +13,9 @@ use tidegate_cluster::metadata::{BatchMark, JobType, PIPELINE_PREFIX, Passage};
 use tidegate_delta::actions::{Action, Metadata};
 use tidegate_rpc::v1;
 
-use super::Order;
 use super::remains::sequence_warning;
 use super::report::{Cost, Receipt, Report};
+use super::{HideOrder, Order, OrderTerms};
 use crate::embedded::Embedded;
 use crate::input::DigestKeys;
 use crate::input::ledgers::key_ledgers;
@@ -208,20 +208,12 @@ impl Embedded {
         let request = parse(columns)?;
         let work = self.latest(table).await?;
         request.apply_to(&work.resolved)?;
-        Ok(Order {
-            hide: Some(request),
-            force: asked.force,
-            requested_by: asked.requested_by,
-            ..Order::default()
-        })
+        let terms = OrderTerms::new(&asked);
+        Ok(Order::HideColumns(HideOrder { terms, request }))
     }
 
-    pub(super) async fn hiding_cost(
-        &self,
-        table: &str,
-        order: &Order,
-        request: &HideRequest,
-    ) -> Result<Cost> {
+    pub(super) async fn hiding_cost(&self, table: &str, order: &HideOrder) -> Result<Cost> {
+        let request = &order.request;
         let work = self.latest(table).await?;
         let (plan, _) = Box::pin(self.plan_hiding(table, &work, request)).await?;
         let estimate = Estimate {
@@ -229,7 +221,9 @@ impl Embedded {
             has_match: plan.step != HideStep::Alter,
             ..Estimate::default()
         };
-        let mut cost = self.cost_of(table, &work, order, &estimate).await?;
+        let mut cost = self
+            .cost_of(table, &work, &Selection::default(), &estimate)
+            .await?;
         cost.columns = Some(request.columns.keys().cloned().collect());
         cost.warnings
             .retain(|warning| !warning.is(WarningCode::ErasureUnmatched));
@@ -253,21 +247,17 @@ impl Embedded {
     }
 
     /// Runs or continues the job, and returns its receipt.
-    pub(super) async fn run_hiding(
-        &self,
-        table: &str,
-        order: &Order,
-        request: &HideRequest,
-    ) -> Result<Report> {
+    pub(super) async fn run_hiding(&self, table: &str, order: &HideOrder) -> Result<Report> {
+        let HideOrder { terms, request } = order;
         // An earlier job may still bring the columns.
         let latest = Box::pin(self.latest(table));
         let work = self.in_order(table, Passage::None, latest).await?;
-        if let Some(receipt) = super::resume::earlier_receipt(&work, order).await? {
+        if let Some(receipt) = super::resume::earlier_receipt(&work, terms).await? {
             return Ok(receipt);
         }
         let (HidePlan { step, warnings, .. }, is_in_history) =
             Box::pin(self.plan_hiding(table, &work, request)).await?;
-        let mut receipt = Receipt::new(table, order);
+        let mut receipt = Receipt::new(table, terms);
         receipt.started_ms = Some(self.options.clock.now_ms());
         receipt.columns = Some(request.columns.keys().cloned().collect());
         receipt.warnings = warnings;
@@ -293,7 +283,7 @@ impl Embedded {
             .await?;
         let has_keyed_all = Box::pin(self.key_batches(table, &keys)).await?;
         self.after_commit(table).await;
-        let start = Box::pin(self.purge_history(table, order, &mut receipt)).await?;
+        let start = Box::pin(self.purge_history(table, terms, &mut receipt)).await?;
         Box::pin(key_ledgers(&work.root, &keys)).await?;
         let snapshot = self.coordinator.snapshot(table).await?;
         let are_keyed = spec.hides_columns() && !keys.is_empty() && has_keyed_all;

@@ -7,7 +7,7 @@ use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::{NodeId, Scrub};
 
-use super::Order;
+use super::OrderTerms;
 use super::consumers::{self, Consumer, Consumers};
 use super::report::Receipt;
 use crate::embedded::Embedded;
@@ -44,13 +44,13 @@ impl Embedded {
     pub(super) async fn purge_history(
         &self,
         table: &str,
-        order: &Order,
+        terms: &OrderTerms,
         receipt: &mut Receipt,
     ) -> Result<HistoryStart> {
         let start = self.coordinator.start_history(table).await?;
         self.after_commit(table).await;
         receipt.oldest_version = start.version;
-        receipt.note_consumers(Box::pin(self.await_consumers(table, start, order.force)).await?);
+        receipt.note_consumers(Box::pin(self.await_consumers(table, start, terms.force)).await?);
         let erasures = Box::pin(self.delete_history(table, start, receipt)).await?;
         Box::pin(self.delete_copies(table, receipt)).await?;
         Box::pin(self.clean_staged_files(table, receipt)).await?;

@@ -13,6 +13,7 @@ mod erased_keys;
 mod hide;
 mod history;
 mod mirror;
+mod order;
 mod remains;
 mod report;
 mod resume;
@@ -26,12 +27,11 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_apply::erasure::{self, Erasures, Estimate, Search, Selection};
 use tidegate_apply::job::{self, Removal};
 use tidegate_apply::{Limits, VerifyWork};
-use tidegate_change::spec::{HideRequest, SourceFormat};
+use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Passage;
@@ -42,6 +42,8 @@ pub use self::cascade::ErasedValues;
 use self::cascade::Request;
 pub use self::cascaded::{Cascaded, ViewRefresher, is_erasure};
 pub use self::erased_keys::AnchoredTable;
+pub use self::order::Order;
+use self::order::{HideOrder, KeyOrder, OrderTerms, is_missing_match};
 use self::report::{Cost, Receipt};
 pub use self::report::{Report, require_reached};
 pub use self::scrub::{WorkerCache, follow};
@@ -56,67 +58,6 @@ const EARLY_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 const EARLY_COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The selections that a node keeps in memory for jobs that have not started.
 const WAITING_SELECTIONS_MAX: usize = 32;
-const NO_MATCH_HINT: &str = "check the keys or the condition; they may have been erased before";
-
-/// An erasure as its job stores it, without any key.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Order {
-    /// Set if it belongs to a job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    id: Option<String>,
-    selection: Selection,
-    force: bool,
-    requested_by: String,
-    #[serde(default)]
-    requires_match: bool,
-    /// Whether the request named keys, by which a reject without one cannot be found.
-    #[serde(default)]
-    names_keys: bool,
-    /// Set if it hides columns instead of erasing keys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    hide: Option<HideRequest>,
-    #[serde(default)]
-    cascades: bool,
-    /// Where the lake has what other tables need to recognize the rows. It can exceed the size of a job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    request_path: Option<String>,
-    /// That request, in the process that made the order.
-    #[serde(skip)]
-    request: Option<Request>,
-}
-
-impl Order {
-    /// An erasure without keys, which deletes a table's earlier versions and the deleted rows in its files.
-    #[must_use]
-    pub fn history_only(requested_by: &str, force: bool) -> Self {
-        Self {
-            selection: Selection {
-                has_match: true,
-                purges_deleted_rows: true,
-                ..Selection::default()
-            },
-            force,
-            requested_by: requested_by.to_owned(),
-            ..Self::default()
-        }
-    }
-
-    fn check_match(&self, table: &str, estimate: &Estimate) -> Result<()> {
-        if !self.requires_match || (estimate.has_match && !estimate.only_continues) {
-            return Ok(());
-        }
-        let mut message = format!("table {table}: no version has a match, so nothing was erased");
-        for warning in &estimate.warnings {
-            message.extend(["; ", &warning.message]);
-        }
-        Err(Error::new(Code::NotFound, message).with_hint(NO_MATCH_HINT))
-    }
-}
-
-/// Whether an error comes from [`Order::check_match`]. A missing file has the same code.
-fn is_missing_match(error: &Error) -> bool {
-    error.code() == Code::NotFound && error.hint() == Some(NO_MATCH_HINT)
-}
 
 impl Reader {
     async fn latest(&self, table: &str) -> Result<VerifyWork> {
@@ -168,31 +109,36 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
             let order = self.order_erasure(table, job).await?;
-            if let Some(request) = order.request.as_ref().filter(|_| dry_run && order.cascades) {
-                return Box::pin(self.cascade_cost(table, &order, request)).await;
+            if !dry_run {
+                return self.run_erasure(table, &order).await;
             }
-            if dry_run {
-                return Box::pin(self.erasure_cost(table, &order)).await?.summary();
+            match &order {
+                Order::HideColumns(order) => {
+                    Box::pin(self.hiding_cost(table, order)).await?.summary()
+                }
+                Order::EraseKeys(order) => match &order.request {
+                    Some(request) if order.cascades => {
+                        Box::pin(self.cascade_cost(table, order, request)).await
+                    }
+                    _ => Box::pin(self.erasure_cost(table, order)).await?.summary(),
+                },
             }
-            self.run_erasure(table, &order).await
         })
     }
 
-    async fn erasure_cost(&self, table: &str, order: &Order) -> Result<Cost> {
-        if let Some(request) = &order.hide {
-            return Box::pin(self.hiding_cost(table, order, request)).await;
-        }
+    async fn erasure_cost(&self, table: &str, order: &KeyOrder) -> Result<Cost> {
         let work = self.latest(table).await?;
         let estimate = self.estimate(table, &work, &order.selection).await?;
         order.check_match(table, &estimate)?;
-        self.cost_of(table, &work, order, &estimate).await
+        self.cost_of(table, &work, &order.selection, &estimate)
+            .await
     }
 
     async fn cost_of(
         &self,
         table: &str,
         work: &VerifyWork,
-        order: &Order,
+        selection: &Selection,
         estimate: &Estimate,
     ) -> Result<Cost> {
         let oldest = self
@@ -207,7 +153,7 @@ impl Embedded {
             0
         };
         let mut cost = Cost::new(work, estimate, oldest, self.consumers(table, needed).await?);
-        cost.note_match(&order.selection, estimate);
+        cost.note_match(selection, estimate);
         Ok(cost)
     }
 
@@ -281,17 +227,16 @@ impl Embedded {
             let late = Box::pin(self.commit_spools(table, EARLY_COMMIT_TIMEOUT)).await?;
             let work = self.latest(table).await?;
             let selection = Box::pin(erasure::select(&work, &keys, condition)).await;
-            let mut order = Order {
+            let mut order = KeyOrder {
                 selection: Selection {
                     blocks: asked.block,
                     ..selection.map_err(|e| e.context(format!("table {table}")))?
                 },
-                force: asked.force,
-                requested_by: asked.requested_by.clone(),
+                terms: OrderTerms::new(&asked),
                 requires_match: job.require_match,
                 names_keys: !keys.is_empty(),
                 cascades: job.cascade,
-                ..Order::default()
+                ..KeyOrder::default()
             };
             // A mirror recognizes the earlier changes of known keys by their position.
             let is_dated =
@@ -319,13 +264,16 @@ impl Embedded {
                 }
             }
             Box::pin(self.trace_order(table, &work, &asked, &mut order)).await?;
-            Ok(order)
+            Ok(Order::EraseKeys(Box::new(order)))
         })
     }
 
     /// Searches the files for an order that is about to become a job, and keeps its keys in memory for that job.
     pub fn prepare_erasure<'a>(&'a self, table: &'a str, order: &'a Order) -> BoxFuture<'a, ()> {
         Box::pin(async move {
+            let Order::EraseKeys(order) = order else {
+                return;
+            };
             if order.selection.has_no_hashes() {
                 return;
             }
@@ -346,7 +294,7 @@ impl Embedded {
     }
 
     /// An order's selection, with what this node has kept of it.
-    fn prepared_selection(&self, table: &str, order: &Order) -> Selection {
+    fn prepared_selection(&self, table: &str, order: &KeyOrder) -> Selection {
         let mut selection = order.selection.clone();
         let mut waiting = self
             .selections
@@ -373,10 +321,12 @@ impl Embedded {
         table: &'a str,
         order: &'a Order,
     ) -> BoxFuture<'a, Result<Report>> {
-        match (&order.hide, &order.request_path) {
-            (Some(request), _) => Box::pin(self.run_hiding(table, order, request)),
-            (None, Some(path)) => Box::pin(self.run_request(table, order, path)),
-            (None, None) => self.erase_table(table, order),
+        match order {
+            Order::HideColumns(order) => Box::pin(self.run_hiding(table, order)),
+            Order::EraseKeys(order) => match &order.request_path {
+                Some(path) => Box::pin(self.run_request(table, order, path)),
+                None => self.erase_table(table, order),
+            },
         }
     }
 
@@ -384,17 +334,19 @@ impl Embedded {
     fn erase_table<'a>(
         &'a self,
         table: &'a str,
-        order: &'a Order,
+        order: &'a KeyOrder,
     ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
+            let terms = &order.terms;
             let mut selection = self.prepared_selection(table, order);
             // An earlier job may still bring the keys, even if they were erased before.
             let latest = Box::pin(self.latest(table));
             let work = self.in_order(table, Passage::None, latest).await?;
-            if let Some(receipt) = resume::earlier_receipt(&work, order).await? {
+            if let Some(receipt) = resume::earlier_receipt(&work, terms).await? {
                 return Ok(receipt);
             }
-            let mut receipt = Receipt::new(table, order);
+            let mut receipt = Receipt::new(table, terms);
+            receipt.blocked = selection.blocks;
             receipt.started_ms = Some(self.options.clock.now_ms());
             let anchors = self
                 .consult_mirror(
@@ -434,7 +386,7 @@ impl Embedded {
                 .is_some();
             let mut start = None;
             if estimate.has_match {
-                start = Some(Box::pin(self.purge_history(table, order, &mut receipt)).await?);
+                start = Some(Box::pin(self.purge_history(table, terms, &mut receipt)).await?);
             } else {
                 receipt.search = self.search(table).await?;
             }
@@ -448,7 +400,7 @@ impl Embedded {
                 selection.hints = Arc::default();
                 estimate.has_match = true;
                 self.remove(table, &selection, &estimate, true).await?;
-                start = Some(Box::pin(self.purge_history(table, order, &mut receipt)).await?);
+                start = Some(Box::pin(self.purge_history(table, terms, &mut receipt)).await?);
             }
             receipt.note_match(order, &estimate);
             match start {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{TableSpec, Warning, WarningCode};
 
-use super::Order;
+use super::KeyOrder;
 
 const UNKNOWN_COPIES: [(&str, &str); 4] = [
     (
@@ -77,7 +77,7 @@ impl Remains {
         }
     }
 
-    pub(super) fn note_erasure(&mut self, order: &Order, spec: &TableSpec, has_pipeline: bool) {
+    pub(super) fn note_erasure(&mut self, order: &KeyOrder, spec: &TableSpec, has_pipeline: bool) {
         if spec.hides_columns() {
             let text = "digests of whole inputs; they are keyed, except those from before the table hid a column or from an \
                 earlier release, until `tidegate table hide` has rewritten the table";

@@ -16,9 +16,9 @@ use tidegate_privacy::erasure::outcome::{
     self, CascadeOutcome, NotReached, RemovedData, RemovedHistory, TableOutcome,
 };
 
-use super::Order;
 use super::consumers::{Consumer, Consumers};
 use super::remains::Remains;
+use super::{KeyOrder, OrderTerms};
 
 /// Most hashes in a result. The stored receipt has all of them.
 const HASHES_LISTED: usize = 100;
@@ -210,7 +210,7 @@ pub(super) struct Receipt {
     finished_at: String,
     keys: usize,
     hashes: Vec<ErasedHash>,
-    blocked: bool,
+    pub blocked: bool,
     /// The columns that are hidden instead of keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub columns: Option<Vec<String>>,
@@ -247,12 +247,11 @@ pub(super) struct Receipt {
 }
 
 impl Receipt {
-    pub(super) fn new(table: &str, order: &Order) -> Self {
+    pub(super) fn new(table: &str, terms: &OrderTerms) -> Self {
         Self {
             table: table.to_owned(),
-            erasure_id: order.id.clone(),
-            requested_by: order.requested_by.clone(),
-            blocked: order.selection.blocks,
+            erasure_id: terms.id.clone(),
+            requested_by: terms.requested_by.clone(),
             matched: true,
             remains: Remains::new(),
             ..Self::default()
@@ -260,7 +259,7 @@ impl Receipt {
     }
 
     /// Notes the keys, and what the estimate and the search have not reached.
-    pub(super) fn note_match(&mut self, order: &Order, estimate: &Estimate) {
+    pub(super) fn note_match(&mut self, order: &KeyOrder, estimate: &Estimate) {
         self.keys = estimate.hashes.len();
         self.hashes = estimate.hashes.iter().copied().collect();
         self.matched = estimate.has_match;

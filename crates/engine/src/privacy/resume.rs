@@ -7,7 +7,7 @@ use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::JobRun;
 
-use super::{Order, Report, Request, report};
+use super::{KeyOrder, Order, OrderTerms, Report, Request, report};
 use crate::embedded::Embedded;
 
 const JOBS_DIRECTORY: &str = ".erased/.jobs";
@@ -27,18 +27,23 @@ impl Embedded {
     /// Storage failures.
     pub async fn store_request(&self, order: &mut Order) -> Result<()> {
         let id = format!("erasure-{:016x}", self.options.random.next_u64());
-        if let Some(request) = &order.request {
-            request
-                .write(&self.lake().top(), &request_path(&id))
-                .await?;
+        match order {
+            Order::EraseKeys(order) => {
+                if let Some(request) = &order.request {
+                    request
+                        .write(&self.lake().top(), &request_path(&id))
+                        .await?;
+                }
+                order.terms.id = Some(id);
+            }
+            Order::HideColumns(order) => order.terms.id = Some(id),
         }
-        order.id = Some(id);
         Ok(())
     }
 
     /// The request as it was when the order was made.
-    pub(super) async fn request_of(&self, order: &Order) -> Result<Request> {
-        let request = match (&order.request, &order.id) {
+    pub(super) async fn request_of(&self, order: &KeyOrder) -> Result<Request> {
+        let request = match (&order.request, &order.terms.id) {
             (None, Some(id)) => Request::read(&self.lake().top(), &request_path(id)).await?,
             (request, _) => request.clone(),
         };
@@ -79,7 +84,7 @@ impl Embedded {
                 .jobs
                 .unfinished()
                 .any(|job| job.request.work.contains(id));
-            if !has_job && (is_old || order.id.as_deref() == Some(id)) {
+            if !has_job && (is_old || order.terms().id.as_deref() == Some(id)) {
                 lake.delete(&request_path(id)).await?;
             }
         }
@@ -88,8 +93,11 @@ impl Embedded {
 }
 
 /// The table's receipt, if an earlier run of the order's job has completed the erasure there.
-pub(super) async fn earlier_receipt(work: &VerifyWork, order: &Order) -> Result<Option<Report>> {
-    let Some(id) = &order.id else {
+pub(super) async fn earlier_receipt(
+    work: &VerifyWork,
+    terms: &OrderTerms,
+) -> Result<Option<Report>> {
+    let Some(id) = &terms.id else {
         return Ok(None);
     };
     let erasures = Erasures::of(&work.snapshot)?;

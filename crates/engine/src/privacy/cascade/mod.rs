@@ -25,7 +25,7 @@ use tidegate_privacy::erasure::plan::{self, CascadeAction, CascadeStep, StepFind
 pub(super) use self::request::Request;
 use self::request_files::RequestFiles;
 pub use self::values::ErasedValues;
-use super::{Order, Report, is_missing_match};
+use super::{KeyOrder, Report, is_missing_match};
 use crate::embedded::Embedded;
 use crate::monitoring::redacted_message;
 use crate::privacy::cascaded::{self, Cascaded};
@@ -36,7 +36,7 @@ const STEP_TRIES: u32 = 3;
 struct Cascade<'a, 'files> {
     tables: &'a Embedded,
     root: &'a str,
-    order: &'a Order,
+    order: &'a KeyOrder,
     request: &'a Request,
     /// None in a dry run.
     files: Option<&'a mut RequestFiles<'files>>,
@@ -53,7 +53,7 @@ impl Embedded {
     pub(super) async fn run_request(
         &self,
         table: &str,
-        order: &Order,
+        order: &KeyOrder,
         path: &str,
     ) -> Result<Report> {
         let mut request = self.request_of(order).await?;
@@ -84,7 +84,7 @@ impl Embedded {
     pub(super) async fn cascade_cost(
         &self,
         table: &str,
-        order: &Order,
+        order: &KeyOrder,
         request: &Request,
     ) -> Result<Report> {
         self.cascade(table, order, request, None).await
@@ -94,7 +94,7 @@ impl Embedded {
     async fn cascade(
         &self,
         table: &str,
-        order: &Order,
+        order: &KeyOrder,
         request: &Request,
         files: Option<&mut RequestFiles<'_>>,
     ) -> Result<Report> {
@@ -258,7 +258,7 @@ impl Cascade<'_, '_> {
             has_match: selection.has_match,
             is_outdated,
         });
-        let mut order = Order::history_only(&self.order.requested_by, self.order.force);
+        let mut order = KeyOrder::history_only(&self.order.terms);
         if action != CascadeAction::Refresh {
             selection.blocks = self.order.selection.blocks;
             selection.has_match |= is_outdated;
@@ -328,16 +328,14 @@ impl Cascade<'_, '_> {
     }
 
     /// Erases one table, or returns the cost.
-    async fn erase(&mut self, table: &str, order: &Order) -> Result<Report> {
+    async fn erase(&mut self, table: &str, order: &KeyOrder) -> Result<Report> {
         let report = if self.is_dry_run() {
             Box::pin(self.tables.erasure_cost(table, order))
                 .await?
                 .summary()?
         } else {
-            let unforced = Order {
-                force: false,
-                ..order.clone()
-            };
+            let mut unforced = order.clone();
+            unforced.terms.force = false;
             // In a job, an erasure without force would wait for running pipelines.
             let first = if JobRun::current().is_some() {
                 order

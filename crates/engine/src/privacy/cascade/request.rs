@@ -22,7 +22,7 @@ use super::unfollowed::{Search, Unfollowed};
 use super::values::ErasedValues;
 use crate::embedded::Embedded;
 use crate::input::DigestKeys;
-use crate::privacy::Order;
+use crate::privacy::KeyOrder;
 use crate::privacy::erased_keys::requests_of;
 use crate::reader::Reader;
 
@@ -115,7 +115,7 @@ impl Embedded {
         table: &str,
         work: &VerifyWork,
         asked: &v1::Erasure,
-        order: &mut Order,
+        order: &mut KeyOrder,
     ) -> Result<()> {
         let has_condition = !asked.condition.is_empty();
         let is_needed = order.cascades || (has_condition && order.selection.has_match);

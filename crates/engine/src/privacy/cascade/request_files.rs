@@ -9,7 +9,7 @@ use tidegate_delta::TableRoot;
 
 use super::request::Request;
 use crate::embedded::Embedded;
-use crate::privacy::Order;
+use crate::privacy::KeyOrder;
 
 /// How often a directory is listed if its files are replaced while they are read.
 const LISTING_TRIES: u32 = 8;
@@ -76,7 +76,7 @@ impl<'a> RequestFiles<'a> {
     pub(super) async fn start(
         tables: &'a Embedded,
         request_path: &'a str,
-        order: &Order,
+        order: &KeyOrder,
         request: &mut Request,
     ) -> Result<Self> {
         let mut files = Self {
@@ -88,13 +88,13 @@ impl<'a> RequestFiles<'a> {
         for file in read(&tables.lake().top(), request_path).await? {
             request.has_derived_match |=
                 file.request.has_derived_match && !file.request.is_complete;
-            if order.id.is_some() && file.request.order_id == order.id {
+            if order.terms.id.is_some() && file.request.order_id == order.terms.id {
                 files.of_order.push(file.path);
             } else if file.is_continued_by(request) {
                 files.of_earlier_orders.push(file.path);
             }
         }
-        request.order_id.clone_from(&order.id);
+        request.order_id.clone_from(&order.terms.id);
         request.started_ms = Some(tables.options.clock.now_ms());
         files.store(request).await?;
         Ok(files)
