@@ -65,14 +65,14 @@ pub struct BatchRecord {
 }
 
 impl BatchRecord {
-    pub fn of(request: &BatchRequest, table_id: TableId) -> Self {
+    pub fn of(request: &BatchRequest, table_id: TableId, job: Option<&JobRun>) -> Self {
         Self {
             table: request.table.clone(),
             table_id,
             batch_id: request.key.id.clone(),
             input_digest: request.key.input_digest,
             cancellation: request.cancellation.clone(),
-            job: JobRun::current(),
+            job: job.cloned(),
             activity: Arc::default(),
             status: watch::Sender::new(BatchStatus::Queued),
         }

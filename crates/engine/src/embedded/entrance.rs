@@ -11,7 +11,7 @@ use tidegate_apply::job::Activity;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::coordinator::PASSING_BYTES_MAX;
 use tidegate_cluster::metadata::{Passage, TableId};
-use tidegate_cluster::{BatchRequest, Cancellation, JobRun, MemoryShare};
+use tidegate_cluster::{BatchRequest, Cancellation, MemoryShare};
 use tokio::sync::OwnedMutexGuard;
 
 use super::Embedded;
@@ -189,6 +189,7 @@ impl Embedded {
     }
 
     /// Runs work that reads a table before it writes, or that commits several times, at one place among the table's jobs.
+    /// The work must write through the handle that it is given.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or those of the work.
@@ -196,13 +197,17 @@ impl Embedded {
         &'a self,
         table: &'a str,
         passage: Passage,
-        work: BoxFuture<'a, Result<T>>,
+        work: impl FnOnce(Self) -> BoxFuture<'a, Result<T>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T>> {
         Box::pin(async move {
-            let (id, _) = self.coordinator.table_named(table).await?;
+            let (id, _) = self.coordinator.cluster.table_named(table).await?;
             let queued = self.entrance.queue_of(&id).lock_owned();
             let queued = Box::pin(async { drop(Activity::wait_for_table(queued).await) });
-            self.coordinator.in_order(&id, passage, queued, work).await
+            let ordered = |context| work(self.with_context(context));
+            self.coordinator
+                .writers
+                .in_order(&id, passage, queued, ordered)
+                .await
         })
     }
 
@@ -221,7 +226,7 @@ impl Embedded {
                 tables.push(Activity::wait_for_table(queued).await);
             }
             // A job only follows the batches before it. Its coordinator decides which later ones may pass.
-            if JobRun::current().is_some() {
+            if self.coordinator.context().run().is_some() {
                 tables.clear();
             }
             share.acquire().await?;
@@ -251,7 +256,7 @@ impl Embedded {
         let scans = |request: &BatchRequest| request.editor.is_some() || request.snapshot.is_some();
         // A batch that may pass a job takes a small share, because the job may hold the only large one.
         let may_pass = input_bytes <= PASSING_BYTES_MAX
-            && JobRun::current().is_none()
+            && self.coordinator.context().run().is_none()
             && self.member().with_state(|state| {
                 let mut tables = requests.iter().flat_map(|request| &request.table_id);
                 tables.any(|table| state.passing_key(table).is_some())

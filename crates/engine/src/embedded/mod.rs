@@ -18,6 +18,7 @@ mod tracked;
 pub(crate) mod upkeep;
 
 use std::fs;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
@@ -32,7 +33,7 @@ use tidegate_cluster::heads::HeadsWriter;
 use tidegate_cluster::metadata::replicated::{Member, MemberOptions};
 use tidegate_cluster::{
     ConflictCounts, Consensus, Coordinator, CoordinatorOptions, CoordinatorParts, LocalWorkers,
-    Workers,
+    Workers, WriterContext,
 };
 use tidegate_delta::store::StepHook;
 use tidegate_expression::check_conditions;
@@ -145,9 +146,31 @@ impl OpenOptions {
     }
 }
 
-/// A directory of tables, held for writing.
+/// A directory of tables, held for writing. This handle writes with one [`WriterContext`].
 #[derive(Debug)]
 pub struct Embedded {
+    pub coordinator: Coordinator,
+    open: Arc<OpenDirectory>,
+}
+
+impl Deref for Embedded {
+    type Target = OpenDirectory;
+
+    fn deref(&self) -> &OpenDirectory {
+        &self.open
+    }
+}
+
+/// Whether other nodes write to the lake too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Membership {
+    Alone,
+    Clustered,
+}
+
+/// What all handles of an [`Embedded`] share.
+#[derive(Debug)]
+pub struct OpenDirectory {
     directory: PathBuf,
     lake: Lake,
     member: Arc<Member>,
@@ -155,7 +178,6 @@ pub struct Embedded {
     is_alone: bool,
     /// Held while one of those files is written, so that the latest state is written last.
     publishing: Mutex<(HeadsWriter, CatalogWriter)>,
-    pub coordinator: Coordinator,
     pub options: OpenOptions,
     /// Input of batches that has to lie on this machine.
     pub(crate) sources: Spool,
@@ -187,13 +209,13 @@ impl Embedded {
                 ..MemberOptions::alone(Arc::clone(&options.random))
             };
             let lake = lake_of(directory, &options)?;
-            let embedded = Self::start(directory, options, lake, &alone).await?;
+            let embedded = Self::start(directory, options, lake, &alone, Membership::Alone).await?;
             if embedded.options.probe_lake {
                 embedded.require_own_lake().await?;
             }
             // There is no other node to wait for.
             embedded.member.upgrade().await?;
-            embedded.coordinator.recover().await?;
+            embedded.coordinator.recovery.recover().await?;
             Box::pin(embedded.scrub_if_due()).await?;
             embedded.write_catalog()?;
             Ok(embedded)
@@ -211,11 +233,7 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             let lake = lake_of(directory, &options)?.shared();
-            let embedded = Self::start(directory, options, lake, member).await?;
-            Ok(Self {
-                is_alone: false,
-                ..embedded
-            })
+            Self::start(directory, options, lake, member, Membership::Clustered).await
         })
     }
 
@@ -224,6 +242,7 @@ impl Embedded {
         options: OpenOptions,
         lake: Lake,
         member: &MemberOptions,
+        membership: Membership,
     ) -> Result<Self> {
         let member = Member::open(&directory.join(RAFT_DIRECTORY), member).await?;
         let member = Arc::new(member);
@@ -250,14 +269,14 @@ impl Embedded {
             observer: Some(Arc::new(CommitLog)),
             ..CoordinatorOptions::default()
         };
-        let embedded = Self {
+        let coordinator = Coordinator::new(parts, coordinator_options);
+        let open = Arc::new(OpenDirectory {
             sources: Spool::new(directory.join(SPOOL_DIRECTORY).join("sources"), u64::MAX),
             directory: directory.to_owned(),
             lake,
             member,
-            is_alone: true,
+            is_alone: membership == Membership::Alone,
             publishing: Mutex::default(),
-            coordinator: Coordinator::new(parts, coordinator_options),
             options,
             upkeep: Upkeep::default(),
             scheduling: Scheduling::default(),
@@ -268,7 +287,8 @@ impl Embedded {
             table_inputs: crate::privacy::table_inputs::InputsCache::default(),
             view_refresher: OnceLock::new(),
             memory: MemoryBudget::new(plan),
-        };
+        });
+        let embedded = Self { coordinator, open };
         embedded.clear(SPOOL_DIRECTORY);
         embedded.clear(SPILL_DIRECTORY);
         Ok(embedded)
@@ -278,6 +298,15 @@ impl Embedded {
     pub fn refresh_views_with<R: ViewRefresher + 'static>(&self, refresher: &Arc<R>) {
         let refresher: Weak<R> = Arc::downgrade(refresher);
         self.view_refresher.get_or_init(|| refresher);
+    }
+
+    /// Returns a handle to the same tables whose writes belong to a job, or have a place among the jobs.
+    #[must_use]
+    pub fn with_context(&self, context: WriterContext) -> Self {
+        Self {
+            coordinator: self.coordinator.with_context(context),
+            open: Arc::clone(&self.open),
+        }
     }
 
     /// The directory.
@@ -332,7 +361,7 @@ impl Embedded {
             check_conditions(&spec)?;
             tidegate_apply::check_supported(&spec)?;
             self.check_entry_location(&spec)?;
-            let version = self.coordinator.alter(name, spec).await?;
+            let version = self.coordinator.definitions.alter(name, spec).await?;
             self.after_commit(name).await;
             Ok(version)
         })
@@ -376,7 +405,11 @@ impl Embedded {
                 self.check_entry_location(&spec)?;
                 Ok(spec)
             };
-            let version = self.coordinator.alter_with(name, &checked).await?;
+            let version = self
+                .coordinator
+                .definitions
+                .alter_with(name, &checked)
+                .await?;
             self.after_commit(name).await;
             Ok(version)
         })
@@ -404,7 +437,7 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`; the reason, when it is still there; what the store says.
     pub fn release_table<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            let version = self.coordinator.release(name).await?;
+            let version = self.coordinator.reconciler.release(name).await?;
             self.after_commit(name).await;
             Ok(version)
         })
@@ -416,7 +449,7 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
     pub fn warn<'a>(&'a self, name: &'a str, warning: &'a Warning) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            self.coordinator.warn(name, warning).await?;
+            self.coordinator.notes.warn(name, warning).await?;
             self.after_commit(name).await;
             Ok(())
         })
@@ -431,7 +464,7 @@ impl Embedded {
         name: &str,
         has_ended: impl Fn(&Warning) -> bool + Sync,
     ) -> Result<()> {
-        self.coordinator.withdraw(name, &has_ended).await?;
+        self.coordinator.notes.withdraw(name, &has_ended).await?;
         self.after_commit(name).await;
         Ok(())
     }
@@ -446,7 +479,7 @@ impl Embedded {
         codes: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
         Box::pin(async move {
-            let acknowledged = self.coordinator.acknowledge(name, codes).await?;
+            let acknowledged = self.coordinator.notes.acknowledge(name, codes).await?;
             self.after_commit(name).await;
             Ok(acknowledged)
         })
@@ -455,14 +488,14 @@ impl Embedded {
     /// Forgets sources of numbered batches, and returns the names that the table had.
     ///
     /// # Errors
-    /// As [`Coordinator::forget_sources`].
+    /// As [`tidegate_cluster::coordinator::TableNotes::forget_sources`].
     pub fn forget_sources<'a>(
         &'a self,
         name: &'a str,
         sources: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<String>>> {
         Box::pin(async move {
-            let forgotten = self.coordinator.forget_sources(name, sources).await?;
+            let forgotten = self.coordinator.notes.forget_sources(name, sources).await?;
             self.after_commit(name).await;
             Ok(forgotten)
         })
@@ -480,7 +513,7 @@ impl Embedded {
         Box::pin(async move {
             let location = self.lake.confine(location)?;
             self.check_outside_entries(&location).await?;
-            let name = self.coordinator.adopt(&location, name).await?;
+            let name = self.coordinator.reconciler.adopt(&location, name).await?;
             self.write_catalog()?;
             self.publish(&name).await;
             Ok(name)
@@ -518,7 +551,7 @@ impl Embedded {
     /// How often commits of other engines met those of this process.
     #[must_use]
     pub fn conflicts(&self) -> ConflictCounts {
-        self.coordinator.conflicts()
+        self.coordinator.publisher.conflicts()
     }
 
     /// A reader of the tables as they are now.
@@ -537,7 +570,7 @@ impl Embedded {
     /// When the group cannot tell.
     pub fn current_reader(&self) -> BoxFuture<'_, Result<Reader>> {
         Box::pin(async move {
-            let state = self.coordinator.state().await?;
+            let state = self.coordinator.cluster.state().await?;
             Ok(Reader::new(self.lake.clone(), state, self.memory.queries()))
         })
     }

@@ -72,7 +72,7 @@ impl Embedded {
             });
             // The request is refused only if the pipeline was dropped.
             self.member().propose(entry).await?;
-            self.coordinator.state().await?;
+            self.coordinator.cluster.state().await?;
             Ok(self.commit_requests(pipeline).map(|requests| requests.made))
         })
     }

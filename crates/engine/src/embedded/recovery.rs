@@ -74,7 +74,7 @@ impl Reader {
 }
 
 impl Embedded {
-    /// Returns a table to an earlier version, as [`tidegate_cluster::Coordinator::restore`].
+    /// Returns a table to an earlier version, as [`tidegate_cluster::coordinator::Reconciler::restore`].
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `INVALID_VERSION`, `EXPIRED`, or a storage error.
@@ -84,8 +84,12 @@ impl Embedded {
         version: TableVersion,
     ) -> BoxFuture<'a, Result<Restored>> {
         Box::pin(async move {
-            let restore = self.coordinator.restore(table, version);
-            let restored = self.in_order(table, Passage::Edit, restore).await;
+            let restored = self.in_order(table, Passage::Edit, move |ordered| {
+                Box::pin(
+                    async move { ordered.coordinator.reconciler.restore(table, version).await },
+                )
+            });
+            let restored = restored.await;
             self.after_commit(table).await;
             restored
         })
@@ -103,7 +107,7 @@ impl Embedded {
                 return Err(Error::new(Code::NotFound, message)
                     .with_hint("check --lake, and that the lake is mounted"));
             }
-            let known = Catalog::of(&*self.coordinator.state().await?).tables;
+            let known = Catalog::of(&*self.coordinator.cluster.state().await?).tables;
             locations.extend(known.iter().map(|table| table.location.clone()));
             let mut report = Vec::new();
             for location in locations {
@@ -140,7 +144,7 @@ impl Embedded {
             return Ok("adopted");
         };
         let before = self.newest_version(name).await?;
-        entry.version = Some(self.coordinator.synchronize(name).await?);
+        entry.version = Some(self.coordinator.reconciler.synchronize(name).await?);
         self.publish(name).await;
         Ok(if entry.version == before {
             "current"
@@ -151,7 +155,7 @@ impl Embedded {
 
     /// Rejects a lake that holds none of the known tables, such as an empty mount point.
     pub(crate) async fn require_own_lake(&self) -> Result<()> {
-        let tables = Catalog::of(&*self.coordinator.state().await?).tables;
+        let tables = Catalog::of(&*self.coordinator.cluster.state().await?).tables;
         for table in &tables {
             if DeltaLog::new(self.lake().open(&table.location)?)
                 .latest_version()

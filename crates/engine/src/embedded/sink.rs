@@ -129,7 +129,7 @@ impl Sink {
     /// # Errors
     /// `NOT_LEADER` without a quorum.
     pub fn state(&self) -> BoxFuture<'_, Result<Arc<State>>> {
-        Box::pin(async move { self.embedded.coordinator.state().await })
+        Box::pin(async move { self.embedded.coordinator.cluster.state().await })
     }
 
     /// This node's copy of the replicated state, which may be stale.
@@ -171,7 +171,12 @@ impl Sink {
         table: &'a str,
     ) -> BoxFuture<'a, Result<(Arc<TableSnapshot>, TableSpec)>> {
         Box::pin(async move {
-            let snapshot = self.embedded.coordinator.known_snapshot(table).await?;
+            let snapshot = self
+                .embedded
+                .coordinator
+                .cluster
+                .known_snapshot(table)
+                .await?;
             let spec = resolved_spec(table, &snapshot)?.spec;
             Ok((snapshot, spec))
         })
@@ -186,7 +191,12 @@ impl Sink {
         table: &'a str,
     ) -> BoxFuture<'a, Result<tidegate_change::spec::ResolvedSpec>> {
         Box::pin(async move {
-            let snapshot = self.embedded.coordinator.known_snapshot(table).await?;
+            let snapshot = self
+                .embedded
+                .coordinator
+                .cluster
+                .known_snapshot(table)
+                .await?;
             resolved_spec(table, &snapshot)
         })
     }
@@ -238,7 +248,7 @@ impl Sink {
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED` or the cause of a new quarantine, or a storage error.
     pub fn synchronize<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
-        self.embedded.coordinator.synchronize(table)
+        self.embedded.coordinator.reconciler.synchronize(table)
     }
 
     /// The canonical path of a source that may be read.

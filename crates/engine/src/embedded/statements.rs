@@ -50,7 +50,7 @@ impl Embedded {
     pub fn as_one_statement<'a, T: Send + 'a>(
         &'a self,
         table: &'a str,
-        statement: BoxFuture<'a, Result<T>>,
+        statement: impl FnOnce(Self) -> BoxFuture<'a, Result<T>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T>> {
         self.in_order(table, Passage::Edit, statement)
     }
@@ -65,7 +65,11 @@ impl Embedded {
             let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
             check_spec(&spec)?;
             let location = self.new_table_location(&spec).await?;
-            let id = self.coordinator.reserve(&spec, &location).await?;
+            let id = self
+                .coordinator
+                .definitions
+                .reserve(&spec, &location)
+                .await?;
             let created = Box::pin(async {
                 let mut batch = self.batch_of(&spec.name, edit).await?;
                 batch.request.table_id = Some(id.clone());
@@ -73,7 +77,7 @@ impl Embedded {
             });
             let created = created.await;
             if created.is_err()
-                && let Err(error) = self.coordinator.cancel_reservation(&id).await
+                && let Err(error) = self.coordinator.definitions.cancel_reservation(&id).await
             {
                 tracing::warn!(table = spec.name, %error, "failed to remove a table that was not created");
             }
@@ -119,6 +123,7 @@ impl Embedded {
         Box::pin(async move {
             Ok(self
                 .coordinator
+                .cluster
                 .table_named(table)
                 .await?
                 .1

@@ -21,7 +21,7 @@ impl<'a> Tracked<'a> {
     pub(crate) fn new(embedded: &'a Embedded, request: &mut BatchRequest) -> Self {
         let table = request.table_id.clone().filter(|_| !request.dry_run);
         let record = table.and_then(|table| {
-            let record = BatchRecord::of(request, table);
+            let record = BatchRecord::of(request, table, embedded.coordinator.context().run());
             // The coordinator reports an id that is in use with other content.
             embedded.entrance.records.take(record, usize::MAX).ok()
         });

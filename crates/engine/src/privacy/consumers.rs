@@ -266,7 +266,7 @@ impl Embedded {
             let mut tries = 1;
             loop {
                 let reader = self.current_reader().await?;
-                let state = self.coordinator.state().await?;
+                let state = self.coordinator.cluster.state().await?;
                 let downstream = read_downstream(
                     &reader,
                     &state,
@@ -285,8 +285,8 @@ impl Embedded {
 
     /// All tables that depend on a table. The readers of its feed are behind unless they have come to version `needed`.
     pub(super) async fn consumers(&self, table: &str, needed: u64) -> Result<Consumers> {
-        let (id, _) = self.coordinator.table_named(table).await?;
-        let snapshot = self.coordinator.snapshot(table).await?;
+        let (id, _) = self.coordinator.cluster.table_named(table).await?;
+        let snapshot = self.coordinator.cluster.snapshot(table).await?;
         let erasures = Erasures::of(&snapshot)?;
         let cascaded = Cascaded::of(&snapshot)?;
         let pipelines = self.pipelines()?;

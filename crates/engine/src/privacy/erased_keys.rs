@@ -177,7 +177,7 @@ impl Embedded {
     }
 
     async fn reloadable_keys(&self, table: &str) -> Result<Option<FormerTable>> {
-        let (_, state) = self.coordinator.table_named(table).await?;
+        let (_, state) = self.coordinator.cluster.table_named(table).await?;
         let reader = self.current_reader().await?;
         let snapshot = reader.snapshot(table, None).await?;
         let lineage = Lineage::of(&snapshot)?;
@@ -221,7 +221,7 @@ impl Embedded {
         new_anchors: Vec<SourceAnchor>,
     ) -> Result<()> {
         let path = format!("{SOURCES_DIRECTORY}/{table}.json");
-        let (id, _) = self.coordinator.table_named(table).await?;
+        let (id, _) = self.coordinator.cluster.table_named(table).await?;
         let earlier = self.read_saved::<SourceRecord>(&path).await?;
         let mut anchors = earlier
             .filter(|record| record.table_id == id.0)
@@ -307,7 +307,7 @@ impl Embedded {
             if records.is_empty() {
                 return Ok(found);
             }
-            let snapshot = self.coordinator.snapshot(&target.table).await?;
+            let snapshot = self.coordinator.cluster.snapshot(&target.table).await?;
             let resolved = resolved_spec(&target.table, &snapshot)?;
             let root = self.current_reader().await?.root(&target.table)?;
             let own_keys = InheritedKeys::read(&root, &snapshot).await?;
@@ -348,7 +348,15 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, and storage failures.
     pub fn can_inherit<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async move { Ok(self.coordinator.snapshot(table).await?.files.is_empty()) })
+        Box::pin(async move {
+            Ok(self
+                .coordinator
+                .cluster
+                .snapshot(table)
+                .await?
+                .files
+                .is_empty())
+        })
     }
 
     /// Makes an empty table drop the rows of these keys. Returns false if that is impossible.
@@ -362,7 +370,7 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let is_inherited = Feature::TARGETED_ERASURES.is_in(self.member().protocol())
-                && self.coordinator.inherit_keys(table, keys).await?;
+                && self.coordinator.privacy.inherit_keys(table, keys).await?;
             if is_inherited {
                 self.after_commit(table).await;
             }
@@ -431,7 +439,8 @@ impl Embedded {
                 let Some(former) = former else {
                     continue;
                 };
-                let resolved = resolved_spec(table, &*self.coordinator.snapshot(table).await?)?;
+                let resolved =
+                    resolved_spec(table, &*self.coordinator.cluster.snapshot(table).await?)?;
                 let is_possible = is_same && former.fits(&resolved, is_transformed)?;
                 if !is_possible || !self.inherit_keys(table, &former.keys).await? {
                     missed.push(other);
@@ -450,19 +459,20 @@ impl Embedded {
         spec.validate()?;
         let name = spec.name.clone();
         let Some(dropped) = self.read_saved::<FormerTable>(&path_of(&name)).await? else {
-            return self.coordinator.create(spec, location).await;
+            return self.coordinator.definitions.create(spec, location).await;
         };
         if !changes_key(&dropped.spec, &spec)? {
             return self
                 .coordinator
+                .definitions
                 .create_with(spec, location, Some(&dropped.keys))
                 .await;
         }
-        let version = self.coordinator.create(spec, location).await?;
+        let version = self.coordinator.definitions.create(spec, location).await?;
         let message = "a dropped table of this name had erased keys, which cannot be recognized under the new key; \
             erase the rows again if the source still has them";
         let warning = Warning::new(WarningCode::ErasureIncomplete, message);
-        self.coordinator.warn(&name, &warning).await?;
+        self.coordinator.notes.warn(&name, &warning).await?;
         Ok(version)
     }
 
@@ -480,11 +490,15 @@ impl Embedded {
             let Some(former) = self.reloadable_keys(from).await? else {
                 return Ok(true);
             };
-            let resolved = resolved_spec(to, &*self.coordinator.snapshot(to).await?)?;
+            let resolved = resolved_spec(to, &*self.coordinator.cluster.snapshot(to).await?)?;
             if changes_key(&former.spec, &resolved.spec)? {
                 return Ok(false);
             }
-            let is_inherited = self.coordinator.inherit_keys(to, &former.keys).await?;
+            let is_inherited = self
+                .coordinator
+                .privacy
+                .inherit_keys(to, &former.keys)
+                .await?;
             self.after_commit(to).await;
             Ok(is_inherited)
         })

@@ -77,7 +77,7 @@ impl Embedded {
         if is_in_history {
             plan = HidePlan::new(&work.snapshot, &work.resolved, &HideRequest::default())?;
         }
-        let (_, state) = self.coordinator.table_named(table).await?;
+        let (_, state) = self.coordinator.cluster.table_named(table).await?;
         if request.columns.is_empty() {
             plan.warnings
                 .extend(Box::pin(self.check_inputs(table, work)).await?);
@@ -235,7 +235,10 @@ impl Embedded {
     /// are keyed when they finish.
     async fn key_batches(&self, table: &str, keys: &DigestKeys) -> Result<bool> {
         let key_mark = |mark: &mut BatchMark| keys.key_mark(mark);
-        self.coordinator.edit_marks(table, &key_mark).await?;
+        self.coordinator
+            .privacy
+            .edit_marks(table, &key_mark)
+            .await?;
         let (finished, queued): (Vec<_>, Vec<_>) = self.member().with_state(|state| {
             let jobs = state.jobs.all().filter(|job| {
                 job.request.kind == JobType::Batch && job.request.table_name == table
@@ -251,7 +254,7 @@ impl Embedded {
         let HideOrder { terms, request } = order;
         // An earlier job may still bring the columns.
         let latest = Box::pin(self.latest(table));
-        let work = self.in_order(table, Passage::None, latest).await?;
+        let work = self.in_order(table, Passage::None, |_| latest).await?;
         if let Some(receipt) = super::resume::earlier_receipt(&work, terms).await? {
             return Ok(receipt);
         }
@@ -279,13 +282,14 @@ impl Embedded {
             DigestKeys::default()
         };
         self.coordinator
+            .privacy
             .hide_columns(table, remaining, keys.name_key())
             .await?;
         let has_keyed_all = Box::pin(self.key_batches(table, &keys)).await?;
         self.after_commit(table).await;
         let start = Box::pin(self.purge_history(table, terms, &mut receipt)).await?;
         Box::pin(key_ledgers(&work.root, &keys)).await?;
-        let snapshot = self.coordinator.snapshot(table).await?;
+        let snapshot = self.coordinator.cluster.snapshot(table).await?;
         let are_keyed = spec.hides_columns() && !keys.is_empty() && has_keyed_all;
         let has_erased_keys = receipt.search.keys + receipt.search.returned_count > 0;
         receipt.remains.note_hiding(are_keyed, has_erased_keys);

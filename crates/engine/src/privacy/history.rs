@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tidegate_apply::erasure::{Erasures, HistoryStart, add_warnings};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
-use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::{NodeId, Scrub};
 
 use super::OrderTerms;
@@ -21,25 +20,24 @@ const NODES_PATIENCE: Duration = Duration::from_secs(15);
 /// How long it waits for a paced pipeline to commit a batch, which can have 1 GiB.
 const SPOOL_PATIENCE: Duration = Duration::from_secs(120);
 
-/// Waits until a condition holds. Returns false if the time is over first.
-async fn wait_until<F: Future<Output = Result<bool>>>(
-    limit: Duration,
-    holds: impl Fn() -> F,
-) -> Result<bool> {
-    let cancellation = JobRun::current()
-        .map(|run| run.cancellation)
-        .unwrap_or_default();
-    for _ in 0..limit.as_millis() / POLL_PAUSE.as_millis() {
-        if holds().await? {
-            return Ok(true);
-        }
-        cancellation.check()?;
-        pause(POLL_PAUSE).await;
-    }
-    holds().await
-}
-
 impl Embedded {
+    /// Waits until a condition holds. Returns false if the time is over first.
+    async fn wait_until<F: Future<Output = Result<bool>>>(
+        &self,
+        limit: Duration,
+        holds: impl Fn() -> F,
+    ) -> Result<bool> {
+        let cancellation = self.coordinator.context().cancellation();
+        for _ in 0..limit.as_millis() / POLL_PAUSE.as_millis() {
+            if holds().await? {
+                return Ok(true);
+            }
+            cancellation.check()?;
+            pause(POLL_PAUSE).await;
+        }
+        holds().await
+    }
+
     /// Deletes all versions before the last removal, and searches the table for its erased keys.
     pub(super) async fn purge_history(
         &self,
@@ -47,7 +45,7 @@ impl Embedded {
         terms: &OrderTerms,
         receipt: &mut Receipt,
     ) -> Result<HistoryStart> {
-        let start = self.coordinator.start_history(table).await?;
+        let start = self.coordinator.privacy.start_history(table).await?;
         self.after_commit(table).await;
         receipt.oldest_version = start.version;
         receipt.note_consumers(Box::pin(self.await_consumers(table, start, terms.force)).await?);
@@ -71,7 +69,10 @@ impl Embedded {
     ) -> Result<()> {
         receipt.search.require_clean(table)?;
         self.store_receipt(table, start.version, receipt).await?;
-        self.coordinator.finish_erasure(table, start).await?;
+        self.coordinator
+            .privacy
+            .finish_erasure(table, start)
+            .await?;
         self.after_commit(table).await;
         Ok(())
     }
@@ -103,7 +104,7 @@ impl Embedded {
                 let requests = self.commit_requests(&pipeline);
                 std::future::ready(Ok(requests.is_none_or(|requests| !requests.is_open(number))))
             };
-            if !wait_until(limit, is_answered).await? {
+            if !self.wait_until(limit, is_answered).await? {
                 late.push(pipeline);
             }
         }
@@ -134,7 +135,7 @@ impl Embedded {
         force: bool,
     ) -> Result<Consumers> {
         let is_settled = || async {
-            let (id, _) = self.coordinator.table_named(table).await?;
+            let (id, _) = self.coordinator.cluster.table_named(table).await?;
             let consumers = self.pipelines()?.of_feed(&id, start.unchanged_from)?;
             let mut is_settled = true;
             for Consumer {
@@ -155,8 +156,8 @@ impl Embedded {
             Ok(is_settled)
         };
         // Only a node runs pipelines next to an erasure.
-        if JobRun::current().is_some() && !force {
-            wait_until(PATIENCE, is_settled).await?;
+        if self.coordinator.context().run().is_some() && !force {
+            self.wait_until(PATIENCE, is_settled).await?;
         }
         let consumers = self.consumers(table, start.unchanged_from).await?;
         match force {
@@ -171,14 +172,18 @@ impl Embedded {
         start: HistoryStart,
         receipt: &mut Receipt,
     ) -> Result<Erasures> {
-        let erasures = Erasures::of(&*self.coordinator.snapshot(table).await?)?;
-        let first_clean = self.coordinator.first_clean_attempt(table, start).await?;
+        let erasures = Erasures::of(&*self.coordinator.cluster.snapshot(table).await?)?;
+        let first_clean = self
+            .coordinator
+            .privacy
+            .first_clean_attempt(table, start)
+            .await?;
         let have_ended = || async {
-            let (_, state) = self.coordinator.table_named(table).await?;
+            let (_, state) = self.coordinator.cluster.table_named(table).await?;
             let attempts = state.oldest_alive().zip(first_clean);
             Ok(attempts.is_none_or(|(oldest, first_clean)| oldest >= first_clean))
         };
-        if !wait_until(PATIENCE, have_ended).await? {
+        if !self.wait_until(PATIENCE, have_ended).await? {
             let message = format!(
                 "table {table}: a batch or compaction from before the erasure is still running"
             );
@@ -189,7 +194,11 @@ impl Embedded {
             .lake()
             .remove_unfinished(&self.reader().root(table)?, start.time_ms)?;
         self.check_and_publish(table).await;
-        let deleted = self.coordinator.delete_history(table, start).await?;
+        let deleted = self
+            .coordinator
+            .privacy
+            .delete_history(table, start)
+            .await?;
         let entry_files = Box::pin(self.expire_entry_files(table)).await?;
         receipt.files_deleted += deleted.files + deleted.log_files + unfinished + entry_files;
         Ok(erasures)
@@ -203,7 +212,7 @@ impl Embedded {
             let unfinished = self.unfinished_state_tables();
             std::future::ready(Ok(!started.iter().any(|name| unfinished.contains(name))))
         };
-        if !wait_until(PATIENCE, have_finished).await? {
+        if !self.wait_until(PATIENCE, have_finished).await? {
             let message =
                 format!("table {table}: a view refresh from before the erasure is still running");
             return Err(Error::new(Code::TimedOut, message)
@@ -215,14 +224,14 @@ impl Embedded {
 
     /// Asks all nodes to clean up. Returns those that have not done so in time.
     async fn scrub_nodes(&self) -> Result<Vec<NodeId>> {
-        self.coordinator.scrub(Scrub::Request).await?;
+        self.coordinator.privacy.scrub(Scrub::Request).await?;
         let is_done = || async {
             match self.scrub_if_due().await {
                 Err(error) if error.code() == Code::TimedOut => Ok(false),
                 done => done.map(|()| self.pending_nodes().is_empty()),
             }
         };
-        wait_until(NODES_PATIENCE, is_done).await?;
+        self.wait_until(NODES_PATIENCE, is_done).await?;
         Ok(self.pending_nodes())
     }
 

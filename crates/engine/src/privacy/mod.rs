@@ -341,7 +341,7 @@ impl Embedded {
             let mut selection = self.prepared_selection(table, order);
             // An earlier job may still bring the keys, even if they were erased before.
             let latest = Box::pin(self.latest(table));
-            let work = self.in_order(table, Passage::None, latest).await?;
+            let work = self.in_order(table, Passage::None, |_| latest).await?;
             if let Some(receipt) = resume::earlier_receipt(&work, terms).await? {
                 return Ok(receipt);
             }
@@ -381,7 +381,7 @@ impl Embedded {
                 version = self.remove(table, &selection, &estimate, false).await?;
             }
             // A batch may have brought a key before the table was locked.
-            estimate.has_match |= Erasures::of(&*self.coordinator.snapshot(table).await?)?
+            estimate.has_match |= Erasures::of(&*self.coordinator.cluster.snapshot(table).await?)?
                 .unfinished
                 .is_some();
             let mut start = None;
@@ -436,7 +436,7 @@ impl Embedded {
             rebuilds_index: rebuilds_index
                 || !Feature::TARGETED_ERASURES.is_in(self.member().protocol()),
         };
-        let version = self.coordinator.remove_keys(table, removal).await?;
+        let version = self.coordinator.privacy.remove_keys(table, removal).await?;
         self.after_commit(table).await;
         Ok(version.0)
     }

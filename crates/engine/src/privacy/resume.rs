@@ -5,7 +5,6 @@
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::JobRun;
 
 use super::{KeyOrder, Order, OrderTerms, Report, Request, report};
 use crate::embedded::Embedded;
@@ -55,10 +54,10 @@ impl Embedded {
 
     /// Fails if the calling task has lost its job. Unlike a commit, the write of a request or receipt is not fenced.
     pub(super) async fn require_job_ownership(&self) -> Result<()> {
-        let Some(run) = JobRun::current() else {
+        let Some(run) = self.coordinator.context().run() else {
             return Ok(());
         };
-        let state = self.coordinator.state().await?;
+        let state = self.coordinator.cluster.state().await?;
         if run.is_lost(&state) {
             return Err(Error::new(
                 Code::Fenced,
@@ -76,7 +75,7 @@ impl Embedded {
         let lake = self.lake().top();
         let abandoned_before_ms = self.options.clock.now_ms() - ABANDONED_AFTER_MS;
         let files = lake.list(JOBS_DIRECTORY).await?;
-        let state = self.coordinator.state().await?;
+        let state = self.coordinator.cluster.state().await?;
         for file in files {
             let id = file.location.filename().unwrap_or_default();
             let is_old = file.last_modified.timestamp_millis() < abandoned_before_ms;

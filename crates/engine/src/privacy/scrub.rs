@@ -33,7 +33,10 @@ impl Embedded {
         };
         self.lake().clear_cache()?;
         self.member().scrub(index).await?;
-        self.coordinator.scrub(Scrub::Done { node, index }).await
+        self.coordinator
+            .privacy
+            .scrub(Scrub::Done { node, index })
+            .await
     }
 
     /// Retries until this node has followed the last request.

@@ -22,7 +22,7 @@ impl Embedded {
         if !Feature::KEYED_DIGESTS.is_in(self.member().protocol()) {
             return Ok(DigestKeys::default());
         }
-        let secret = self.coordinator.secret().await?;
+        let secret = self.coordinator.privacy.secret().await?;
         Ok(DigestKeys::default().with_secret(&secret.0))
     }
 
@@ -46,7 +46,7 @@ impl Embedded {
         if keyed.is_empty() {
             return Ok(false);
         }
-        self.coordinator.redact_jobs(keyed).await?;
+        self.coordinator.privacy.redact_jobs(keyed).await?;
         Ok(true)
     }
 
@@ -69,7 +69,7 @@ impl Embedded {
 
     /// None if the log is invalid. The batch then fails too, and quarantines the table.
     pub(crate) async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
-        let snapshot = match self.coordinator.known_snapshot(table).await {
+        let snapshot = match self.coordinator.cluster.known_snapshot(table).await {
             // Stale metadata can name a version that has expired.
             Err(error) if !error.code().is_io_failure() => {
                 let log = self.reader().log(table)?;

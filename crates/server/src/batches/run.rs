@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidegate_apply::BatchObserver;
 use tidegate_change::{BatchResult, Code, Error, Kind, Result};
+use tidegate_cluster::WriterContext;
 use tidegate_cluster::metadata::{BatchKey, Standing};
 use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner, Taken, unknown};
 use tidegate_engine::embedded::{IdentifiedBatch, Submission};
@@ -25,8 +26,8 @@ pub(crate) fn queued_max(serving: &Serving) -> usize {
 pub(crate) async fn submit(serving: &Serving, submission: Submission) -> Result<Arc<BatchRecord>> {
     let batch = serving.embedded.identify(submission).await?;
     let request = &batch.request;
-    let record = BatchRecord::of(request, batch.table_id.clone());
     let coordinator = &serving.embedded.coordinator;
+    let record = BatchRecord::of(request, batch.table_id.clone(), coordinator.context().run());
     let (answer, table) = coordinator.looked_up(&request.table, &request.key).await?;
     if let Some(mut answer) = answer {
         answer.warnings.extend(batch.warning.clone());
@@ -72,7 +73,11 @@ fn start(serving: Serving, record: Arc<BatchRecord>, batch: IdentifiedBatch, joi
     drop(threads.spawn(async move {
         let dropped = |e| Err(Error::internal("the work of a batch was dropped").with_source(e));
         let outcome = match running.await.unwrap_or_else(dropped) {
-            Err(error) => settle(&serving, &record, &key, error).await,
+            Err(error) => {
+                // The outcome is needed even if this node has lost the job.
+                let serving = serving.with_context(WriterContext::default());
+                settle(&serving, &record, &key, error).await
+            }
             known => known,
         };
         if let Err(error) = &outcome {
@@ -104,8 +109,8 @@ async fn execute(
     }
     batch.request.observer = Some(Arc::clone(&record) as Arc<dyn BatchObserver>);
     let run = serving.embedded.run(&batch);
-    match record.job.clone() {
-        Some(job) => job.scope(run).await,
+    match &record.job {
+        Some(job) => Arc::clone(&job.activity).scope(run).await,
         None => Arc::clone(&record.activity).scope(run).await,
     }
 }
@@ -118,7 +123,7 @@ pub(crate) async fn settle(
     error: Error,
 ) -> Result<BatchResult> {
     let coordinator = &serving.embedded.coordinator;
-    let table = match coordinator.table_named(&record.table).await {
+    let table = match coordinator.cluster.table_named(&record.table).await {
         Ok((id, table)) if id == record.table_id => table,
         Err(unread) if unread.code() != Code::TableNotFound && !is_before_commit(&error) => {
             return Err(unknown(error));

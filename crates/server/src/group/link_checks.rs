@@ -13,7 +13,7 @@ use tidegate_cluster::metadata::replicated::{GroupStatus, Member};
 use tidegate_cluster::metadata::{Entry, NodeId, Presence};
 use tidegate_cluster::worker::Worker;
 use tidegate_cluster::worker::grpc::ReportExchange;
-use tidegate_cluster::{Consensus, Coordinator};
+use tidegate_cluster::{Consensus, Recovery};
 use tidegate_engine::Lake;
 use tidegate_engine::runtime::{pause, within};
 use tokio::task::JoinSet;
@@ -73,7 +73,7 @@ impl LinkChecks {
                 status.leader = None;
             }
             roster = Some(member.with_state(|state| Roster::new(&status, state)));
-            has_work |= member.with_state(Coordinator::has_unfinished_work);
+            has_work |= member.with_state(Recovery::has_unfinished_work);
             // A pipeline can hang on the store before it has anything in the replicated state.
             has_work |= member.with_state(|state| {
                 let mut pipelines = state.pipelines.values();

@@ -74,7 +74,14 @@ impl Steward {
         }
         self.parts.embedded.scrub_until_done().await;
         settled().await;
-        if let Err(error) = self.parts.embedded.coordinator.replace_earlier().await {
+        if let Err(error) = self
+            .parts
+            .embedded
+            .coordinator
+            .recovery
+            .replace_earlier()
+            .await
+        {
             tracing::warn!(%error, "failed to fence this node's previous process");
         }
         let embedded = Arc::clone(&self.parts.embedded);
@@ -82,7 +89,7 @@ impl Steward {
         let release_turns = async {
             loop {
                 pause(WATCH_PAUSE).await;
-                embedded.coordinator.release_abandoned_turns().await;
+                embedded.coordinator.writers.release_abandoned_turns().await;
             }
         };
         tokio::select! {
@@ -313,7 +320,7 @@ async fn take_over(
         None => true,
     };
     let coordinator = &parts.embedded.coordinator;
-    if let Err(error) = coordinator.take_over(watch, &gone).await {
+    if let Err(error) = coordinator.recovery.take_over(watch, &gone).await {
         tracing::debug!(%error, "failed to take over unfinished work");
     }
 }

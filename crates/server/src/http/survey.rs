@@ -208,6 +208,7 @@ impl<'a> Survey<'a> {
             .serving
             .embedded
             .coordinator
+            .cluster
             .known_snapshot(table)
             .await;
         let warnings = snapshot.and_then(|snapshot| snapshot.domain(LastingWarnings::DOMAIN));

@@ -61,7 +61,7 @@ async fn try_key(serving: &Serving, job: &Arc<Job>, may_have_tags: bool) -> Resu
         && embedded.key_jobs(std::slice::from_ref(job), &keys).await?
     {
         // The metadata file still has the submission.
-        embedded.coordinator.scrub(Scrub::Request).await?;
+        embedded.coordinator.privacy.scrub(Scrub::Request).await?;
     }
     Ok(())
 }
@@ -73,10 +73,7 @@ async fn key(serving: &Serving, job: &Arc<Job>, may_have_tags: bool) {
             return;
         }
         tracing::warn!(job = job.request.id, %error, "failed to key the digests of a finished job");
-        if !matches!(
-            error.code(),
-            Code::Io | Code::Unavailable | Code::TimedOut | Code::NotLeader | Code::OutcomeUnknown
-        ) {
+        if !error.code().is_io_failure() && !error.code().is_unconfirmed() {
             return;
         }
         pause(RETRY_PAUSE).await;

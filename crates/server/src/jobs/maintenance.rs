@@ -6,7 +6,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_apply::job::ExportStaging;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
-use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::limits::NAME_BYTES_MAX;
 use tidegate_cluster::metadata::{
     Job, JobFailure, JobOutcome, JobRequest, JobType, Passage, WORK_BYTES_MAX,
@@ -52,6 +51,7 @@ pub(crate) async fn start(
     let (table, state) = serving
         .embedded
         .coordinator
+        .cluster
         .table_named(&asked.table)
         .await?;
     let identity = Digest::of(format!("{table}/{}", stored::encode(&asked)).as_bytes());
@@ -137,7 +137,6 @@ async fn erasure_order(
     job: &v1::ErasureJob,
 ) -> Result<String> {
     let embedded = &serving.embedded;
-    let mut order = embedded.order_erasure(table, job);
     // A condition must see the rows of earlier jobs, and cannot wait in the job.
     let has_condition = job
         .erasure
@@ -146,9 +145,13 @@ async fn erasure_order(
     let is_known = embedded
         .member()
         .with_state(|state| state.jobs.named(id).is_some());
-    if has_condition && !is_known {
-        order = embedded.in_order(table, Passage::None, order);
-    }
+    let order = if has_condition && !is_known {
+        embedded.in_order(table, Passage::None, move |ordered| {
+            Box::pin(async move { ordered.order_erasure(table, job).await })
+        })
+    } else {
+        embedded.order_erasure(table, job)
+    };
     let mut order = order.await?;
     if !is_known {
         embedded.store_request(&mut order).await?;
@@ -193,7 +196,7 @@ pub(crate) async fn complete(
 }
 
 async fn stored_spec(serving: &Serving, table: &str) -> Result<ResolvedSpec> {
-    let snapshot = serving.embedded.coordinator.snapshot(table).await?;
+    let snapshot = serving.embedded.coordinator.cluster.snapshot(table).await?;
     tidegate_engine::reader::resolved_spec(table, &snapshot)
 }
 
@@ -272,9 +275,7 @@ fn erased(receipt: &Report) -> Done {
 /// Work with an attempt stops by itself when its job is cancelled, so that it can delete its files. The rest is dropped.
 async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
     let embedded = &serving.embedded;
-    let cancellation = JobRun::current()
-        .map(|run| run.cancellation)
-        .unwrap_or_default();
+    let cancellation = embedded.coordinator.context().cancellation();
     Ok(match work {
         Work::Optimize(job) => Done::Optimize(optimized_message(
             &embedded.optimize(table, job.full).await?,
@@ -343,7 +344,8 @@ async fn verify(serving: &Serving, table: &str, with_index: bool) -> Result<v1::
 }
 
 async fn export_to(serving: &Serving, table: &str, job: v1::ExportJob) -> Result<v1::ExportResult> {
-    let run = JobRun::current().ok_or_else(|| Error::internal("an export has no job"))?;
+    let run = serving.embedded.coordinator.context().run().cloned();
+    let run = run.ok_or_else(|| Error::internal("an export has no job"))?;
     // Another node may have other settings than the one that accepted the job.
     serving.config.exports.allow_export(&job.location)?;
     let version = version_from("version", job.version.unwrap_or_default())?;
@@ -368,6 +370,7 @@ async fn export_to(serving: &Serving, table: &str, job: v1::ExportJob) -> Result
             None => serving
                 .embedded
                 .coordinator
+                .jobs
                 .seal_job(&run, &table)
                 .await
                 .map(|()| None),

@@ -86,7 +86,7 @@ async fn submit(
     }
     let id = request.id.clone();
     listings(serving).extend(listed.map(|listed| (id.clone(), listed)));
-    let submitted = serving.embedded.coordinator.submit_job(request).await;
+    let submitted = serving.embedded.coordinator.jobs.submit_job(request).await;
     // A batch starts here, while its listing exists. The supervisor starts all other jobs.
     if let Ok(job) = &submitted
         && let (None, Some(owner)) = (&job.end, job.owner)
@@ -157,7 +157,7 @@ pub(crate) async fn supervise(serving: Serving) -> Result<()> {
             job = member.when(next) => job,
             () = records.run_ended() => continue,
         };
-        match serving.embedded.coordinator.claim_job(&job).await {
+        match serving.embedded.coordinator.jobs.claim_job(&job).await {
             Ok(Some(claim)) => {
                 if job.owner != Some(claim.owner) {
                     tracing::info!(
@@ -182,7 +182,7 @@ pub(crate) async fn release(serving: &Serving) -> Result<()> {
     let member = serving.embedded.member();
     let is_own = |job: &Arc<Job>| job.owner.is_some_and(|owner| owner.node == member.node());
     match member.with_state(|state| state.jobs.unfinished().any(is_own)) {
-        true => serving.embedded.coordinator.release_jobs().await,
+        true => serving.embedded.coordinator.jobs.release_jobs().await,
         false => Ok(()),
     }
 }

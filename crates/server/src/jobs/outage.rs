@@ -5,7 +5,7 @@ use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_change::{Code, Error};
+use tidegate_change::Error;
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobFailure, JobOutage, JobOutcome, State};
 use tidegate_engine::batches::Run;
@@ -22,14 +22,6 @@ const RECORD_PAUSE: Duration = Duration::from_millis(500);
 /// The most of an error that the replicated state holds while a job waits.
 const MESSAGE_CHARS_MAX: usize = 1_024;
 
-/// Whether an error of this code can end without a change to the job.
-pub(crate) fn is_outage(code: Code) -> bool {
-    matches!(
-        code,
-        Code::Unavailable | Code::Io | Code::StorageFull | Code::TimedOut
-    )
-}
-
 /// Whether a job should wait after this error. A path that cannot exist gives `IO` too, but stays wrong.
 pub(super) fn may_end(error: &Error) -> bool {
     let is_bad_path = |cause: &(dyn std::error::Error + 'static)| {
@@ -45,7 +37,7 @@ pub(super) fn may_end(error: &Error) -> bool {
         )
     };
     let mut causes = successors(std::error::Error::source(error), |cause| cause.source());
-    is_outage(error.code()) && !causes.any(is_bad_path)
+    error.code().is_outage() && !causes.any(is_bad_path)
 }
 
 /// Whether a job was queued behind one that failed at its deadline. Its own first error then belongs to the same outage.
@@ -53,7 +45,7 @@ fn follows_failed_job(state: &State, job: &Job) -> bool {
     let mut queue = state.jobs.all().filter(|other| other.shares_queue(job));
     match queue.find_map(|other| other.end.as_ref()) {
         Some((JobOutcome::Failed(failure), end_ms)) => {
-            *end_ms >= job.request.submitted_ms && is_outage(failure.to_error().code())
+            *end_ms >= job.request.submitted_ms && failure.to_error().code().is_outage()
         }
         _ => false,
     }
@@ -156,10 +148,12 @@ async fn record(serving: &Serving, run: &Run, outage: Option<JobOutage>) -> bool
                 hint: "the job waited for cluster.job_wait_timeout; submit it again".to_owned(),
                 ..outage.failure
             };
-            let finished = coordinator.finish_job(&run.claim, JobOutcome::Failed(failure));
+            let finished = coordinator
+                .jobs
+                .finish_job(&run.claim, JobOutcome::Failed(failure));
             finished.await.map(drop)
         }
-        outage => coordinator.record_outage(&run.claim, outage).await,
+        outage => coordinator.jobs.record_outage(&run.claim, outage).await,
     };
     if let Err(error) = &recorded {
         tracing::debug!(job = run.job.request.id, %error, "failed to record an outage");

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use tidegate_apply::job::Activity;
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::WriterContext;
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{JobFailure, JobOutcome, JobType, State};
 use tidegate_cluster::remote::no_worker;
@@ -56,15 +57,13 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
     if !wait_here(serving, run, turn(serving, run)).await {
         return;
     }
+    let for_job = serving.with_context(WriterContext::of_job(run.claim.clone()));
     let mut delay = PAUSE_MIN;
     let mut lost_races = 0;
     loop {
         run.claim.activity.set_outage(None);
         Activity::begin_phase(run.job.request.kind.as_str(), 0);
-        let work = run
-            .claim
-            .clone()
-            .scope(Box::pin(execute(serving, run, listed.take())));
+        let work = Box::pin(execute(&for_job, run, listed.take()));
         let result = AssertUnwindSafe(work).catch_unwind().await;
         let error = match result.unwrap_or_else(|_| Err(Error::internal("the job panicked"))) {
             Ok(outcome) => return record_outcome(serving, run, outcome).await,
@@ -100,10 +99,7 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
         metrics().count_job_retry(error.code().as_str());
         if is_outage {
             run.claim.activity.set_outage(Some(error));
-        } else if !awaits_lock
-            && !lost_race
-            && !matches!(error.code(), Code::Fenced | Code::Cancelled)
-        {
+        } else if !awaits_lock && !lost_race && !error.code().is_interruption() {
             run.stalled.send_replace(Some(Arc::new(error)));
         }
         if !wait_here(serving, run, before_next_try(serving, run, delay)).await {
@@ -117,7 +113,7 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
 async fn record_failure(serving: &Serving, run: &Run, error: &Error) -> bool {
     let outcome = JobOutcome::Failed(JobFailure::of(error));
     let coordinator = &serving.embedded.coordinator;
-    match coordinator.finish_job(&run.claim, outcome).await {
+    match coordinator.jobs.finish_job(&run.claim, outcome).await {
         Ok(true) => {
             tracing::info!(job = run.job.request.id, code = %error.code(), "a job failed");
             true
@@ -164,7 +160,13 @@ async fn wait_here(serving: &Serving, run: &Run, wait: impl Future<Output = ()>)
         () = member.when(is_drained) => {}
         has_waited = unless_stopped(serving, run, wait) => return has_waited,
     }
-    if let Err(error) = serving.embedded.coordinator.hand_over_job(&run.claim).await {
+    if let Err(error) = serving
+        .embedded
+        .coordinator
+        .jobs
+        .hand_over_job(&run.claim)
+        .await
+    {
         tracing::warn!(job = run.job.request.id, %error, "failed to hand over a job; retrying");
         // The supervisor starts another run as soon as this one ends.
         unless_stopped(serving, run, pause(PAUSE_MIN)).await;
@@ -191,7 +193,12 @@ async fn turn(serving: &Serving, run: &Run) {
 
 async fn execute(serving: &Serving, run: &Run, listed: Option<Listed>) -> Result<JobOutcome> {
     let (member, job) = (serving.embedded.member(), &run.job);
-    serving.embedded.coordinator.resume_job(job).await?;
+    serving
+        .embedded
+        .coordinator
+        .recovery
+        .resume_job(job)
+        .await?;
     let current = member.with_state(|state| state.jobs.get(job.number).cloned());
     if let Some(outcome) = current.as_ref().and_then(|job| job.outcome()) {
         serving.embedded.after_commit(&job.request.table_name).await;
@@ -220,6 +227,7 @@ async fn record_outcome(serving: &Serving, run: &Run, outcome: JobOutcome) {
         match serving
             .embedded
             .coordinator
+            .jobs
             .finish_job(&run.claim, outcome.clone())
             .await
         {

@@ -33,7 +33,7 @@ const CANCEL_TRIES_MAX: u32 = 20;
 
 /// The current state of a cluster that has jobs.
 pub(crate) async fn state(serving: &Serving) -> Result<Arc<State>> {
-    let state = serving.embedded.coordinator.state().await?;
+    let state = serving.embedded.coordinator.cluster.state().await?;
     Feature::JOBS.require(state.protocol).map(|()| state)
 }
 
@@ -314,10 +314,10 @@ pub(crate) async fn cancel(serving: &Serving, job: &Arc<Job>) -> Result<Arc<Job>
         return Ok(Arc::clone(job));
     }
     for _ in 0..CANCEL_TRIES_MAX {
-        if coordinator.cancel_job(job.number).await? {
+        if coordinator.jobs.cancel_job(job.number).await? {
             break;
         }
         pause(CANCEL_PAUSE).await;
     }
-    coordinator.job(job.number).await
+    coordinator.jobs.job(job.number).await
 }

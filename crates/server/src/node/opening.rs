@@ -1,6 +1,6 @@
 //! Opens a node's data directory, alone or as a member of a cluster.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_change::Result;
@@ -57,7 +57,7 @@ impl Serving {
                     .is_clustered()
                     .then(|| start_staging(&embedded, &config))
                     .transpose()?,
-                listings: Mutex::default(),
+                listings: Arc::default(),
                 puts: Arc::new(Semaphore::new(config.limits.puts)),
                 exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
                 embedded,

@@ -68,7 +68,7 @@ impl BatchApi {
 
     async fn find(&self, table: &str, batch_id: &str, metadata: &MetadataMap) -> Result<Found> {
         let embedded = &self.serving.embedded;
-        let (id, state) = embedded.coordinator.table_named(table).await?;
+        let (id, state) = embedded.coordinator.cluster.table_named(table).await?;
         let batch = BatchId(batch_id.to_owned());
         let job = embedded
             .member()
@@ -187,7 +187,7 @@ impl BatchApi {
         let batch = submitted.describe(serving, local.metadata()).await?;
         Ok(match waited {
             Ok(()) => batch,
-            Err(error) if jobs::outage::is_outage(error.code()) => interrupted(batch, error),
+            Err(error) if error.code().is_outage() => interrupted(batch, error),
             Err(error) => interrupted(batch, unknown(error)),
         })
     }
@@ -198,6 +198,7 @@ impl BatchApi {
         let (id, _) = serving
             .embedded
             .coordinator
+            .cluster
             .table_named(&asked.table)
             .await?;
         let limit =

@@ -40,7 +40,7 @@ pub(super) async fn list_batches(
         "" => None,
         table => {
             caller.require(Permission::Inspect(table))?;
-            Some(coordinator.table_named(table).await?.0)
+            Some(coordinator.cluster.table_named(table).await?.0)
         }
     };
     // What has no version stands before all that has one: on the first page, whole.
@@ -52,7 +52,16 @@ pub(super) async fn list_batches(
     let room = size.saturating_sub(batches.len()).max(1);
     let (with_version, next) = match &only {
         Some(_) => of_table(serving, &asked.table, place, room).await?,
-        None => of_all(serving, &caller, &*coordinator.state().await?, place, room).await?,
+        None => {
+            of_all(
+                serving,
+                &caller,
+                &*coordinator.cluster.state().await?,
+                place,
+                room,
+            )
+            .await?
+        }
     };
     batches.extend(with_version);
     let next_page_token = next.map_or_else(|| Ok(String::new()), |place| page::token(&place))?;

@@ -153,7 +153,14 @@ impl ClusterApi {
                 "this node does not lead the cluster",
             ));
         }
-        let previous = self.serving.embedded.coordinator.state().await?.protocol;
+        let previous = self
+            .serving
+            .embedded
+            .coordinator
+            .cluster
+            .state()
+            .await?
+            .protocol;
         if previous < PROTOCOL {
             upgrade::check_upgrade(
                 &upgrade::releases(&self.serving, UPGRADE_RELEASE_TIMEOUT).await,
@@ -337,6 +344,7 @@ impl ClusterApi {
                 return serving
                     .embedded
                     .coordinator
+                    .privacy
                     .scrub(Scrub::Forget { node })
                     .await;
             }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Digest, Error, Result};
+use tidegate_cluster::WriterContext;
 use tidegate_cluster::links::Verdict;
 use tidegate_cluster::placement::PlacementKeeper;
 use tidegate_engine::Embedded;
@@ -36,7 +37,7 @@ pub(crate) struct Serving(Arc<dyn Deref<Target = Parts> + Send + Sync>);
 pub(crate) const CONCURRENT_EXPORTS: usize = 2;
 
 /// What a node serves with.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Parts {
     pub(crate) embedded: Arc<Embedded>,
     /// Whether the node runs inside an embedded command.
@@ -44,7 +45,7 @@ pub(crate) struct Parts {
     /// Keeps maintenance in the background while the node runs.
     pub(crate) _upkeep: Arc<BackgroundUpkeep>,
     /// Sources that a submission has listed, by job id, so that its first run need not list them again.
-    pub(crate) listings: Mutex<BTreeMap<String, Listed>>,
+    pub(crate) listings: Arc<Mutex<BTreeMap<String, Listed>>>,
     pub(crate) threads: Arc<WorkThreads>,
     pub(crate) spool: Spool,
     /// Takes large uploads, in a cluster.
@@ -92,6 +93,13 @@ impl fmt::Debug for Serving {
 impl Serving {
     pub(crate) fn new(parts: Parts) -> Self {
         Self(Arc::new(Box::new(parts)))
+    }
+
+    /// Returns a handle to the same node whose writes have another context.
+    pub(crate) fn with_context(&self, context: WriterContext) -> Self {
+        let mut parts = Parts::clone(self);
+        parts.embedded = Arc::new(self.embedded.with_context(context));
+        Self::new(parts)
     }
 
     /// The registry of this node's jobs and batches.

@@ -34,7 +34,7 @@ impl Embedded {
     /// Fails if purging another table's Iceberg entry would delete a table at this location.
     pub(crate) async fn check_outside_entries(&self, location: &str) -> Result<()> {
         for table in self.tables_named_in(location) {
-            let snapshot = match self.coordinator.known_snapshot(&table).await {
+            let snapshot = match self.coordinator.cluster.known_snapshot(&table).await {
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 snapshot => snapshot?,
             };
@@ -103,10 +103,10 @@ impl Embedded {
 
     /// Deletes the copies of the metadata files that the table no longer has, and returns their number.
     pub(crate) async fn expire_entry_files(&self, table: &str) -> Result<u64> {
-        if !ever_had_iceberg(&*self.coordinator.known_snapshot(table).await?) {
+        if !ever_had_iceberg(&*self.coordinator.cluster.known_snapshot(table).await?) {
             return Ok(0);
         }
-        let (_, state) = self.coordinator.known_table_named(table).await?;
+        let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
         let root = self.lake().open(&state.location)?;
         let mut count = 0;
         for separate in self.lake().entry_locations(&state.location).await? {

@@ -246,8 +246,8 @@ impl Embedded {
     /// The location and latest version of a table, unless it is being dropped or is unreadable.
     async fn head_to_publish(&self, table: &str) -> Option<(String, Arc<TableSnapshot>)> {
         let read = async {
-            let (_, state) = self.coordinator.known_table_named(table).await?;
-            Ok::<_, Error>((state, self.coordinator.known_snapshot(table).await?))
+            let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
+            Ok::<_, Error>((state, self.coordinator.cluster.known_snapshot(table).await?))
         };
         // Batches and scrapes report an unreadable table, which may have nothing to do with Iceberg.
         let log =
@@ -383,7 +383,7 @@ impl Embedded {
 
     /// Drops a table and its catalog entries while none of its publications runs. Kept files keep their entries.
     pub(crate) async fn drop_published(&self, table: &str, keep_files: bool) -> Result<()> {
-        let (_, state) = self.coordinator.table_named(table).await?;
+        let (_, state) = self.coordinator.cluster.table_named(table).await?;
         // State goes first: a view can rebuild it, but nothing would remove it after the view.
         self.drop_state_tables(&self.state_tables(table)).await?;
         let publications = &self.upkeep.publications;
@@ -399,7 +399,10 @@ impl Embedded {
                 tracing::warn!(target: LOG_TARGET, table, %error, "metadata files may remain in the table's iceberg_location");
             }
         }
-        self.coordinator.drop_table(table, keep_files).await
+        self.coordinator
+            .definitions
+            .drop_table(table, keep_files)
+            .await
     }
 
     /// Claims the table's next publication, and returns how long it must wait. None if there is nothing to publish,
@@ -454,7 +457,7 @@ impl Embedded {
         table: &'a str,
     ) -> BoxFuture<'a, Result<[Option<f64>; 2]>> {
         Box::pin(async move {
-            let snapshot = self.coordinator.known_snapshot(table).await?;
+            let snapshot = self.coordinator.cluster.known_snapshot(table).await?;
             if !is_ever_published(&snapshot) {
                 return Ok([None; 2]);
             }
@@ -463,7 +466,7 @@ impl Embedded {
                 return Ok([spec.iceberg, !Entry::wanted(table, &spec).is_empty()]
                     .map(|has| has.then_some(0.0)));
             }
-            let (_, state) = self.coordinator.known_table_named(table).await?;
+            let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
             let (place, now_ms) = (
                 (table, state.location.as_str()),
                 self.options.clock.now_ms(),

@@ -109,7 +109,11 @@ impl Embedded {
                 self.distrust_publication(table).await;
                 self.publish(table).await;
             }
-            let report = self.coordinator.vacuum(table, dry_run, retention_ms).await;
+            let report = self
+                .coordinator
+                .retention
+                .vacuum(table, dry_run, retention_ms)
+                .await;
             match dry_run {
                 true => self.note_heads(),
                 false => self.after_commit(table).await,
@@ -143,10 +147,10 @@ impl Embedded {
         let Some(_turn) = Turn::take(&jobs.busy, table) else {
             return Ok(());
         };
-        let snapshot = self.coordinator.known_snapshot(table).await?;
+        let snapshot = self.coordinator.cluster.known_snapshot(table).await?;
         let spec = spec_of(table, &snapshot)?.checkpoint;
-        let (id, state) = self.coordinator.known_table_named(table).await?;
-        let head = self.coordinator.published_head(&id, &state);
+        let (id, state) = self.coordinator.cluster.known_table_named(table).await?;
+        let head = self.coordinator.cluster.published_head(&id, &state);
         let log = DeltaLog::new(self.lake().open(&state.location)?);
         let backlogs = &self.upkeep.backlogs;
         let backoff = &self.upkeep.checkpoint_backoff;
@@ -158,9 +162,14 @@ impl Embedded {
         }
         let _running = jobs.running.acquire().await;
         let started_ns = clock.monotonic_ns();
-        let written = self.coordinator.checkpoint(table).await.inspect_err(|_| {
-            backoff.record_failure(&snapshot.metadata.id, started_ns..clock.monotonic_ns());
-        })?;
+        let written = self
+            .coordinator
+            .retention
+            .checkpoint(table)
+            .await
+            .inspect_err(|_| {
+                backoff.record_failure(&snapshot.metadata.id, started_ns..clock.monotonic_ns());
+            })?;
         backoff.reset(&snapshot.metadata.id);
         backlogs.begin_again(&written);
         Ok(())
@@ -171,11 +180,14 @@ impl Embedded {
         let Some(_turn) = Turn::take(&jobs.busy, table) else {
             return Ok(());
         };
-        let (_, state) = self.coordinator.known_table_named(table).await?;
+        let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
         let Some(head) = state.head else {
             return Ok(());
         };
-        let spec = spec_of(table, &*self.coordinator.known_snapshot(table).await?)?;
+        let spec = spec_of(
+            table,
+            &*self.coordinator.cluster.known_snapshot(table).await?,
+        )?;
         let retention_ms = spec.deleted_file_retention.ms();
         let now_ms = self.options.clock.now_ms();
         let is_due = schedule::is_vacuum_due(state.vacuumed, head, retention_ms, now_ms);

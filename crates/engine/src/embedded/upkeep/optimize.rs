@@ -116,14 +116,14 @@ impl Embedded {
         Box::pin(async move {
             let (mut bounds, mut since) = (self.compaction_bounds(), None);
             let (mut counts, mut version, mut wasted) = (CompactionCounts::default(), None, 0);
-            let files = self.coordinator.snapshot(table).await?.files.len();
+            let files = self.coordinator.cluster.snapshot(table).await?.files.len();
             for _ in 0..2 * files + EXTRA_JOBS_MAX {
                 let scope = match full {
                     true => CompactionScope::All { since },
                     false => CompactionScope::Asked,
                 };
                 bounds.batches_before = since.filter(|_| !full);
-                self.coordinator.wait_for_branch(table).await?;
+                self.coordinator.writers.wait_for_branch(table).await?;
                 let turn = self.scheduling.long_job(self.jobs_at_once()).await;
                 let has_batch_job = self.has_batch_job(table);
                 let finished = match self.begin_compaction(table, scope, bounds).await {
@@ -167,7 +167,7 @@ impl Embedded {
 
     /// Lists the columns that rewritten files have statistics for, if an earlier release listed only the keys.
     async fn declare_statistics(&self, table: &str) -> Result<Option<TableVersion>> {
-        let snapshot = self.coordinator.snapshot(table).await?;
+        let snapshot = self.coordinator.cluster.snapshot(table).await?;
         let metadata =
             TableDefinition::evolve(&resolved_spec(table, &snapshot)?, &snapshot)?.metadata;
         let columns = metadata.configuration.get(STATS_COLUMNS);
@@ -176,12 +176,13 @@ impl Embedded {
         }
         let unchanged = |stored: &ResolvedSpec| Ok(stored.spec.clone());
         self.coordinator
+            .definitions
             .alter_with(table, &unchanged)
             .await
             .map(Some)
     }
 
-    /// The first half of a job, as [`tidegate_cluster::Coordinator::begin_compaction`].
+    /// The first half of a job, as [`tidegate_cluster::coordinator::Compactor::begin_compaction`].
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the store says.
@@ -193,12 +194,13 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<Option<CompactionJob>>> {
         Box::pin(async move {
             self.coordinator
+                .compactor
                 .begin_compaction(table, scope, bounds)
                 .await
         })
     }
 
-    /// The second half of a job, as [`tidegate_cluster::Coordinator::finish_compaction`].
+    /// The second half of a job, as [`tidegate_cluster::coordinator::Compactor::finish_compaction`].
     ///
     /// # Errors
     /// What the store says.
@@ -207,7 +209,7 @@ impl Embedded {
         job: CompactionJob,
     ) -> BoxFuture<'_, Result<Option<Compacted>>> {
         Box::pin(async move {
-            let compacted = self.coordinator.finish_compaction(job).await?;
+            let compacted = self.coordinator.compactor.finish_compaction(job).await?;
             self.note_heads();
             Ok(compacted)
         })
@@ -256,7 +258,7 @@ impl Embedded {
         let compacted = async || {
             let due = CompactionScope::Due;
             match self.merges_by_itself(table).await? {
-                true => self.coordinator.compact(table, due, bounds).await,
+                true => self.coordinator.compactor.compact(table, due, bounds).await,
                 false => Ok(None),
             }
         };
@@ -270,7 +272,7 @@ impl Embedded {
     }
 
     async fn merges_by_itself(&self, table: &str) -> Result<bool> {
-        let snapshot = self.coordinator.known_snapshot(table).await?;
+        let snapshot = self.coordinator.cluster.known_snapshot(table).await?;
         Ok(resolved_spec(table, &snapshot)?.spec.maintenance == MaintenanceMode::Auto)
     }
 
@@ -531,7 +533,7 @@ impl BackgroundUpkeep {
         };
         while embedded.merges_by_itself(table).await? {
             let _turn = embedded.scheduling.long_job(embedded.jobs_at_once()).await;
-            if embedded.coordinator.snapshot(table).await?.version != version {
+            if embedded.coordinator.cluster.snapshot(table).await?.version != version {
                 break;
             }
             let Some(done) = self.run_job(table, long.scope, bounds).await? else {

@@ -16,7 +16,6 @@ use std::sync::Weak;
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{Erasures, HistoryStart, Selection};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::JobRun;
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::{SidePath, TableSnapshot};
 use tidegate_privacy::erasure::outcome::{CascadeOutcome, NotReached, TableOutcome};
@@ -305,7 +304,7 @@ impl Cascade<'_, '_> {
         let mut starts = BTreeMap::new();
         let mut is_outdated = false;
         for name in &inputs {
-            let input = self.tables.coordinator.snapshot(name).await?;
+            let input = self.tables.coordinator.cluster.snapshot(name).await?;
             let id = &input.metadata.id;
             is_outdated |= self.changed.contains(name);
             if let Some(start) = Erasures::of(&input)?.last_start() {
@@ -337,7 +336,7 @@ impl Cascade<'_, '_> {
             let mut unforced = order.clone();
             unforced.terms.force = false;
             // In a job, an erasure without force would wait for running pipelines.
-            let first = if JobRun::current().is_some() {
+            let first = if self.tables.coordinator.context().run().is_some() {
                 order
             } else {
                 &unforced
@@ -365,6 +364,7 @@ impl Cascade<'_, '_> {
         };
         self.tables
             .coordinator
+            .privacy
             .record_cascade(table, &derive)
             .await?;
         self.tables.after_commit(table).await;

@@ -123,7 +123,7 @@ impl Embedded {
             return Ok(());
         }
         let keys = &work.resolved.spec.keys;
-        let (id, state) = self.coordinator.table_named(table).await?;
+        let (id, state) = self.coordinator.cluster.table_named(table).await?;
         let mut request = Request {
             outlives_table: keys.is_empty() && !state.offsets.is_empty(),
             ..Request::default()
