@@ -14,6 +14,7 @@ use tidegate_client::SubmitOptions;
 use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1::BatchState;
 use tidegate_client::v1::TableSource;
+use tidegate_engine::privacy::Eraser;
 use tidegate_pipeline::derived::local_feed_position;
 use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
 use tidegate_server::access::Caller;
@@ -215,25 +216,18 @@ impl Backend for Local<'_> {
         erasure: &tidegate_client::v1::ErasureJob,
         dry_run: bool,
     ) -> Result<Value> {
+        let options = self.context.open_options();
+        let eraser_of =
+            |tables| Eraser::new(tables, options.checkpoint_reader, options.mirror_probe);
         if erasure.cascade {
-            let engine = tidegate_sql::Engine::local(
-                self.context.local.clone(),
-                self.context.open_options(),
-            )?;
+            let engine = tidegate_sql::Engine::local(self.context.local.clone(), options.clone())?;
             let engine = Arc::new(engine);
-            return engine
-                .tables()
-                .await?
-                .erase(table, erasure, dry_run)
-                .await
-                .map(tidegate_engine::privacy::Report::into_json);
+            let eraser = eraser_of(engine.tables().await?);
+            eraser.refresh_views_with(&engine);
+            return Ok(eraser.erase(table, erasure, dry_run).await?.into_json());
         }
-        self.context
-            .writer()
-            .await?
-            .erase(table, erasure, dry_run)
-            .await
-            .map(tidegate_engine::privacy::Report::into_json)
+        let eraser = eraser_of(Arc::new(self.context.writer().await?));
+        Ok(eraser.erase(table, erasure, dry_run).await?.into_json())
     }
 
     async fn verify_erasures(&self, table: &str) -> Result<tidegate_server::ErasureSearch> {

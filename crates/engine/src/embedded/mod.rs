@@ -20,7 +20,7 @@ pub(crate) mod upkeep;
 use std::fs;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
 use tidegate_apply::Limits;
@@ -45,7 +45,6 @@ use crate::embedded::upkeep::optimize::Scheduling;
 use crate::lake::Lake;
 use crate::memory::{MemoryBudget, MemoryPlan, MemorySettings};
 use crate::monitoring::CommitLog;
-use crate::privacy::cascaded::ViewRefresher;
 use crate::reader::Reader;
 use crate::reader::description::{HistoryLine, TableDescription, TableListing};
 use crate::spool::{RangeReader, Spool};
@@ -187,12 +186,6 @@ pub struct OpenDirectory {
     /// Held while the node cleans up after an erasure.
     pub(crate) scrubbing: tokio::sync::Mutex<()>,
     paced_runs: paced::PacedRuns,
-    /// The tables and selections of erasures whose jobs have not started, latest first. No job stores its keys.
-    pub(crate) selections: Mutex<Vec<(String, tidegate_apply::erasure::Selection)>>,
-    /// The lineage that erasures have read.
-    pub(crate) table_inputs: crate::privacy::table_inputs::InputsCache,
-    /// The SQL engine, which holds this value itself.
-    pub(crate) view_refresher: OnceLock<Weak<dyn ViewRefresher>>,
     memory: MemoryBudget,
 }
 
@@ -283,21 +276,12 @@ impl Embedded {
             entrance: Entrance::default(),
             scrubbing: tokio::sync::Mutex::default(),
             paced_runs: paced::PacedRuns::default(),
-            selections: Mutex::default(),
-            table_inputs: crate::privacy::table_inputs::InputsCache::default(),
-            view_refresher: OnceLock::new(),
             memory: MemoryBudget::new(plan),
         });
         let embedded = Self { coordinator, open };
         embedded.clear(SPOOL_DIRECTORY);
         embedded.clear(SPILL_DIRECTORY);
         Ok(embedded)
-    }
-
-    /// Sets what refreshes the views of a cascading erasure, unless that is set already. The caller keeps it alive.
-    pub fn refresh_views_with<R: ViewRefresher + 'static>(&self, refresher: &Arc<R>) {
-        let refresher: Weak<R> = Arc::downgrade(refresher);
-        self.view_refresher.get_or_init(|| refresher);
     }
 
     /// Returns a handle to the same tables whose writes belong to a job, or have a place among the jobs.

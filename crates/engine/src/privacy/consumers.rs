@@ -11,9 +11,9 @@ use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId};
 use tidegate_privacy::erasure::downstream::Downstream;
 
+use super::Eraser;
 use super::downstream::read_downstream;
 use super::shared_rejects;
-use crate::embedded::Embedded;
 use crate::embedded::checkpoints::CheckpointReader;
 use crate::embedded::origin::{Relation, SourcedTable, in_other_pipelines, origin_of};
 use crate::privacy::cascaded::Cascaded;
@@ -256,17 +256,17 @@ pub(super) fn require_current(table: &str, consumers: &[Consumer]) -> Result<()>
         .with_hint("run them and repeat the erasure; with --force they must reload their tables"))
 }
 
-impl Embedded {
+impl Eraser {
     pub(super) fn pipelines(&self) -> Result<Pipelines> {
-        Pipelines::new(self.member().state(), self.options.checkpoint_reader)
+        Pipelines::new(self.tables.member().state(), self.checkpoint_reader)
     }
 
     pub(super) fn downstream<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<Downstream>> {
         Box::pin(async move {
             let mut tries = 1;
             loop {
-                let reader = self.current_reader().await?;
-                let state = self.coordinator.cluster.state().await?;
+                let reader = self.tables.current_reader().await?;
+                let state = self.tables.coordinator.cluster.state().await?;
                 let downstream = read_downstream(
                     &reader,
                     &state,
@@ -285,8 +285,8 @@ impl Embedded {
 
     /// All tables that depend on a table. The readers of its feed are behind unless they have come to version `needed`.
     pub(super) async fn consumers(&self, table: &str, needed: u64) -> Result<Consumers> {
-        let (id, _) = self.coordinator.cluster.table_named(table).await?;
-        let snapshot = self.coordinator.cluster.snapshot(table).await?;
+        let (id, _) = self.tables.coordinator.cluster.table_named(table).await?;
+        let snapshot = self.tables.coordinator.cluster.snapshot(table).await?;
         let erasures = Erasures::of(&snapshot)?;
         let cascaded = Cascaded::of(&snapshot)?;
         let pipelines = self.pipelines()?;
@@ -302,7 +302,7 @@ impl Embedded {
         if downstream.root.resolved.spec.source.format != SourceFormat::Postgres {
             let mut others = pipelines.of_same_pipeline(table)?;
             others.retain(|name| found.iter().all(|consumer| consumer.table != *name));
-            let reader = self.current_reader().await?;
+            let reader = self.tables.current_reader().await?;
             warnings.extend(Box::pin(shared_rejects::warnings(&reader, &others)).await);
         }
         for (name, _) in downstream.tables {
@@ -335,8 +335,8 @@ mod tests {
     use tidegate_change::TableSpec;
 
     use super::*;
-    use crate::embedded::OpenOptions;
     use crate::embedded::checkpoints::{FeedPosition, TableInputs};
+    use crate::embedded::{Embedded, OpenOptions};
 
     /// A state with the tables of [`inputs`], and one pipeline.
     async fn state_with_pipeline() -> Arc<State> {

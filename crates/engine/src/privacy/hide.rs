@@ -15,8 +15,7 @@ use tidegate_rpc::v1;
 
 use super::remains::sequence_warning;
 use super::report::{Cost, Receipt, Report};
-use super::{HideOrder, Order, OrderTerms};
-use crate::embedded::Embedded;
+use super::{Eraser, HideOrder, Order, OrderTerms};
 use crate::input::DigestKeys;
 use crate::input::ledgers::key_ledgers;
 use crate::lineage::Lineage;
@@ -59,7 +58,7 @@ fn has_any(metadata: &Metadata, names: &[String]) -> Result<bool> {
     Ok(columns.any(|column| names.iter().any(|name| name.eq_ignore_ascii_case(column))))
 }
 
-impl Embedded {
+impl Eraser {
     /// Plans a request. Also returns whether only earlier versions have its columns, as after a restore or a
     /// replacement. The plan is then the rewrite that follows the alter.
     async fn plan_hiding(
@@ -77,7 +76,7 @@ impl Embedded {
         if is_in_history {
             plan = HidePlan::new(&work.snapshot, &work.resolved, &HideRequest::default())?;
         }
-        let (_, state) = self.coordinator.cluster.table_named(table).await?;
+        let (_, state) = self.tables.coordinator.cluster.table_named(table).await?;
         if request.columns.is_empty() {
             plan.warnings
                 .extend(Box::pin(self.check_inputs(table, work)).await?);
@@ -104,11 +103,11 @@ impl Embedded {
         work: &VerifyWork,
         request: &HideRequest,
     ) -> Result<Option<Warning>> {
-        let Some(read) = self.options.checkpoint_reader else {
+        let Some(read) = self.checkpoint_reader else {
             return Ok(None);
         };
         let masks = request.apply_to(&work.resolved)?.masks();
-        let state = self.member().state();
+        let state = self.tables.member().state();
         for (pipeline, record) in &state.pipelines {
             let column = read(record, table)?.and_then(|inputs| inputs.watermark_column);
             if let Some(column) = column.filter(|column| masks.contains_key(&column.to_lowercase()))
@@ -127,7 +126,7 @@ impl Embedded {
 
     /// Whether a version in the table's log has one of the columns.
     async fn history_has(&self, table: &str, names: &[String]) -> Result<bool> {
-        let log = &self.reader().log(table)?;
+        let log = &self.tables.reader().log(table)?;
         let contents = log.contents().await?;
         for version in contents.checkpoints_after_gaps {
             if has_any(&log.snapshot(Some(version)).await?.metadata, names)? {
@@ -193,7 +192,7 @@ impl Embedded {
         job: &v1::ErasureJob,
         columns: &v1::HideColumns,
     ) -> Result<Order> {
-        Feature::HIDING.require(self.member().protocol())?;
+        Feature::HIDING.require(self.tables.member().protocol())?;
         let asked = job.erasure.clone().unwrap_or_default();
         if !asked.keys.is_empty()
             || !asked.condition.is_empty()
@@ -235,17 +234,18 @@ impl Embedded {
     /// are keyed when they finish.
     async fn key_batches(&self, table: &str, keys: &DigestKeys) -> Result<bool> {
         let key_mark = |mark: &mut BatchMark| keys.key_mark(mark);
-        self.coordinator
+        self.tables
+            .coordinator
             .privacy
             .edit_marks(table, &key_mark)
             .await?;
-        let (finished, queued): (Vec<_>, Vec<_>) = self.member().with_state(|state| {
+        let (finished, queued): (Vec<_>, Vec<_>) = self.tables.member().with_state(|state| {
             let jobs = state.jobs.all().filter(|job| {
                 job.request.kind == JobType::Batch && job.request.table_name == table
             });
             jobs.cloned().partition(|job| job.end.is_some())
         });
-        self.key_jobs(&finished, keys).await?;
+        self.tables.key_jobs(&finished, keys).await?;
         Ok(queued.is_empty())
     }
 
@@ -254,19 +254,22 @@ impl Embedded {
         let HideOrder { terms, request } = order;
         // An earlier job may still bring the columns.
         let latest = Box::pin(self.latest(table));
-        let work = self.in_order(table, Passage::None, |_| latest).await?;
+        let work = self
+            .tables
+            .in_order(table, Passage::None, |_| latest)
+            .await?;
         if let Some(receipt) = super::resume::earlier_receipt(&work, terms).await? {
             return Ok(receipt);
         }
         let (HidePlan { step, warnings, .. }, is_in_history) =
             Box::pin(self.plan_hiding(table, &work, request)).await?;
         let mut receipt = Receipt::new(table, terms);
-        receipt.started_ms = Some(self.options.clock.now_ms());
+        receipt.started_ms = Some(self.tables.options.clock.now_ms());
         receipt.columns = Some(request.columns.keys().cloned().collect());
         receipt.warnings = warnings;
         if step == HideStep::Alter || is_in_history {
             let derive = |stored: &ResolvedSpec| Ok(request.apply_to(stored)?.spec);
-            self.alter_table_with(table, &derive).await?;
+            self.tables.alter_table_with(table, &derive).await?;
         }
         if step == HideStep::Alter {
             receipt.matched = false;
@@ -277,19 +280,20 @@ impl Embedded {
         let remaining = if is_in_history { &no_columns } else { request };
         let spec = request.apply_to(&work.resolved)?.spec;
         let keys = if spec.guards_rejects() {
-            self.table_keys(&spec).await?
+            self.tables.table_keys(&spec).await?
         } else {
             DigestKeys::default()
         };
-        self.coordinator
+        self.tables
+            .coordinator
             .privacy
             .hide_columns(table, remaining, keys.name_key())
             .await?;
         let has_keyed_all = Box::pin(self.key_batches(table, &keys)).await?;
-        self.after_commit(table).await;
+        self.tables.after_commit(table).await;
         let start = Box::pin(self.purge_history(table, terms, &mut receipt)).await?;
         Box::pin(key_ledgers(&work.root, &keys)).await?;
-        let snapshot = self.coordinator.cluster.snapshot(table).await?;
+        let snapshot = self.tables.coordinator.cluster.snapshot(table).await?;
         let are_keyed = spec.hides_columns() && !keys.is_empty() && has_keyed_all;
         let has_erased_keys = receipt.search.keys + receipt.search.returned_count > 0;
         receipt.remains.note_hiding(are_keyed, has_erased_keys);

@@ -6,10 +6,9 @@ use tidegate_apply::erasure::{Erasures, HistoryStart, add_warnings};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{NodeId, Scrub};
 
-use super::OrderTerms;
 use super::consumers::{self, Consumer, Consumers};
 use super::report::Receipt;
-use crate::embedded::Embedded;
+use super::{Eraser, OrderTerms};
 use crate::runtime::pause;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -20,14 +19,14 @@ const NODES_PATIENCE: Duration = Duration::from_secs(15);
 /// How long it waits for a paced pipeline to commit a batch, which can have 1 GiB.
 const SPOOL_PATIENCE: Duration = Duration::from_secs(120);
 
-impl Embedded {
+impl Eraser {
     /// Waits until a condition holds. Returns false if the time is over first.
     async fn wait_until<F: Future<Output = Result<bool>>>(
         &self,
         limit: Duration,
         holds: impl Fn() -> F,
     ) -> Result<bool> {
-        let cancellation = self.coordinator.context().cancellation();
+        let cancellation = self.tables.coordinator.context().cancellation();
         for _ in 0..limit.as_millis() / POLL_PAUSE.as_millis() {
             if holds().await? {
                 return Ok(true);
@@ -45,8 +44,8 @@ impl Embedded {
         terms: &OrderTerms,
         receipt: &mut Receipt,
     ) -> Result<HistoryStart> {
-        let start = self.coordinator.privacy.start_history(table).await?;
-        self.after_commit(table).await;
+        let start = self.tables.coordinator.privacy.start_history(table).await?;
+        self.tables.after_commit(table).await;
         receipt.oldest_version = start.version;
         receipt.note_consumers(Box::pin(self.await_consumers(table, start, terms.force)).await?);
         let erasures = Box::pin(self.delete_history(table, start, receipt)).await?;
@@ -69,11 +68,12 @@ impl Embedded {
     ) -> Result<()> {
         receipt.search.require_clean(table)?;
         self.store_receipt(table, start.version, receipt).await?;
-        self.coordinator
+        self.tables
+            .coordinator
             .privacy
             .finish_erasure(table, start)
             .await?;
-        self.after_commit(table).await;
+        self.tables.after_commit(table).await;
         Ok(())
     }
 
@@ -84,9 +84,9 @@ impl Embedded {
         receipt: &mut Receipt,
     ) -> Result<()> {
         self.require_job_ownership().await?;
-        let reader = self.current_reader().await?;
-        let location = self.lake().shown(&reader.location(table)?);
-        receipt.conclude(self.options.clock.now_ms());
+        let reader = self.tables.current_reader().await?;
+        let location = self.tables.lake().shown(&reader.location(table)?);
+        receipt.conclude(self.tables.options.clock.now_ms());
         receipt
             .store(&reader.root(table)?, &location, version)
             .await
@@ -97,11 +97,11 @@ impl Embedded {
         let mut late = Vec::new();
         let writers = self.pipelines()?.paced_writers(table)?;
         for pipeline in writers {
-            let Some(number) = self.request_commit(&pipeline).await? else {
+            let Some(number) = self.tables.request_commit(&pipeline).await? else {
                 continue;
             };
             let is_answered = || {
-                let requests = self.commit_requests(&pipeline);
+                let requests = self.tables.commit_requests(&pipeline);
                 std::future::ready(Ok(requests.is_none_or(|requests| !requests.is_open(number))))
             };
             if !self.wait_until(limit, is_answered).await? {
@@ -123,7 +123,7 @@ impl Embedded {
         }
         Box::pin(self.erase_view_state(table)).await?;
         receipt.nodes_pending = Box::pin(self.scrub_nodes()).await?;
-        receipt.workers_absent = self.member().state().absent_workers();
+        receipt.workers_absent = self.tables.member().state().absent_workers();
         Ok(())
     }
 
@@ -135,7 +135,7 @@ impl Embedded {
         force: bool,
     ) -> Result<Consumers> {
         let is_settled = || async {
-            let (id, _) = self.coordinator.cluster.table_named(table).await?;
+            let (id, _) = self.tables.coordinator.cluster.table_named(table).await?;
             let consumers = self.pipelines()?.of_feed(&id, start.unchanged_from)?;
             let mut is_settled = true;
             for Consumer {
@@ -149,14 +149,14 @@ impl Embedded {
                     && is_behind
                     && is_running
                 {
-                    self.end_paced_wait(&pipeline).await?;
+                    self.tables.end_paced_wait(&pipeline).await?;
                     is_settled = false;
                 }
             }
             Ok(is_settled)
         };
         // Only a node runs pipelines next to an erasure.
-        if self.coordinator.context().run().is_some() && !force {
+        if self.tables.coordinator.context().run().is_some() && !force {
             self.wait_until(PATIENCE, is_settled).await?;
         }
         let consumers = self.consumers(table, start.unchanged_from).await?;
@@ -172,14 +172,15 @@ impl Embedded {
         start: HistoryStart,
         receipt: &mut Receipt,
     ) -> Result<Erasures> {
-        let erasures = Erasures::of(&*self.coordinator.cluster.snapshot(table).await?)?;
+        let erasures = Erasures::of(&*self.tables.coordinator.cluster.snapshot(table).await?)?;
         let first_clean = self
+            .tables
             .coordinator
             .privacy
             .first_clean_attempt(table, start)
             .await?;
         let have_ended = || async {
-            let (_, state) = self.coordinator.cluster.table_named(table).await?;
+            let (_, state) = self.tables.coordinator.cluster.table_named(table).await?;
             let attempts = state.oldest_alive().zip(first_clean);
             Ok(attempts.is_none_or(|(oldest, first_clean)| oldest >= first_clean))
         };
@@ -191,15 +192,17 @@ impl Embedded {
                 .with_hint("repeat the erasure when it has ended"));
         }
         let unfinished = self
+            .tables
             .lake()
-            .remove_unfinished(&self.reader().root(table)?, start.time_ms)?;
-        self.check_and_publish(table).await;
+            .remove_unfinished(&self.tables.reader().root(table)?, start.time_ms)?;
+        self.tables.check_and_publish(table).await;
         let deleted = self
+            .tables
             .coordinator
             .privacy
             .delete_history(table, start)
             .await?;
-        let entry_files = Box::pin(self.expire_entry_files(table)).await?;
+        let entry_files = Box::pin(self.tables.expire_entry_files(table)).await?;
         receipt.files_deleted += deleted.files + deleted.log_files + unfinished + entry_files;
         Ok(erasures)
     }
@@ -207,9 +210,9 @@ impl Embedded {
     /// Drops the private tables of views, which no user could erase. The table's history is deleted by now, so only a
     /// state table that is already being created can still receive its values.
     async fn erase_view_state(&self, table: &str) -> Result<()> {
-        let started = self.unfinished_state_tables();
+        let started = self.tables.unfinished_state_tables();
         let have_finished = || {
-            let unfinished = self.unfinished_state_tables();
+            let unfinished = self.tables.unfinished_state_tables();
             std::future::ready(Ok(!started.iter().any(|name| unfinished.contains(name))))
         };
         if !self.wait_until(PATIENCE, have_finished).await? {
@@ -218,15 +221,20 @@ impl Embedded {
             return Err(Error::new(Code::TimedOut, message)
                 .with_hint("repeat the erasure when it has ended"));
         }
-        self.drop_state_tables(&self.state_tables_with_values_of(table).await?)
+        self.tables
+            .drop_state_tables(&self.tables.state_tables_with_values_of(table).await?)
             .await
     }
 
     /// Asks all nodes to clean up. Returns those that have not done so in time.
     async fn scrub_nodes(&self) -> Result<Vec<NodeId>> {
-        self.coordinator.privacy.scrub(Scrub::Request).await?;
+        self.tables
+            .coordinator
+            .privacy
+            .scrub(Scrub::Request)
+            .await?;
         let is_done = || async {
-            match self.scrub_if_due().await {
+            match self.tables.scrub_if_due().await {
                 Err(error) if error.code() == Code::TimedOut => Ok(false),
                 done => done.map(|()| self.pending_nodes().is_empty()),
             }
@@ -237,7 +245,7 @@ impl Embedded {
 
     /// A removed node never serves again.
     pub(super) fn pending_nodes(&self) -> Vec<NodeId> {
-        self.member().with_state(|state| {
+        self.tables.member().with_state(|state| {
             state
                 .scrubbing
                 .pending

@@ -6,8 +6,8 @@ use tidegate_apply::erasure::Selection;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Result, TableSpec, Warning, WarningCode};
 
+use super::Eraser;
 use super::report::Receipt;
-use crate::embedded::Embedded;
 use crate::embedded::checkpoints::MirrorState;
 use crate::embedded::origin::SourceAnchor;
 use crate::privacy::erased_keys::share_columns;
@@ -15,7 +15,7 @@ use crate::privacy::erased_keys::share_columns;
 /// The most tables that one warning names.
 const NAMES_MAX: usize = 20;
 
-impl Embedded {
+impl Eraser {
     /// Names the candidates that have a table's columns, unless the receipt lists them as targets of its source.
     async fn rename_warning(
         &self,
@@ -66,8 +66,15 @@ impl Embedded {
         if spec.source.format != SourceFormat::Postgres {
             return Ok(Vec::new());
         }
-        let mirror = match self.options.mirror_probe {
-            Some(probe) => probe(&self.member().state(), self.directory(), table).await?,
+        let mirror = match self.mirror_probe {
+            Some(probe) => {
+                probe(
+                    &self.tables.member().state(),
+                    self.tables.directory(),
+                    table,
+                )
+                .await?
+            }
             None => MirrorState::default(),
         };
         let renamed = Box::pin(self.rename_warning(table, mirror.rename_candidates)).await?;
@@ -96,7 +103,7 @@ impl Embedded {
         } else {
             "node"
         });
-        let node_time = || self.options.clock.now_ms().saturating_mul(1_000);
+        let node_time = || self.tables.options.clock.now_ms().saturating_mul(1_000);
         selection.source_time = Some(mirror.time_micros.unwrap_or_else(node_time));
 
         let keys = selection.key_values()?;

@@ -1,12 +1,15 @@
 //! Erases keys from a table and from the nodes, and proves it.
 //!
-//! This selects the keys and drives the coordinator's steps, of which `history` has the later ones. `consumers` finds who
+//! An [`Eraser`] selects the keys and drives the coordinator's steps, of which `history` has the later ones. `consumers` finds who
 //! reads the table, `mirror` and `staged` deal with its writers, and `report` has the results, with what `remains`.
 //! `hide` removes columns instead of keys. `cascade` continues in the tables that are `downstream`, and `resume` lets a
 //! job run again.
+//!
+//! Ordinary writers use the rest: `erased_keys` passes erased keys on to new tables, `secrets` keys stored digests, and
+//! `scrub` cleans a node's disk. [`tidegate_privacy::erasure`] plans a cascade.
 
 mod cascade;
-pub(crate) mod cascaded;
+mod cascaded;
 mod consumers;
 mod downstream;
 mod erased_keys;
@@ -21,9 +24,9 @@ mod scrub;
 mod secrets;
 mod shared_rejects;
 mod staged;
-pub(crate) mod table_inputs;
+mod table_inputs;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -47,7 +50,9 @@ use self::order::{HideOrder, KeyOrder, OrderTerms, is_missing_match};
 use self::report::{Cost, Receipt};
 pub use self::report::{Report, require_reached};
 pub use self::scrub::{WorkerCache, follow};
+use self::table_inputs::InputsCache;
 use crate::embedded::Embedded;
+use crate::embedded::checkpoints::{CheckpointReader, MirrorProbe};
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
 use crate::runtime::within;
@@ -95,7 +100,50 @@ fn scan_of<'a>(table: &'a str, work: &VerifyWork) -> JobSize<'a> {
     }
 }
 
-impl Embedded {
+/// Erases keys and hides columns in the tables of one process. Clones share what they remember.
+#[derive(Clone, Debug)]
+pub struct Eraser {
+    tables: Arc<Embedded>,
+    checkpoint_reader: Option<CheckpointReader>,
+    mirror_probe: Option<MirrorProbe>,
+    /// The SQL engine. It is weak because a node's engine holds the node.
+    view_refresher: Arc<OnceLock<Weak<dyn ViewRefresher>>>,
+    /// The tables and selections of erasures whose jobs have not started, latest first. No job stores its keys.
+    selections: Arc<Mutex<Vec<(String, Selection)>>>,
+    /// The lineage that erasures have read.
+    table_inputs: Arc<InputsCache>,
+}
+
+impl Eraser {
+    /// Creates an eraser. It needs the checkpoint reader if the directory has pipelines.
+    #[must_use]
+    pub fn new(
+        tables: Arc<Embedded>,
+        checkpoint_reader: Option<CheckpointReader>,
+        mirror_probe: Option<MirrorProbe>,
+    ) -> Self {
+        Self {
+            tables,
+            checkpoint_reader,
+            mirror_probe,
+            view_refresher: Arc::default(),
+            selections: Arc::default(),
+            table_inputs: Arc::default(),
+        }
+    }
+
+    /// Makes this clone write through another handle of the same tables, such as that of a job.
+    #[must_use]
+    pub fn through(self, tables: Arc<Embedded>) -> Self {
+        Self { tables, ..self }
+    }
+
+    /// Sets what refreshes the views of a cascading erasure, unless that is set already. The caller keeps it alive.
+    pub fn refresh_views_with<R: ViewRefresher + 'static>(&self, refresher: &Arc<R>) {
+        let refresher: Weak<R> = Arc::downgrade(refresher);
+        self.view_refresher.get_or_init(|| refresher);
+    }
+
     /// Erases keys and returns the receipt. A dry run returns the cost instead.
     ///
     /// # Errors
@@ -142,6 +190,7 @@ impl Embedded {
         estimate: &Estimate,
     ) -> Result<Cost> {
         let oldest = self
+            .tables
             .reader()
             .log(table)?
             .oldest_version()
@@ -158,7 +207,7 @@ impl Embedded {
     }
 
     async fn latest(&self, table: &str) -> Result<VerifyWork> {
-        self.current_reader().await?.latest(table).await
+        self.tables.current_reader().await?.latest(table).await
     }
 
     fn estimate<'a>(
@@ -168,9 +217,9 @@ impl Embedded {
         selection: &'a Selection,
     ) -> BoxFuture<'a, Result<Estimate>> {
         Box::pin(async move {
-            let location = self.reader().location(table)?;
+            let location = self.tables.reader().location(table)?;
             let run = |pool| job::estimate_erasure(work, selection, &location, pool);
-            with_pool(&*self.options.workers, scan_of(table, work), run).await
+            with_pool(&*self.tables.options.workers, scan_of(table, work), run).await
         })
     }
 
@@ -178,11 +227,12 @@ impl Embedded {
     fn search<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<Search>> {
         Box::pin(async move {
             let work = self.latest(table).await?;
-            let location = self.reader().location(table)?;
+            let location = self.tables.reader().location(table)?;
             let run = |pool| job::search_erased(&work, &location, pool);
-            let found = with_pool(&*self.options.workers, scan_of(table, &work), run).await;
+            let found = with_pool(&*self.tables.options.workers, scan_of(table, &work), run).await;
             let found = found.map_err(|e| e.context(format!("table {table}")))?;
-            self.reader()
+            self.tables
+                .reader()
                 .search_entry_files(table, &work.snapshot, found)
                 .await
         })
@@ -198,9 +248,9 @@ impl Embedded {
         job: &'a v1::ErasureJob,
     ) -> BoxFuture<'a, Result<Order>> {
         Box::pin(async move {
-            Feature::ERASURES.require(self.member().protocol())?;
+            Feature::ERASURES.require(self.tables.member().protocol())?;
             if job.has_options() {
-                Feature::TARGETED_ERASURES.require(self.member().protocol())?;
+                Feature::TARGETED_ERASURES.require(self.tables.member().protocol())?;
             }
             self.pipelines()?.check_readable(table)?;
             if let Some(columns) = &job.hide {
@@ -250,7 +300,7 @@ impl Embedded {
                     .warnings
                     .push(Warning::new(WarningCode::ErasureIncomplete, message));
             }
-            if !Feature::TARGETED_ERASURES.is_in(self.member().protocol()) {
+            if !Feature::TARGETED_ERASURES.is_in(self.tables.member().protocol()) {
                 // A node of an earlier release may take the job over, and compares whole paths.
                 for file in work.snapshot.files.iter() {
                     if file
@@ -341,13 +391,16 @@ impl Embedded {
             let mut selection = self.prepared_selection(table, order);
             // An earlier job may still bring the keys, even if they were erased before.
             let latest = Box::pin(self.latest(table));
-            let work = self.in_order(table, Passage::None, |_| latest).await?;
+            let work = self
+                .tables
+                .in_order(table, Passage::None, |_| latest)
+                .await?;
             if let Some(receipt) = resume::earlier_receipt(&work, terms).await? {
                 return Ok(receipt);
             }
             let mut receipt = Receipt::new(table, terms);
             receipt.blocked = selection.blocks;
-            receipt.started_ms = Some(self.options.clock.now_ms());
+            receipt.started_ms = Some(self.tables.options.clock.now_ms());
             let anchors = self
                 .consult_mirror(
                     table,
@@ -362,7 +415,7 @@ impl Embedded {
 
             let sources = self.pipelines()?.sources_of(table)?;
             if !sources.is_empty() && !selection.has_no_hashes() {
-                self.save_sources(table, &sources, anchors).await?;
+                self.tables.save_sources(table, &sources, anchors).await?;
             }
             receipt
                 .remains
@@ -381,9 +434,10 @@ impl Embedded {
                 version = self.remove(table, &selection, &estimate, false).await?;
             }
             // A batch may have brought a key before the table was locked.
-            estimate.has_match |= Erasures::of(&*self.coordinator.cluster.snapshot(table).await?)?
-                .unfinished
-                .is_some();
+            estimate.has_match |=
+                Erasures::of(&*self.tables.coordinator.cluster.snapshot(table).await?)?
+                    .unfinished
+                    .is_some();
             let mut start = None;
             if estimate.has_match {
                 start = Some(Box::pin(self.purge_history(table, terms, &mut receipt)).await?);
@@ -434,10 +488,15 @@ impl Embedded {
             selection,
             estimate,
             rebuilds_index: rebuilds_index
-                || !Feature::TARGETED_ERASURES.is_in(self.member().protocol()),
+                || !Feature::TARGETED_ERASURES.is_in(self.tables.member().protocol()),
         };
-        let version = self.coordinator.privacy.remove_keys(table, removal).await?;
-        self.after_commit(table).await;
+        let version = self
+            .tables
+            .coordinator
+            .privacy
+            .remove_keys(table, removal)
+            .await?;
+        self.tables.after_commit(table).await;
         Ok(version.0)
     }
 
@@ -448,14 +507,14 @@ impl Embedded {
         recorded: Option<u64>,
         receipt: &mut Receipt,
     ) -> Result<()> {
-        let oldest = self.reader().log(table)?.oldest_version().await?;
+        let oldest = self.tables.reader().log(table)?.oldest_version().await?;
         receipt.oldest_version = oldest.unwrap_or_default().0;
         receipt.note_consumers(self.consumers(table, 0).await?);
         Box::pin(self.clean_staged_files(table, receipt)).await?;
         let Some(version) = recorded else {
             receipt.nodes_pending = self.pending_nodes();
-            receipt.workers_absent = self.member().state().absent_workers();
-            receipt.conclude(self.options.clock.now_ms());
+            receipt.workers_absent = self.tables.member().state().absent_workers();
+            receipt.conclude(self.tables.options.clock.now_ms());
             return Ok(());
         };
         // They may have rows that the table has vacuumed.

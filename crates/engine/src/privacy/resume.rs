@@ -6,8 +6,7 @@ use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Code, Error, Result};
 
-use super::{KeyOrder, Order, OrderTerms, Report, Request, report};
-use crate::embedded::Embedded;
+use super::{Eraser, KeyOrder, Order, OrderTerms, Report, Request, report};
 
 const JOBS_DIRECTORY: &str = ".erased/.jobs";
 /// A request is stored before its job is recorded, so only an older file without a job is abandoned.
@@ -19,18 +18,18 @@ fn request_path(id: &str) -> String {
     format!("{JOBS_DIRECTORY}/{id}")
 }
 
-impl Embedded {
+impl Eraser {
     /// Gives an id to an order that is about to become a job, and stores its request so that any node can run it.
     ///
     /// # Errors
     /// Storage failures.
     pub async fn store_request(&self, order: &mut Order) -> Result<()> {
-        let id = format!("erasure-{:016x}", self.options.random.next_u64());
+        let id = format!("erasure-{:016x}", self.tables.options.random.next_u64());
         match order {
             Order::EraseKeys(order) => {
                 if let Some(request) = &order.request {
                     request
-                        .write(&self.lake().top(), &request_path(&id))
+                        .write(&self.tables.lake().top(), &request_path(&id))
                         .await?;
                 }
                 order.terms.id = Some(id);
@@ -43,7 +42,7 @@ impl Embedded {
     /// The request as it was when the order was made.
     pub(super) async fn request_of(&self, order: &KeyOrder) -> Result<Request> {
         let request = match (&order.request, &order.terms.id) {
-            (None, Some(id)) => Request::read(&self.lake().top(), &request_path(id)).await?,
+            (None, Some(id)) => Request::read(&self.tables.lake().top(), &request_path(id)).await?,
             (request, _) => request.clone(),
         };
         request.ok_or_else(|| {
@@ -54,10 +53,10 @@ impl Embedded {
 
     /// Fails if the calling task has lost its job. Unlike a commit, the write of a request or receipt is not fenced.
     pub(super) async fn require_job_ownership(&self) -> Result<()> {
-        let Some(run) = self.coordinator.context().run() else {
+        let Some(run) = self.tables.coordinator.context().run() else {
             return Ok(());
         };
-        let state = self.coordinator.cluster.state().await?;
+        let state = self.tables.coordinator.cluster.state().await?;
         if run.is_lost(&state) {
             return Err(Error::new(
                 Code::Fenced,
@@ -72,10 +71,10 @@ impl Embedded {
     /// # Errors
     /// A failure of the store or the log.
     pub async fn release_requests(&self, order: &Order) -> Result<()> {
-        let lake = self.lake().top();
-        let abandoned_before_ms = self.options.clock.now_ms() - ABANDONED_AFTER_MS;
+        let lake = self.tables.lake().top();
+        let abandoned_before_ms = self.tables.options.clock.now_ms() - ABANDONED_AFTER_MS;
         let files = lake.list(JOBS_DIRECTORY).await?;
-        let state = self.coordinator.cluster.state().await?;
+        let state = self.tables.coordinator.cluster.state().await?;
         for file in files {
             let id = file.location.filename().unwrap_or_default();
             let is_old = file.last_modified.timestamp_millis() < abandoned_before_ms;

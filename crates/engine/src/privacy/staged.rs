@@ -12,8 +12,8 @@ use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_delta::error::storage;
 
+use super::Eraser;
 use super::report::Receipt;
-use crate::embedded::Embedded;
 use crate::runtime::within;
 use crate::spool::staging::DIRECTORY as UPLOADS;
 use crate::stores::Address;
@@ -120,7 +120,7 @@ fn owner_of(file: &StorePath, uploads: &StorePath) -> Option<NodeId> {
     node.parse().ok().map(NodeId)
 }
 
-impl Embedded {
+impl Eraser {
     /// Deletes the staged files of removed nodes, and warns about the others that are older than the erasure.
     pub(super) async fn clean_staged_files(
         &self,
@@ -129,7 +129,7 @@ impl Embedded {
     ) -> Result<()> {
         let until_ms = receipt
             .started_ms
-            .unwrap_or_else(|| self.options.clock.now_ms());
+            .unwrap_or_else(|| self.tables.options.clock.now_ms());
         self.clean_uploads(until_ms, receipt).await?;
         let search = self.find_spark_files(table, until_ms, receipt);
         let reason = match within(SEARCH_TIMEOUT, Box::pin(search)).await {
@@ -144,7 +144,7 @@ impl Embedded {
     }
 
     async fn clean_uploads(&self, until_ms: i64, receipt: &mut Receipt) -> Result<()> {
-        let lake = self.lake();
+        let lake = self.tables.lake();
         let shown = lake.shown(UPLOADS);
         let (store, directory) = if !lake.is_local() {
             (
@@ -161,7 +161,10 @@ impl Embedded {
             .try_collect()
             .await
             .map_err(|e| storage(&directory, e))?;
-        let removed = self.member().with_state(|state| state.removed.clone());
+        let removed = self
+            .tables
+            .member()
+            .with_state(|state| state.removed.clone());
         let mut remaining = 0;
         for file in files {
             if owner_of(&file.location, &directory).is_some_and(|node| removed.contains(&node)) {
@@ -192,7 +195,7 @@ impl Embedded {
         until_ms: i64,
         receipt: &mut Receipt,
     ) -> Result<()> {
-        let sources = &self.options.sources;
+        let sources = &self.tables.options.sources;
         let mut locations = Vec::new();
         for directory in &sources.directories {
             locations.extend(Location::local(directory)?);
@@ -202,7 +205,7 @@ impl Embedded {
             if prefix.starts_with("s3") {
                 let address = Address::parse(prefix)?;
                 locations.push(Location {
-                    store: self.options.stores.open(&address)?,
+                    store: self.tables.options.stores.open(&address)?,
                     path: address.path().clone(),
                     root: address.root(),
                 });

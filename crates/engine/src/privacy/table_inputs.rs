@@ -35,14 +35,14 @@ type Entries = BTreeMap<TableId, (Head, Arc<RecordedInputs>)>;
 
 /// At most one entry for each table, which is valid while the table has the same head.
 #[derive(Debug, Default)]
-pub(crate) struct InputsCache(Mutex<Entries>);
+pub(super) struct InputsCache(Mutex<Entries>);
 
 impl InputsCache {
     fn entries(&self) -> MutexGuard<'_, Entries> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn forget_dropped_tables(&self, state: &State) {
+    pub(super) fn forget_dropped_tables(&self, state: &State) {
         self.entries().retain(|id, _| state.tables.contains_key(id));
     }
 
@@ -53,7 +53,7 @@ impl InputsCache {
     }
 
     /// The inputs of a table's latest version. `state` must be at least as recent as the reader.
-    pub(crate) async fn read(
+    pub(super) async fn read(
         &self,
         reader: &Reader,
         state: &State,

@@ -7,6 +7,7 @@ use tidegate_cluster::Consensus;
 use tidegate_cluster::links::Verdict;
 use tidegate_cluster::metadata::replicated::GroupStatus;
 use tidegate_cluster::metadata::{Entry, NodeId, Outcome, Presence, SetPresence};
+use tidegate_engine::privacy::Eraser;
 use tidegate_engine::spool::{Spool, Staging};
 use tidegate_engine::{Embedded, HostNode, Reader};
 
@@ -24,6 +25,12 @@ impl NodeHandle {
     #[must_use]
     pub fn embedded(&self) -> &Arc<Embedded> {
         &self.serving.embedded
+    }
+
+    /// The eraser of the node's tables.
+    #[must_use]
+    pub fn eraser(&self) -> &Eraser {
+        &self.serving.eraser
     }
 
     /// Whether the node runs inside an embedded command, and so may read whatever its user can.

@@ -147,15 +147,16 @@ async fn erasure_order(
         .with_state(|state| state.jobs.named(id).is_some());
     let order = if has_condition && !is_known {
         embedded.in_order(table, Passage::None, move |ordered| {
-            Box::pin(async move { ordered.order_erasure(table, job).await })
+            let eraser = serving.eraser.clone().through(Arc::new(ordered));
+            Box::pin(async move { eraser.order_erasure(table, job).await })
         })
     } else {
-        embedded.order_erasure(table, job)
+        serving.eraser.order_erasure(table, job)
     };
     let mut order = order.await?;
     if !is_known {
-        embedded.store_request(&mut order).await?;
-        embedded.prepare_erasure(table, &order).await;
+        serving.eraser.store_request(&mut order).await?;
+        serving.eraser.prepare_erasure(table, &order).await;
     }
     Ok(serde_json::json!(order).to_string())
 }
@@ -223,7 +224,7 @@ pub(super) async fn release_after_run(serving: &Serving, submitted: &Job) {
     }
     let release = async {
         let order = stored_order(submitted)?;
-        serving.embedded.release_requests(&order).await
+        serving.eraser.release_requests(&order).await
     };
     let released = tokio::select! {
         released = release => released,
@@ -243,7 +244,7 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
     let mut failure = None;
     let result = if run.job.request.kind == JobType::Erase {
         let order = stored_order(&run.job)?;
-        let receipt = serving.embedded.run_erasure(&table, &order).await?;
+        let receipt = serving.eraser.run_erasure(&table, &order).await?;
         failure = receipt.require_reached().err();
         erased(&receipt)
     } else if is_resumed && !basis.is_empty() && basis != spec_digest(serving, &table).await? {
@@ -288,9 +289,9 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
                 .guard(Box::pin(verify(serving, table, job.index)))
                 .await?,
         ),
-        Work::Erase(asked) => erased(&embedded.erase(table, &asked.into(), false).await?),
+        Work::Erase(asked) => erased(&serving.eraser.erase(table, &asked.into(), false).await?),
         Work::EraseWith(job) => {
-            let receipt = embedded.erase(table, &job, false).await?;
+            let receipt = serving.eraser.erase(table, &job, false).await?;
             receipt.require_reached()?;
             erased(&receipt)
         }

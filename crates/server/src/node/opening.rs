@@ -8,6 +8,7 @@ use tidegate_cluster::Workers;
 use tidegate_cluster::metadata::replicated::transport::grpc::GrpcTransport;
 use tidegate_cluster::metadata::replicated::{MemberOptions, NewDirectory};
 use tidegate_engine::embedded::BackgroundUpkeep;
+use tidegate_engine::privacy::Eraser;
 use tidegate_engine::runtime::WorkThreads;
 use tidegate_engine::spool::{Spool, Staging};
 use tidegate_engine::{Embedded, OpenOptions};
@@ -60,6 +61,11 @@ impl Serving {
                 listings: Arc::default(),
                 puts: Arc::new(Semaphore::new(config.limits.puts)),
                 exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
+                eraser: Eraser::new(
+                    Arc::clone(&embedded),
+                    embedded.options.checkpoint_reader,
+                    embedded.options.mirror_probe,
+                ),
                 embedded,
                 is_hosted,
                 threads,

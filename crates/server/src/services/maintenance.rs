@@ -168,8 +168,9 @@ impl MaintenanceApi {
         let erasure = job.erasure.get_or_insert_default();
         erasure.requested_by = caller.signature(&erasure.requested_by);
         if dry_run {
-            let cost = change(&self.serving, &metadata, |embedded| async move {
-                embedded.erase(&table, &job, true).await
+            let eraser = self.serving.eraser.clone();
+            let cost = change(&self.serving, &metadata, |_| async move {
+                eraser.erase(&table, &job, true).await
             });
             return Ok(Response::new(v1::EraseResponse {
                 report: cost.await?.to_string(),

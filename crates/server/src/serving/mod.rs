@@ -16,6 +16,7 @@ use tidegate_engine::Embedded;
 use tidegate_engine::batches::Records;
 use tidegate_engine::embedded::BackgroundUpkeep;
 use tidegate_engine::input::SourceSet;
+use tidegate_engine::privacy::Eraser;
 use tidegate_engine::runtime::WorkThreads;
 use tidegate_engine::spool::{Spool, Staging};
 use tidegate_rpc::peers::Peers;
@@ -40,6 +41,7 @@ pub(crate) const CONCURRENT_EXPORTS: usize = 2;
 #[derive(Clone, Debug)]
 pub(crate) struct Parts {
     pub(crate) embedded: Arc<Embedded>,
+    pub(crate) eraser: Eraser,
     /// Whether the node runs inside an embedded command.
     pub(crate) is_hosted: bool,
     /// Keeps maintenance in the background while the node runs.
@@ -99,6 +101,7 @@ impl Serving {
     pub(crate) fn with_context(&self, context: WriterContext) -> Self {
         let mut parts = Parts::clone(self);
         parts.embedded = Arc::new(self.embedded.with_context(context));
+        parts.eraser = parts.eraser.through(Arc::clone(&parts.embedded));
         Self::new(parts)
     }
 

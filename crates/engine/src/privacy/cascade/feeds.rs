@@ -20,10 +20,16 @@ use crate::privacy::cascaded::{Cascaded, is_erasure};
 impl Cascade<'_, '_> {
     /// Records the versions before the start of a table's history that its readers do not need.
     pub(super) async fn skip_deletes(&self, table: &str) -> Result<()> {
-        let snapshot = self.tables.coordinator.cluster.snapshot(table).await?;
+        let snapshot = self
+            .eraser
+            .tables
+            .coordinator
+            .cluster
+            .snapshot(table)
+            .await?;
         let erasures = Erasures::of(&snapshot)?;
         let step_of = |name: &str| self.steps.iter().find(|step| step.table == name);
-        let mut readers = self.tables.pipelines()?.feed_readers(table)?;
+        let mut readers = self.eraser.pipelines()?.feed_readers(table)?;
         readers.retain(|name| step_of(name).is_some_and(|step| step.untraced_input.is_none()));
         let Some(start) = erasures.start.filter(|_| !readers.is_empty()) else {
             return Ok(());
@@ -34,7 +40,7 @@ impl Cascade<'_, '_> {
             values,
             carriers: step_of(table).map_or(&identifying, |step| &step.carriers),
         };
-        let log = self.tables.current_reader().await?.log(table)?;
+        let log = self.eraser.tables.current_reader().await?.log(table)?;
         let mut first = start.version;
         while first > 0 && is_needless(&log, &snapshot, TableVersion(first - 1), &erased).await? {
             first -= 1;

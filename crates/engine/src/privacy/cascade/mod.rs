@@ -25,15 +25,15 @@ pub(super) use self::request::Request;
 use self::request_files::RequestFiles;
 pub use self::values::ErasedValues;
 use super::{KeyOrder, Report, is_missing_match};
-use crate::embedded::Embedded;
 use crate::monitoring::redacted_message;
+use crate::privacy::Eraser;
 use crate::privacy::cascaded::{self, Cascaded};
 
 /// The tries of a step. It can lose a race, for example to the drop of a view's state.
 const STEP_TRIES: u32 = 3;
 
 struct Cascade<'a, 'files> {
-    tables: &'a Embedded,
+    eraser: &'a Eraser,
     root: &'a str,
     order: &'a KeyOrder,
     request: &'a Request,
@@ -47,7 +47,7 @@ struct Cascade<'a, 'files> {
     outcome: CascadeOutcome,
 }
 
-impl Embedded {
+impl Eraser {
     /// Runs an erasure, with its cascade if it has one. A repeated request or a full refresh finds it at `path`.
     pub(super) async fn run_request(
         &self,
@@ -99,7 +99,7 @@ impl Embedded {
     ) -> Result<Report> {
         let is_dry_run = files.is_none();
         let mut cascade = Cascade {
-            tables: self,
+            eraser: self,
             root: table,
             order,
             request,
@@ -128,10 +128,10 @@ impl Embedded {
         let is_stored = !is_dry_run && (outcome.has_actions() || !outcome.not_reached.is_empty());
         report.add_cascade(outcome, &request.unfollowed.untested_tables);
         if is_stored {
-            let reader = self.current_reader().await?;
-            let now_ms = self.options.clock.now_ms();
+            let reader = self.tables.current_reader().await?;
+            let now_ms = self.tables.options.clock.now_ms();
             let path = format!("{}/cascade-{now_ms}.json", SidePath::Erasures);
-            let location = self.lake().shown(&reader.location(table)?);
+            let location = self.tables.lake().shown(&reader.location(table)?);
             report.note_cascade_receipt(format!("{location}/{path}"));
             reader
                 .root(table)?
@@ -149,7 +149,7 @@ impl Cascade<'_, '_> {
 
     /// Reads the lineage. Returns the tables for which that failed, each with the error.
     async fn plan(&mut self) -> Result<Vec<(String, String)>> {
-        let downstream = self.tables.downstream(self.root).await?;
+        let downstream = self.eraser.downstream(self.root).await?;
         self.steps = plan::steps(self.root, &self.request.values.fields()?, &downstream);
         Ok(downstream.unreadable)
     }
@@ -215,7 +215,7 @@ impl Cascade<'_, '_> {
             return Ok(selection.has_match);
         }
         Ok(self
-            .tables
+            .eraser
             .estimate(table, work, selection)
             .await?
             .has_match)
@@ -236,7 +236,7 @@ impl Cascade<'_, '_> {
 
     async fn run_step(&mut self, step: &CascadeStep) -> Result<()> {
         let table = step.table.as_str();
-        let work = self.tables.latest(table).await?;
+        let work = self.eraser.latest(table).await?;
         let (starts, is_outdated) = self.erasures_of_inputs(step, &work.snapshot).await?;
         let mut selection = Selection::default();
         let keys = self.request.selections.get(&step.id);
@@ -275,7 +275,7 @@ impl Cascade<'_, '_> {
             outcome = Box::pin(self.erase(table, &order)).await?.outcome;
         } else if !step.carriers.is_empty() && !self.request.values.hashes.is_empty() {
             // No file has the values, but the statistics of a vacuumed file may.
-            let estimate = self.tables.estimate(table, &work, &order.selection).await?;
+            let estimate = self.eraser.estimate(table, &work, &order.selection).await?;
             outcome.warnings = estimate.warnings;
         }
         if order.selection.purges_deleted_rows && !self.is_dry_run() {
@@ -304,7 +304,13 @@ impl Cascade<'_, '_> {
         let mut starts = BTreeMap::new();
         let mut is_outdated = false;
         for name in &inputs {
-            let input = self.tables.coordinator.cluster.snapshot(name).await?;
+            let input = self
+                .eraser
+                .tables
+                .coordinator
+                .cluster
+                .snapshot(name)
+                .await?;
             let id = &input.metadata.id;
             is_outdated |= self.changed.contains(name);
             if let Some(start) = Erasures::of(&input)?.last_start() {
@@ -316,7 +322,7 @@ impl Cascade<'_, '_> {
     }
 
     async fn refresh(&self, view: &str, starts: &BTreeMap<String, HistoryStart>) -> Result<()> {
-        let refresher = self.tables.view_refresher.get().and_then(Weak::upgrade);
+        let refresher = self.eraser.view_refresher.get().and_then(Weak::upgrade);
         let refresher = refresher
             .ok_or_else(|| Error::new(Code::Unsupported, "no SQL engine is configured"))?;
         let versions = starts
@@ -329,22 +335,22 @@ impl Cascade<'_, '_> {
     /// Erases one table, or returns the cost.
     async fn erase(&mut self, table: &str, order: &KeyOrder) -> Result<Report> {
         let report = if self.is_dry_run() {
-            Box::pin(self.tables.erasure_cost(table, order))
+            Box::pin(self.eraser.erasure_cost(table, order))
                 .await?
                 .summary()?
         } else {
             let mut unforced = order.clone();
             unforced.terms.force = false;
             // In a job, an erasure without force would wait for running pipelines.
-            let first = if self.tables.coordinator.context().run().is_some() {
+            let first = if self.eraser.tables.coordinator.context().run().is_some() {
                 order
             } else {
                 &unforced
             };
-            match self.tables.erase_table(table, first).await {
+            match self.eraser.erase_table(table, first).await {
                 Err(error) if error.code() == Code::ConsumerBehind => {
                     Box::pin(self.skip_deletes(table)).await?;
-                    self.tables.erase_table(table, order).await?
+                    self.eraser.erase_table(table, order).await?
                 }
                 receipt => receipt?,
             }
@@ -362,12 +368,13 @@ impl Cascade<'_, '_> {
             change(&mut record);
             DomainMetadata::of(cascaded::DOMAIN, &record)
         };
-        self.tables
+        self.eraser
+            .tables
             .coordinator
             .privacy
             .record_cascade(table, &derive)
             .await?;
-        self.tables.after_commit(table).await;
+        self.eraser.tables.after_commit(table).await;
         Ok(())
     }
 }

@@ -20,10 +20,9 @@ use tidegate_rpc::v1;
 use super::request_files::{self, RequestFile};
 use super::unfollowed::{Search, Unfollowed};
 use super::values::ErasedValues;
-use crate::embedded::Embedded;
 use crate::input::DigestKeys;
-use crate::privacy::KeyOrder;
 use crate::privacy::erased_keys::requests_of;
+use crate::privacy::{Eraser, KeyOrder};
 use crate::reader::Reader;
 
 /// It identifies rows only by hashes.
@@ -108,7 +107,7 @@ impl Reader {
     }
 }
 
-impl Embedded {
+impl Eraser {
     /// Adds to an order what a cascade or a full refresh needs, now or later. Changes nothing.
     pub(in crate::privacy) async fn trace_order(
         &self,
@@ -119,11 +118,11 @@ impl Embedded {
     ) -> Result<()> {
         let has_condition = !asked.condition.is_empty();
         let is_needed = order.cascades || (has_condition && order.selection.has_match);
-        if !is_needed || !Feature::TARGETED_ERASURES.is_in(self.member().protocol()) {
+        if !is_needed || !Feature::TARGETED_ERASURES.is_in(self.tables.member().protocol()) {
             return Ok(());
         }
         let keys = &work.resolved.spec.keys;
-        let (id, state) = self.coordinator.cluster.table_named(table).await?;
+        let (id, state) = self.tables.coordinator.cluster.table_named(table).await?;
         let mut request = Request {
             outlives_table: keys.is_empty() && !state.offsets.is_empty(),
             ..Request::default()
@@ -140,8 +139,8 @@ impl Embedded {
         };
         let text = json!([id, asked.keys, asked.condition]).to_string();
         let digest = Digest::of(text.as_bytes());
-        let digest_keys = self.table_keys(&work.resolved.spec).await?;
-        let lake = self.lake().top();
+        let digest_keys = self.tables.table_keys(&work.resolved.spec).await?;
+        let lake = self.tables.lake().top();
         let path_of = |digest: Digest| format!("{}/{id}-{digest}", requests_of(table));
         let mut path = path_of(digest_keys.stored(digest));
         let mut stored = Vec::new();

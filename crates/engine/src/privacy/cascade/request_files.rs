@@ -8,8 +8,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
 
 use super::request::Request;
-use crate::embedded::Embedded;
-use crate::privacy::KeyOrder;
+use crate::privacy::{Eraser, KeyOrder};
 
 /// How often a directory is listed if its files are replaced while they are read.
 const LISTING_TRIES: u32 = 8;
@@ -63,7 +62,7 @@ pub(super) async fn read(lake: &TableRoot, request_path: &str) -> Result<Vec<Req
 
 /// The files that one run of an order may delete.
 pub(super) struct RequestFiles<'a> {
-    tables: &'a Embedded,
+    eraser: &'a Eraser,
     request_path: &'a str,
     /// The files of this run, and of its job's earlier runs.
     of_order: Vec<String>,
@@ -74,18 +73,18 @@ pub(super) struct RequestFiles<'a> {
 impl<'a> RequestFiles<'a> {
     /// Stores the request of a run that starts, after noting whether an unfinished run has found rows.
     pub(super) async fn start(
-        tables: &'a Embedded,
+        eraser: &'a Eraser,
         request_path: &'a str,
         order: &KeyOrder,
         request: &mut Request,
     ) -> Result<Self> {
         let mut files = Self {
-            tables,
+            eraser,
             request_path,
             of_order: Vec::new(),
             of_earlier_orders: Vec::new(),
         };
-        for file in read(&tables.lake().top(), request_path).await? {
+        for file in read(&eraser.tables.lake().top(), request_path).await? {
             request.has_derived_match |=
                 file.request.has_derived_match && !file.request.is_complete;
             if order.terms.id.is_some() && file.request.order_id == order.terms.id {
@@ -95,19 +94,19 @@ impl<'a> RequestFiles<'a> {
             }
         }
         request.order_id.clone_from(&order.terms.id);
-        request.started_ms = Some(tables.options.clock.now_ms());
+        request.started_ms = Some(eraser.tables.options.clock.now_ms());
         files.store(request).await?;
         Ok(files)
     }
 
     /// Replaces the order's files by a new one. Fails with `FENCED` if this run has lost its job.
     pub(super) async fn store(&mut self, request: &Request) -> Result<()> {
-        let lake = self.tables.lake().top();
-        let suffix = self.tables.options.random.next_u64();
+        let lake = self.eraser.tables.lake().top();
+        let suffix = self.eraser.tables.options.random.next_u64();
         let path = format!("{}.{suffix:016x}.json", self.request_path);
         request.write(&lake, &path).await?;
         // ORDER: the check follows the write, so the job's next owner lists every file that passes it.
-        if let Err(error) = self.tables.require_job_ownership().await {
+        if let Err(error) = self.eraser.require_job_ownership().await {
             if let Err(error) = lake.delete(&path).await {
                 tracing::warn!(%error, "failed to delete the request of an interrupted erasure");
             }
@@ -120,12 +119,16 @@ impl<'a> RequestFiles<'a> {
 
     /// Deletes the order's files.
     pub(super) async fn withdraw(&mut self) -> Result<()> {
-        delete(&self.tables.lake().top(), &mut self.of_order).await
+        delete(&self.eraser.tables.lake().top(), &mut self.of_order).await
     }
 
     /// Deletes the files of the earlier orders.
     pub(super) async fn supersede_earlier_orders(&mut self) -> Result<()> {
-        delete(&self.tables.lake().top(), &mut self.of_earlier_orders).await
+        delete(
+            &self.eraser.tables.lake().top(),
+            &mut self.of_earlier_orders,
+        )
+        .await
     }
 }
 

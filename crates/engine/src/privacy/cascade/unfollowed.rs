@@ -21,7 +21,7 @@ use tidegate_privacy::erasure::downstream::Downstream;
 use tidegate_privacy::erasure::plan::{self, CascadeStep};
 
 use super::values::{Carried, ErasedValues, cast_to, columns_of, failed};
-use crate::embedded::Embedded;
+use crate::privacy::Eraser;
 
 /// For each column of the condition, a derived table's copy of it, if it has one.
 type ConditionCopy = Vec<Option<String>>;
@@ -113,7 +113,7 @@ impl<'a> Search<'a> {
     /// Searches the derived tables. A failure in one is a warning too, so that it does not prevent the erasure.
     pub(super) async fn run(
         &self,
-        tables: &Embedded,
+        eraser: &Eraser,
         root_name: &str,
         steps: &[CascadeStep],
         downstream: &Downstream,
@@ -134,7 +134,7 @@ impl<'a> Search<'a> {
                 unfollowed.untested_tables.push(step.table.clone());
             }
             let copies = self.condition_copies(&column_steps);
-            let findings = match Box::pin(self.scan(tables, root_name, step, &copies)).await {
+            let findings = match Box::pin(self.scan(eraser, root_name, step, &copies)).await {
                 Ok(findings) => findings,
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 Err(error) => {
@@ -168,7 +168,7 @@ impl<'a> Search<'a> {
     /// Describes what the cascade leaves in one table.
     async fn scan(
         &self,
-        tables: &Embedded,
+        eraser: &Eraser,
         root_name: &str,
         step: &CascadeStep,
         condition_copies: &[ConditionCopy],
@@ -188,7 +188,7 @@ impl<'a> Search<'a> {
             has_erased_key: AtomicBool::new(false),
         };
         let table = step.table.as_str();
-        let work = tables.latest(table).await?;
+        let work = eraser.latest(table).await?;
         for warning in erasure::select_where(&work, &scan).await?.warnings {
             if warning.code == WarningCode::ErasureIncomplete.as_str() {
                 findings.push(warning.message);
