@@ -40,8 +40,8 @@ use tidegate_expression::check_conditions;
 
 use crate::config::RAFT_DIRECTORY;
 use crate::embedded::checkpoints::CheckpointReader;
-use crate::embedded::upkeep::Upkeep;
 use crate::embedded::upkeep::optimize::Scheduling;
+use crate::embedded::upkeep::{EntryFiles, Upkeep};
 use crate::lake::Lake;
 use crate::memory::{MemoryBudget, MemoryPlan, MemorySettings};
 use crate::monitoring::CommitLog;
@@ -52,6 +52,7 @@ use crate::stores::RemoteStores;
 
 pub use apply::{IdentifiedBatch, Submission, check_options};
 pub use entrance::Entrance;
+pub use upkeep::Publications;
 pub use upkeep::optimize::BackgroundUpkeep;
 
 /// Directory of input that came by stream.
@@ -181,6 +182,8 @@ pub struct OpenDirectory {
     /// Input of batches that has to lie on this machine.
     pub(crate) sources: Spool,
     pub(crate) upkeep: Upkeep,
+    pub publications: Publications,
+    pub(crate) entry_files: EntryFiles,
     pub(crate) scheduling: Scheduling,
     pub entrance: Entrance,
     /// Held while the node cleans up after an erasure.
@@ -263,7 +266,14 @@ impl Embedded {
             ..CoordinatorOptions::default()
         };
         let coordinator = Coordinator::new(parts, coordinator_options);
+        let entry_files = EntryFiles {
+            lake: lake.clone(),
+            member: Arc::clone(&member),
+            cluster: Arc::clone(&coordinator.cluster),
+        };
         let open = Arc::new(OpenDirectory {
+            publications: Publications::new(entry_files.clone(), &options),
+            entry_files,
             sources: Spool::new(directory.join(SPOOL_DIRECTORY).join("sources"), u64::MAX),
             directory: directory.to_owned(),
             lake,
@@ -323,7 +333,7 @@ impl Embedded {
         Box::pin(async move {
             check_conditions(&spec)?;
             tidegate_apply::check_supported(&spec)?;
-            let location = self.new_table_location(&spec).await?;
+            let location = self.entry_files.new_table_location(&spec).await?;
             let name = spec.name.clone();
             let version = Box::pin(self.create_with_erased_keys(spec, &location)).await?;
             self.write_catalog()?;
@@ -344,7 +354,7 @@ impl Embedded {
         Box::pin(async move {
             check_conditions(&spec)?;
             tidegate_apply::check_supported(&spec)?;
-            self.check_entry_location(&spec)?;
+            self.entry_files.check_entry_location(&spec)?;
             let version = self.coordinator.definitions.alter(name, spec).await?;
             self.after_commit(name).await;
             Ok(version)
@@ -386,7 +396,7 @@ impl Embedded {
                 let spec = derive(stored)?;
                 check_conditions(&spec)?;
                 tidegate_apply::check_supported(&spec)?;
-                self.check_entry_location(&spec)?;
+                self.entry_files.check_entry_location(&spec)?;
                 Ok(spec)
             };
             let version = self
@@ -496,7 +506,7 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
             let location = self.lake.confine(location)?;
-            self.check_outside_entries(&location).await?;
+            self.entry_files.check_outside_entries(&location).await?;
             let name = self.coordinator.reconciler.adopt(&location, name).await?;
             self.write_catalog()?;
             self.publish(&name).await;

@@ -64,7 +64,7 @@ impl Embedded {
             let spec = edit.editor.replacement().cloned();
             let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
             check_spec(&spec)?;
-            let location = self.new_table_location(&spec).await?;
+            let location = self.entry_files.new_table_location(&spec).await?;
             let id = self
                 .coordinator
                 .definitions

@@ -195,14 +195,14 @@ impl Eraser {
             .tables
             .lake()
             .remove_unfinished(&self.tables.reader().root(table)?, start.time_ms)?;
-        self.tables.check_and_publish(table).await;
+        self.tables.publications.check_and_publish(table).await;
         let deleted = self
             .tables
             .coordinator
             .privacy
             .delete_history(table, start)
             .await?;
-        let entry_files = Box::pin(self.tables.expire_entry_files(table)).await?;
+        let entry_files = Box::pin(self.tables.entry_files.expire_entry_files(table)).await?;
         receipt.files_deleted += deleted.files + deleted.log_files + unfinished + entry_files;
         Ok(erasures)
     }

@@ -334,6 +334,7 @@ impl Scrape {
             .map(|name| {
                 serving
                     .embedded
+                    .publications
                     .publication_lags(name)
                     .map(move |lag| (name, lag))
             })

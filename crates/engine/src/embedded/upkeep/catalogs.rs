@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::Stores;
 use tidegate_delta::{TableRoot, TableSnapshot};
@@ -12,29 +13,39 @@ use tidegate_iceberg::{
 };
 
 use super::spec_of;
-use crate::embedded::Embedded;
 use crate::lake::Lake;
+use crate::stores::RemoteStores;
 
 /// A call that fails after this long has timed out. The catalog is then not called for as long.
 const TIMED_OUT_NS: u64 = 10_000_000_000;
 
 /// The clients of a process.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Catalogs {
+    stores: RemoteStores,
+    clock: Arc<dyn Clock>,
     open: Mutex<BTreeMap<CatalogKind, Arc<dyn Catalog>>>,
     /// When a call last timed out, on the monotonic clock.
     timeouts_ns: Mutex<BTreeMap<CatalogKind, u64>>,
 }
 
-impl Embedded {
+impl Catalogs {
+    pub(super) fn new(stores: RemoteStores, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            stores,
+            clock,
+            open: Mutex::default(),
+            timeouts_ns: Mutex::default(),
+        }
+    }
+
     fn catalog(&self, kind: CatalogKind) -> Result<Arc<dyn Catalog>> {
-        let open = self.upkeep.publications.catalogs.open.lock();
+        let open = self.open.lock();
         let mut open = open.unwrap_or_else(PoisonError::into_inner);
         match open.get(&kind) {
             Some(catalog) => Ok(Arc::clone(catalog)),
             None => Ok(Arc::clone(
-                open.entry(kind)
-                    .or_insert(self.options.stores.catalog(kind)?),
+                open.entry(kind).or_insert(self.stores.catalog(kind)?),
             )),
         }
     }
@@ -61,9 +72,9 @@ impl Embedded {
 
     /// Fails at once after a recent timeout, so that many tables do not each wait for one.
     async fn enter_catalog(&self, entry: &Entry, table: Listing<'_>, checks: bool) -> Result<()> {
-        let timeouts_ns = &self.upkeep.publications.catalogs.timeouts_ns;
+        let timeouts_ns = &self.timeouts_ns;
         let timeouts_ns = || timeouts_ns.lock().unwrap_or_else(PoisonError::into_inner);
-        let started_ns = self.options.clock.monotonic_ns();
+        let started_ns = self.clock.monotonic_ns();
         let last_ns = timeouts_ns().get(&entry.kind).copied();
         if last_ns.is_some_and(|last_ns| started_ns < last_ns + TIMED_OUT_NS) {
             let message =
@@ -71,7 +82,7 @@ impl Embedded {
             return Err(Error::new(Code::Unavailable, message));
         }
         let outcome = register(&*self.catalog(entry.kind)?, entry, table, checks).await;
-        let ended_ns = self.options.clock.monotonic_ns();
+        let ended_ns = self.clock.monotonic_ns();
         if ended_ns >= started_ns + TIMED_OUT_NS
             && outcome
                 .as_ref()

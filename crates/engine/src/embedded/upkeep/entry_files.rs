@@ -1,21 +1,32 @@
 //! The files that a table has in its `iceberg_location`, outside its own directory.
 
+use std::sync::Arc;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_apply::erasure::{Erasures, Search};
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_cluster::Stores;
+use tidegate_cluster::coordinator::ClusterAccess;
+use tidegate_cluster::metadata::replicated::Member;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_iceberg::EntryLocation;
 
 use super::iceberg::ever_had_iceberg;
 use super::spec_of;
-use crate::embedded::Embedded;
 use crate::lake::Lake;
 use crate::reader::Reader;
 
 const CONCURRENT_DELETES: usize = 16;
 
-impl Embedded {
+/// Keeps the directories of Iceberg entries apart from the tables, and deletes their expired files.
+#[derive(Clone, Debug)]
+pub(crate) struct EntryFiles {
+    pub lake: Lake,
+    pub member: Arc<Member>,
+    pub cluster: Arc<ClusterAccess>,
+}
+
+impl EntryFiles {
     /// Fails if a spec's `iceberg_location` is outside the lake, or would put an entry at a Delta table.
     pub(crate) fn check_entry_location(&self, spec: &TableSpec) -> Result<()> {
         self.entry_directory(&spec.name, spec).map(drop)
@@ -25,7 +36,7 @@ impl Embedded {
     pub(crate) async fn new_table_location(&self, spec: &TableSpec) -> Result<String> {
         self.check_entry_location(spec)?;
         let location = self
-            .lake()
+            .lake
             .confine(spec.location.as_deref().unwrap_or(&spec.name))?;
         self.check_outside_entries(&location).await?;
         Ok(location)
@@ -34,14 +45,14 @@ impl Embedded {
     /// Fails if purging another table's Iceberg entry would delete a table at this location.
     pub(crate) async fn check_outside_entries(&self, location: &str) -> Result<()> {
         for table in self.tables_named_in(location) {
-            let snapshot = match self.coordinator.cluster.known_snapshot(&table).await {
+            let snapshot = match self.cluster.known_snapshot(&table).await {
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 snapshot => snapshot?,
             };
             let Some(base) = spec_of(&table, &snapshot)?.iceberg_location else {
                 continue;
             };
-            let directory = EntryLocation::directory_of(&self.lake().confine(&base)?, &table);
+            let directory = EntryLocation::directory_of(&self.lake.confine(&base)?, &table);
             if contains(&directory, location) {
                 let message = format!(
                     "location {location}: purging the Iceberg entry of table {table} would delete it"
@@ -57,7 +68,7 @@ impl Embedded {
     fn tables_named_in(&self, location: &str) -> Vec<String> {
         let path = format!("{location}/");
         let mut names = Vec::new();
-        let state = self.member().state();
+        let state = self.member.state();
         for table in state.tables.values() {
             let suffix = EntryLocation::directory_of("", &table.name);
             if table.location != location && path.contains(&format!("{suffix}/")) {
@@ -73,15 +84,15 @@ impl Embedded {
             return Ok(None);
         };
         let base = self
-            .lake()
+            .lake
             .confine(base)
             .map_err(|error| error.context("iceberg_location"))?;
         let directory = EntryLocation::directory_of(&base, table);
-        let state = self.member().state();
+        let state = self.member.state();
         let new_location = match state.table_named(table) {
             Some(_) => None,
             None => Some(
-                self.lake()
+                self.lake
                     .confine(spec.location.as_deref().unwrap_or(table))?,
             ),
         };
@@ -103,13 +114,13 @@ impl Embedded {
 
     /// Deletes the copies of the metadata files that the table no longer has, and returns their number.
     pub(crate) async fn expire_entry_files(&self, table: &str) -> Result<u64> {
-        if !ever_had_iceberg(&*self.coordinator.cluster.known_snapshot(table).await?) {
+        if !ever_had_iceberg(&*self.cluster.known_snapshot(table).await?) {
             return Ok(0);
         }
-        let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
-        let root = self.lake().open(&state.location)?;
+        let (_, state) = self.cluster.known_table_named(table).await?;
+        let root = self.lake.open(&state.location)?;
         let mut count = 0;
-        for separate in self.lake().entry_locations(&state.location).await? {
+        for separate in self.lake.entry_locations(&state.location).await? {
             let expired = separate.expired_files(&root).await?;
             delete_all(&separate.root, &expired).await?;
             count += expired.len() as u64;

@@ -9,8 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{Code, Error, LastingWarnings, Result, TableSpec, TableVersion};
 use tidegate_cluster::Stores;
+use tidegate_cluster::coordinator::ClusterAccess;
+use tidegate_cluster::metadata::replicated::Member;
 use tidegate_cluster::metadata::{TableId, TableStatus};
 use tidegate_delta::{TableRoot, TableSnapshot, properties};
 use tidegate_iceberg::{
@@ -20,8 +23,9 @@ use tidegate_rpc::status::causes_of;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
 use super::catalogs::Catalogs;
+use super::entry_files::EntryFiles;
 use super::spec_of;
-use crate::embedded::Embedded;
+use crate::embedded::{Embedded, OpenOptions};
 use crate::lake::Lake;
 use crate::reader::Reader;
 
@@ -31,27 +35,21 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const TRUSTED: Duration = Duration::from_secs(3_600);
 const CONCURRENT_PUBLICATIONS: usize = 4;
 
-/// What a process knows about its publications.
+/// Publishes the tables of a process, and remembers how far it has come. It never commits.
 #[derive(Debug)]
-pub(super) struct Publications {
+pub struct Publications {
+    lake: Lake,
+    member: Arc<Member>,
+    cluster: Arc<ClusterAccess>,
+    entry_files: EntryFiles,
+    clock: Arc<dyn Clock>,
+    random: Arc<dyn Random>,
     tables: Mutex<BTreeMap<String, Progress>>,
     running: Semaphore,
     registering: Semaphore,
     /// Has a further reference for each pipeline that is running.
     deferrals: Arc<()>,
-    pub(super) catalogs: Catalogs,
-}
-
-impl Default for Publications {
-    fn default() -> Self {
-        Self {
-            tables: Mutex::default(),
-            running: Semaphore::new(CONCURRENT_PUBLICATIONS),
-            registering: Semaphore::new(CONCURRENT_PUBLICATIONS),
-            deferrals: Arc::default(),
-            catalogs: Catalogs::default(),
-        }
-    }
+    catalogs: Catalogs,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +84,22 @@ struct EntryUpdate {
 }
 
 impl Publications {
+    pub(crate) fn new(entry_files: EntryFiles, options: &OpenOptions) -> Self {
+        Self {
+            lake: entry_files.lake.clone(),
+            member: Arc::clone(&entry_files.member),
+            cluster: Arc::clone(&entry_files.cluster),
+            entry_files,
+            clock: Arc::clone(&options.clock),
+            random: Arc::clone(&options.random),
+            tables: Mutex::default(),
+            running: Semaphore::new(CONCURRENT_PUBLICATIONS),
+            registering: Semaphore::new(CONCURRENT_PUBLICATIONS),
+            deferrals: Arc::default(),
+            catalogs: Catalogs::new(options.stores.clone(), Arc::clone(&options.clock)),
+        }
+    }
+
     fn tables(&self) -> MutexGuard<'_, BTreeMap<String, Progress>> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -93,73 +107,47 @@ impl Publications {
     fn with<T>(&self, table: &str, action: impl FnOnce(&mut Progress) -> T) -> T {
         action(self.tables().entry(table.to_owned()).or_default())
     }
-}
-
-impl Embedded {
-    /// To be called after a commit that is neither a batch nor a compaction.
-    pub fn after_commit<'a>(&'a self, table: &'a str) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            self.note_heads();
-            self.publish(table).await;
-        })
-    }
 
     /// Lets no commit wait for a catalog while the result is held. Without background maintenance, entries are then updated
     /// by [`Self::publish_before_exit`].
     #[must_use]
     pub fn defer_catalogs(&self) -> impl Send + Sync + use<> {
-        Arc::clone(&self.upkeep.publications.deferrals)
-    }
-
-    /// Brings the Iceberg table and the catalog entries up to date, if the table has or had them.
-    pub(crate) async fn publish(&self, table: &str) {
-        self.publish_metadata(table).await;
-        let publications = &self.upkeep.publications;
-        if Arc::strong_count(&publications.deferrals) == 1 {
-            return self.update_entries(table, None).await;
-        }
-        let background = self.scheduling.background().upgrade();
-        if let Some(background) = background
-            && publications.with(table, |own| own.pending.is_some())
-        {
-            background.update_entries(table);
-        }
+        Arc::clone(&self.deferrals)
     }
 
     /// Brings the Iceberg table up to date, and leaves the update of the entries pending.
     pub(super) async fn publish_metadata(&self, table: &str) {
-        let publications = &self.upkeep.publications;
-        let turn = publications.with(table, |own| Arc::clone(&own.turn));
+        let turn = self.with(table, |own| Arc::clone(&own.turn));
         let _turn = turn.lock().await;
-        let started_ns = Some(self.options.clock.monotonic_ns());
-        publications.with(table, |own| {
+        let started_ns = Some(self.clock.monotonic_ns());
+        self.with(table, |own| {
             (own.is_scheduled, own.started_ns) = (false, started_ns);
         });
         let Some((location, snapshot)) = self.head_to_publish(table).await else {
-            return publications.with(table, |own| own.done = None);
+            return self.with(table, |own| own.done = None);
         };
         if !is_ever_published(&snapshot) {
             let done = Some((snapshot.metadata.id.clone(), snapshot.version));
-            return publications.with(table, |own| own.done = done);
+            return self.with(table, |own| own.done = done);
         }
         let mut update = Box::new(EntryUpdate {
             location,
             snapshot,
             published: None,
             has_failed: false,
-            checks: publications.with(table, |own| self.since(own.checked_ns) >= TRUSTED),
+            checks: self.with(table, |own| self.since(own.checked_ns) >= TRUSTED),
         });
-        let _running = publications.running.acquire().await;
+        let _running = self.running.acquire().await;
         let outcome = Box::pin(self.publish_version(table, &mut update)).await;
         match outcome {
-            Ok(()) if update.checks => publications.with(table, |own| own.checked_ns = started_ns),
+            Ok(()) if update.checks => self.with(table, |own| own.checked_ns = started_ns),
             Ok(()) => {}
             Err(error) => {
                 update.has_failed = true;
                 Box::pin(self.report_failure(table, &update, &error)).await;
             }
         }
-        publications.with(table, |own| {
+        self.with(table, |own| {
             update.checks |= own.pending.as_ref().is_some_and(|replaced| replaced.checks);
             own.pending = Some(update);
             own.done = None;
@@ -168,10 +156,7 @@ impl Embedded {
 
     /// As [`Self::update_entries`], unless another task already waits to do that.
     pub(super) async fn update_entries_unless_queued(&self, table: &str) {
-        let queue = self
-            .upkeep
-            .publications
-            .with(table, |own| Arc::clone(&own.entries_queue));
+        let queue = self.with(table, |own| Arc::clone(&own.entries_queue));
         if let Ok(queued) = queue.try_lock_owned() {
             self.update_entries(table, Some(queued)).await;
         }
@@ -179,11 +164,10 @@ impl Embedded {
 
     /// Waits for a running update of the table's entries, and runs the pending one.
     async fn update_entries(&self, table: &str, queued: Option<OwnedMutexGuard<()>>) {
-        let publications = &self.upkeep.publications;
-        let turn = publications.with(table, |own| Arc::clone(&own.entries_turn));
+        let turn = self.with(table, |own| Arc::clone(&own.entries_turn));
         let _turn = turn.lock().await;
         drop(queued);
-        let Some(update) = publications.with(table, |own| own.pending.take()) else {
+        let Some(update) = self.with(table, |own| own.pending.take()) else {
             return;
         };
         match Box::pin(self.register_version(table, &update)).await {
@@ -191,7 +175,7 @@ impl Embedded {
             _ if update.has_failed => {}
             Ok(()) => {
                 let done = (update.snapshot.metadata.id.clone(), update.snapshot.version);
-                publications.with(table, |own| {
+                self.with(table, |own| {
                     own.done = own.pending.is_none().then_some(done);
                 });
             }
@@ -204,9 +188,7 @@ impl Embedded {
         if let Err(error) = self.remove_temporaries(table).await {
             tracing::warn!(table, %error, "failed to delete temporary Iceberg files");
         }
-        self.upkeep
-            .publications
-            .with(table, |own| own.checked_ns = None);
+        self.with(table, |own| own.checked_ns = None);
     }
 
     /// Repairs and publishes the Iceberg table, and waits for its catalogs.
@@ -220,12 +202,11 @@ impl Embedded {
         let Some((location, _)) = self.head_to_publish(table).await else {
             return Ok(());
         };
-        let publications = &self.upkeep.publications;
-        let turn = publications.with(table, |own| Arc::clone(&own.turn));
+        let turn = self.with(table, |own| Arc::clone(&own.turn));
         let _turn = turn.lock().await;
         for directory in DIRECTORIES {
             let path = format!("{location}/{directory}");
-            self.lake().remove_temporaries(&path)?;
+            self.lake.remove_temporaries(&path)?;
         }
         Ok(())
     }
@@ -234,8 +215,7 @@ impl Embedded {
     pub fn publish_before_exit<'a>(&'a self, tables: &'a [String]) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             for table in self.unpublished().into_keys() {
-                if tables.contains(&table) || self.upkeep.publications.tables().contains_key(&table)
-                {
+                if tables.contains(&table) || self.tables().contains_key(&table) {
                     self.publish_metadata(&table).await;
                     self.update_entries(&table, None).await;
                 }
@@ -246,8 +226,8 @@ impl Embedded {
     /// The location and latest version of a table, unless it is being dropped or is unreadable.
     async fn head_to_publish(&self, table: &str) -> Option<(String, Arc<TableSnapshot>)> {
         let read = async {
-            let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
-            Ok::<_, Error>((state, self.coordinator.cluster.known_snapshot(table).await?))
+            let (_, state) = self.cluster.known_table_named(table).await?;
+            Ok::<_, Error>((state, self.cluster.known_snapshot(table).await?))
         };
         // Batches and scrapes report an unreadable table, which may have nothing to do with Iceberg.
         let log =
@@ -269,7 +249,7 @@ impl Embedded {
         tracing::warn!(target: LOG_TARGET, table, reason, "publication failed");
         let record = async {
             Status::record_failure(
-                &self.lake().open(&update.location)?,
+                &self.lake.open(&update.location)?,
                 update.snapshot.version,
                 reason,
             )
@@ -286,9 +266,9 @@ impl Embedded {
         location: &str,
         spec: &TableSpec,
     ) -> Result<Option<EntryLocation>> {
-        let directory = self.entry_directory(table, spec)?;
+        let directory = self.entry_files.entry_directory(table, spec)?;
         directory
-            .map(|directory| self.lake().entry_location(directory, location))
+            .map(|directory| self.lake.entry_location(directory, location))
             .transpose()
     }
 
@@ -297,8 +277,8 @@ impl Embedded {
         if !spec.iceberg {
             return Ok(());
         }
-        let root = self.lake().open(&update.location)?;
-        let url = self.lake().url(&update.location);
+        let root = self.lake.open(&update.location)?;
+        let url = self.lake.url(&update.location);
         // An invalid location fails only the entries.
         if !update.checks
             && let Ok(Some(separate)) = self.entry_location(table, &update.location, &spec)
@@ -315,21 +295,20 @@ impl Embedded {
     }
 
     async fn register_version(&self, table: &str, update: &EntryUpdate) -> Result<()> {
-        let publications = &self.upkeep.publications;
         let snapshot = &*update.snapshot;
         let spec = spec_of(table, snapshot)?;
         let entries = Entry::wanted(table, &spec);
         let _registering = match entries.is_empty() {
             true => None,
-            false => Some(publications.registering.acquire().await),
+            false => Some(self.registering.acquire().await),
         };
         let head = self.head_to_publish(table).await;
         if head.is_none_or(|(_, head)| head.metadata.id != snapshot.metadata.id) {
             return Err(Error::new(Code::TableNotFound, "the table was dropped"));
         }
-        let root = self.lake().open(&update.location)?;
-        let url = self.lake().url(&update.location);
-        let left = self.leave_catalogs((&root, &url), &entries).await;
+        let root = self.lake.open(&update.location)?;
+        let url = self.lake.url(&update.location);
+        let left = self.catalogs.leave_catalogs((&root, &url), &entries).await;
         // ORDER: this also deletes the records of the entries.
         let withdrawn = match !spec.iceberg && ever_had_iceberg(snapshot) {
             true => self.withdraw_iceberg(table, &root, snapshot.version).await,
@@ -343,7 +322,10 @@ impl Embedded {
             published: update.published.as_ref(),
             entry_location: entry_location.as_ref(),
         };
-        let registered = self.enter_catalogs(&entries, listing, update.checks).await;
+        let registered = self
+            .catalogs
+            .enter_catalogs(&entries, listing, update.checks)
+            .await;
         withdrawn.and(left).and(registered)
     }
 
@@ -353,13 +335,10 @@ impl Embedded {
         root: &TableRoot,
         version: TableVersion,
     ) -> Result<()> {
-        let turn = self
-            .upkeep
-            .publications
-            .with(table, |own| Arc::clone(&own.turn));
+        let turn = self.with(table, |own| Arc::clone(&own.turn));
         let _turn = turn.lock().await;
         withdraw(root, version).await?;
-        self.expire_entry_files(table).await.map(drop)
+        self.entry_files.expire_entry_files(table).await.map(drop)
     }
 
     async fn publish_iceberg(
@@ -375,45 +354,20 @@ impl Embedded {
             checks_files,
             root,
             location,
-            random: self.options.random.as_ref(),
-            now_ms: self.options.clock.now_ms(),
+            random: self.random.as_ref(),
+            now_ms: self.clock.now_ms(),
         };
         Box::pin(publisher.publish(snapshot)).await
-    }
-
-    /// Drops a table and its catalog entries while none of its publications runs. Kept files keep their entries.
-    pub(crate) async fn drop_published(&self, table: &str, keep_files: bool) -> Result<()> {
-        let (_, state) = self.coordinator.cluster.table_named(table).await?;
-        // State goes first: a view can rebuild it, but nothing would remove it after the view.
-        self.drop_state_tables(&self.state_tables(table)).await?;
-        let publications = &self.upkeep.publications;
-        let entries_turn = publications.with(table, |own| Arc::clone(&own.entries_turn));
-        let _entries_turn = entries_turn.lock().await;
-        let turn = publications.with(table, |own| Arc::clone(&own.turn));
-        let _turn = turn.lock().await;
-        if !keep_files {
-            let root = self.lake().open(&state.location)?;
-            self.leave_catalogs_for_drop(table, &root, &self.lake().url(&state.location))
-                .await;
-            if let Err(error) = self.lake().delete_entry_files(&state.location).await {
-                tracing::warn!(target: LOG_TARGET, table, %error, "metadata files may remain in the table's iceberg_location");
-            }
-        }
-        self.coordinator
-            .definitions
-            .drop_table(table, keep_files)
-            .await
     }
 
     /// Claims the table's next publication, and returns how long it must wait. None if there is nothing to publish,
     /// or if one is waiting already.
     pub(super) async fn schedule_publication(&self, table: &str) -> Option<Duration> {
         let (_, snapshot) = self.head_to_publish(table).await?;
-        let publications = &self.upkeep.publications;
         if !is_ever_published(&snapshot) {
-            let started_ns = Some(self.options.clock.monotonic_ns());
+            let started_ns = Some(self.clock.monotonic_ns());
             let done = Some((snapshot.metadata.id.clone(), snapshot.version));
-            publications.with(table, |own| (own.started_ns, own.done) = (started_ns, done));
+            self.with(table, |own| (own.started_ns, own.done) = (started_ns, done));
             return None;
         }
         // The publication reports an invalid spec.
@@ -421,31 +375,27 @@ impl Embedded {
             .ok()
             .and_then(|spec| spec.iceberg_interval?.ms());
         let interval = interval.map_or(INTERVAL, |ms| Duration::from_millis(ms.unsigned_abs()));
-        publications.with(table, |own| {
+        self.with(table, |own| {
             let wait = interval.saturating_sub(self.since(own.started_ns));
             (!std::mem::replace(&mut own.is_scheduled, true)).then_some(wait)
         })
     }
 
     fn since(&self, time_ns: Option<u64>) -> Duration {
-        let now_ns = self.options.clock.monotonic_ns();
+        let now_ns = self.clock.monotonic_ns();
         let since = |then_ns| Duration::from_nanos(now_ns.saturating_sub(then_ns));
         time_ns.map_or(Duration::MAX, since)
     }
 
     /// Whether this process has recently published that version, or found nothing to publish.
     fn has_published(&self, table: &str, id: &str, version: TableVersion) -> bool {
-        self.upkeep
-            .publications
-            .tables()
-            .get(table)
-            .is_some_and(|own| {
-                let is_done = own
-                    .done
-                    .as_ref()
-                    .is_some_and(|done| done.0 == id && done.1 == version);
-                is_done && self.since(own.started_ns) < TRUSTED
-            })
+        self.tables().get(table).is_some_and(|own| {
+            let is_done = own
+                .done
+                .as_ref()
+                .is_some_and(|done| done.0 == id && done.1 == version);
+            is_done && self.since(own.started_ns) < TRUSTED
+        })
     }
 
     /// The lags in seconds of a table's Iceberg publication and of its slowest catalog entry, if it has those.
@@ -457,7 +407,7 @@ impl Embedded {
         table: &'a str,
     ) -> BoxFuture<'a, Result<[Option<f64>; 2]>> {
         Box::pin(async move {
-            let snapshot = self.coordinator.cluster.known_snapshot(table).await?;
+            let snapshot = self.cluster.known_snapshot(table).await?;
             if !is_ever_published(&snapshot) {
                 return Ok([None; 2]);
             }
@@ -466,16 +416,10 @@ impl Embedded {
                 return Ok([spec.iceberg, !Entry::wanted(table, &spec).is_empty()]
                     .map(|has| has.then_some(0.0)));
             }
-            let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
-            let (place, now_ms) = (
-                (table, state.location.as_str()),
-                self.options.clock.now_ms(),
-            );
-            let status = self.lake().iceberg_status(place, &snapshot, now_ms).await?;
-            let entries = self
-                .lake()
-                .catalog_statuses(place, &snapshot, now_ms)
-                .await?;
+            let (_, state) = self.cluster.known_table_named(table).await?;
+            let (place, now_ms) = ((table, state.location.as_str()), self.clock.now_ms());
+            let status = self.lake.iceberg_status(place, &snapshot, now_ms).await?;
+            let entries = self.lake.catalog_statuses(place, &snapshot, now_ms).await?;
             let slowest = entries
                 .iter()
                 .map(|entry| entry.lag_seconds)
@@ -486,19 +430,70 @@ impl Embedded {
 
     /// The tables whose latest version may be unpublished. Forgets the tables that were dropped.
     pub(super) fn unpublished(&self) -> BTreeMap<String, (TableId, TableVersion)> {
-        let state = self.member().state();
+        let state = self.member.state();
         let is_needed = |name: &String, own: &mut Progress| {
             state.names.contains_key(name)
                 || Arc::strong_count(&own.turn) > 1
                 || Arc::strong_count(&own.entries_turn) > 1
         };
-        self.upkeep.publications.tables().retain(is_needed);
+        self.tables().retain(is_needed);
         let tables = state.tables.iter();
         let heads =
             tables.filter_map(|(id, table)| Some((table.name.clone(), (id.clone(), table.head?))));
         heads
             .filter(|(name, (id, head))| !self.has_published(name, &id.0, *head))
             .collect()
+    }
+}
+
+impl Embedded {
+    /// To be called after a commit that is neither a batch nor a compaction.
+    pub fn after_commit<'a>(&'a self, table: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.note_heads();
+            self.publish(table).await;
+        })
+    }
+
+    /// Brings the Iceberg table and the catalog entries up to date, if the table has or had them.
+    pub(crate) async fn publish(&self, table: &str) {
+        self.publications.publish_metadata(table).await;
+        let publications = &self.publications;
+        if Arc::strong_count(&publications.deferrals) == 1 {
+            return self.publications.update_entries(table, None).await;
+        }
+        let background = self.scheduling.background().upgrade();
+        if let Some(background) = background
+            && publications.with(table, |own| own.pending.is_some())
+        {
+            background.update_entries(table);
+        }
+    }
+
+    /// Drops a table and its catalog entries while none of its publications runs. Kept files keep their entries.
+    pub(crate) async fn drop_published(&self, table: &str, keep_files: bool) -> Result<()> {
+        let (_, state) = self.coordinator.cluster.table_named(table).await?;
+        // State goes first: a view can rebuild it, but nothing would remove it after the view.
+        self.drop_state_tables(&self.state_tables(table)).await?;
+        let publications = &self.publications;
+        let entries_turn = publications.with(table, |own| Arc::clone(&own.entries_turn));
+        let _entries_turn = entries_turn.lock().await;
+        let turn = publications.with(table, |own| Arc::clone(&own.turn));
+        let _turn = turn.lock().await;
+        if !keep_files {
+            let root = self.lake().open(&state.location)?;
+            publications
+                .catalogs
+                .leave_catalogs_for_drop(table, &root, &self.lake().url(&state.location))
+                .await;
+            if let Err(error) = self.lake().delete_entry_files(&state.location).await {
+                tracing::warn!(target: LOG_TARGET, table, %error, "metadata files may remain in the table's iceberg_location");
+            }
+        }
+        self.coordinator
+            .definitions
+            .drop_table(table, keep_files)
+            .await
     }
 }
 

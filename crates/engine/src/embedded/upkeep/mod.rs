@@ -34,7 +34,8 @@ use crate::embedded::Embedded;
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
 use checkpoint::{Backlogs, CheckpointBackoff};
-use iceberg::Publications;
+pub(crate) use entry_files::EntryFiles;
+pub use iceberg::Publications;
 
 /// Looks at a table that is written meanwhile before what is found is believed.
 const LOOKS_MAX: u32 = 3;
@@ -49,7 +50,6 @@ pub(crate) struct Upkeep {
     /// Separate, because a vacuum of an old table takes minutes and checkpoints must not wait for it.
     checkpoints: Jobs,
     vacuums: Jobs,
-    publications: Publications,
 }
 
 /// The jobs of one kind: one for each table, and few at a time.
@@ -106,7 +106,7 @@ impl Embedded {
         Box::pin(async move {
             if !dry_run {
                 // Vacuum keeps every version from the last published one on.
-                self.distrust_publication(table).await;
+                self.publications.distrust_publication(table).await;
                 self.publish(table).await;
             }
             let report = self
@@ -120,7 +120,7 @@ impl Embedded {
             }
             let mut report = report?;
             if !dry_run {
-                report.files += Box::pin(self.expire_entry_files(table)).await?;
+                report.files += Box::pin(self.entry_files.expire_entry_files(table)).await?;
             }
             Ok(report)
         })

@@ -20,13 +20,16 @@ impl BackgroundUpkeep {
         let (embedded, table) = (Arc::clone(&self.embedded), table.to_owned());
         let behind = Arc::clone(&self.behind);
         drop(self.threads.spawn(async move {
-            let Some(wait) = embedded.schedule_publication(&table).await else {
+            let Some(wait) = embedded.publications.schedule_publication(&table).await else {
                 return Ok(());
             };
             within(wait, embedded.entrance.closed()).await;
             let work = async move {
-                embedded.publish_metadata(&table).await;
-                embedded.update_entries_unless_queued(&table).await;
+                embedded.publications.publish_metadata(&table).await;
+                embedded
+                    .publications
+                    .update_entries_unless_queued(&table)
+                    .await;
                 Ok(())
             };
             if let Err(error) = behind.run(work).await {
@@ -41,7 +44,10 @@ impl BackgroundUpkeep {
         let embedded = Arc::clone(&self.embedded);
         let table = table.to_owned();
         drop(self.threads.spawn(async move {
-            embedded.update_entries_unless_queued(&table).await;
+            embedded
+                .publications
+                .update_entries_unless_queued(&table)
+                .await;
             Ok(())
         }));
     }
@@ -52,7 +58,10 @@ impl BackgroundUpkeep {
         pause(FIRST_PAUSE).await;
         let mut before: Option<BTreeMap<_, _>> = None;
         // The strong references are brief, because they keep the data directory locked.
-        while let Some(tables) = upkeep.upgrade().map(|own| own.embedded.unpublished()) {
+        while let Some(tables) = upkeep
+            .upgrade()
+            .map(|own| own.embedded.publications.unpublished())
+        {
             for (table, head) in &tables {
                 let is_idle = before
                     .as_ref()
