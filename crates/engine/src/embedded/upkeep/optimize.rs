@@ -573,3 +573,59 @@ impl BackgroundUpkeep {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidegate_change::{BatchId, Digest, TableSpec};
+    use tidegate_cluster::metadata::{JobRequest, JobType, Passable};
+
+    use super::*;
+    use crate::embedded::OpenOptions;
+
+    async fn create_with_batch_job(embedded: &Embedded, name: &str) {
+        let spec = format!("name: {name}\nkeys: [id]\nsequence_by: seq\n");
+        let spec = TableSpec::from_yaml(&spec).unwrap();
+        embedded.create_table(spec).await.unwrap();
+        let (table, _) = embedded
+            .coordinator
+            .cluster
+            .known_table_named(name)
+            .await
+            .unwrap();
+        let request = JobRequest {
+            id: name.into(),
+            kind: JobType::Batch,
+            table,
+            table_name: name.into(),
+            batch_id: Some(BatchId(name.into())),
+            fingerprint: Digest::of(name.as_bytes()),
+            work: String::new(),
+            submitted_ms: 0,
+            passable: Some(Passable {
+                key: Digest([7; 32]),
+                sources: Default::default(),
+            }),
+        };
+        embedded.coordinator.jobs.submit_job(request).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_lane_is_filled_only_if_each_of_several_runners_has_a_batch_job() {
+        let directory = tempfile::tempdir().unwrap();
+        let opened = Embedded::open(directory.path(), OpenOptions::default());
+        let embedded = Arc::new(opened.await.unwrap());
+        create_with_batch_job(&embedded, "first").await;
+        create_with_batch_job(&embedded, "second").await;
+        let threads = Arc::new(WorkThreads::start().unwrap());
+        let upkeep = BackgroundUpkeep::new(embedded, threads).unwrap();
+        let [long, _] = &upkeep.lanes;
+        let is_filled_with = |tables: &[&str]| {
+            long.waiting().busy = tables.iter().map(ToString::to_string).collect();
+            upkeep.is_filled_by_batch_jobs(long)
+        };
+        assert!(!is_filled_with(&[]));
+        assert!(!is_filled_with(&["first"]));
+        assert!(!is_filled_with(&["first", "without_job"]));
+        assert!(is_filled_with(&["first", "second"]));
+    }
+}
