@@ -47,13 +47,16 @@ pub fn run(
     let running = with_views(host.clone(), StreamSpec::clone(spec), options.clone()).boxed();
     let running = super::notify::during(host, spec, options, running);
     async move {
-        let deferral = defers_catalogs.then(|| sink.tables().defer_catalogs());
+        let deferral = defers_catalogs.then(|| sink.tables().publications.defer_catalogs());
         let report = running.await;
         drop(deferral);
         if is_command {
             let tables = report.iter().flat_map(|report| &report.tables);
             let tables: Vec<_> = tables.map(|own| own.result.table.clone()).collect();
-            sink.tables().publish_before_exit(&tables).await;
+            sink.tables()
+                .publications
+                .publish_before_exit(&tables)
+                .await;
         }
         report
     }

@@ -113,6 +113,7 @@ async fn run_flows(
                 for table in report.tables {
                     host.sink
                         .tables()
+                        .publications
                         .publish_before_exit(std::slice::from_ref(&table.result.table))
                         .await;
                     has_advanced |= tables.insert(table.result.table) || table.batches > 0;
