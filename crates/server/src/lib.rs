@@ -10,7 +10,7 @@
 //! - `services`, `flight` and `http` handle requests;
 //! - `node` starts and stops all of these.
 //!
-//! The engine's API is re-exported here, for programs that use both.
+//! The parts of the engine's API that programs use with a node are re-exported here.
 
 pub mod access;
 mod batches;
@@ -29,14 +29,13 @@ mod transport;
 pub use config::Config;
 pub use node::{HostedAccess, HostedNode, LocalSocket, Node, NodeEnd};
 pub use tidegate_cluster::grpc_methods;
-pub use tidegate_engine::export::{Exported, export};
-pub use tidegate_engine::privacy::{ErasedValues, require_reached};
+pub use tidegate_engine::export::export;
+pub use tidegate_engine::privacy::require_reached;
 pub use tidegate_engine::{
-    ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogKind, CatalogStatus,
-    ConflictCounts, Embedded, ErasureSearch, Error, FileFormat, HistoryLine, IcebergStatus,
-    KeyRangeInfo, Lake, Limits, LocalFile, LocalInput, LocalStream, OpenOptions, Opened, Optimized,
-    ProducerSequence, RangeReader, Reader, RecoveredTable, RemoteStores, Restored, Result, Sink,
-    SourceArgument, StagedRange, TableBatch, TableCheck, TableCondition, TableDescription,
+    ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogStatus, ConflictCounts,
+    Embedded, ErasureSearch, FileFormat, HistoryLine, IcebergStatus, KeyRangeInfo, Lake, Limits,
+    LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader, RecoveredTable,
+    RemoteStores, Restored, SourceArgument, TableCheck, TableCondition, TableDescription,
     TableListing, VacuumReport, VerifyOptions, iceberg_name, lineage, local_files, memory,
-    open_ticket, redacted_message, statements, stores, view_state, with_column_change,
+    open_ticket, stores, with_column_change,
 };

@@ -5,6 +5,7 @@ use serde::Serialize;
 use tidegate_change::{Code, Error, Result, json};
 use tidegate_client::v1;
 use tidegate_client::v1::submit_job_request::Work;
+use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_server::TableCheck;
 
 use super::job::Detach;
@@ -197,7 +198,7 @@ enum ViewCheck {
 /// None if the table is not a materialized view.
 async fn compare_view(context: &Context, table: &str) -> Result<Option<ViewCheck>> {
     let spec = context.backend().describe_table(table).await?.spec.spec;
-    if !spec.properties.contains_key("view.definition") {
+    if !spec.properties.contains_key(VIEW_DEFINITION) {
         return Ok(None);
     }
     let compare = async {

@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args};
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_client::v1;
+use tidegate_engine::lineage::VIEW_DEFINITION;
 
 use crate::commands::explain::parse_key;
 use crate::commands::job::Detach;
@@ -79,7 +80,7 @@ async fn warn_if_view(context: &Context, table: &str) {
             .spec
             .spec
             .properties
-            .contains_key("view.definition")
+            .contains_key(VIEW_DEFINITION)
     }) {
         let message = format!(
             "{table} is computed from other tables; erase the rows there first, or a refresh can bring them back"
