@@ -216,13 +216,16 @@ fn crate_edges_are_those_of_the_architecture() -> Result<()> {
 }
 
 /// The crates whose top-level modules form layers.
-const LAYERED_CRATES: [&str; 7] = [
+const LAYERED_CRATES: [&str; 10] = [
     "apply",
+    "cluster",
     "engine",
     "pipeline",
+    "privacy",
     "server",
     "source-database",
     "source-kafka",
+    "sql",
     "stream",
 ];
 
