@@ -6,9 +6,9 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StructArr
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, TimestampMicrosecondType};
 use tidegate_change::by_name::field_positions;
+use tidegate_change::source::HAS_UNAVAILABLE;
 use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, Result, SourceBatch};
-use tidegate_decode::HAS_UNAVAILABLE;
 use tidegate_merge::EventKind;
 
 use super::event_part::EventPart;

@@ -1,14 +1,12 @@
 //! The ids of rows without a key. They contain a digest of the row, from which no hidden value may be guessed.
 
 mod mirror;
-mod rewrite;
 
 use tidegate_change::TableSpec;
 use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 
 pub use self::mirror::{RowIdKey, RowIds};
-pub use self::rewrite::RowIdRewrite;
 
 /// The hex digits at the start of a mirror's row id that are derived from the row's values.
 pub(crate) const DIGEST_DIGITS: usize = 32;

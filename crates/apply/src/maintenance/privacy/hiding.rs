@@ -12,9 +12,11 @@ use tidegate_delta::data::{RowSelection, read_rows, write_rows};
 use tidegate_delta::{Domain, SidePath, TableRoot, TableSnapshot, names};
 use tidegate_privacy::guard::{Guard, StoredMasks, WITHHELD};
 use tidegate_privacy::hashes::NameKey;
-use tidegate_privacy::hiding::{HideFacts, HideStep, check_replacement, retired_warnings};
+use tidegate_privacy::hiding::{
+    HideFacts, HideStep, RowIdRewrite, check_replacement, retired_warnings,
+};
 use tidegate_privacy::masks::Masks;
-use tidegate_privacy::row_ids::{RecordIdentity, RowIdRewrite, has_row_ids};
+use tidegate_privacy::row_ids::{RecordIdentity, has_row_ids};
 
 use crate::maintenance::reshape::Reshape;
 use crate::maintenance::reshape::rows::{column, failed};

@@ -20,7 +20,7 @@ use tidegate_delta::data::{DataFileWriter, ReadOptions, read_file};
 use tidegate_delta::{PartitionValues, TableDefinition, TableSnapshot, properties};
 use tidegate_privacy::guard::StoredMasks;
 use tidegate_privacy::hashes::NameKey;
-use tidegate_privacy::row_ids::RowIdRewrite;
+use tidegate_privacy::hiding::RowIdRewrite;
 
 use self::columns::ColumnPlan;
 use self::versions::EqualVersions;

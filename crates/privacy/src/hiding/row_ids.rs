@@ -10,9 +10,9 @@ use tidegate_change::spec::{ColumnChange, ResolvedSpec, TableMode};
 use tidegate_change::{Error, Result, hidden};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{has_row_ids, split_digest};
 use crate::guard::StoredMasks;
 use crate::hashes::NameKey;
+use crate::row_ids::{has_row_ids, split_digest};
 
 /// Most rows of an append table whose ids are recomputed. One task remembers a hash of each, to keep them distinct.
 const RECOMPUTED_ROWS_MAX: u64 = 14_000_000;
@@ -121,7 +121,7 @@ impl RowIdRewrite {
     }
 }
 
-/// The digests of [`super::RecordIdentity::Stored`].
+/// The digests of [`crate::row_ids::RecordIdentity::Stored`].
 fn stored_digests(resolved: &ResolvedSpec, rows: &RecordBatch) -> Result<Vec<u64>> {
     let metadata = &resolved.spec.source.metadata_columns;
     let names = resolved.columns.iter().map(|known| &known.column.name);

@@ -1,8 +1,11 @@
 //! Decides what a request to hide columns of an existing table must do. A repeated request continues an interrupted one.
 
+mod row_ids;
+
 use tidegate_change::spec::{HideRequest, RETIRED, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
+pub use self::row_ids::RowIdRewrite;
 use crate::guard::StoredMasks;
 
 /// What a request to hide columns still has to do.
