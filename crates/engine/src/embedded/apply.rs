@@ -119,7 +119,7 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
             // A table that is not there is told before its sources are read.
-            self.coordinator.cluster.known_table_named(table).await?;
+            self.cluster().known_table_named(table).await?;
             let stores = &self.options.stores;
             let set = match SourceSet::collect(sources, options.format, &self.sources, stores).await
             {
@@ -145,7 +145,7 @@ impl Embedded {
         table: &'a str,
     ) -> BoxFuture<'a, Result<Option<TableVersion>>> {
         Box::pin(async move {
-            let (_, state) = self.coordinator.cluster.table_named(table).await?;
+            let (_, state) = self.cluster().table_named(table).await?;
             Ok(state.head)
         })
     }
@@ -158,11 +158,7 @@ impl Embedded {
         Box::pin(async move {
             check_options(&submission.options, &submission.offsets)?;
             // What anybody was told before this call counts for the batch: from here on this member knows it.
-            let (table_id, state) = self
-                .coordinator
-                .cluster
-                .table_named(&submission.table)
-                .await?;
+            let (table_id, state) = self.cluster().table_named(&submission.table).await?;
             let keys = if submission.sources.files.is_empty() {
                 DigestKeys::default()
             } else {

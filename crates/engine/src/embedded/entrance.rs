@@ -200,7 +200,7 @@ impl Embedded {
         work: impl FnOnce(Self) -> BoxFuture<'a, Result<T>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T>> {
         Box::pin(async move {
-            let (id, _) = self.coordinator.cluster.table_named(table).await?;
+            let (id, _) = self.cluster().table_named(table).await?;
             let queued = self.entrance.queue_of(&id).lock_owned();
             let queued = Box::pin(async { drop(Activity::wait_for_table(queued).await) });
             let ordered = |context| work(self.with_context(context));

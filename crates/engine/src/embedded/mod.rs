@@ -28,7 +28,7 @@ use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
 use tidegate_change::spec::{ResolvedSpec, TableSpec};
 use tidegate_change::{Error, LastingWarning, Result, TableVersion, Warning};
 use tidegate_cluster::catalog::CatalogWriter;
-use tidegate_cluster::coordinator::DeriveSpec;
+use tidegate_cluster::coordinator::{ClusterAccess, DeriveSpec};
 use tidegate_cluster::heads::HeadsWriter;
 use tidegate_cluster::metadata::replicated::{Member, MemberOptions};
 use tidegate_cluster::{
@@ -315,6 +315,11 @@ impl Embedded {
         &self.memory
     }
 
+    /// The coordinator's access to the metadata and the snapshots of the tables.
+    pub fn cluster(&self) -> &ClusterAccess {
+        &self.coordinator.cluster
+    }
+
     /// Where the tables lie.
     pub fn lake(&self) -> &Lake {
         &self.lake
@@ -564,7 +569,7 @@ impl Embedded {
     /// When the group cannot tell.
     pub fn current_reader(&self) -> BoxFuture<'_, Result<Reader>> {
         Box::pin(async move {
-            let state = self.coordinator.cluster.state().await?;
+            let state = self.cluster().state().await?;
             Ok(Reader::new(self.lake.clone(), state, self.memory.queries()))
         })
     }

@@ -72,7 +72,7 @@ impl Embedded {
             });
             // The request is refused only if the pipeline was dropped.
             self.member().propose(entry).await?;
-            self.coordinator.cluster.state().await?;
+            self.cluster().state().await?;
             Ok(self.commit_requests(pipeline).map(|requests| requests.made))
         })
     }

@@ -107,7 +107,7 @@ impl Embedded {
                 return Err(Error::new(Code::NotFound, message)
                     .with_hint("check --lake, and that the lake is mounted"));
             }
-            let known = Catalog::of(&*self.coordinator.cluster.state().await?).tables;
+            let known = Catalog::of(&*self.cluster().state().await?).tables;
             locations.extend(known.iter().map(|table| table.location.clone()));
             let mut report = Vec::new();
             for location in locations {
@@ -155,7 +155,7 @@ impl Embedded {
 
     /// Rejects a lake that holds none of the known tables, such as an empty mount point.
     pub(crate) async fn require_own_lake(&self) -> Result<()> {
-        let tables = Catalog::of(&*self.coordinator.cluster.state().await?).tables;
+        let tables = Catalog::of(&*self.cluster().state().await?).tables;
         for table in &tables {
             if DeltaLog::new(self.lake().open(&table.location)?)
                 .latest_version()

@@ -63,7 +63,7 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
     pub async fn has_lost_digest(&self, table: &str, id: &BatchId) -> Result<bool> {
-        let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
+        let (_, state) = self.cluster().known_table_named(table).await?;
         let digest = match state.marks.iter().rev().find(|mark| mark.id == *id) {
             Some(mark) => Some(mark.input_digest),
             None => self
@@ -113,7 +113,7 @@ impl Embedded {
                     .all(|file| keys.upload_name(&file.name).is_some())
         });
         // A mark outlives its commit.
-        let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
+        let (_, state) = self.cluster().known_table_named(table).await?;
         let mark = state.marks.iter().rev().find(|mark| mark.id == *id);
         match mark
             .map(|mark| mark.input_digest)

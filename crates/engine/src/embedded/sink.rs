@@ -129,7 +129,7 @@ impl Sink {
     /// # Errors
     /// `NOT_LEADER` without a quorum.
     pub fn state(&self) -> BoxFuture<'_, Result<Arc<State>>> {
-        Box::pin(async move { self.embedded.coordinator.cluster.state().await })
+        Box::pin(async move { self.embedded.cluster().state().await })
     }
 
     /// This node's copy of the replicated state, which may be stale.
@@ -171,12 +171,7 @@ impl Sink {
         table: &'a str,
     ) -> BoxFuture<'a, Result<(Arc<TableSnapshot>, TableSpec)>> {
         Box::pin(async move {
-            let snapshot = self
-                .embedded
-                .coordinator
-                .cluster
-                .known_snapshot(table)
-                .await?;
+            let snapshot = self.embedded.cluster().known_snapshot(table).await?;
             let spec = resolved_spec(table, &snapshot)?.spec;
             Ok((snapshot, spec))
         })
@@ -191,12 +186,7 @@ impl Sink {
         table: &'a str,
     ) -> BoxFuture<'a, Result<tidegate_change::spec::ResolvedSpec>> {
         Box::pin(async move {
-            let snapshot = self
-                .embedded
-                .coordinator
-                .cluster
-                .known_snapshot(table)
-                .await?;
+            let snapshot = self.embedded.cluster().known_snapshot(table).await?;
             resolved_spec(table, &snapshot)
         })
     }

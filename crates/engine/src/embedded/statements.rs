@@ -122,8 +122,7 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             Ok(self
-                .coordinator
-                .cluster
+                .cluster()
                 .table_named(table)
                 .await?
                 .1

@@ -266,7 +266,7 @@ impl Eraser {
             let mut tries = 1;
             loop {
                 let reader = self.tables.current_reader().await?;
-                let state = self.tables.coordinator.cluster.state().await?;
+                let state = self.tables.cluster().state().await?;
                 let downstream = read_downstream(
                     &reader,
                     &state,
@@ -285,8 +285,8 @@ impl Eraser {
 
     /// All tables that depend on a table. The readers of its feed are behind unless they have come to version `needed`.
     pub(super) async fn consumers(&self, table: &str, needed: u64) -> Result<Consumers> {
-        let (id, _) = self.tables.coordinator.cluster.table_named(table).await?;
-        let snapshot = self.tables.coordinator.cluster.snapshot(table).await?;
+        let (id, _) = self.tables.cluster().table_named(table).await?;
+        let snapshot = self.tables.cluster().snapshot(table).await?;
         let erasures = Erasures::of(&snapshot)?;
         let cascaded = Cascaded::of(&snapshot)?;
         let pipelines = self.pipelines()?;

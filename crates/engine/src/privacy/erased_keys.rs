@@ -177,7 +177,7 @@ impl Embedded {
     }
 
     async fn reloadable_keys(&self, table: &str) -> Result<Option<FormerTable>> {
-        let (_, state) = self.coordinator.cluster.table_named(table).await?;
+        let (_, state) = self.cluster().table_named(table).await?;
         let reader = self.current_reader().await?;
         let snapshot = reader.snapshot(table, None).await?;
         let lineage = Lineage::of(&snapshot)?;
@@ -221,7 +221,7 @@ impl Embedded {
         new_anchors: Vec<SourceAnchor>,
     ) -> Result<()> {
         let path = format!("{SOURCES_DIRECTORY}/{table}.json");
-        let (id, _) = self.coordinator.cluster.table_named(table).await?;
+        let (id, _) = self.cluster().table_named(table).await?;
         let earlier = self.read_saved::<SourceRecord>(&path).await?;
         let mut anchors = earlier
             .filter(|record| record.table_id == id.0)
@@ -307,7 +307,7 @@ impl Embedded {
             if records.is_empty() {
                 return Ok(found);
             }
-            let snapshot = self.coordinator.cluster.snapshot(&target.table).await?;
+            let snapshot = self.cluster().snapshot(&target.table).await?;
             let resolved = resolved_spec(&target.table, &snapshot)?;
             let root = self.current_reader().await?.root(&target.table)?;
             let own_keys = InheritedKeys::read(&root, &snapshot).await?;
@@ -348,15 +348,7 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, and storage failures.
     pub fn can_inherit<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async move {
-            Ok(self
-                .coordinator
-                .cluster
-                .snapshot(table)
-                .await?
-                .files
-                .is_empty())
-        })
+        Box::pin(async move { Ok(self.cluster().snapshot(table).await?.files.is_empty()) })
     }
 
     /// Makes an empty table drop the rows of these keys. Returns false if that is impossible.
@@ -439,8 +431,7 @@ impl Embedded {
                 let Some(former) = former else {
                     continue;
                 };
-                let resolved =
-                    resolved_spec(table, &*self.coordinator.cluster.snapshot(table).await?)?;
+                let resolved = resolved_spec(table, &*self.cluster().snapshot(table).await?)?;
                 let is_possible = is_same && former.fits(&resolved, is_transformed)?;
                 if !is_possible || !self.inherit_keys(table, &former.keys).await? {
                     missed.push(other);
@@ -490,7 +481,7 @@ impl Embedded {
             let Some(former) = self.reloadable_keys(from).await? else {
                 return Ok(true);
             };
-            let resolved = resolved_spec(to, &*self.coordinator.cluster.snapshot(to).await?)?;
+            let resolved = resolved_spec(to, &*self.cluster().snapshot(to).await?)?;
             if changes_key(&former.spec, &resolved.spec)? {
                 return Ok(false);
             }

@@ -76,7 +76,7 @@ impl Eraser {
         if is_in_history {
             plan = HidePlan::new(&work.snapshot, &work.resolved, &HideRequest::default())?;
         }
-        let (_, state) = self.tables.coordinator.cluster.table_named(table).await?;
+        let (_, state) = self.tables.cluster().table_named(table).await?;
         if request.columns.is_empty() {
             plan.warnings
                 .extend(Box::pin(self.check_inputs(table, work)).await?);
@@ -293,7 +293,7 @@ impl Eraser {
         self.tables.after_commit(table).await;
         let start = Box::pin(self.purge_history(table, terms, &mut receipt)).await?;
         Box::pin(key_ledgers(&work.root, &keys)).await?;
-        let snapshot = self.tables.coordinator.cluster.snapshot(table).await?;
+        let snapshot = self.tables.cluster().snapshot(table).await?;
         let are_keyed = spec.hides_columns() && !keys.is_empty() && has_keyed_all;
         let has_erased_keys = receipt.search.keys + receipt.search.returned_count > 0;
         receipt.remains.note_hiding(are_keyed, has_erased_keys);

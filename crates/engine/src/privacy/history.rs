@@ -135,7 +135,7 @@ impl Eraser {
         force: bool,
     ) -> Result<Consumers> {
         let is_settled = || async {
-            let (id, _) = self.tables.coordinator.cluster.table_named(table).await?;
+            let (id, _) = self.tables.cluster().table_named(table).await?;
             let consumers = self.pipelines()?.of_feed(&id, start.unchanged_from)?;
             let mut is_settled = true;
             for Consumer {
@@ -172,7 +172,7 @@ impl Eraser {
         start: HistoryStart,
         receipt: &mut Receipt,
     ) -> Result<Erasures> {
-        let erasures = Erasures::of(&*self.tables.coordinator.cluster.snapshot(table).await?)?;
+        let erasures = Erasures::of(&*self.tables.cluster().snapshot(table).await?)?;
         let first_clean = self
             .tables
             .coordinator
@@ -180,7 +180,7 @@ impl Eraser {
             .first_clean_attempt(table, start)
             .await?;
         let have_ended = || async {
-            let (_, state) = self.tables.coordinator.cluster.table_named(table).await?;
+            let (_, state) = self.tables.cluster().table_named(table).await?;
             let attempts = state.oldest_alive().zip(first_clean);
             Ok(attempts.is_none_or(|(oldest, first_clean)| oldest >= first_clean))
         };

@@ -434,10 +434,9 @@ impl Eraser {
                 version = self.remove(table, &selection, &estimate, false).await?;
             }
             // A batch may have brought a key before the table was locked.
-            estimate.has_match |=
-                Erasures::of(&*self.tables.coordinator.cluster.snapshot(table).await?)?
-                    .unfinished
-                    .is_some();
+            estimate.has_match |= Erasures::of(&*self.tables.cluster().snapshot(table).await?)?
+                .unfinished
+                .is_some();
             let mut start = None;
             if estimate.has_match {
                 start = Some(Box::pin(self.purge_history(table, terms, &mut receipt)).await?);

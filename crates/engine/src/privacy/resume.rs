@@ -56,7 +56,7 @@ impl Eraser {
         let Some(run) = self.tables.coordinator.context().run() else {
             return Ok(());
         };
-        let state = self.tables.coordinator.cluster.state().await?;
+        let state = self.tables.cluster().state().await?;
         if run.is_lost(&state) {
             return Err(Error::new(
                 Code::Fenced,
@@ -74,7 +74,7 @@ impl Eraser {
         let lake = self.tables.lake().top();
         let abandoned_before_ms = self.tables.options.clock.now_ms() - ABANDONED_AFTER_MS;
         let files = lake.list(JOBS_DIRECTORY).await?;
-        let state = self.tables.coordinator.cluster.state().await?;
+        let state = self.tables.cluster().state().await?;
         for file in files {
             let id = file.location.filename().unwrap_or_default();
             let is_old = file.last_modified.timestamp_millis() < abandoned_before_ms;

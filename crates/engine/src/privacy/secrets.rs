@@ -69,7 +69,7 @@ impl Embedded {
 
     /// None if the log is invalid. The batch then fails too, and quarantines the table.
     pub(crate) async fn readable_spec(&self, table: &str) -> Result<Option<ResolvedSpec>> {
-        let snapshot = match self.coordinator.cluster.known_snapshot(table).await {
+        let snapshot = match self.cluster().known_snapshot(table).await {
             // Stale metadata can name a version that has expired.
             Err(error) if !error.code().is_io_failure() => {
                 let log = self.reader().log(table)?;

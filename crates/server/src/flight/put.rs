@@ -131,13 +131,7 @@ impl Put {
         mut messages: BoxStream<'static, Result<FlightData, Status>>,
     ) -> Result<Received> {
         // What the coordinator knows: a reader would read the log since its checkpoint for every put.
-        let snapshot = self
-            .serving
-            .embedded
-            .coordinator
-            .cluster
-            .snapshot(table)
-            .await?;
+        let snapshot = self.serving.embedded.cluster().snapshot(table).await?;
         let resolved = resolved_spec(table, &snapshot)?;
         let limits = &self.serving.config.limits;
         // While a put waits for its turn the caller's stream fills and stops.

@@ -27,7 +27,7 @@ const LAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Whether a linearizable read succeeds in time, which takes a leader that a majority confirms.
 pub(crate) async fn has_quorum(embedded: &Embedded, timeout: Duration) -> bool {
     matches!(
-        within(timeout, embedded.coordinator.cluster.state()).await,
+        within(timeout, embedded.cluster().state()).await,
         Some(Ok(_))
     )
 }

@@ -139,7 +139,7 @@ async fn load_table(
             format!("{name} is ambiguous: it names both that table and the table {table}");
         return Err(Error::new(Code::InvalidArgument, message).into());
     }
-    let snapshot = embedded.coordinator.cluster.known_snapshot(name).await?;
+    let snapshot = embedded.cluster().known_snapshot(name).await?;
     if !resolved_spec(name, &snapshot)?.spec.iceberg {
         let message = format!("table {name}: does not have `iceberg: true`");
         return Err(Error::new(Code::TableNotFound, message).into());
@@ -203,8 +203,7 @@ async fn if_published(site: &Site, name: &str) -> Result<Option<String>> {
     match site
         .serving()?
         .embedded
-        .coordinator
-        .cluster
+        .cluster()
         .known_snapshot(name)
         .await
     {

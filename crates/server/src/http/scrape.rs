@@ -507,12 +507,7 @@ async fn size_and_backlog(
     serving: &Serving,
     name: &str,
 ) -> Result<(TableDescription, TableRanges, usize)> {
-    let snapshot = serving
-        .embedded
-        .coordinator
-        .cluster
-        .known_snapshot(name)
-        .await?;
+    let snapshot = serving.embedded.cluster().known_snapshot(name).await?;
     let bounds = CompactionBounds::of_memory(serving.embedded.memory().plan().compaction);
     // One job is bounded, so plan jobs until none is due.
     let mut due = BTreeSet::new();

@@ -204,13 +204,7 @@ impl<'a> Survey<'a> {
     }
 
     async fn read_warnings(&self, table: &str) -> (String, Vec<Problem>) {
-        let snapshot = self
-            .serving
-            .embedded
-            .coordinator
-            .cluster
-            .known_snapshot(table)
-            .await;
+        let snapshot = self.serving.embedded.cluster().known_snapshot(table).await;
         let warnings = snapshot.and_then(|snapshot| snapshot.domain(LastingWarnings::DOMAIN));
         let problems = match warnings.map(LastingWarnings::into_vec) {
             Ok(warnings) => of_warnings(&warnings),

@@ -52,7 +52,7 @@ pub(super) async fn describe(
     let embedded = &site.serving()?.embedded;
     let survey = Survey::take(&site, &caller).await?;
     let (table, commits) = summary(&site, &survey, &embedded.reader(), &name).await?;
-    let snapshot = embedded.coordinator.cluster.known_snapshot(&name).await?;
+    let snapshot = embedded.cluster().known_snapshot(&name).await?;
     let schema: Value = serde_json::from_str(&snapshot.metadata.schema_string)
         .map_err(|e| Error::corrupt("invalid table schema").with_source(e))?;
     let mut feeds = Vec::new();
@@ -142,8 +142,8 @@ async fn summary(
     name: &str,
 ) -> Result<(Value, Vec<Commit>)> {
     let embedded = &site.serving()?.embedded;
-    let (id, table) = embedded.coordinator.cluster.known_table_named(name).await?;
-    let snapshot = embedded.coordinator.cluster.known_snapshot(name).await?;
+    let (id, table) = embedded.cluster().known_table_named(name).await?;
+    let snapshot = embedded.cluster().known_snapshot(name).await?;
     let commits = site
         .activity
         .recent(&id, &reader.log(name)?, snapshot.version)

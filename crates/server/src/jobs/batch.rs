@@ -188,11 +188,7 @@ pub(crate) async fn accept(
     retried_since: Option<i64>,
 ) -> Result<Submitted> {
     let embedded = &serving.embedded;
-    let (table, _) = embedded
-        .coordinator
-        .cluster
-        .table_named(&asked.table)
-        .await?;
+    let (table, _) = embedded.cluster().table_named(&asked.table).await?;
     let mut listed = match Listed::of(serving, &asked).await {
         Ok(listed) => listed,
         Err(error) => {

@@ -48,12 +48,7 @@ pub(crate) async fn start(
         }
         id => id,
     };
-    let (table, state) = serving
-        .embedded
-        .coordinator
-        .cluster
-        .table_named(&asked.table)
-        .await?;
+    let (table, state) = serving.embedded.cluster().table_named(&asked.table).await?;
     let identity = Digest::of(format!("{table}/{}", stored::encode(&asked)).as_bytes());
     let keys = if matches!(
         asked.work,
@@ -197,7 +192,7 @@ pub(crate) async fn complete(
 }
 
 async fn stored_spec(serving: &Serving, table: &str) -> Result<ResolvedSpec> {
-    let snapshot = serving.embedded.coordinator.cluster.snapshot(table).await?;
+    let snapshot = serving.embedded.cluster().snapshot(table).await?;
     tidegate_engine::reader::resolved_spec(table, &snapshot)
 }
 

@@ -33,7 +33,7 @@ const CANCEL_TRIES_MAX: u32 = 20;
 
 /// The current state of a cluster that has jobs.
 pub(crate) async fn state(serving: &Serving) -> Result<Arc<State>> {
-    let state = serving.embedded.coordinator.cluster.state().await?;
+    let state = serving.embedded.cluster().state().await?;
     Feature::JOBS.require(state.protocol).map(|()| state)
 }
 

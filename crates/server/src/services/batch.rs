@@ -68,7 +68,7 @@ impl BatchApi {
 
     async fn find(&self, table: &str, batch_id: &str, metadata: &MetadataMap) -> Result<Found> {
         let embedded = &self.serving.embedded;
-        let (id, state) = embedded.coordinator.cluster.table_named(table).await?;
+        let (id, state) = embedded.cluster().table_named(table).await?;
         let batch = BatchId(batch_id.to_owned());
         let job = embedded
             .member()
@@ -195,12 +195,7 @@ impl BatchApi {
     /// Cancels the batch's job, and its uploads on every node: one that waits for another would run next.
     async fn cancel(&self, asked: &v1::CancelBatchRequest, metadata: &MetadataMap) -> Result<()> {
         let (serving, batch) = (&self.serving, BatchId(asked.batch_id.clone()));
-        let (id, _) = serving
-            .embedded
-            .coordinator
-            .cluster
-            .table_named(&asked.table)
-            .await?;
+        let (id, _) = serving.embedded.cluster().table_named(&asked.table).await?;
         let limit =
             deadline::remaining(metadata).map_or(CANCEL_WAIT, |limit| CANCEL_WAIT.min(limit / 2));
         let record = serving.records().without_job(&id, &batch);

@@ -153,14 +153,7 @@ impl ClusterApi {
                 "this node does not lead the cluster",
             ));
         }
-        let previous = self
-            .serving
-            .embedded
-            .coordinator
-            .cluster
-            .state()
-            .await?
-            .protocol;
+        let previous = self.serving.embedded.cluster().state().await?.protocol;
         if previous < PROTOCOL {
             upgrade::check_upgrade(
                 &upgrade::releases(&self.serving, UPGRADE_RELEASE_TIMEOUT).await,

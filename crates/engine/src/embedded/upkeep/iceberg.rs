@@ -472,7 +472,7 @@ impl Embedded {
 
     /// Drops a table and its catalog entries while none of its publications runs. Kept files keep their entries.
     pub(crate) async fn drop_published(&self, table: &str, keep_files: bool) -> Result<()> {
-        let (_, state) = self.coordinator.cluster.table_named(table).await?;
+        let (_, state) = self.cluster().table_named(table).await?;
         // State goes first: a view can rebuild it, but nothing would remove it after the view.
         self.drop_state_tables(&self.state_tables(table)).await?;
         let publications = &self.publications;

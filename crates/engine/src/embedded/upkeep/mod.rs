@@ -147,10 +147,10 @@ impl Embedded {
         let Some(_turn) = Turn::take(&jobs.busy, table) else {
             return Ok(());
         };
-        let snapshot = self.coordinator.cluster.known_snapshot(table).await?;
+        let snapshot = self.cluster().known_snapshot(table).await?;
         let spec = spec_of(table, &snapshot)?.checkpoint;
-        let (id, state) = self.coordinator.cluster.known_table_named(table).await?;
-        let head = self.coordinator.cluster.published_head(&id, &state);
+        let (id, state) = self.cluster().known_table_named(table).await?;
+        let head = self.cluster().published_head(&id, &state);
         let log = DeltaLog::new(self.lake().open(&state.location)?);
         let backlogs = &self.upkeep.backlogs;
         let backoff = &self.upkeep.checkpoint_backoff;
@@ -180,14 +180,11 @@ impl Embedded {
         let Some(_turn) = Turn::take(&jobs.busy, table) else {
             return Ok(());
         };
-        let (_, state) = self.coordinator.cluster.known_table_named(table).await?;
+        let (_, state) = self.cluster().known_table_named(table).await?;
         let Some(head) = state.head else {
             return Ok(());
         };
-        let spec = spec_of(
-            table,
-            &*self.coordinator.cluster.known_snapshot(table).await?,
-        )?;
+        let spec = spec_of(table, &*self.cluster().known_snapshot(table).await?)?;
         let retention_ms = spec.deleted_file_retention.ms();
         let now_ms = self.options.clock.now_ms();
         let is_due = schedule::is_vacuum_due(state.vacuumed, head, retention_ms, now_ms);

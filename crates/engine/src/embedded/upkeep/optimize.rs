@@ -116,7 +116,7 @@ impl Embedded {
         Box::pin(async move {
             let (mut bounds, mut since) = (self.compaction_bounds(), None);
             let (mut counts, mut version, mut wasted) = (CompactionCounts::default(), None, 0);
-            let files = self.coordinator.cluster.snapshot(table).await?.files.len();
+            let files = self.cluster().snapshot(table).await?.files.len();
             for _ in 0..2 * files + EXTRA_JOBS_MAX {
                 let scope = match full {
                     true => CompactionScope::All { since },
@@ -167,7 +167,7 @@ impl Embedded {
 
     /// Lists the columns that rewritten files have statistics for, if an earlier release listed only the keys.
     async fn declare_statistics(&self, table: &str) -> Result<Option<TableVersion>> {
-        let snapshot = self.coordinator.cluster.snapshot(table).await?;
+        let snapshot = self.cluster().snapshot(table).await?;
         let metadata =
             TableDefinition::evolve(&resolved_spec(table, &snapshot)?, &snapshot)?.metadata;
         let columns = metadata.configuration.get(STATS_COLUMNS);
@@ -272,7 +272,7 @@ impl Embedded {
     }
 
     async fn merges_by_itself(&self, table: &str) -> Result<bool> {
-        let snapshot = self.coordinator.cluster.known_snapshot(table).await?;
+        let snapshot = self.cluster().known_snapshot(table).await?;
         Ok(resolved_spec(table, &snapshot)?.spec.maintenance == MaintenanceMode::Auto)
     }
 
@@ -533,7 +533,7 @@ impl BackgroundUpkeep {
         };
         while embedded.merges_by_itself(table).await? {
             let _turn = embedded.scheduling.long_job(embedded.jobs_at_once()).await;
-            if embedded.coordinator.cluster.snapshot(table).await?.version != version {
+            if embedded.cluster().snapshot(table).await?.version != version {
                 break;
             }
             let Some(done) = self.run_job(table, long.scope, bounds).await? else {
@@ -586,12 +586,7 @@ mod tests {
         let spec = format!("name: {name}\nkeys: [id]\nsequence_by: seq\n");
         let spec = TableSpec::from_yaml(&spec).unwrap();
         embedded.create_table(spec).await.unwrap();
-        let (table, _) = embedded
-            .coordinator
-            .cluster
-            .known_table_named(name)
-            .await
-            .unwrap();
+        let (table, _) = embedded.cluster().known_table_named(name).await.unwrap();
         let request = JobRequest {
             id: name.into(),
             kind: JobType::Batch,

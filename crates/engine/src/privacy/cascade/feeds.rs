@@ -20,13 +20,7 @@ use crate::privacy::cascaded::{Cascaded, is_erasure};
 impl Cascade<'_, '_> {
     /// Records the versions before the start of a table's history that its readers do not need.
     pub(super) async fn skip_deletes(&self, table: &str) -> Result<()> {
-        let snapshot = self
-            .eraser
-            .tables
-            .coordinator
-            .cluster
-            .snapshot(table)
-            .await?;
+        let snapshot = self.eraser.tables.cluster().snapshot(table).await?;
         let erasures = Erasures::of(&snapshot)?;
         let step_of = |name: &str| self.steps.iter().find(|step| step.table == name);
         let mut readers = self.eraser.pipelines()?.feed_readers(table)?;

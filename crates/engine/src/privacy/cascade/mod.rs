@@ -304,13 +304,7 @@ impl Cascade<'_, '_> {
         let mut starts = BTreeMap::new();
         let mut is_outdated = false;
         for name in &inputs {
-            let input = self
-                .eraser
-                .tables
-                .coordinator
-                .cluster
-                .snapshot(name)
-                .await?;
+            let input = self.eraser.tables.cluster().snapshot(name).await?;
             let id = &input.metadata.id;
             is_outdated |= self.changed.contains(name);
             if let Some(start) = Erasures::of(&input)?.last_start() {

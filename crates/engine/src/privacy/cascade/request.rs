@@ -122,7 +122,7 @@ impl Eraser {
             return Ok(());
         }
         let keys = &work.resolved.spec.keys;
-        let (id, state) = self.tables.coordinator.cluster.table_named(table).await?;
+        let (id, state) = self.tables.cluster().table_named(table).await?;
         let mut request = Request {
             outlives_table: keys.is_empty() && !state.offsets.is_empty(),
             ..Request::default()

@@ -329,7 +329,7 @@ async fn list_tables(
         (Some(_), Some(last)) => page::token(last)?,
         _ => String::new(),
     };
-    let state = embedded.coordinator.cluster.state().await?;
+    let state = embedded.cluster().state().await?;
     let mut tables = Vec::with_capacity(listed.len());
     for name in listed {
         let listing = reader.listing(name).await?;
