@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::pgoutput::{self, Message, Transaction};
 use crate::Slot;
-use crate::wire::{Connection, Fields, identifier, literal, malformed, server_error};
+use crate::wire::{Connection, Fields, Transcoder, identifier, literal, malformed, server_error};
 
 /// Status updates keep `wal_sender_timeout` from ending the stream while nothing is read.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,6 +65,8 @@ impl Spool {
 
 #[derive(Debug)]
 enum Request {
+    /// Sets the position that [`Stream::ready`] waits for.
+    Await(Option<Lsn>),
     Cut(oneshot::Sender<Spool>),
     Confirm(Lsn),
     Close,
@@ -144,15 +146,19 @@ impl Stream {
         let (requests, inbox) = mpsc::unbounded_channel();
         let (publisher, progress) = watch::channel((position, false));
         let spooled = SpooledChanges::default();
-        let receiver = Receiver {
+        let spooler = Spooler {
             spooled: spooled.clone(),
-            connection,
             directory,
             spool: Spool::at(position),
             changes: 0,
             limits,
             is_in_transaction: false,
+        };
+        let receiver = Receiver {
+            connection,
+            spooler,
             cut: None,
+            awaited: None,
         };
         let mut task = JoinSet::new();
         task.spawn(receiver.run(inbox, publisher));
@@ -167,10 +173,9 @@ impl Stream {
 
     /// Waits until the spool is full, has reached `until`, or the stream has failed.
     pub async fn ready(&mut self, until: Option<Lsn>) {
-        let is_ready =
-            |(end, is_full): &(Lsn, bool)| *is_full || until.is_some_and(|at| *end >= at);
         // The next cut reports a failure.
-        let _ = self.progress.wait_for(is_ready).await;
+        let _ = self.requests.send(Request::Await(until));
+        let _ = self.progress.wait_for(|now| is_ready(*now, until)).await;
     }
 
     /// Takes what has arrived, after waiting for the end of the current transaction.
@@ -211,6 +216,10 @@ impl Stream {
     }
 }
 
+fn is_ready((end, is_full): (Lsn, bool), until: Option<Lsn>) -> bool {
+    is_full || until.is_some_and(|position| end >= position)
+}
+
 /// The server looks up a publication as of each change, so it fails at the same change in every attempt.
 fn decoding_error(body: &[u8]) -> Error {
     let error = server_error(body);
@@ -233,13 +242,9 @@ fn ended() -> Error {
 
 struct Receiver {
     connection: Connection,
-    directory: PathBuf,
-    spool: Spool,
-    spooled: SpooledChanges,
-    changes: usize,
-    limits: SpoolLimits,
-    is_in_transaction: bool,
+    spooler: Spooler,
     cut: Option<oneshot::Sender<Spool>>,
+    awaited: Option<Lsn>,
 }
 
 impl Receiver {
@@ -251,22 +256,26 @@ impl Receiver {
         let mut tick = Box::pin(sleep(Duration::ZERO));
         let mut silence = Duration::ZERO;
         loop {
-            self.drain(&progress).await?;
+            if self.drain(&progress)? {
+                self.report(Lsn::default(), false).await?;
+            }
+            let is_full = self.spooler.spool.is_full;
             tokio::select! {
                 request = inbox.recv() => match request {
+                    Some(Request::Await(position)) => self.awaited = position,
                     Some(Request::Cut(reply)) => self.cut = Some(reply),
                     Some(Request::Confirm(position)) => self.report(position, false).await?,
                     Some(Request::Close) | None => break,
                 },
                 () = &mut tick => {
                     tick = Box::pin(sleep(STATUS_INTERVAL));
-                    silence += STATUS_INTERVAL * u32::from(!self.spool.is_full);
+                    silence += STATUS_INTERVAL * u32::from(!is_full);
                     if silence > PROMPT_SILENCE_MAX {
                         return Err(Error::new(Code::TimedOut, "the replication stream has stalled"));
                     }
-                    self.report(Lsn::default(), !self.spool.is_full).await?;
+                    self.report(Lsn::default(), !is_full).await?;
                 }
-                filled = self.connection.fill(), if !self.spool.is_full => {
+                filled = self.connection.fill(), if !is_full => {
                     filled?;
                     silence = Duration::ZERO;
                 }
@@ -277,37 +286,68 @@ impl Receiver {
     }
 
     /// Spools the messages that have arrived, and answers a cut at the first transaction boundary.
-    async fn drain(&mut self, progress: &watch::Sender<(Lsn, bool)>) -> Result<()> {
+    /// Returns whether the server asks for a status update.
+    fn drain(&mut self, progress: &watch::Sender<(Lsn, bool)>) -> Result<bool> {
+        let spooler = &mut self.spooler;
+        let mut wants_status = false;
         loop {
-            if let Some(reply) = self.cut.take_if(|_| !self.is_in_transaction) {
-                let next = Spool::at(self.spool.end);
-                self.changes = 0;
-                self.spool.tables = self.spooled.cut();
+            if let Some(reply) = self.cut.take_if(|_| !spooler.is_in_transaction) {
+                let next = Spool::at(spooler.spool.end);
+                spooler.changes = 0;
+                spooler.spool.tables = spooler.spooled.cut();
                 progress.send_replace((next.end, false));
                 // A caller that gave up is about to drop the stream.
-                let _ = reply.send(std::mem::replace(&mut self.spool, next));
+                let _ = reply.send(std::mem::replace(&mut spooler.spool, next));
             }
-            if self.spool.is_full {
+            if spooler.spool.is_full {
                 break;
             }
-            match self.connection.buffered()? {
-                Some((b'd', body)) => {
-                    if self.accept(&body)? {
-                        self.report(Lsn::default(), false).await?;
-                    }
-                }
-                Some((b'E', body)) => return Err(decoding_error(&body)),
-                Some((b'c' | b'C', _)) => return Err(ended()),
-                Some(_) => {}
-                None => break,
+            let Some((tag, body)) = self.connection.peek()? else {
+                break;
+            };
+            let transcoder = self.connection.transcoder.as_ref();
+            match tag {
+                b'd' => wants_status |= spooler.accept(body, transcoder)?,
+                b'E' => return Err(decoding_error(body)),
+                b'c' | b'C' => return Err(ended()),
+                _ => {}
             }
+            self.connection.consume(body.len());
         }
-        progress.send_replace((self.spool.end, self.spool.is_full));
-        Ok(())
+        // Waking the mirror after each read is costly, so it is only notified when its wait ends.
+        progress.send_if_modified(|published| {
+            *published = (spooler.spool.end, spooler.spool.is_full);
+            is_ready(*published, self.awaited)
+        });
+        Ok(wants_status)
     }
 
+    /// Sends the received, flushed and applied positions. Routine updates confirm zero, which the server ignores.
+    /// A server that shuts down then waits only until everything is received, not until it is committed.
+    async fn report(&mut self, confirmed: Lsn, wants_reply: bool) -> Result<()> {
+        let mut status = vec![b'r'];
+        for position in [self.spooler.spool.end, confirmed, confirmed] {
+            status.put_i64(position.0);
+        }
+        status.put_i64(0);
+        status.put_u8(wants_reply.into());
+        self.connection.send(b'd', &status).await
+    }
+}
+
+/// Collects the messages of the stream in the open spool.
+struct Spooler {
+    directory: PathBuf,
+    spool: Spool,
+    spooled: SpooledChanges,
+    changes: usize,
+    limits: SpoolLimits,
+    is_in_transaction: bool,
+}
+
+impl Spooler {
     /// Handles one message of the stream. Returns whether the server asks for a status update.
-    fn accept(&mut self, body: &[u8]) -> Result<bool> {
+    fn accept(&mut self, body: &[u8], transcoder: Option<&Transcoder>) -> Result<bool> {
         let (spool, mut fields) = (&mut self.spool, Fields(body));
         let (kind, position, _) = (fields.u8()?, Lsn(fields.i64()?), fields.i64()?);
         match kind {
@@ -331,10 +371,7 @@ impl Receiver {
                 };
                 pgoutput::add_tables(fields.0, |oid| self.spooled.add(oid.into(), change))?;
                 self.changes += 1;
-                let converted = self
-                    .connection
-                    .transcoder
-                    .as_ref()
+                let converted = transcoder
                     .map(|own| own.message(fields.0))
                     .transpose()?
                     .flatten();
@@ -360,17 +397,5 @@ impl Receiver {
             _ => return Err(malformed("transaction")),
         }
         Ok(false)
-    }
-
-    /// Sends the received, flushed and applied positions. Routine updates confirm zero, which the server ignores.
-    /// A server that shuts down then waits only until everything is received, not until it is committed.
-    async fn report(&mut self, confirmed: Lsn, wants_reply: bool) -> Result<()> {
-        let mut status = vec![b'r'];
-        for position in [self.spool.end, confirmed, confirmed] {
-            status.put_i64(position.0);
-        }
-        status.put_i64(0);
-        status.put_u8(wants_reply.into());
-        self.connection.send(b'd', &status).await
     }
 }

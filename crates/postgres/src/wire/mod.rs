@@ -23,6 +23,8 @@ pub use postgres_protocol::escape::{escape_identifier as identifier, escape_lite
 
 /// PostgreSQL allocates at most this much for one message.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
+/// A message starts with its tag and its length.
+const HEADER_BYTES: usize = 5;
 
 /// The cells of a result row, as text.
 pub type Row = Vec<Option<String>>;
@@ -156,9 +158,9 @@ impl Connection {
         self.write(&message).await
     }
 
-    /// The next message, if all of it has arrived.
-    pub(crate) fn buffered(&mut self) -> Result<Option<(u8, Bytes)>> {
-        let Some(header) = self.input.get(..5) else {
+    /// The next message, if all of it has arrived. It stays in the input.
+    pub(crate) fn peek(&self) -> Result<Option<(u8, &[u8])>> {
+        let Some(header) = self.input.get(..HEADER_BYTES) else {
             return Ok(None);
         };
         let mut header = Fields(header);
@@ -166,11 +168,23 @@ impl Connection {
         if !(4..=MESSAGE_BYTES_MAX).contains(&length) {
             return Err(malformed("message length"));
         }
-        if self.input.len() <= length {
+        let body = self.input.get(HEADER_BYTES..=length);
+        Ok(body.map(|body| (tag, body)))
+    }
+
+    /// Discards the message that [`Self::peek`] returned.
+    pub(crate) fn consume(&mut self, body_bytes: usize) {
+        self.input.advance(HEADER_BYTES + body_bytes);
+    }
+
+    /// Takes the next message, if all of it has arrived.
+    pub(crate) fn buffered(&mut self) -> Result<Option<(u8, Bytes)>> {
+        let Some((tag, body)) = self.peek()? else {
             return Ok(None);
-        }
-        self.input.advance(5);
-        Ok(Some((tag, self.input.split_to(length - 4).freeze())))
+        };
+        let body_bytes = body.len();
+        self.input.advance(HEADER_BYTES);
+        Ok(Some((tag, self.input.split_to(body_bytes).freeze())))
     }
 
     /// Visits up to `count_max` of the `CopyData` messages that have arrived, in place. None if there are none.
