@@ -14,7 +14,6 @@ use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, War
 use tidegate_cluster::coordinator::changes_key;
 use tidegate_cluster::format::Feature;
 
-use super::Request;
 use crate::embedded::Embedded;
 use crate::embedded::origin::{
     Relation, SourceAnchor, SourceOrigin, SourcedTable, in_other_pipelines,
@@ -168,8 +167,8 @@ impl Embedded {
                 file.location.filename().unwrap_or_default()
             );
             let bytes = lake.read_if_there(&path).await?.unwrap_or_default();
-            let request = serde_json::from_slice::<Request>(&bytes);
-            if request.is_ok_and(|request| !request.outlives_table) {
+            let request = serde_json::from_slice::<serde_json::Value>(&bytes);
+            if request.is_ok_and(|request| request["outlives_table"] == false) {
                 lake.delete(&path).await?;
             }
         }
