@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import sysconfig
@@ -40,7 +41,15 @@ def test_the_packaged_binary_runs_the_demo_and_serves_the_python_client(cli, rep
     assert len(cli.rows("orders")) == result["inserted"] > 0
 
     (wheel,) = tmp_path.glob("tidegate-*.whl")
-    assert not wheel.name.endswith("-any.whl")
+    headers = subprocess.check_output(["objdump", "--private-headers", packaged], text=True)
+    glibc = max(map(int, re.findall(r"GLIBC_2\.(\d+)", headers)))
+    if "libssl" in headers:
+        assert "-linux_" in wheel.name
+    elif glibc >= 34:
+        assert f"-manylinux_2_{glibc}_" in wheel.name
+    else:
+        # Only some of the earlier versions have a tag.
+        assert glibc <= int(re.search(r"-manylinux_2_(\d+)_", wheel.name)[1]) <= 34
     python = tmp_path / "environment/bin/python"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", python.parents[1]], check=True)
     subprocess.run([sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-deps", wheel], check=True)
