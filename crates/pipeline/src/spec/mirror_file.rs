@@ -12,6 +12,7 @@ use tidegate_source_database::DatabaseSpec;
 use tidegate_stream::spec::{invalid, resolve};
 
 use super::PipelineSpec;
+use super::mirror_advice::{source_comment, top_level_comments};
 use super::mirror_rerun::keep_settings;
 
 /// The share of a table's rows that `--repair` may delete at once.
@@ -88,8 +89,15 @@ fn flow_text(value: &Value) -> String {
     }
 }
 
+/// Whether a pipeline file suggests settings in comments.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Comments {
+    Omit,
+    Include,
+}
+
 /// A pipeline file as YAML, with a line for each setting of the database and each table entry.
-fn file_text(file: &Value, dialect: Dialect) -> String {
+fn file_text(file: &Value, dialect: Dialect, comments: Comments) -> String {
     let lines_of = |mapping: &Value, indent: &str, written: &[&str]| -> Vec<String> {
         let fields = mapping.as_object().into_iter().flatten();
         fields
@@ -116,8 +124,14 @@ fn file_text(file: &Value, dialect: Dialect) -> String {
         )
     }));
     lines.extend(lines_of(database, "    ", &["url", "password"]));
+    if comments == Comments::Include {
+        lines.extend(source_comment(file, dialect));
+    }
     lines.extend(lines_of(&file["source"], "  ", &[kind]));
     lines.extend(lines_of(file, "", &["name", "source", "tables"]));
+    if comments == Comments::Include {
+        lines.extend(top_level_comments(file));
+    }
     // Last, so that an entry can be appended to the file.
     lines.push("tables:".to_owned());
     let entries = file["tables"].as_array().into_iter().flatten();
@@ -198,7 +212,7 @@ impl MirrorFile {
     }
 
     pub(crate) fn with_fields(mut self, file: &Value) -> Result<Self> {
-        self.text = file_text(file, self.dialect);
+        self.text = file_text(file, self.dialect, Comments::Omit);
         PipelineSpec::from_yaml(&self.text)?;
         Ok(self)
     }
@@ -336,6 +350,14 @@ impl MirrorFile {
             file["defaults"][name] = value;
         }
         self.with_fields(&file)
+    }
+
+    /// [`Self::text`] with comments that suggest settings for production.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`.
+    pub fn commented_text(&self) -> Result<String> {
+        Ok(file_text(&self.fields()?, self.dialect, Comments::Include))
     }
 
     /// Whether [`Self::text`] lacks a password that the URL had.

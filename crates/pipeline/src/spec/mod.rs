@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod checkpoint_tests;
+mod mirror_advice;
 mod mirror_file;
 mod mirror_rerun;
 mod sources;

@@ -56,7 +56,7 @@ pub(crate) struct Mirror {
     max_interval: Option<String>,
     #[command(flatten)]
     pub(crate) mode: RunMode,
-    /// Print the pipeline file instead of running it.
+    /// Print the pipeline file instead of running it, with the settings to consider for production as comments.
     #[arg(long, conflicts_with_all = ["once", "http"])]
     print: bool,
 }
@@ -110,7 +110,7 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
     let file = Box::pin(with_earlier_settings(context, &arguments, file)).await?;
     if arguments.print {
         let mut output = context.output();
-        let written = output.write_all(file.text.as_bytes());
+        let written = output.write_all(file.commented_text()?.as_bytes());
         return (written.and_then(|()| output.flush())).map_err(|e| Error::io("stdout", e));
     }
     match context.cluster() {
