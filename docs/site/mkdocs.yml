@@ -27,6 +27,7 @@ nav:
       - getting-started.md
       - concepts.md
       - tasks.md
+      - production.md
       - troubleshooting.md
       - comparison.md
       - migrating-from-databricks.md
@@ -36,46 +37,41 @@ nav:
           - mysql.md
           - mirrors.md
           - connections.md
-          - verification.md
           - polling.md
           - tenants.md
       - Kafka and files:
+          - formats.md
           - pipelines.md
+          - file-sources.md
+          - kafka.md
           - guides/debezium-kafka.md
           - guides/dms.md
-          - kafka.md
-          - formats.md
-          - debezium.md
           - cdc-formats.md
-          - file-sources.md
           - spark.md
   - Model:
       - Tables:
-          - guides/dimension.md
+          - semantics.md
           - history.md
           - snapshots.md
-          - deduplication.md
           - column-changes.md
           - expectations.md
       - Views and flows:
-          - silver-and-gold.md
           - views.md
-          - guides/medallion.md
+          - guides/dbt.md
           - sql-pipelines.md
           - python-pipelines.md
           - read-files.md
   - Query:
       - sql.md
       - python.md
+      - guides/bi-tools.md
       - open-tables.md
+      - table-format.md
       - catalogs.md
-      - consistent-reads.md
   - Operate:
       - Set up:
-          - cli.md
           - cloud-stores.md
           - cluster.md
-          - partial-failures.md
           - deployment.md
           - security.md
           - sizing.md
@@ -83,46 +79,30 @@ nav:
           - console.md
           - monitoring.md
           - notifications.md
-          - warnings.md
           - jobs.md
           - maintenance.md
           - upgrading.md
       - Personal data:
-          - guides/hidden-columns.md
-          - guides/erasure.md
+          - privacy.md
+          - erasure.md
       - Repair:
-          - guides/wrong-row.md
-          - verify-and-repair.md
-          - restore.md
+          - verification.md
           - runbooks.md
   - Reference:
-      - Look up:
-          - Commands: reference/commands.md
-          - Settings: reference/settings.md
-          - Error codes: reference/errors.md
-          - Warning codes: reference/warnings.md
-          - spec.md
-          - sql-functions.md
-          - grpc.md
-          - limits.md
-          - benchmarks.md
-          - CHANGELOG.md
-      - In detail:
-          - details/mirrors.md
-          - details/postgres.md
-          - details/mysql.md
-          - details/debezium.md
-          - details/files.md
-          - details/sql.md
-          - details/jobs.md
-          - memory.md
-          - privacy.md
-          - mirror-privacy.md
-          - erasure.md
-          - semantics.md
-          - table-format.md
-          - details/early-releases.md
-      - Development:
-          - contributing.md
-          - architecture.md
-          - commit-protocol.md
+      - Commands: reference/commands.md
+      - Settings: reference/settings.md
+      - Error codes: reference/errors.md
+      - Warning codes: reference/warnings.md
+      - spec.md
+      - sql-functions.md
+      - grpc.md
+      - limits.md
+      - benchmarks.md
+      - CHANGELOG.md
+  - Internals:
+      - internals/contributing.md
+      - internals/architecture.md
+      - internals/commit-protocol.md
+      - internals/rules.md
+      - internals/storage.md
+      - internals/scheduling.md

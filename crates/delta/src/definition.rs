@@ -1,6 +1,6 @@
 //! What a table declares of itself: protocol, metadata and clustering, from a spec.
 //!
-//! `docs/table-format.md` describes the result.
+//! `docs/internals/storage.md` describes the result.
 
 mod other_writers;
 mod restore;

@@ -46,13 +46,13 @@ ERRORS = """# Errors
 
 A failed command prints `error[CODE]: message` on stderr, often with a hint. The message identifies the table, file,
 line or field, and never contains row values. Codes are stable, so match on them instead of the text. The
-[API](../grpc.md#errors) returns the same codes. Rule ids refer to the [semantics](../semantics.md). A batch that
-commits can still have [warnings](warnings.md)."""
+[API](../grpc.md#errors) returns the same codes. Rule ids refer to the [merge rules](../internals/rules.md). A batch
+that commits can still have [warnings](warnings.md)."""
 
 WARNINGS = """# Warning codes
 
-A warning does not fail its batch. It stays with the table until you [acknowledge it](../warnings.md), unless its entry
-says otherwise. Rule ids refer to the [semantics](../semantics.md)."""
+A warning does not fail its batch. It stays with the table until you [acknowledge it](../troubleshooting.md#warnings),
+unless its entry says otherwise. Rule ids refer to the [merge rules](../internals/rules.md)."""
 
 # Sentences that follow the descriptions of errors.
 ERROR_NOTES = {
@@ -60,7 +60,7 @@ ERROR_NOTES = {
     "It rejects the whole batch, or only the event with `on_invalid: quarantine`.": (
         "NULL_KEY NULL_SEQUENCE INVALID_VALUE INVALID_RECORD APPEND_ONLY"
     ),
-    "A batch can safely be [retried under the same id](../commit-protocol.md#batch-ids-and-retries).": (
+    "A batch can safely be [retried under the same id](../semantics.md#batch-ids-and-retries-exactly-once).": (
         "UNAVAILABLE NOT_LEADER OUTCOME_UNKNOWN TIMED_OUT COMMIT_CONFLICT FENCED DIRECTORY_HELD "
         "RESOURCE_EXHAUSTED STORAGE_FULL IO"
     ),

@@ -1,9 +1,9 @@
 # Links of the generated pages: page, entry, phrase, and target within docs.
 commands:
   --config: {Configuration: reference/settings.md}
-  --memory-limit: {Memory limit: memory.md}
+  --memory-limit: {Memory limit: sizing.md#memory}
   apply: {its result: reference/commands.md#batch-result}
-  apply --batch-id: {Idempotency key: commit-protocol.md#batch-ids-and-retries}
+  apply --batch-id: {Idempotency key: semantics.md#batch-ids-and-retries-exactly-once}
   apply --snapshot: {snapshot: snapshots.md}
   apply --snapshot-scope: {limits the snapshot: snapshots.md#snapshots-of-one-region-or-day}
   cluster: {cluster: cluster.md}
@@ -17,27 +17,27 @@ commands:
   mirror --catalog: {catalogs: catalogs.md}
   optimize: {maintenance: maintenance.md}
   pipeline create: {in the cluster: pipelines.md#on-a-cluster}
-  pipeline events: {events: pipelines.md#event-log}
+  pipeline events: {events: tasks.md#check-a-mirrors-status-and-replication-lag}
   pipeline recopy: {replication slot: postgres.md#the-replication-slot}
   pipeline run: {pipeline: pipelines.md}
   pipeline seek: {Move the positions: kafka.md#reset-or-skip-offsets}
   pipeline verify: {Compare: verification.md}
-  pipeline versions: {as of one transaction: consistent-reads.md}
+  pipeline versions: {as of one transaction: views.md#read-all-tables-as-of-one-transaction}
   read --as-of: {point-in-time reads: history.md#point-in-time-reads}
   recover: {Register all tables: runbooks.md#recovering-a-lake}
-  restore: {undoing: restore.md}
+  restore: {undoing: verification.md#restore-a-table-undo-a-bad-batch}
   result.expectations: {expectation: expectations.md}
   result.unresolved: {key changes: semantics.md#key-changes}
   result.warnings: {Warnings: reference/warnings.md}
   sql: {SQL: sql.md}
-  table acknowledge: {warnings: warnings.md}
+  table acknowledge: {warnings: troubleshooting.md#warnings}
   table alter: {change one column: column-changes.md}
   table connect: {open a table in another engine: open-tables.md}
   table create: {spec: spec.md}
-  table new-epoch: {log restarted: debezium.md#positions-that-restart}
+  table new-epoch: {log restarted: guides/debezium-kafka.md#positions-that-restart}
   token: {access tokens: security.md#tokens}
   vacuum: {retention period: maintenance.md#retention}
-  verify: {compare: verify-and-repair.md}
+  verify: {compare: verification.md#compare-with-a-dump}
 errors:
   CONSUMER_BEHIND: {erasure: erasure.md#consumers}
   ERASURE_INCOMPLETE: {cascades: erasure.md#cascades}
@@ -47,11 +47,11 @@ errors:
   INVALID_ALTER: {cannot change: spec.md#changing-a-spec}
   PERMISSION_DENIED: {roles: security.md#roles}
   QUARANTINED: {leaving quarantine: runbooks.md#leaving-quarantine}
-  RESNAPSHOT: {second initial snapshot: debezium.md#a-second-initial-snapshot}
+  RESNAPSHOT: {second initial snapshot: guides/debezium-kafka.md#a-second-initial-snapshot}
   RESOURCE_EXHAUSTED: {limit: limits.md}
   SOURCE_NOT_READY: {MySQL: mysql.md, PostgreSQL: postgres.md}
-  SOURCE_RESET: {'`pipeline recopy`': mirrors.md#failures, '`pipeline seek`': kafka.md#gaps-and-resets, log positions restarted: debezium.md#positions-that-restart}
-  UNSUPPORTED: {'`cluster upgrade`': upgrading.md#features-that-need-a-later-protocol}
+  SOURCE_RESET: {'`pipeline recopy`': mirrors.md#failures, '`pipeline seek`': kafka.md#gaps-and-resets, log positions restarted: guides/debezium-kafka.md#positions-that-restart}
+  UNSUPPORTED: {'`cluster upgrade`': CHANGELOG.md#features-that-need-a-later-protocol}
 settings:
   auth.audit_log: {audit log: security.md#audit-log}
   auth.certificates: {client certificates: security.md#client-certificates}
@@ -62,44 +62,44 @@ settings:
   catalogs.unity.recreate: {Create an entry again: catalogs.md#servers-that-cannot-update-an-entry}
   exports: {export jobs: jobs.md}
   http.listen: {console: console.md, metrics and health checks: monitoring.md}
-  limits.query_memory: {memory limit: memory.md}
+  limits.query_memory: {memory limit: sizing.md#memory}
   limits.spool_bytes: {stages the rest in the lake: cluster.md#large-jobs}
-  memory_limit: {Memory: memory.md}
+  memory_limit: {Memory: sizing.md#memory}
   stores: {cloud stores: cloud-stores.md}
   stores.cache.size: {disk cache: cloud-stores.md#disk-cache}
 warnings:
   AMBIGUOUS_DIALECT: {may not mean what you intended: python.md#the-dialect-of-conditions}
   AMBIGUOUS_EXPORT: {export's: snapshots.md#a-landing-zone-of-snapshots}
-  BEYOND_DEDUP_HORIZON: {deduplication horizon: deduplication.md}
-  BINLOG_FILTERED: {binlog filter: details/mysql.md#binlog-filters}
-  CASCADE_NOT_LOGGED: {without logging them: details/mysql.md#foreign-key-cascades}
-  COLUMN_NOT_FILLED: {changed its type or has a computed default: details/mirrors.md#schema-changes-in-history-tables}
-  COLUMN_SKIPPED: {generated column: details/postgres.md#generated-columns}
+  BEYOND_DEDUP_HORIZON: {deduplication horizon: semantics.md#remove-duplicates-deduplication}
+  BINLOG_FILTERED: {binlog filter: mysql.md#binlog-filters}
+  CASCADE_NOT_LOGGED: {without logging them: mysql.md#foreign-key-cascades}
+  COLUMN_NOT_FILLED: {changed its type or has a computed default: mirrors.md#schema-changes-in-history-tables}
+  COLUMN_SKIPPED: {generated column: postgres.md#generated-columns}
   DDL_NOT_APPLIED: {did not follow: column-changes.md#what-the-source-reports}
   DUPLICATE_SOURCE_KEY: {Delta source: pipelines.md#delta-tables}
   ERASED_KEY_RETURNED: {erased key: erasure.md#after-an-erasure}
   EXPECTATION_VIOLATED: {expectation: expectations.md}
   FILE_MOVED: {archived: file-sources.md#archiving}
-  HISTORY_GAP: {copied again: mirrors.md#copies, compared: details/mirrors.md#comparisons}
+  HISTORY_GAP: {copied again: mirrors.md#copies, compared: mirrors.md#comparisons}
   KEY_CHANGE_PENDING: {key change: semantics.md#key-changes}
-  KEY_NOT_IDENTITY: {replica identity: debezium.md#keys}
+  KEY_NOT_IDENTITY: {replica identity: guides/debezium-kafka.md#keys}
   LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-snapshots}
-  MISORDERED: {lone tombstones: details/debezium.md#compacted-topics}
-  MISSING_EVENT_TRIGGER: {event trigger: details/postgres.md#event-triggers-in-upgrades-and-restores}
+  MISORDERED: {lone tombstones: guides/debezium-kafka.md#compacted-topics}
+  MISSING_EVENT_TRIGGER: {event trigger: postgres.md#event-triggers-in-upgrades-and-restores}
   NEW_COLUMN: {set it: column-changes.md}
   NOTIFY_FAILED: {webhook: notifications.md#delivery}
-  NO_REPLICA_IDENTITY: {replica identity: details/postgres.md#tables-without-a-replica-identity}
-  PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': details/postgres.md#statements-that-postgresql-rejects}
+  NO_REPLICA_IDENTITY: {replica identity: postgres.md#tables-without-a-replica-identity}
+  PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': postgres.md#statements-that-postgresql-rejects}
   SCOPE_CHANGED: {scoped snapshot: snapshots.md#snapshots-of-one-region-or-day}
   SHARED_ICEBERG_LOCATION: {'`iceberg_location`': catalogs.md#protect-the-delta-table}
   SHARED_KEY: {tenants: tenants.md#when-a-table-is-merged}
   SOURCE_COLUMN_DIVERGED: {Delta source: pipelines.md#delta-tables}
-  SOURCE_DDL: {DMS message: cdc-formats.md#dms-messages, 'dropped, renamed or truncated a table or partition': column-changes.md#what-the-source-reports}
-  STATEMENT_LOGGED: {logged a write as a statement: details/mysql.md#what-the-binlog-lacks}
+  SOURCE_DDL: {DMS message: guides/dms.md#dms-messages, 'dropped, renamed or truncated a table or partition': column-changes.md#what-the-source-reports}
+  STATEMENT_LOGGED: {logged a write as a statement: mysql.md#what-the-binlog-lacks}
   STREAMS_INTERRUPTED: {Restart Spark's streams: column-changes.md#streams-and-column-mapping}
   TABLE_RECREATED: {key changed: mirrors.md#schema-changes}
   TEXT_ESCAPES: {text export: formats.md#text-exports}
-  TOMBSTONE_SKIPPED: {compacted topics: details/debezium.md#compacted-topics}
+  TOMBSTONE_SKIPPED: {compacted topics: guides/debezium-kafka.md#compacted-topics}
   TOPIC_MISSING: {Kafka topic: kafka.md#gaps-and-resets}
   TRANSACTIONS_HIDDEN: {polled: polling.md#late-commits}
   UNCHECKED_KEY: {'`keys`': mirrors.md#table-settings}

@@ -1,4 +1,4 @@
-"""Every guide, and each reference page with worked examples, runs as written."""
+"""The pages whose examples need only the binary run as written."""
 
 from pathlib import Path
 
@@ -6,8 +6,8 @@ import pytest
 from transcript import follow
 
 DOCS = Path(__file__).parents[3] / "docs"
-REFERENCE = ["semantics", "debezium", "deduplication", "snapshots", "maintenance", "restore", "verify-and-repair"]
-PAGES = [*sorted(DOCS.glob("guides/*.md")), *(DOCS / f"{name}.md" for name in REFERENCE)]
+NAMES = ["erasure", "formats", "history", "maintenance", "privacy", "semantics", "snapshots"]
+PAGES = [DOCS / f"{name}.md" for name in [*NAMES, "guides/debezium-kafka", "guides/dms"]]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)

@@ -3,17 +3,15 @@
 import os
 
 import pytest
-from transcript import BLOCK, follow
+from transcript import follow
 
-WALKTHROUGHS = [["docs/python.md"]]
-WALKTHROUGHS += [["docs/warnings.md"], ["docs/expectations.md"], ["docs/python-pipelines.md"]]
-WALKTHROUGHS += [["docs/open-tables.md"], ["docs/jobs.md"], ["docs/views.md"]]
+WALKTHROUGHS = ["python.md", "expectations.md", "python-pipelines.md", "open-tables.md", "jobs.md"]
 
 
-@pytest.mark.parametrize("pages", WALKTHROUGHS, ids="+".join)
-def test_commands_print_what_the_page_shows(pages, repo, tmp_path, binary, monkeypatch):
+@pytest.mark.parametrize("page", WALKTHROUGHS)
+def test_commands_print_what_the_page_shows(page, repo, tmp_path, binary, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(repo / "crates/client/python/src"))
-    text = "".join((repo / page).read_text() for page in pages)
+    text = (repo / "docs" / page).read_text()
     assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
 
 
@@ -29,16 +27,13 @@ def server(repo, tmp_path, monkeypatch):
 
 
 @pytest.mark.core
-def test_the_readme_and_the_first_page(repo, tmp_path, binary, server, monkeypatch):
+def test_the_readme(repo, tmp_path, binary, server, monkeypatch):
     server.sql("CREATE DATABASE shop")
     server.sql("CREATE TABLE orders (id int PRIMARY KEY, item text, total numeric(8, 2))", "shop")
     server.sql("INSERT INTO orders VALUES (1, 'lamp', 40), (2, 'desk', 250)", "shop")
     monkeypatch.setenv("DATABASE_URL", server.url("shop"))
-    text = (repo / "README.md").read_text() + (repo / "docs/table-format.md").read_text()
-    assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
-    blocks = BLOCK.findall((repo / "docs/index.md").read_text())
-    [session] = [body for language, _, body in blocks if language == "console"]
-    assert session in text
+    text = (repo / "README.md").read_text()
+    assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
 
 
 def test_getting_started_and_the_mirror_page(repo, tmp_path, binary, server, monkeypatch):

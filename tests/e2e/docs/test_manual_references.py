@@ -7,6 +7,8 @@ import pytest
 from transcript import BLOCK
 
 RULE = r"\bR-(?:[A-Z]{1,2}\d+[a-z]?|0)\b"
+# The hints and deployment files of earlier releases name these pages.
+RELEASED_PAGES = {"connections.md", "deployment.md", "guides/debezium-kafka.md", "reference/settings.md"}
 
 
 def files(repo, *patterns):
@@ -44,13 +46,25 @@ def test_links_resolve(repo):
 
 
 @pytest.mark.core
-def test_the_readme_lists_every_page(repo):
-    assert set((repo / "docs").rglob("*.md")) - {target for target, _ in links(repo / "README.md")} == set()
+def test_links_lead_from_the_readme_to_every_page(repo):
+    pages = set((repo / "docs").rglob("*.md"))
+    reached, pending = set(), {repo / "README.md"}
+    while pending:
+        reached |= pending
+        pending = {target for page in pending for target, _ in links(page) if target in pages} - reached
+    assert pages - reached == set()
+
+
+@pytest.mark.core
+def test_the_pages_that_messages_and_comments_name_exist(repo):
+    sources = files(repo, "*.rs", "*.proto", "deploy")
+    named = {name for path in sources for name in re.findall(r"(?<![\w/])docs/([\w/-]+\.md)", path.read_text())}
+    assert [name for name in named | RELEASED_PAGES if not (repo / "docs" / name).is_file()] == []
 
 
 @pytest.mark.core
 def test_every_cited_rule_is_defined_once(repo):
-    defined = re.findall(rf"^\| ({RULE}) \|", prose(repo / "docs/semantics.md"), re.MULTILINE)
+    defined = re.findall(rf"^\| ({RULE}) \|", prose(repo / "docs/internals/rules.md"), re.MULTILINE)
     sources = files(repo, "*.rs", "*.proto", "*.py", "*.md", "tests/cases/*.json")
     cited = {rule for path in sources for rule in re.findall(RULE, path.read_text())}
     assert sorted(defined) == sorted(cited)

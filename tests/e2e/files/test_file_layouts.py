@@ -2,7 +2,6 @@
 
 import gzip
 import json
-import re
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -193,8 +192,17 @@ def test_a_small_parquet_file_cannot_expand_without_bound(cli):
     assert "times its size" in cli.fails("apply", "t", "in.parquet")
 
 
-def test_the_example_in_the_manual(cli, repo):
-    blocks = dict(re.findall(r"```(\w+)\n(.*?)```", (repo / "docs/formats.md").read_text(), re.S))
-    cli.create(blocks["yaml"])
-    cli.apply("prices", cli.write("prices.csv", blocks["csv"]))
-    assert cli.rows("prices") == [json.loads(line) for line in blocks["json"].splitlines()]
+def test_a_spreadsheet_export_needs_only_its_date_format(cli):
+    schema = [
+        {"name": "id", "type": "long"},
+        {"name": "name", "type": "string"},
+        {"name": "price", "type": "decimal(10,2)"},
+        {"name": "changed", "type": "date", "format": "dd.MM.yyyy"},
+    ]
+    cli.create({"name": "prices", "schema": schema, "keys": ["id"], "sequence_by": "changed"})
+    text = "Price list;;;\nID;Name;Price;Changed\n1;Cheese, mild;12,50;01.02.2026\n2;Saffron;1.250,00;03.02.2026\n"
+    cli.apply("prices", cli.write("prices.csv", text))
+    assert cli.rows("prices") == [
+        {"id": 1, "name": "Cheese, mild", "price": "12.50", "changed": "2026-02-01"},
+        {"id": 2, "name": "Saffron", "price": "1250.00", "changed": "2026-02-03"},
+    ]

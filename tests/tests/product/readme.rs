@@ -1,4 +1,4 @@
-//! The README's commands and specs work. `tests/e2e/docs` also runs its shell sessions verbatim.
+//! The README's commands and the manual's first specs work. `tests/e2e/docs` also runs their shell sessions verbatim.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -14,7 +14,7 @@ fn readme() -> Result<String> {
     )?)
 }
 
-/// The first block of the README in a language.
+/// The first block of a page in a language.
 fn block(text: &str, language: &str) -> Result<String> {
     let start = text
         .find(&format!("```{language}"))
@@ -101,7 +101,7 @@ fn the_demo_shows_both_days() -> Result<()> {
 
 #[test]
 fn the_example_works() -> Result<()> {
-    let text = readme()?;
+    let text = std::fs::read_to_string(workspace::root().join("docs/formats.md"))?;
     let tidegate = Binary::new()?;
     tidegate.create(&block(&text, "yaml")?)?;
     let events = block(&text, "json")?;
@@ -123,10 +123,8 @@ fn the_example_works() -> Result<()> {
 
 #[test]
 fn the_table_from_debezium_works() -> Result<()> {
-    let text = std::fs::read_to_string(workspace::root().join("docs/getting-started.md"))?;
-    let (_, after) = text
-        .split_once("## A table from Debezium")
-        .context("no such part")?;
+    let text = std::fs::read_to_string(workspace::root().join("docs/guides/debezium-kafka.md"))?;
+    let (_, after) = text.split_once("## Column types").context("no such part")?;
     let tidegate = Binary::new()?;
     tidegate.create(&block(after, "yaml")?)?;
     let value = |op: &str, amount: &str, lsn: u64| {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tidegate_tests::rust_source::{code_of, first_segments, test_modules, without_tests};
 use tidegate_tests::workspace;
 
-/// Most lines of a source file, and of docs/architecture.md. Clippy limits functions.
+/// Most lines of a source file, and of docs/internals/architecture.md. Clippy limits functions.
 const FILE_LINES_MAX: usize = 800;
 const ARCHITECTURE_LINES_MAX: usize = 400;
 
@@ -52,16 +52,16 @@ fn rust_sources() -> Result<Vec<(String, String)>> {
     Ok(sources)
 }
 
-/// A crate's row in docs/architecture.md.
+/// A crate's row in docs/internals/architecture.md.
 #[derive(Debug)]
 struct CrateRow {
     layer: Option<usize>,
     edges: BTreeSet<String>,
 }
 
-/// The table of crates in docs/architecture.md: `| layer | crate | purpose | may depend on |`.
+/// The table of crates in docs/internals/architecture.md: `| layer | crate | purpose | may depend on |`.
 fn crate_rows() -> Result<BTreeMap<String, CrateRow>> {
-    let text = std::fs::read_to_string(workspace::root().join("docs/architecture.md"))?;
+    let text = std::fs::read_to_string(workspace::root().join("docs/internals/architecture.md"))?;
     let mut rows = BTreeMap::new();
     let mut inside = false;
     for line in text.lines() {
@@ -94,7 +94,7 @@ fn crate_rows() -> Result<BTreeMap<String, CrateRow>> {
     }
     ensure!(
         !rows.is_empty(),
-        "docs/architecture.md has no table of crates"
+        "docs/internals/architecture.md has no table of crates"
     );
     Ok(rows)
 }
@@ -185,7 +185,7 @@ fn crate_edges_are_those_of_the_architecture() -> Result<()> {
     let (listed, found): (BTreeSet<_>, BTreeSet<_>) =
         (rows.keys().collect(), edges.keys().collect());
     problems.extend(listed.symmetric_difference(&found).map(|name| {
-        format!("crate {name} is in one of docs/architecture.md and the workspace only")
+        format!("crate {name} is in one of docs/internals/architecture.md and the workspace only")
     }));
     for (name, row) in &rows {
         let Some(layer) = row.layer else { continue };
@@ -299,9 +299,10 @@ fn files_are_short() -> Result<()> {
         median <= 250 && p90 <= 450,
         "files are growing: median {median} lines, p90 {p90}"
     );
-    let architecture = std::fs::read_to_string(workspace::root().join("docs/architecture.md"))?;
+    let architecture =
+        std::fs::read_to_string(workspace::root().join("docs/internals/architecture.md"))?;
     if architecture.lines().count() > ARCHITECTURE_LINES_MAX {
-        problems.push("docs/architecture.md is too long".to_owned());
+        problems.push("docs/internals/architecture.md is too long".to_owned());
     }
     fail_on(&problems)
 }

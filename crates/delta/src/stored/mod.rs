@@ -1,7 +1,7 @@
 //! What a table stores besides its rows, and what each operation does with it.
 //!
 //! Writing a domain takes a [`Domain`], and naming a file below `_tidegate` takes a [`SidePath`]. A new variant of either
-//! does not compile until it has its rules, and a test compares those with `docs/table-format.md`.
+//! does not compile until it has its rules, and a test compares those with `docs/internals/storage.md`.
 
 /// Declares an enum with the stored name of each variant, so that its list of variants is always complete.
 macro_rules! named_enum {

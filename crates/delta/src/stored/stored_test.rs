@@ -4,7 +4,7 @@ use super::{Domain, OnBranch, OnErasure, OnReplacement, OnRestore, RowValues, Si
 
 /// The rows of the manual's table with this first heading, without their last cell.
 fn documented(heading: &str) -> Vec<String> {
-    let manual = include_str!("../../../../docs/table-format.md");
+    let manual = include_str!("../../../../docs/internals/storage.md");
     let (_, table) = manual.split_once(&format!("\n| {heading} |")).unwrap();
     let rows = table.lines().skip(2).take_while(|row| row.starts_with('|'));
     rows.map(|row| row.rsplit_once(" | ").unwrap().0.to_owned())

@@ -1,4 +1,4 @@
-//! The cases of "Settings" and "Migrations" in docs/mirror-privacy.md.
+//! The cases of "Settings in a mirror" and "Migrations" in docs/privacy.md.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The cases of "Polled sources" in docs/mirror-privacy.md. The table excludes `email`, and has `NOTES` in `note`.
+//! The cases of "Polled sources" in docs/privacy.md. The table excludes `email`, and has `NOTES` in `note`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::future::ready;

@@ -1,4 +1,4 @@
-//! Runs each `.slt` file below this directory on an empty lake of its own. `docs/contributing.md` has the notation.
+//! Runs each `.slt` file below this directory on an empty lake of its own. `docs/internals/contributing.md` has the notation.
 
 mod connection;
 

@@ -1,19 +1,14 @@
-//! The manual's example of the Rust client compiles and works.
+//! The example of the Rust client, which `docs/grpc.md` links to, compiles and works.
 
 mod towns;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use arrow::array::AsArray;
 use tidegate_tests::served::Served;
-use tidegate_tests::workspace;
 use tokio::runtime::Runtime;
 
 #[test]
 fn the_documented_example_loads_and_reads_a_table() -> Result<()> {
-    let page = std::fs::read_to_string(workspace::root().join("docs/grpc.md"))?;
-    let block = format!("```rust\n{}```", include_str!("towns.rs"));
-    ensure!(page.contains(&block), "docs/grpc.md differs from towns.rs");
-
     let served = Served::start()?;
     let batches = Runtime::new()?.block_on(towns::load_and_read(served.endpoint()));
     let mut towns = Vec::new();
