@@ -16,7 +16,7 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::catalog::{Catalog, CatalogTable};
 use tidegate_cluster::heads::{Head, Heads};
-use tidegate_cluster::metadata::{State, TableId};
+use tidegate_cluster::metadata::{SpecSummary, State, TableId};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tidegate_query::{QueryMemory, require_unexpired};
 
@@ -220,6 +220,12 @@ impl Reader {
     pub fn identify(&self, name: &str) -> Result<(TableId, String)> {
         let table = self.table(name)?;
         Ok((table.id, self.lake.shown(&table.location)))
+    }
+
+    /// The summary of a table's spec, if it is known without reading the log.
+    #[must_use]
+    pub fn summary(&self, name: &str) -> Option<SpecSummary> {
+        self.table(name).ok()?.summary
     }
 
     /// The log of a table.
