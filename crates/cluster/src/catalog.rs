@@ -11,7 +11,7 @@ use tidegate_change::{Error, Result, SharedMap, WriterId};
 use tidegate_delta::store::{StepHook, StepKind};
 
 use crate::journal::{self, Journal, step};
-use crate::metadata::{State, TableId, TableState, TableStatus};
+use crate::metadata::{SpecSummary, State, TableId, TableState, TableStatus};
 
 const FORMAT: u32 = 1;
 const CATALOG_FILE: &str = "catalog.json";
@@ -26,6 +26,9 @@ pub struct CatalogTable {
     pub id: TableId,
     /// The root: a path below the lake's root, or a URL.
     pub location: String,
+    /// The summary of its spec, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<SpecSummary>,
 }
 
 /// The tables of a directory, in name order.
@@ -117,6 +120,7 @@ impl CatalogTable {
             name: table.name.clone(),
             id: id.clone(),
             location: table.location.clone(),
+            summary: table.summary,
         })
     }
 }

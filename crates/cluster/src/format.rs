@@ -312,6 +312,12 @@ impl Feature {
         protocol: 10,
     };
 
+    /// The replicated state summarizes each table's spec.
+    pub const SPEC_SUMMARIES: Self = Self {
+        name: "summaries of table specs",
+        protocol: 10,
+    };
+
     /// Large tables have stored key ranges, whose owners write their index runs and deletion vectors.
     pub const KEY_RANGES: Self = Self {
         name: "key ranges",

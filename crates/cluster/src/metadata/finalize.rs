@@ -41,6 +41,7 @@ fn finish(table: &mut TableState, pending: Pending, protocol: u32) {
     table.head_time_ms = pending.time_ms;
     table.head_attempt = Some(pending.opened.index);
     table.head_digest = Some(pending.commit_digest);
+    table.summary = pending.summary;
     if let Some(rewind) = &pending.rewind {
         rewind.replace_in(table);
         if pending.opened.attempt.kind == CommitKind::Restore {

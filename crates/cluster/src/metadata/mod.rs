@@ -38,6 +38,7 @@ pub mod replicated;
 mod scrub;
 mod standing;
 mod state;
+mod summary;
 mod sync_foreign;
 mod turns;
 mod upgrade;
@@ -85,6 +86,7 @@ pub use state::{
     Attempt, BatchKey, BatchMark, ClusterId, CommitBytes, CommitKind, Epoch, NodeId, OpenedAttempt,
     Pending, ProducerSequence, Role, State, TableId, TableState, TableStatus, Watermark,
 };
+pub use summary::SpecSummary;
 pub use sync_foreign::SyncForeign;
 pub use turns::{Ticket, Turn, TurnChange};
 pub use upgrade::Upgrade;

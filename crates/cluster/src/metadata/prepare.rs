@@ -11,7 +11,7 @@ use super::limits::{
 };
 use super::{
     Attempt, CommitBytes, CommitKind, LogProgress, OpenedAttempt, Outcome, Pending, Refusal,
-    Standing, State, TableId, TableState, Watermark, producers,
+    SpecSummary, Standing, State, TableId, TableState, Watermark, producers,
 };
 
 /// Offsets of one partition of a source.
@@ -45,6 +45,9 @@ pub struct PreparePart {
     /// Progress that replaces the table's, for a restore or to forget sources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind: Option<Box<LogProgress>>,
+    /// The summary of the table's spec after the commit, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<SpecSummary>,
     /// In-commit timestamp, milliseconds.
     pub time_ms: i64,
 }
@@ -210,6 +213,7 @@ impl PreparePart {
                 .collect(),
             watermark: self.watermark.clone(),
             rewind: self.rewind.clone(),
+            summary: self.summary,
         }));
         Ok(version)
     }

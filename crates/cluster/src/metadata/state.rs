@@ -15,6 +15,7 @@ use super::place::Placement;
 use super::presence::Absence;
 use super::producers::Producers;
 use super::refusal::Refusal;
+use super::summary::SpecSummary;
 
 /// Id of a table: the UUID of its Delta metadata.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -224,6 +225,9 @@ pub struct Pending {
     /// Progress that replaces the table's, for a restore or to forget sources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind: Option<Box<LogProgress>>,
+    /// The summary of the table's spec after the commit, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<SpecSummary>,
 }
 
 /// Whether a table takes writes.
@@ -262,6 +266,9 @@ pub struct TableState {
     /// Digest of the head's bytes; none where an older build or a log without that commit made it the head.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head_digest: Option<Digest>,
+    /// The summary of the head's spec, if its commit recorded one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<SpecSummary>,
     /// The prepared attempt.
     pub pending: Option<Box<Pending>>,
     /// Open attempts by number.
@@ -306,6 +313,7 @@ impl TableState {
             head_time_ms: 0,
             head_attempt: None,
             head_digest: None,
+            summary: None,
             pending: None,
             attempts: BTreeMap::new(),
             uncollected: BTreeSet::new(),

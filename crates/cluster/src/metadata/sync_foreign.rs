@@ -34,6 +34,7 @@ impl SyncForeign {
         table.head_time_ms = self.time_ms.max(table.head_time_ms);
         table.head_attempt = None;
         table.head_digest = Some(self.digest);
+        table.summary = None;
         Ok(Outcome::Done)
     }
 }

@@ -101,6 +101,7 @@ impl Machine {
             bytes: CommitBytes::Staged,
             offsets: BTreeMap::new(),
             rewind: None,
+            summary: None,
             watermark: None,
             time_ms,
         }

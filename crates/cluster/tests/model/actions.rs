@@ -196,6 +196,7 @@ impl World {
             bytes: CommitBytes::Staged,
             offsets: BTreeMap::new(),
             rewind: None,
+            summary: None,
             watermark: None,
             time_ms: time_of(slot),
         }

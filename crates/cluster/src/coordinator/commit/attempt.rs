@@ -6,16 +6,18 @@ use std::sync::Arc;
 
 use tidegate_apply::job::Activity;
 use tidegate_change::mutants::{Mutant, is_on};
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::DeltaLog;
-use tidegate_delta::actions::Action;
+use tidegate_delta::actions::{Action, SPEC_DOMAIN};
 
 use super::draft::{CommitDraft, Draft};
 use crate::coordinator::writers::writer::{NO_SHARE, Stake, Writer};
 use crate::coordinator::{ClusterAccess, FileCollector, Publisher, WriterQueue};
+use crate::format::Feature;
 use crate::metadata::{
     Abort, BatchKey, CommitKind, Entry, LogProgress, OffsetRange, OpenAttempt, Outcome, Prepare,
-    PreparePart, Refusal, TableId, TableState, Watermark, WriterPlace,
+    PreparePart, Refusal, SpecSummary, TableId, TableState, Watermark, WriterPlace,
 };
 
 /// Maximum attempts of one batch before it fails with a conflict.
@@ -242,8 +244,30 @@ impl Committer {
             offsets: progress.offsets,
             watermark: progress.watermark,
             rewind: progress.rewind,
+            summary: self.summary_after(open, draft),
             time_ms,
         })
+    }
+
+    /// Summarizes the spec that a commit leaves. Without a summary, readers open the log and report what is wrong with it.
+    fn summary_after(&self, open: &OpenTry<'_>, draft: &CommitDraft) -> Option<SpecSummary> {
+        if !Feature::SPEC_SUMMARIES.is_in(self.cluster.known_state().protocol) {
+            return None;
+        }
+        let written = draft.actions.iter().rev().find_map(|action| match action {
+            Action::Domain(domain) if domain.domain == SPEC_DOMAIN => Some(&domain.configuration),
+            _ => None,
+        });
+        let resolved: ResolvedSpec = match (written, open.table.summary) {
+            (Some(text), _) => serde_json::from_str(text).ok()?,
+            (None, Some(unchanged)) => return Some(unchanged),
+            (None, None) => {
+                let (head, digest) = open.table.head.zip(open.table.head_digest)?;
+                let snapshot = self.cluster.snapshots.cached(open.id, head, digest)?;
+                serde_json::from_str(snapshot.domains.get(SPEC_DOMAIN)?).ok()?
+            }
+        };
+        Some(SpecSummary::from_spec(&resolved.spec))
     }
 
     /// Proposes `Prepare`; false when another commit was first.

@@ -111,6 +111,7 @@ fn entry_of_attempt(dice: &mut Dice, state: &State, id: TableId) -> Entry {
                     },
                 )]),
                 rewind: None,
+                summary: None,
                 watermark: Some(Watermark {
                     json: time_ms.to_string(),
                 }),
