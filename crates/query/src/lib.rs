@@ -6,6 +6,7 @@
 //!   (R-F1 to R-F11).
 //! - [`rejects`]: quarantined events.
 //! - [`batches`]: the results of batches.
+//! - [`multiset`]: differences between rows in memory.
 //! - [`output`]: rows as aligned text, JSON, CSV or Parquet.
 //!
 //! Nothing here holds a table in memory: batches are handed on as they are read, and sorting spills to
@@ -19,6 +20,7 @@ mod expiry;
 #[cfg(test)]
 mod fixture;
 mod memory;
+pub mod multiset;
 mod order;
 pub mod output;
 mod read;
@@ -36,5 +38,5 @@ pub use read::{ReadOptions, RowFilter, Share, read, read_share};
 pub use rejects::{rejects, rejects_at};
 pub use rows::Rows;
 pub use scan::pruning::{matching as files_matching, may_hold_keys};
-pub use scan::{Scan, ScanPlan, ScanUnit};
+pub use scan::{Scan, ScanPlan, ScanUnit, Search};
 pub use tidegate_delta::feed::FeedBounds;

@@ -1,7 +1,7 @@
 //! The key range of a sorted data file.
 //!
 //! Delta statistics bound each column separately, which cannot show that files of a composite key are disjoint. The range
-//! only guides compaction: no read depends on it.
+//! only guides compaction: a search relies on the order of the rows, but not on these bounds.
 
 use std::fmt::Write;
 

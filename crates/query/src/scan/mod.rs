@@ -1,12 +1,13 @@
 //! The scan that `read` and SQL share: which rows of which files may satisfy a predicate, in independent units.
 //!
-//! `pruning` skips files by partition values and statistics, `row_groups` skips parts of a file when it is read, and
-//! `lookup` finds rows through the key index. All return a superset of the matching rows, so the caller
-//! still applies the predicate.
+//! `pruning` skips files by partition values and statistics, `row_groups` skips parts of a file when it is read,
+//! `lookup` finds rows through the key index, and `search` by other columns. All return a superset of the matching rows,
+//! so the caller still applies the predicate.
 
 mod lookup;
 pub(crate) mod pruning;
 mod row_groups;
+mod search;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_rest};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot, dv};
 
 use crate::expiry::{expired, has_file};
+pub use search::Search;
 
 /// Larger files are split into units of this many rows, a multiple of the row group size.
 const UNIT_ROWS: u32 = 1 << 20;
