@@ -61,6 +61,12 @@ pub struct Lineage {
     /// The direct and indirect inputs of rows that were replaced, each with the last version that had such rows.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub former: BTreeMap<String, u64>,
+    /// The columns of a materialized view that pass on marked text of a mirror.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub text_comparisons: tidegate_change::spec::TextComparisons,
+    /// Why a materialized view may differ from the result in its source database, each as the message of a warning.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inexact: Vec<String>,
 }
 
 /// A version of a table that was read.
@@ -91,6 +97,9 @@ pub struct LineageInput {
     /// Whether it has only selected the rows to update or delete, and supplied no value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_filter: bool,
+    /// Whether the query reads it only by time travel, so that its later versions do not matter.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_fixed: bool,
 }
 
 impl LineageInput {
@@ -227,6 +236,21 @@ pub struct RefreshRecord {
     pub version: u64,
     /// Why the refresh was not incremental.
     pub recompute_reason: Option<String>,
+    /// Why no refresh with this plan can be incremental.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
+    /// The inputs that an incremental refresh scanned in full.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub scanned: BTreeSet<String>,
+    /// A digest of what planning depended on, besides the versions of the inputs. None if every refresh must plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
+    /// The warnings that planning gave, which a refresh without a plan repeats.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// For the digest of each permanent view's definition, the id and version at which it was first read.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub view_origins: BTreeMap<String, String>,
 }
 
 impl Lineage {
