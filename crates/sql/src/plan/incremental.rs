@@ -303,8 +303,8 @@ impl Planner<'_> {
             .and_then(LogicalPlanBuilder::build)
             .and_then(|plan| OptimizeProjections::new().rewrite(plan, &*self.state))
             .map_err(from_datafusion)?;
-        self.is_repeatable = true;
+        self.has_varying_calls = false;
         self.note_functions(&needed.data)?;
-        Ok(self.is_repeatable)
+        Ok(!self.has_varying_calls)
     }
 }

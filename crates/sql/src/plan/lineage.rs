@@ -111,6 +111,11 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Whether all data comes from the pinned versions, and none from files, variables or parameters.
+    pub(crate) fn reads_only_tables(&self) -> bool {
+        self.is_repeatable && self.context.parameters.is_empty()
+    }
+
     /// The lineage of a table that stores the result of a plan.
     pub(crate) fn lineage(&self, plan: &LogicalPlan) -> Result<Lineage> {
         let columns = self.result_schema(plan)?;
@@ -133,10 +138,13 @@ impl Planner<'_> {
                 None => inputs.push(traced_input(name, scan, &[], &[])?),
             }
         }
+        for input in &mut inputs {
+            input.is_fixed = !self.pinned.contains_key(&input.name);
+        }
         inputs.sort_by(|first, second| first.name.cmp(&second.name));
         Ok(Lineage {
             inputs,
-            has_other_inputs: !self.is_repeatable || !self.context.parameters.is_empty(),
+            has_other_inputs: !self.reads_only_tables() || self.has_varying_calls,
             ..Lineage::default()
         })
     }

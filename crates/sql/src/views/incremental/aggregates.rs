@@ -2,6 +2,8 @@
 //!
 //! The new aggregate groups by plain columns. Its first measure counts the rows, and each sum is followed by the count
 //! of its values. `DISTINCT` arguments come from an aggregate of their own, whose rows join the input in a union.
+//!
+//! An aggregate with any other function keeps its functions, and its changed groups are recomputed.
 
 use std::sync::Arc;
 
@@ -27,23 +29,40 @@ pub(super) fn call_of(value: &Expr) -> Option<&AggregateFunction> {
     }
 }
 
-/// What keeps an aggregate from being maintained.
-pub(super) fn obstacle(node: &Aggregate) -> Option<String> {
-    let schema = node.input.schema();
-    let is_scalar = |data_type: &DataType| {
-        is_storable(data_type) && (is_searchable(data_type) || data_type.is_floating())
-    };
-    for group in &node.group_expr {
-        if matches!(group, Expr::GroupingSet(_)) {
-            return Some("ROLLUP, CUBE or GROUPING SETS".to_owned());
-        }
-        if !group
-            .get_type(schema)
-            .is_ok_and(|data_type| is_scalar(&data_type))
-        {
-            return Some("groups of a nested, interval or NULL type".to_owned());
+/// How the stored groups of a rewritten aggregate follow its input.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Maintenance {
+    Merge,
+    Recompute,
+}
+
+impl Maintenance {
+    /// None unless [`stored_form`] built the aggregate. Only it names measures; a query's aliases are in projections.
+    pub(super) fn of(node: &Aggregate) -> Option<Self> {
+        match node.aggr_expr.first()? {
+            Expr::Alias(first) if first.name == measure_name(0) => Some(Self::Merge),
+            Expr::Alias(first) if first.name == recomputed_name(0) => Some(Self::Recompute),
+            _ => None,
         }
     }
+}
+
+/// Whether values of a type can identify a stored group.
+pub(super) fn is_scalar(data_type: &DataType) -> bool {
+    is_storable(data_type) && (is_searchable(data_type) || data_type.is_floating())
+}
+
+/// Whether a call such as `stddev(DISTINCT x)` relies on the optimizer to remove duplicates.
+pub(super) fn needs_distinct_input(node: &Aggregate) -> bool {
+    node.aggr_expr.iter().filter_map(call_of).any(|call| {
+        call.params.distinct
+            && !["count", "sum", "avg", "min", "max", "array_agg"].contains(&call.func.name())
+    })
+}
+
+/// Describes the first function whose results cannot be merged.
+pub(super) fn unmergeable(node: &Aggregate) -> Option<String> {
+    let schema = node.input.schema();
     node.aggr_expr.iter().find_map(|value| {
         let Some(call) = call_of(value) else {
             return Some("a composite aggregate".to_owned());
@@ -90,7 +109,7 @@ fn position_in<T: PartialEq>(list: &mut Vec<T>, item: T) -> usize {
         })
 }
 
-fn column(position: usize) -> Expr {
+pub(super) fn column(position: usize) -> Expr {
     ident(column_name(position))
 }
 
@@ -98,13 +117,38 @@ fn measure_name(position: usize) -> String {
     format!("m{position}")
 }
 
+fn recomputed_name(position: usize) -> String {
+    format!("__tidegate_measure_{position}")
+}
+
 pub(super) fn rewrite(node: &Aggregate) -> Result<LogicalPlan> {
-    let schema = node.input.schema();
-    let groups = node
-        .group_expr
+    let (plan, results) = stored_form(node, &node.group_expr)?;
+    project_as(plan, results, &node.schema)
+}
+
+/// The aggregate that is stored for one set of groups, and the expressions over it that give the groups and results.
+pub(super) fn stored_form(node: &Aggregate, groups: &[Expr]) -> Result<(LogicalPlan, Vec<Expr>)> {
+    let groups = groups
         .iter()
-        .map(|group| canonical(group.clone(), schema))
+        .map(|group| canonical(group.clone(), node.input.schema()))
         .collect::<Result<Vec<_>>>()?;
+    if unmergeable(node).is_none() {
+        return merged_form(node, &groups);
+    }
+    let groups = groups.into_iter().enumerate();
+    let groups =
+        groups.map(|(position, group)| group.alias(format!("__tidegate_group_{position}")));
+    let calls = node.aggr_expr.iter().filter_map(call_of).enumerate();
+    let calls = calls.map(|(position, call)| {
+        Expr::AggregateFunction(call.clone()).alias(recomputed_name(position))
+    });
+    let stored = Aggregate::try_new(Arc::clone(&node.input), groups.collect(), calls.collect())?;
+    let results = stored.schema.iter().map(Expr::from).collect();
+    Ok((LogicalPlan::Aggregate(stored), results))
+}
+
+fn merged_form(node: &Aggregate, groups: &[Expr]) -> Result<(LogicalPlan, Vec<Expr>)> {
+    let schema = node.input.schema();
     let mut arguments = Vec::new();
     let mut measures = Vec::new();
     let mut results: Vec<_> = (0..groups.len()).map(column).collect();
@@ -147,16 +191,12 @@ pub(super) fn rewrite(node: &Aggregate) -> Result<LogicalPlan> {
             _ => measures.extend([sum(argument.clone()), count(argument)]),
         }
     }
-    let rows = input_rows(&node.input, &groups, &arguments)?;
-    project_as(
-        grouped(rows, groups.len(), measures)?,
-        results,
-        &node.schema,
-    )
+    let rows = input_rows(&node.input, groups, &arguments)?;
+    Ok((grouped(rows, groups.len(), measures)?, results))
 }
 
 /// Gives equal floats equal bits: both zeros are one group, and so are all NaNs.
-fn canonical(value: Expr, schema: &DFSchema) -> Result<Expr> {
+pub(super) fn canonical(value: Expr, schema: &DFSchema) -> Result<Expr> {
     let value = value.unalias_nested().data;
     let (nan, zero) = match value.get_type(schema)? {
         DataType::Float32 => (lit(f32::NAN), lit(0_f32)),
@@ -206,6 +246,10 @@ fn input_rows(
         values[groups.len() + position] = column(groups.len());
         branches.push(project(Arc::new(pairs), values)?);
     }
+    union_all(branches)
+}
+
+pub(super) fn union_all(mut branches: Vec<LogicalPlan>) -> Result<LogicalPlan> {
     if branches.len() == 1 {
         return Ok(branches.remove(0));
     }
@@ -213,7 +257,7 @@ fn input_rows(
         .map(LogicalPlan::Union)
 }
 
-fn project(input: Arc<LogicalPlan>, values: Vec<Expr>) -> Result<LogicalPlan> {
+pub(super) fn project(input: Arc<LogicalPlan>, values: Vec<Expr>) -> Result<LogicalPlan> {
     let named = values
         .into_iter()
         .enumerate()

@@ -1,6 +1,7 @@
 //! Passes the changes of tables up through the operators that need no state.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::{cast, concat_batches, filter_record_batch};
@@ -12,15 +13,16 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 use datafusion::physical_expr::PhysicalExpr;
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use tidegate_change::Error;
 use tidegate_change::variant::stored_schema;
 use tidegate_delta::diff::{ChangeColumns, ChangeReader, RowChange};
-use tidegate_engine::lineage::Lineage;
+use tidegate_engine::lineage::{Lineage, STATE_PREFIX};
 use tidegate_query::Rows;
 
 use super::rows::{Change, conform, nullable, numbered};
 use super::state::read_as;
+use super::subqueries::{SubqueryValues, subqueries_of};
 use super::{Attempt, OUT_OF_MEMORY, Stop, log};
 use crate::dml::refresh_memory;
 use crate::plan::Executor;
@@ -40,6 +42,10 @@ pub(crate) struct Evaluator {
     is_cost_based: bool,
     /// Counts all intermediate rows until the refresh ends.
     memory: MemoryReservation,
+    /// The current values of the subqueries whose change has been computed.
+    pub(super) subqueries: SubqueryValues,
+    /// The inputs that were scanned in full.
+    scanned: Mutex<BTreeSet<String>>,
 }
 
 /// Expressions over the rows of a plan.
@@ -85,7 +91,7 @@ impl Collector<'_> {
     }
 }
 
-fn slices(rows: RecordBatch) -> impl Iterator<Item = RecordBatch> {
+pub(super) fn slices(rows: RecordBatch) -> impl Iterator<Item = RecordBatch> {
     let count = rows.num_rows();
     (0..count)
         .step_by(SLICE_ROWS)
@@ -112,6 +118,31 @@ impl Evaluator {
             recorded,
             is_cost_based,
             memory,
+            subqueries: SubqueryValues::default(),
+            scanned: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn scanned(&self) -> BTreeSet<String> {
+        self.scanned
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub(super) fn note_scan(&self, table: &str) {
+        if !table.starts_with(STATE_PREFIX) {
+            let mut scanned = self.scanned.lock().unwrap_or_else(PoisonError::into_inner);
+            scanned.insert(table.to_owned());
+        }
+    }
+
+    /// The most rows of a table that a refresh handles before it recomputes instead.
+    pub(super) fn rows_max(&self, table: &TableRows) -> u64 {
+        if self.is_cost_based {
+            log::economical_rows(&table.scan)
+        } else {
+            u64::MAX
         }
     }
 
@@ -147,7 +178,7 @@ impl Evaluator {
         let compiled = values.iter().map(|value| {
             self.executor
                 .state
-                .create_physical_expr(value.clone(), schema)
+                .create_physical_expr(self.subqueries.bind(value.clone())?.data, schema)
         });
         Ok(Expressions(compiled.collect::<Result<_, _>>()?))
     }
@@ -158,6 +189,11 @@ impl Evaluator {
                 LogicalPlan::TableScan(scan) => return self.table_change(scan).await,
                 LogicalPlan::Join(join) => return self.join_change(join).await,
                 _ => {}
+            }
+            if let [input] = plan.inputs().as_slice()
+                && !subqueries_of(plan).is_empty()
+            {
+                return self.subquery_change(plan, input).boxed().await;
             }
             // The other operators treat each row on its own. Constant relations have no input, and so no change.
             let mut removed = Vec::new();
@@ -193,11 +229,7 @@ impl Evaluator {
             }
             Some(input) => input.version,
         };
-        let rows_max = if self.is_cost_based {
-            log::economical_rows(&table.scan)
-        } else {
-            u64::MAX
-        };
+        let rows_max = self.rows_max(&table);
         let mut removed = self.collector(&scan.projected_schema);
         let mut added = self.collector(&scan.projected_schema);
         let changed = log::changed_rows(&table, &columns, since, rows_max).await?;
@@ -252,7 +284,7 @@ impl Evaluator {
                     let rows = numbered(rows.columns(), rows.num_rows())?;
                     let table = Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?);
                     let replace = |input: LogicalPlan| {
-                        read_as(Arc::<MemTable>::clone(&table), input.schema())
+                        read_as("rows", Arc::<MemTable>::clone(&table), input.schema())
                             .map(Transformed::yes)
                     };
                     return self.run(plan.clone().map_children(replace)?.data).await;
@@ -262,10 +294,18 @@ impl Evaluator {
         })
     }
 
+    /// Runs a plan, and notes the inputs that it scans.
+    pub(super) async fn scan(&self, plan: LogicalPlan) -> Attempt<Rows> {
+        for table in TableRows::all_in(&plan)? {
+            self.note_scan(&table.name);
+        }
+        Ok(self.executor.execute_optimized(plan).await?)
+    }
+
     /// All rows of a plan.
     pub(super) async fn run(&self, plan: LogicalPlan) -> Attempt<RecordBatch> {
         let mut result = self.collector(plan.schema());
-        let mut rows = self.executor.execute_optimized(plan).await?;
+        let mut rows = self.scan(plan).await?;
         while let Some(batch) = rows.next_batch().await? {
             result.push(&batch)?;
         }

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Aggregate, LogicalPlan};
 use futures::TryStreamExt;
 use tidegate_change::Error;
 
-use super::aggregates::call_of;
+use super::aggregates::{Maintenance, call_of};
 use super::exact_sum::{self, ExactSum};
 use super::rows::{Change, RowCounts, conform, distinct, nullable, union};
 use super::state::group_keys;
@@ -39,6 +39,14 @@ impl Evaluator {
     ) -> Attempt<Change> {
         let plan = LogicalPlan::Aggregate(node.clone());
         let input = self.change(&node.input).await?.consolidated()?;
+        if Maintenance::of(node) == Some(Maintenance::Recompute) {
+            let keys = self.compile(&node.group_expr, node.input.schema())?;
+            let groups = distinct(&keys.evaluate(&input.all_rows()?)?)?;
+            return Ok(Change {
+                removed: self.stored_groups(node, table, &groups).await?,
+                added: self.recomputed_groups(node, groups).await?,
+            });
+        }
         let partial = Change {
             removed: self.apply(&plan, input.removed).await?,
             added: self.apply(&plan, input.added).await?,
@@ -49,18 +57,23 @@ impl Evaluator {
         }
         let stored = self.stored_groups(node, table, &groups).await?;
         let (merged, unknown) = merge(node, &groups, &stored, &partial)?;
-        let recomputed = if node.group_expr.is_empty() && unknown.num_rows() > 0 {
-            self.run(plan).await?
-        } else {
-            let rows = self
-                .matching(&node.input, &node.group_expr, unknown)
-                .await?;
-            self.apply(&plan, rows).await?
-        };
         Ok(Change {
             removed: stored,
-            added: union(&merged, &recomputed)?,
+            added: union(&merged, &self.recomputed_groups(node, unknown).await?)?,
         })
+    }
+
+    async fn recomputed_groups(
+        &self,
+        node: &Aggregate,
+        groups: RecordBatch,
+    ) -> Attempt<RecordBatch> {
+        let plan = LogicalPlan::Aggregate(node.clone());
+        if node.group_expr.is_empty() && groups.num_rows() > 0 {
+            return self.run(plan).await;
+        }
+        let rows = self.matching(&node.input, &node.group_expr, groups).await?;
+        self.apply(&plan, rows).await
     }
 
     async fn stored_groups(

@@ -1,7 +1,8 @@
 //! Computes how the result of a plan changed between two sets of input versions.
 //!
-//! - `strategy` decides which operators of a plan are maintained, and `aggregates` rewrites them to mergeable ones.
-//! - `log` reads the change of a table. `evaluator` passes it up the plan, with `joins` for joins.
+//! - `strategy` decides which operators of a plan are maintained, from its `obstacles`. `rewrite` gives them simpler
+//!   forms, with `aggregates` and `grouping_sets`.
+//! - `log` reads the change of a table. `evaluator` passes it up the plan, with `joins` and `subqueries`.
 //! - `matching` finds the current rows of a plan by key. Earlier rows are those with the change undone, so no earlier
 //!   version is ever searched.
 //! - `state` stores the result of an aggregate or a window, and `groups` merges changes into it.
@@ -11,13 +12,17 @@
 mod aggregates;
 mod evaluator;
 mod exact_sum;
+mod grouping_sets;
 mod groups;
 mod joins;
 mod log;
 mod matching;
+mod obstacles;
+mod rewrite;
 mod rows;
 mod state;
 mod strategy;
+mod subqueries;
 
 use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
@@ -25,7 +30,7 @@ use tidegate_change::{Code, Error};
 
 use crate::error::{from_arrow, from_datafusion};
 pub(super) use evaluator::Evaluator;
-pub(super) use state::{StateTable, is_stateful};
+pub(super) use state::StateTable;
 pub(super) use strategy::Strategy;
 
 const OUT_OF_MEMORY: &str = "the changed rows exceed its memory limit";
