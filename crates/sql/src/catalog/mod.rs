@@ -3,6 +3,7 @@
 mod alter;
 mod dependents;
 mod history;
+pub(crate) mod listing;
 pub(crate) mod spec;
 
 use tidegate_change::{Code, Error, Result};

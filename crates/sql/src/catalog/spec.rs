@@ -11,6 +11,7 @@ use tidegate_change::{Code, Error, Result, TableSpec, types, yaml};
 use tidegate_delta::properties::{INDEXED_COLUMNS, STATS_COLUMNS};
 
 use crate::error::{invalid, unknown_column, unsupported};
+pub(crate) use crate::syntax::statement::column_comment;
 use crate::syntax::statement::{ColumnDefinition, TableDefinition};
 
 /// Properties that every table has in effect, so that `true` asks for nothing new.
@@ -75,10 +76,6 @@ pub(crate) fn without_effect(definition: &TableDefinition) -> Vec<String> {
             keys.join(", ")
         )],
     }
-}
-
-pub(crate) fn column_comment(column: &str) -> String {
-    format!("column.{column}.comment")
 }
 
 /// The exact spelling of a column.

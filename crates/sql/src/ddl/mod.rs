@@ -1,8 +1,10 @@
 //! Statements that create, alter, maintain and drop tables.
 
+mod columns;
 mod maintenance;
 mod primary_key;
 mod replace;
+mod schema;
 
 use futures::FutureExt;
 use serde_json::json;
@@ -21,6 +23,7 @@ use crate::outcome::Outcome;
 use crate::plan::Planner;
 use crate::syntax::statement::{CreateTable, Name, TableCommand};
 use maintenance::{cluster_by, optimize, vacuum};
+pub(crate) use schema::drop_schema;
 
 pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<Outcome> {
     let (writer, reader) = (
@@ -76,16 +79,19 @@ pub(crate) async fn new_spec(
         let plan = planner.query(query).await?;
         definition.columns = columns_of(&*planner.result_schema(&plan)?)?;
     }
-    let mode = match (
-        definition.primary_key.is_empty(),
-        definition.properties.contains_key("tidegate.sequence_by"),
-    ) {
+    let has_sequence = definition.properties.contains_key("tidegate.sequence_by");
+    let mode = implied_mode(&definition.primary_key, has_sequence);
+    let base = parse_spec(&json!({"name": table, "mode": mode, "dialect": "spark"}))?;
+    definition.apply_to(context.session.with_table_defaults(base))
+}
+
+/// The mode of a table whose properties name none.
+pub(crate) fn implied_mode(keys: &[String], has_sequence: bool) -> &'static str {
+    match (keys.is_empty(), has_sequence) {
         (true, _) => "append",
         (false, false) => "insert_only",
         (false, true) => "cdc",
-    };
-    let base = parse_spec(&json!({"name": table, "mode": mode, "dialect": "spark"}))?;
-    definition.apply_to(context.session.with_table_defaults(base))
+    }
 }
 
 pub(crate) async fn manage(
@@ -103,6 +109,7 @@ pub(crate) async fn manage(
     let table = context.session.namespace.table(&name, &reader);
     let permission = match command {
         TableCommand::Alter(_)
+        | TableCommand::Edit(_)
         | TableCommand::ClusterBy(_)
         | TableCommand::RenameColumn { .. }
         | TableCommand::DropColumns { .. } => Permission::Write(&table),
@@ -113,8 +120,15 @@ pub(crate) async fn manage(
         | TableCommand::RestoreTimestamp(_) => Permission::Admin,
     };
     context.caller.require_on(permission, &table)?;
-    check_no_view(&reader, &table)?;
+    if !matches!(command, TableCommand::Edit(_)) {
+        check_no_view(&reader, &table)?;
+    }
     match command {
+        TableCommand::Edit(edits) => {
+            columns::edit(context, &writer, &reader, &table, &edits)
+                .boxed()
+                .await
+        }
         TableCommand::Alter(changes) => {
             let outcome = alter_table(&writer, &table, &changes).await?;
             Ok(outcome.with_notes(without_effect(&changes)))

@@ -1,6 +1,5 @@
 //! Flight SQL's catalog calls. They list only the tables that the caller may inspect.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
@@ -8,16 +7,23 @@ use arrow::compute::kernels::comparison::like;
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::{Command, CommandGetPrimaryKeys, CommandGetTables};
+use futures::TryStreamExt;
 use tidegate_change::{Error, Result};
 use tidegate_engine::Reader;
-use tidegate_engine::access::Permission;
 
 use super::{not_offered, server_info};
+use crate::catalog::listing::{CatalogEntry, catalogs_of, schemas_of, visible_entries};
 use crate::context::Context;
 use crate::error::from_arrow;
-use crate::session::{DEFAULT_CATALOG, DEFAULT_SCHEMA, Namespace};
+use crate::plan::definitions::{EntryDefinition, ViewColumns};
 
-const TABLE_TYPE: &str = "TABLE";
+/// Includes materialized views, because many tools ask for no other types than these two.
+const TABLE: &str = "TABLE";
+const VIEW: &str = "VIEW";
+
+fn table_type(entry: &CatalogEntry) -> &'static str {
+    if entry.is_logical_view() { VIEW } else { TABLE }
+}
 
 fn failed(error: FlightError) -> Error {
     Error::internal("failed to build Flight SQL metadata").with_source(error)
@@ -25,16 +31,7 @@ fn failed(error: FlightError) -> Error {
 
 pub(super) async fn rows(context: &Context, command: Command) -> Result<RecordBatch> {
     let reader = context.engine.host.reader().await?;
-    let visible: Vec<&str> = reader
-        .names_after(None)
-        .filter(|table| context.caller.allows(Permission::Inspect(table)))
-        .collect();
-    let mut schemas: BTreeSet<_> = visible
-        .iter()
-        .map(|table| Namespace::of_table(table).0)
-        .map(|own| (own.catalog, own.schema))
-        .collect();
-    schemas.insert((DEFAULT_CATALOG.to_owned(), DEFAULT_SCHEMA.to_owned()));
+    let visible = visible_entries(&reader, &context.caller);
     match command {
         Command::CommandGetSqlInfo(request) => server_info::sql_info(request.info).map_err(failed),
         Command::CommandGetXdbcTypeInfo(request) => {
@@ -43,26 +40,28 @@ pub(super) async fn rows(context: &Context, command: Command) -> Result<RecordBa
         Command::CommandGetImportedKeys(_)
         | Command::CommandGetExportedKeys(_)
         | Command::CommandGetCrossReference(_) => Ok(foreign_keys()),
-        Command::CommandGetTables(request) => tables(&reader, &visible, request).await,
-        Command::CommandGetPrimaryKeys(request) => primary_keys(&reader, &visible, request).await,
+        Command::CommandGetTables(request) => tables(context, &reader, visible, request).await,
+        Command::CommandGetPrimaryKeys(request) => {
+            primary_keys(context, &reader, visible, request).await
+        }
         Command::CommandGetCatalogs(request) => {
             let mut rows = request.into_builder();
-            let catalogs: BTreeSet<_> = schemas.into_iter().map(|(catalog, _)| catalog).collect();
-            catalogs
+            catalogs_of(&visible)
                 .into_iter()
                 .for_each(|catalog| rows.append(catalog));
             rows.build().map_err(failed)
         }
         Command::CommandGetDbSchemas(request) => {
             let mut rows = request.into_builder();
-            schemas
-                .into_iter()
-                .for_each(|(catalog, schema)| rows.append(catalog, schema));
+            for namespace in schemas_of(&visible) {
+                rows.append(namespace.catalog, namespace.schema);
+            }
             rows.build().map_err(failed)
         }
         Command::CommandGetTableTypes(request) => {
             let mut rows = request.into_builder();
-            rows.append(TABLE_TYPE);
+            rows.append(TABLE);
+            rows.append(VIEW);
             rows.build().map_err(failed)
         }
         other => Err(not_offered(&other)),
@@ -96,62 +95,94 @@ fn foreign_keys() -> RecordBatch {
     RecordBatch::new_empty(Arc::new(Schema::new(fields)))
 }
 
+fn retain_like(
+    entries: &mut Vec<CatalogEntry>,
+    pattern: Option<&str>,
+    name: fn(&CatalogEntry) -> &String,
+) -> Result<()> {
+    let names = StringArray::from_iter_values(entries.iter().map(name));
+    let matches =
+        like(&names, &StringArray::new_scalar(pattern.unwrap_or("%"))).map_err(from_arrow)?;
+    let mut matches = matches.iter();
+    entries.retain(|_| matches.next() == Some(Some(true)));
+    Ok(())
+}
+
 async fn tables(
+    context: &Context,
     reader: &Reader,
-    visible: &[&str],
+    mut entries: Vec<CatalogEntry>,
     request: CommandGetTables,
 ) -> Result<RecordBatch> {
-    let pattern =
-        StringArray::new_scalar(request.table_name_filter_pattern.as_deref().unwrap_or("%"));
+    // The builder filters too, but only after every table would have been opened.
+    let (types, has_columns) = (&request.table_types, request.include_schema);
+    entries.retain(|entry| {
+        request
+            .catalog
+            .iter()
+            .all(|wanted| *wanted == entry.namespace.catalog)
+            && (types.is_empty() || types.iter().any(|wanted| wanted == table_type(entry)))
+    });
+    retain_like(
+        &mut entries,
+        request.db_schema_filter_pattern.as_deref(),
+        |entry| &entry.namespace.schema,
+    )?;
+    retain_like(
+        &mut entries,
+        request.table_name_filter_pattern.as_deref(),
+        |entry| &entry.name,
+    )?;
     let mut rows = request.into_builder();
-    for table in visible {
-        let (namespace, name) = Namespace::of_table(table);
-        // The builder filters too, but only after the log of every table would have been read.
-        let is_wanted = like(&StringArray::from(vec![name]), &pattern)
-            .map_err(from_arrow)?
-            .value(0);
-        let columns = match is_wanted && rows.include_schema() {
-            true => Arc::clone(reader.snapshot(table, None).await?.schema().arrow()),
-            false => Arc::new(Schema::empty()),
-        };
-        rows.append(
-            namespace.catalog,
-            namespace.schema,
-            name,
-            TABLE_TYPE,
-            &columns,
-        )
-        .map_err(failed)?;
+    let mut append = |entry: &CatalogEntry, columns: &Schema| {
+        let (catalog, schema) = (&entry.namespace.catalog, &entry.namespace.schema);
+        rows.append(catalog, schema, &entry.name, table_type(entry), columns)
+            .map_err(failed)
+    };
+    if has_columns {
+        let mut definitions =
+            EntryDefinition::load_all(context, reader, entries, ViewColumns::IfUsable);
+        while let Some(table) = definitions.try_next().await? {
+            append(&table.entry, &table.arrow_columns)?;
+        }
+    } else {
+        for entry in &entries {
+            append(entry, &Schema::empty())?;
+        }
     }
     rows.build().map_err(failed)
 }
 
 async fn primary_keys(
+    context: &Context,
     reader: &Reader,
-    visible: &[&str],
+    mut entries: Vec<CatalogEntry>,
     request: CommandGetPrimaryKeys,
 ) -> Result<RecordBatch> {
+    entries.retain(|entry| {
+        entry.name == request.table
+            && request
+                .catalog
+                .iter()
+                .all(|wanted| *wanted == entry.namespace.catalog)
+            && request
+                .db_schema
+                .iter()
+                .all(|wanted| *wanted == entry.namespace.schema)
+    });
     let (mut names, mut positions) = (Vec::new(), Vec::new());
-    for table in visible {
-        let (Namespace { catalog, schema }, name) = Namespace::of_table(table);
-        let fits = |wanted: &Option<String>, own: &String| {
-            wanted.as_ref().is_none_or(|wanted| wanted == own)
-        };
-        if name != request.table
-            || !fits(&request.catalog, &catalog)
-            || !fits(&request.db_schema, &schema)
-        {
-            continue;
-        }
-        let spec = reader.resolved(table).await?.spec;
-        let is_unique = !spec.keeps_history();
-        for (position, key) in (1..).zip(spec.keys).filter(|_| is_unique) {
+    let mut definitions = EntryDefinition::load_all(context, reader, entries, ViewColumns::Skipped);
+    while let Some(table) = definitions.try_next().await? {
+        for (position, key) in (1..).zip(table.primary_key()) {
+            let CatalogEntry {
+                namespace, name, ..
+            } = table.entry.clone();
             names.push([
-                catalog.clone(),
-                schema.clone(),
-                name.to_owned(),
-                key,
-                format!("{name}_pk"),
+                namespace.catalog,
+                namespace.schema,
+                name,
+                key.clone(),
+                table.primary_key_name(),
             ]);
             positions.push(position);
         }

@@ -6,11 +6,13 @@
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use datafusion::sql::sqlparser::dialect::DatabricksDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use futures::TryStreamExt;
 use tidegate_change::{Result, types};
-use tidegate_engine::access::Permission;
 
+use crate::catalog::listing::visible_entries;
 use crate::context::Context;
 use crate::error::invalid;
+use crate::plan::definitions::{EntryDefinition, ViewColumns};
 use crate::session::Namespace;
 
 /// Words between a parameter and the column that it is compared with.
@@ -23,16 +25,13 @@ pub(super) async fn schema(context: &Context, sql: &str) -> Result<Schema> {
     let statement = Tokens::of(sql)?;
     let reader = context.engine.host.reader().await?;
     let mut tables = Vec::new();
-    for table in reader.names_after(None) {
-        let mentions = statement.mentions(table);
-        if !mentions.is_empty() && context.caller.allows(Permission::Inspect(table)) {
-            let snapshot = reader.snapshot(table, None).await?;
-            let columns = snapshot.schema().arrow();
-            tables.extend(
-                mentions
-                    .into_iter()
-                    .map(|at| (at, SchemaRef::clone(columns))),
-            );
+    let mut entries = visible_entries(&reader, &context.caller);
+    entries.retain(|entry| !statement.mentions(entry.full_name()).is_empty());
+    let mut definitions =
+        EntryDefinition::load_all(context, &reader, entries, ViewColumns::IfUsable);
+    while let Some(table) = definitions.try_next().await? {
+        for at in statement.mentions(table.entry.full_name()) {
+            tables.push((at, SchemaRef::clone(&table.arrow_columns)));
         }
     }
     tables.sort_by_key(|(at, _)| *at);

@@ -8,10 +8,13 @@
 mod catalog;
 mod clauses;
 mod columns;
+pub(crate) mod comparisons;
 mod deduplication;
+pub(crate) mod definitions;
 mod expectations;
 mod external;
 mod incremental;
+mod information_schema;
 pub(crate) mod lineage;
 mod operators;
 mod ordering;
@@ -49,6 +52,7 @@ use crate::syntax::Fragment;
 use catalog::Catalog;
 pub(crate) use columns::first_column;
 pub(crate) use incremental::{Destination, Shape};
+pub(crate) use information_schema::InformationSchema;
 use rewrite::Rewriter;
 use spellings::{Scope, Spellings};
 use streams::Streams;
@@ -71,8 +75,10 @@ pub(crate) struct Planner<'a> {
     namespace: Namespace,
     /// Those of the session, or those that the view or flow in scope stores.
     pub(crate) settings: Settings,
-    /// Whether the result depends on nothing but the `pinned` versions.
+    /// Whether it reads nothing but the `pinned` versions.
     is_repeatable: bool,
+    /// Whether it calls a function such as `now()` or `rand()`.
+    has_varying_calls: bool,
     /// The lowercase columns of all relations.
     columns: HashSet<String>,
     open_views: Vec<String>,
@@ -98,6 +104,7 @@ impl<'a> Planner<'a> {
             namespace: context.session.namespace.clone(),
             settings: context.session.query_settings(),
             is_repeatable: true,
+            has_varying_calls: false,
             columns: HashSet::new(),
             open_views: Vec::new(),
             relations: 0,

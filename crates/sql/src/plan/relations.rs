@@ -13,9 +13,9 @@ use tidegate_change::{Code, Error, Result, TableVersion, types};
 use tidegate_engine::access::Permission;
 use tidegate_query::Scan;
 
-use super::Planner;
 use super::external::{is_location, location};
 use super::rewrite::Relation;
+use super::{InformationSchema, Planner};
 use crate::catalog::{history, table_of};
 use crate::error::{at, from_datafusion, invalid, unsupported};
 use crate::session::find_view;
@@ -86,6 +86,13 @@ impl Planner<'_> {
             && marker == HISTORY
         {
             return self.history(name).await;
+        }
+        if relation.version.is_none()
+            && let Some(catalog) = InformationSchema::find(self.context, &self.reader, &name)
+        {
+            self.is_repeatable = false;
+            self.remember(&catalog.schema());
+            return Ok(Arc::new(catalog));
         }
         let table = self.readable(&relation.name)?;
         let Some(as_of) = relation.version else {

@@ -234,6 +234,9 @@ fn parse(part: &mut ScriptPart, piece: &Piece, session: &Session) -> Result<Vec<
         part.sql = piece.substituted(&session.settings)?;
     }
     let (start, Some(text)) = (piece.start(), scanner::setting(&part.sql)) else {
+        if session.has_double_quoted_names() {
+            part.sql = scanner::with_backticks(&part.sql);
+        }
         let statements = syntax::parse(&part.sql, part.line_offset)?;
         return match statements.get(1) {
             Some(second) => Err(at(

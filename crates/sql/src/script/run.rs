@@ -238,6 +238,9 @@ impl Context {
             Statement::Inspect(what) => inspect::run(self, what).boxed(),
             Statement::CreateTable(create) => ddl::create(self, *create).boxed(),
             Statement::Table(name, command) => ddl::manage(self, name, command).boxed(),
+            Statement::DropSchema { name, cascades } => {
+                ddl::drop_schema(self, name, cascades).boxed()
+            }
             Statement::Dml(statement) => dml::run(self, *statement).boxed(),
             Statement::CreateFlow(flow) => flows::create(self, *flow).boxed(),
             Statement::CreateStreamingTable {

@@ -6,7 +6,7 @@ use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::Result;
 
 use crate::error::{at, invalid};
-use crate::syntax::quote_text;
+use crate::syntax::{quote_name, quote_text};
 
 /// Separates the cells of an exported notebook.
 const CELL_END: &str = "-- COMMAND ----------";
@@ -137,9 +137,7 @@ fn comment_length(before: &str, text: &str) -> Option<usize> {
 fn quoted_length(before: &str, text: &str) -> Option<usize> {
     let mut characters = text.char_indices();
     let (_, quote) = characters.next().filter(|(_, own)| "'\"`".contains(*own))?;
-    let is_raw = before
-        .strip_suffix(['r', 'R'])
-        .is_some_and(|rest| !rest.ends_with(is_name_part));
+    let is_raw = starts_raw_string(before);
     while let Some((position, character)) = characters.next() {
         if character == quote {
             return Some(position + 1);
@@ -149,6 +147,35 @@ fn quoted_length(before: &str, text: &str) -> Option<usize> {
         }
     }
     Some(text.len())
+}
+
+fn starts_raw_string(before: &str) -> bool {
+    before
+        .strip_suffix(['r', 'R'])
+        .is_some_and(|rest| !rest.ends_with(is_name_part))
+}
+
+/// Rewrites double-quoted names, so that a stored definition means the same in every session.
+pub(super) fn with_backticks(statement: &str) -> String {
+    let (mut text, mut rest) = (String::new(), statement);
+    while let Some(first) = rest.chars().next() {
+        let is_name = first == '"' && !starts_raw_string(&text);
+        let mut length = quoted_length(&text, rest).unwrap_or_else(|| first.len_utf8());
+        // A doubled quote continues the name.
+        while is_name && rest[length..].starts_with('"') {
+            length += quoted_length("", &rest[length..]).unwrap_or(1);
+        }
+        let part;
+        (part, rest) = rest.split_at(length);
+        match part
+            .strip_prefix('"')
+            .and_then(|name| name.strip_suffix('"'))
+        {
+            Some(name) if is_name => text.push_str(&quote_name(&name.replace("\"\"", "\""))),
+            _ => text.push_str(part),
+        }
+    }
+    text
 }
 
 fn is_name_part(character: char) -> bool {

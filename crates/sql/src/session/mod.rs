@@ -71,8 +71,8 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// The statements that define it as a temporary view.
-    pub(crate) fn to_sql(&self, name: &str) -> String {
+    /// The clauses that define its expectations.
+    pub(crate) fn constraints(&self) -> Vec<String> {
         let rule = |own: &Expectation| {
             let action = match own.on_violation {
                 OnViolation::Warn => "",
@@ -85,7 +85,12 @@ impl View {
                 own.expect
             )
         };
-        let rules: Vec<_> = self.expectations.iter().map(rule).collect();
+        self.expectations.iter().map(rule).collect()
+    }
+
+    /// The statements that define it as a temporary view.
+    pub(crate) fn to_sql(&self, name: &str) -> String {
+        let rules = self.constraints();
         let rules = match rules.is_empty() {
             true => String::new(),
             false => format!(" ({})", rules.join(", ")),
@@ -99,7 +104,7 @@ impl View {
 }
 
 /// The current catalog and schema.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Namespace {
     pub(crate) catalog: String,
     pub(crate) schema: String,
@@ -238,6 +243,12 @@ impl Namespace {
                 schema: schema.clone(),
             },
         }
+    }
+
+    /// Whether both are the same, in any case.
+    pub(crate) fn matches(&self, other: &Self) -> bool {
+        self.catalog.eq_ignore_ascii_case(&other.catalog)
+            && self.schema.eq_ignore_ascii_case(&other.schema)
     }
 
     /// The namespace after a statement.

@@ -4,7 +4,7 @@ use tidegate_change::spec::FeedMode;
 use tidegate_change::{Result, TableSpec};
 
 use crate::error::{invalid, unsupported};
-use crate::names::{ANSI, FILE_RULES};
+use crate::names::{ANSI, DOUBLE_QUOTES, FILE_RULES};
 use crate::session::Session;
 use crate::settings::{FileRules, Settings};
 use crate::syntax::statement::{Inspection, Statement};
@@ -25,8 +25,9 @@ pub(crate) const SUBSTITUTES: &str = "spark.sql.variable.substitute";
 const TIME_ZONE: &str = "spark.sql.session.timeZone";
 
 /// The settings that a definition depends on, with their defaults.
-const OF_DEFINITIONS: [(&str, &str); 4] = [
+const OF_DEFINITIONS: [(&str, &str); 5] = [
     (ANSI, "true"),
+    (DOUBLE_QUOTES, "false"),
     (FILE_RULES, "warn"),
     (DEFAULT_FEED, "false"),
     (DEFAULT_ROW_TRACKING, "false"),
@@ -88,6 +89,23 @@ fn unquoted(value: &str) -> &str {
     value.trim_matches(['\'', '"'])
 }
 
+impl Settings {
+    /// The statements that change other settings into these.
+    pub(crate) fn statements_after(self, other: Self) -> Vec<String> {
+        let mut statements = Vec::new();
+        if self.is_ansi_off != other.is_ansi_off {
+            statements.push(format!("SET {ANSI} = {};", !self.is_ansi_off));
+        }
+        if self.file_rules != other.file_rules {
+            statements.push(format!(
+                "SET {FILE_RULES} = {};",
+                serde_json::json!(self.file_rules)
+            ));
+        }
+        statements
+    }
+}
+
 impl Session {
     /// Stores a setting, and returns what that does.
     pub(crate) fn set(&mut self, key: &str, value: &str) -> String {
@@ -109,6 +127,11 @@ impl Session {
                 .and_then(FileRules::parse)
                 .unwrap_or_default(),
         }
+    }
+
+    /// Whether double quotes enclose names. As in Spark, that also needs ANSI mode.
+    pub(crate) fn has_double_quoted_names(&self) -> bool {
+        self.flag(DOUBLE_QUOTES) == Some(true) && !self.query_settings().is_ansi_off
     }
 
     pub(crate) fn definition_settings(&self) -> DefinitionSettings {

@@ -1,13 +1,16 @@
 //! The grammar of the statements that define and maintain tables and views.
 
 use tidegate_change::Result;
+use tidegate_cluster::metadata::SpecSummary;
 
 use super::cursor::Cursor;
 use super::definition::Defined;
 use super::quote_name;
 use super::statement::{
-    CreateTable, PRIVATE, Statement, TableCommand, TableDefinition, ViewDefinition,
+    CreateTable, DefinitionEdit, Statement, TableCommand, TableDefinition, ViewDefinition,
+    column_comment,
 };
+use super::types::arrow_type;
 use crate::error::{at, invalid, unsupported};
 
 impl Cursor {
@@ -63,7 +66,7 @@ impl Cursor {
         let mut definition = self.definition(defined)?;
         if is_stored && is_temporary {
             let properties = &mut definition.properties;
-            properties.insert(PRIVATE.to_owned(), "true".to_owned());
+            properties.insert(SpecSummary::PRIVATE.to_owned(), "true".to_owned());
         }
         if is_table && is_streaming {
             let flow = self.inline_flow(&name)?.map(Box::new);
@@ -99,6 +102,14 @@ impl Cursor {
 
     pub(super) fn alter(&mut self) -> Result<Statement> {
         let (name, mut changes) = (self.name()?, TableDefinition::default());
+        self.reject(&["RENAME TO"]).map_err(|error| {
+            error.with_hint("use CREATE TABLE new AS SELECT * FROM old and DROP TABLE old, or create a view with the new name")
+        })?;
+        if self.take("ALTER") || self.take("CHANGE") {
+            self.take_before_name("COLUMN");
+            let edits = self.separated(",", Self::column_edit)?;
+            return Ok(Statement::Table(name, TableCommand::Edit(edits)));
+        }
         if self.take("RENAME COLUMN") {
             let from = self.identifier()?;
             self.expect("TO")?;
@@ -150,9 +161,52 @@ impl Cursor {
         } else {
             return Err(self
                 .unsupported("clause")
-                .with_hint("ALTER TABLE supports SET TBLPROPERTIES, ADD COLUMNS, RENAME COLUMN, DROP COLUMNS, ADD PRIMARY KEY and CLUSTER BY"));
+                .with_hint("ALTER TABLE supports SET TBLPROPERTIES, ADD COLUMNS, ALTER COLUMN, RENAME COLUMN, DROP COLUMNS, ADD PRIMARY KEY and CLUSTER BY"));
         }
         Ok(Statement::Table(name, TableCommand::Alter(changes)))
+    }
+
+    pub(super) fn alter_view(&mut self) -> Result<Statement> {
+        Err(at(self.location(), unsupported("ALTER VIEW"))
+            .with_hint("use CREATE OR REPLACE VIEW; SHOW CREATE TABLE prints its definition"))
+    }
+
+    fn column_edit(&mut self) -> Result<DefinitionEdit> {
+        let column = self.identifier()?;
+        if let text @ Some(_) = self.comment()? {
+            return Ok(DefinitionEdit::Comment {
+                column: Some(column),
+                text,
+            });
+        }
+        if !self.take("TYPE") {
+            return Err(self
+                .unsupported("clause")
+                .with_hint("ALTER COLUMN supports COMMENT and TYPE of a top-level column"));
+        }
+        let start = self.location();
+        let data_type = arrow_type(&self.parse(|parser| parser.parse_data_type())?)
+            .map_err(|error| at(start, error))?;
+        Ok(DefinitionEdit::Type { column, data_type })
+    }
+
+    pub(super) fn comment_on(&mut self) -> Result<Statement> {
+        let is_column = self.take("COLUMN");
+        if !(is_column || self.take("TABLE") || self.take("VIEW") || self.take("MATERIALIZED VIEW"))
+        {
+            return Err(self
+                .unsupported("a comment on")
+                .with_hint("only tables, views and columns have comments"));
+        }
+        let mut name = self.name()?;
+        let column = name.pop_if(|_| is_column);
+        if name.is_empty() {
+            return Err(self.expected("table.column"));
+        }
+        self.expect("IS")?;
+        let text = (!self.take("NULL")).then(|| self.text()).transpose()?;
+        let edits = vec![DefinitionEdit::Comment { column, text }];
+        Ok(Statement::Table(name, TableCommand::Edit(edits)))
     }
 
     fn added_key(&mut self) -> Result<TableCommand> {
@@ -169,6 +223,13 @@ impl Cursor {
     }
 
     pub(super) fn drop_object(&mut self) -> Result<Statement> {
+        if self.take("SCHEMA") || self.take("DATABASE") {
+            self.take("IF EXISTS");
+            return Ok(Statement::DropSchema {
+                name: self.name()?,
+                cascades: !self.take("RESTRICT") && self.take("CASCADE"),
+            });
+        }
         if self.take("VIEW") {
             return Ok(Statement::DropView {
                 if_exists: self.take("IF EXISTS"),
@@ -237,6 +298,10 @@ impl ViewDefinition {
         if columns.is_empty() {
             return Ok(());
         }
+        let comments = columns
+            .iter()
+            .filter_map(|column| Some((column_comment(&column.name), column.comment.clone()?)));
+        self.definition.properties.extend(comments);
         let names: Vec<_> = columns.iter().map(|own| quote_name(&own.name)).collect();
         let items = columns
             .iter()

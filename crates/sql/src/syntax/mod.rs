@@ -27,7 +27,7 @@ pub(crate) use fragment::{Fragment, quote_name, quote_text};
 pub(crate) use lexer::{HISTORY, STREAM};
 pub(crate) use pipes::REPLACEMENT;
 pub(crate) use references::{Call, METADATA, MODIFICATION_TIME};
-use statement::{Assignment, Inspection, Statement};
+use statement::{Assignment, ColumnDetail, Inspection, Listed, Statement};
 
 /// A statement and where it starts.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ impl Cursor {
             return self.query().map(Statement::Query);
         }
         type Parse = fn(&mut Cursor) -> Result<Statement>;
-        let parsers: [(&str, Parse); 24] = [
+        let parsers: [(&str, Parse); 26] = [
             ("EXPLAIN", Self::explain),
             ("SHOW", |cursor| cursor.show().map(Statement::Inspect)),
             ("DESCRIBE", |cursor| {
@@ -75,6 +75,8 @@ impl Cursor {
             ("USE", Self::use_namespace),
             ("CREATE", Self::create),
             ("ALTER TABLE", Self::alter),
+            ("ALTER VIEW", Self::alter_view),
+            ("COMMENT ON", Self::comment_on),
             ("DROP", Self::drop_object),
             ("OPTIMIZE", Self::optimize),
             ("VACUUM", Self::vacuum),
@@ -131,12 +133,45 @@ impl Cursor {
         if self.take("TBLPROPERTIES") {
             return self.name().map(Inspection::Properties);
         }
-        self.expect("TABLES")?;
-        let namespace = (self.take("IN") || self.take("FROM"))
+        if self.take("CREATE TABLE") {
+            return self.name().map(Inspection::CreateStatement);
+        }
+        if self.take("COLUMNS") {
+            let mut name = self.within()?.ok_or_else(|| self.expected("IN"))?;
+            if name.len() == 1 {
+                name = [self.within()?.unwrap_or_default(), name].concat();
+            }
+            return Ok(Inspection::Columns(name, ColumnDetail::Names));
+        }
+        let lists = [
+            ("CATALOGS", Listed::Catalogs),
+            ("SCHEMAS", Listed::Schemas),
+            ("DATABASES", Listed::Schemas),
+            ("TABLES", Listed::Tables),
+            ("TABLE EXTENDED", Listed::ExtendedTables),
+            ("VIEWS", Listed::Views),
+        ];
+        let Some((_, what)) = lists.into_iter().find(|(words, _)| self.take(words)) else {
+            return Err(self.expected("CATALOGS, SCHEMAS, TABLES, VIEWS, COLUMNS or CREATE TABLE"));
+        };
+        let within = if what == Listed::Catalogs {
+            None
+        } else {
+            self.within()?
+        };
+        let has_pattern = self.take("LIKE") || matches!(self.peek(0), Token::SingleQuotedString(_));
+        let pattern = has_pattern.then(|| self.text()).transpose()?;
+        Ok(Inspection::List {
+            what,
+            within,
+            pattern,
+        })
+    }
+
+    fn within(&mut self) -> Result<Option<statement::Name>> {
+        (self.take("IN") || self.take("FROM"))
             .then(|| self.name())
-            .transpose()?;
-        let pattern = self.take("LIKE").then(|| self.text()).transpose()?;
-        Ok(Inspection::Tables { namespace, pattern })
+            .transpose()
     }
 
     fn describe(&mut self) -> Result<Inspection> {
@@ -151,9 +186,16 @@ impl Cursor {
         if self.take_before_name("DETAIL") {
             return self.name().map(Inspection::Detail);
         }
+        if self.take_before_name("SCHEMA") || self.take_before_name("DATABASE") {
+            self.take_before_name("EXTENDED");
+            return self.name().map(Inspection::Schema);
+        }
         self.take_before_name("TABLE");
-        self.reject(&["EXTENDED", "FORMATTED"])?;
-        self.name().map(Inspection::Columns)
+        let detail = match self.take_before_name("EXTENDED") || self.take_before_name("FORMATTED") {
+            true => ColumnDetail::Extended,
+            false => ColumnDetail::Types,
+        };
+        Ok(Inspection::Columns(self.name()?, detail))
     }
 
     fn declare(&mut self) -> Result<Statement> {

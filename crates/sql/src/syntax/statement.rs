@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::Expectation;
 
@@ -10,8 +11,10 @@ use super::Fragment;
 /// The parts of a dotted name, as written.
 pub(crate) type Name = Vec<String>;
 
-/// The property of a table that `SHOW TABLES` omits.
-pub(crate) const PRIVATE: &str = "table.private";
+/// The property that holds a column's comment.
+pub(crate) fn column_comment(column: &str) -> String {
+    format!("column.{column}.comment")
+}
 
 #[derive(Clone, Debug)]
 pub(crate) enum Statement {
@@ -21,6 +24,10 @@ pub(crate) enum Statement {
     UseCatalog(String),
     UseSchema(Name),
     CreateNamespace(Name),
+    DropSchema {
+        name: Name,
+        cascades: bool,
+    },
     /// `SET key = value`.
     Set {
         key: String,
@@ -85,11 +92,17 @@ impl Statement {
         match self {
             Self::Query(_) => "SELECT",
             Self::Explain(_) | Self::Inspect(Inspection::Refresh(..)) => "EXPLAIN",
-            Self::Inspect(Inspection::Tables { .. } | Inspection::Properties(_)) => "SHOW",
+            Self::Inspect(
+                Inspection::List { .. }
+                | Inspection::Properties(_)
+                | Inspection::CreateStatement(_)
+                | Inspection::Columns(_, ColumnDetail::Names),
+            ) => "SHOW",
             Self::Inspect(Inspection::Setting(_)) => "SET",
             Self::Inspect(_) => "DESCRIBE",
             Self::UseCatalog(_) | Self::UseSchema(_) => "USE",
             Self::CreateNamespace(_) => "CREATE SCHEMA",
+            Self::DropSchema { .. } => "DROP SCHEMA",
             Self::Set { .. } | Self::Variable(_) => "SET",
             Self::CreateView { .. } => "CREATE TEMPORARY VIEW",
             Self::CreatePermanentView { .. } => "CREATE VIEW",
@@ -102,6 +115,7 @@ impl Statement {
             Self::CreateFlow(_) => "CREATE FLOW",
             Self::Table(_, command) => match command {
                 TableCommand::Alter(_)
+                | TableCommand::Edit(_)
                 | TableCommand::AddPrimaryKey(_)
                 | TableCommand::ClusterBy(_)
                 | TableCommand::RenameColumn { .. }
@@ -146,11 +160,14 @@ pub(crate) struct ViewDefinition {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Inspection {
-    Tables {
-        namespace: Option<Name>,
+    List {
+        what: Listed,
+        within: Option<Name>,
         pattern: Option<String>,
     },
-    Columns(Name),
+    Schema(Name),
+    Columns(Name, ColumnDetail),
+    CreateStatement(Name),
     Query(Fragment),
     /// `SET key`.
     Setting(String),
@@ -162,6 +179,36 @@ pub(crate) enum Inspection {
     Properties(Name),
     /// How a stored materialized view, or one with this definition, is refreshed.
     Refresh(Name, Option<Box<ViewDefinition>>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listed {
+    Catalogs,
+    Schemas,
+    Tables,
+    ExtendedTables,
+    Views,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ColumnDetail {
+    Names,
+    Types,
+    /// Followed by the details of the table.
+    Extended,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum DefinitionEdit {
+    /// Sets or removes the comment of a column, or else of the table.
+    Comment {
+        column: Option<String>,
+        text: Option<String>,
+    },
+    Type {
+        column: String,
+        data_type: DataType,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -202,6 +249,7 @@ pub(crate) struct ColumnDefinition {
 #[derive(Clone, Debug)]
 pub(crate) enum TableCommand {
     Alter(TableDefinition),
+    Edit(Vec<DefinitionEdit>),
     AddPrimaryKey(Vec<String>),
     /// Empty for `NONE` and `AUTO`.
     ClusterBy(Vec<String>),

@@ -199,6 +199,20 @@ impl<'a> Rewriter<'a> {
                 "__relation_{}",
                 self.found.relations.len()
             ))]);
+        } else if name
+            .0
+            .iter()
+            .filter_map(|part| part.as_ident())
+            .any(|part| part.quote_style == Some('\''))
+        {
+            let hint = format!(
+                "quote names with backticks, or SET {} = true",
+                crate::names::DOUBLE_QUOTES
+            );
+            return Err(at(
+                start,
+                invalid("expected a table name, found a string").with_hint(hint),
+            ));
         }
         let key = name.to_string().to_ascii_lowercase();
         self.found.size.relation(key.clone());
