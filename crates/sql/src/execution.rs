@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::corrections::optimizer_rules;
 use crate::error::from_datafusion;
 
 /// Planning recurses over the statement. Only the touched part of a stack uses memory.
@@ -82,6 +83,7 @@ pub(crate) fn session_state(
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
+        .with_optimizer_rules(optimizer_rules())
         .build())
 }
 

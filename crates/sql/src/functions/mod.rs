@@ -1,8 +1,6 @@
 //! The functions that statements add to plans: casts to the types of columns, and parameters. Spark's functions are
 //! in [`tidegate_expression::spark`].
 
-mod outer_joins;
-
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
@@ -18,7 +16,6 @@ pub(crate) use tidegate_expression::spark::{sql_type, table_type};
 
 use crate::error::to_datafusion;
 use crate::syntax::types::sql_name;
-pub(crate) use outer_joins::hide_padded_constants;
 
 /// Starts the name of a parameter's function; its index follows.
 const PARAMETER: &str = "parameter:";

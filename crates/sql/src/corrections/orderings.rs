@@ -1,25 +1,27 @@
-//! DataFusion takes a column that is constant on one side of an outer join to be constant after it, although the
-//! join adds NULLs. It would then skip sorting by that column.
+//! DataFusion's physical planner skips a sort that is needed in two cases. It takes a column that is constant on one
+//! side of an outer join to be constant after it, although the join adds NULLs. And it takes the first columns above an
+//! aggregate to be unique even after a projection has put others there, so it does not break their ties.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, JoinType, LogicalPlan, Projection, ReturnFieldArgs, ScalarFunctionArgs,
     ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 
-/// Hides what is known about the padded columns of each outer join, in an optimized plan that depends on order.
-pub(crate) fn hide_padded_constants(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let mut uses_order = false;
-    plan.apply_with_subqueries(|node| {
-        uses_order |= matches!(
+use super::any_node;
+
+/// Hides what is known about those columns, in an optimized plan that depends on order.
+pub(crate) fn hide_false_orderings(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let uses_order = any_node(&plan, |node| {
+        matches!(
             node,
             LogicalPlan::Sort(_) | LogicalPlan::Window(_) | LogicalPlan::Aggregate(_)
-        );
-        Ok(TreeNodeRecursion::Continue)
+        )
     })?;
     if uses_order {
         Ok(plan.transform_up_with_subqueries(hide)?.data)
@@ -29,6 +31,9 @@ pub(crate) fn hide_padded_constants(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 fn hide(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if breaks_ties_of_groups(&node)? {
+        return node.map_children(|input| hide_columns(input, 0..usize::MAX));
+    }
     let LogicalPlan::Join(join) = &node else {
         return Ok(Transformed::no(node));
     };
@@ -39,6 +44,37 @@ fn hide(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         JoinType::Full => 0..usize::MAX,
         _ => return Ok(Transformed::no(node)),
     };
+    hide_columns(node, padded)
+}
+
+/// Whether an operator sorts by several keys, and its input has groups that are already sorted.
+fn breaks_ties_of_groups(node: &LogicalPlan) -> Result<bool> {
+    let has_several_keys = |term: &Expr| {
+        Ok(
+            matches!(term, Expr::WindowFunction(call) if call.params.partition_by.len() + call.params.order_by.len() > 1),
+        )
+    };
+    let input = match node {
+        LogicalPlan::Sort(sort) if sort.expr.len() > 1 => &sort.input,
+        // The functions of one window operator have the same keys.
+        LogicalPlan::Window(window) => match window.window_expr.first() {
+            Some(call) if call.exists(has_several_keys)? => &window.input,
+            _ => return Ok(false),
+        },
+        _ => return Ok(false),
+    };
+    // Joins and unions forget which columns are unique.
+    let mut below = std::iter::successors(Some(input.as_ref()), |node| match node.inputs()[..] {
+        [input] => Some(input),
+        _ => None,
+    });
+    Ok(below
+        .clone()
+        .any(|node| matches!(node, LogicalPlan::Aggregate(_)))
+        && below.any(|node| matches!(node, LogicalPlan::Sort(_) | LogicalPlan::Window(_))))
+}
+
+fn hide_columns(node: LogicalPlan, positions: Range<usize>) -> Result<Transformed<LogicalPlan>> {
     let arities = vec![TypeSignature::Nullary, TypeSignature::Any(2)];
     let opaque = ScalarUDF::new_from_impl(Opaque(Signature::one_of(arities, Volatility::Volatile)));
     let schema = Arc::clone(node.schema());
@@ -48,7 +84,7 @@ fn hide(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         .enumerate()
         .map(|(index, column)| {
             let value = Expr::Column(column.clone());
-            if !padded.contains(&index) {
+            if !positions.contains(&index) {
                 return value;
             }
             // A function of only constants would count as constant, so it gets an argument without any.
