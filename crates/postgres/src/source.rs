@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use tidegate_capture::mirror::{self, SourceTable};
 use tidegate_capture::{Chunk, Layout, Problem};
+use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Result, Warning};
 
 use crate::{Identity, Table, TableCopy, table_problems, table_warnings};
@@ -34,6 +35,10 @@ impl SourceTable for Table {
 
     fn warnings(&self, can_compare: bool) -> Vec<Warning> {
         table_warnings(self, can_compare)
+    }
+
+    fn text_comparisons(&self) -> TextComparisons {
+        Self::text_comparisons(self)
     }
 
     fn has_ordered_key(&self) -> bool {

@@ -190,6 +190,7 @@ impl<D: Database> Driver<'_, D> {
             if let Some(mirror) = self.mirror_mut(table) {
                 mirror.is_altering = false;
             }
+            self.store_text_comparisons(table).await;
         }
         Ok(())
     }

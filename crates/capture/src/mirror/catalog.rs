@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::driver::Driver;
+use super::members::MirrorName;
 use super::source::{Database, Followed, SourceTable, Tracking, Verdict};
 use super::target::{Alteration, Status, Tables};
 use crate::Scope;
@@ -13,6 +15,7 @@ impl<D: Database> Driver<'_, D> {
     pub(super) async fn read_catalog(&mut self) -> Result<()> {
         let tables = self.database.read_tables(self.target).await?;
         Box::pin(self.route(tables)).await?;
+        self.note_text_comparisons();
         self.untidy = Box::pin(self.describe_members()).await;
         self.index_sources();
         for table in Vec::from_iter(self.capture().iter().map(|(table, _)| table.clone())) {
@@ -38,6 +41,35 @@ impl<D: Database> Driver<'_, D> {
             }
         }
         Box::pin(self.alter_merged_tables()).await
+    }
+
+    /// A merged table has the marks of all its sources.
+    fn note_text_comparisons(&mut self) {
+        let mut tables = BTreeMap::<String, TextComparisons>::new();
+        for (name, source) in &self.sources {
+            let columns = tables
+                .entry(MirrorName::parse(name).table.to_owned())
+                .or_default();
+            for (column, marks) in source.text_comparisons() {
+                columns.entry(column).or_default().extend(marks);
+            }
+        }
+        self.target.note_text_comparisons(tables);
+    }
+
+    /// A failure must not cost the table a copy. The next reading of the catalog tries again.
+    pub(super) async fn store_text_comparisons(&mut self, name: &str) {
+        if self
+            .mirrors()
+            .get(name)
+            .is_none_or(|mirror| mirror.is_copying() || mirror.is_altering)
+        {
+            return;
+        }
+        let table = MirrorName::parse(name).table;
+        if let Err(error) = self.target.store_text_comparisons(table).await {
+            tracing::warn!(table, %error, "failed to record how the source compares text");
+        }
     }
 
     /// Whether the source of one of some tables is no longer as the catalog showed it.
@@ -206,6 +238,7 @@ impl<D: Database> Driver<'_, D> {
             };
             self.alter(table, alteration).await?;
         }
+        self.store_text_comparisons(table).await;
         self.watch_activity(table, source).await
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Error, Result, Warning};
 
 use super::state::{Capture, Mirror};
@@ -94,6 +95,11 @@ pub trait SourceTable: Clone + Send + Sync {
 
     /// What its mirror lacks. `can_compare` if comparisons find what the log lacks.
     fn warnings(&self, can_compare: bool) -> Vec<Warning>;
+
+    /// Its columns whose stored text compares differently from their values.
+    fn text_comparisons(&self) -> TextComparisons {
+        TextComparisons::new()
+    }
 
     /// Whether it can be copied in ranges of its key.
     fn has_ordered_key(&self) -> bool;

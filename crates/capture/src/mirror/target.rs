@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tempfile::TempDir;
 pub use tidegate_change::pipeline::Lag;
+use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Error, Result, Warning, WarningCode};
 
 use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, RowIds, Staged, StagingMemory};
@@ -296,6 +297,14 @@ pub trait Tables {
         _table: &'a str,
         _layout: &'a Layout,
     ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Notes the marks that the catalog now gives the columns of each table.
+    fn note_text_comparisons(&mut self, _tables: BTreeMap<String, TextComparisons>) {}
+
+    /// Stores the noted marks in a table that has its source's columns.
+    fn store_text_comparisons<'a>(&'a mut self, _table: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
     }
 

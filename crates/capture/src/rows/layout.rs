@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
 use tidegate_change::capture::ROW_ID;
+use tidegate_change::spec::TextComparisons;
 
 use super::source_types::FilterTypes;
 
@@ -26,6 +27,8 @@ pub struct Layout {
     pub has_key: bool,
     /// What the target's filter needs to know about the source's types, if anything.
     pub filter: Option<Arc<FilterTypes>>,
+    /// The marks of its text columns. They are set only to define a table, because a change of them needs no copy.
+    pub text_comparisons: TextComparisons,
 }
 
 impl Layout {
@@ -47,6 +50,7 @@ impl Layout {
             key_positions,
             has_key,
             filter: None,
+            text_comparisons: TextComparisons::new(),
         }
     }
 

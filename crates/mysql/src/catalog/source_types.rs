@@ -1,10 +1,17 @@
 //! How the server compares the values of each column.
 
+use std::collections::BTreeSet;
+
+use arrow::datatypes::DataType;
 use tidegate_capture::{SourceType, SourceTypes, TypeFamily};
+use tidegate_change::spec::{TextComparison, TextComparisons};
 
 use super::Table;
 use super::shape::{Column, Kind};
 use crate::wire::identifier;
+
+/// The labels that a mark lists, which bounds the size of a table's spec.
+const LABELS_MAX: usize = 64;
 
 fn source_type(column: &Column, collation: Option<&String>) -> SourceType {
     let (name, arguments) = column.type_parts();
@@ -71,7 +78,52 @@ fn source_type(column: &Column, collation: Option<&String>) -> SourceType {
     }
 }
 
+/// The marks of a column that is stored as text.
+fn text_comparisons(column: &Column, collation: &str) -> BTreeSet<TextComparison> {
+    let has = |part: &str| collation.split('_').any(|found| found == part);
+    let mark = match column.kind() {
+        Kind::Text if has("bin") => None,
+        Kind::Text if has("cs") && !has("ai") => Some(TextComparison::LocaleOrder),
+        Kind::Text => Some(TextComparison::IgnoresCase),
+        Kind::Labels => {
+            let labels = column.labels().into_iter().flatten().take(LABELS_MAX);
+            Some(TextComparison::Labels(
+                labels
+                    .map(|label| TextComparison::label_digest(&label))
+                    .collect(),
+            ))
+        }
+        Kind::Decimal { .. } => Some(TextComparison::FixedScaleNumber),
+        // A time can be negative, and MariaDB does not sort UUIDs by their text.
+        Kind::Time { .. } | Kind::Uuid | Kind::Inet => Some(TextComparison::CanonicalValue),
+        _ => Some(TextComparison::Value),
+    };
+    // The values of a `char` column have no trailing spaces.
+    let pads = column.kind() == Kind::Text
+        && column.type_parts().0 != "char"
+        && !has("0900")
+        && !has("nopad");
+    mark.into_iter()
+        .chain(pads.then_some(TextComparison::IgnoresTrailingSpaces))
+        .collect()
+}
+
 impl Table {
+    /// Its columns whose stored text compares differently from their values.
+    #[must_use]
+    pub fn text_comparisons(&self) -> TextComparisons {
+        let columns = self.shape.columns.iter();
+        let texts = columns.filter(|column| column.data_type() == DataType::Utf8);
+        let marked = texts.filter_map(|column| {
+            let marks = text_comparisons(
+                column,
+                self.collations.get(&column.name).map_or("", String::as_str),
+            );
+            (!marks.is_empty()).then(|| (column.name.clone(), marks))
+        });
+        marked.collect()
+    }
+
     /// The types of its columns.
     #[must_use]
     pub fn source_types(&self) -> SourceTypes {

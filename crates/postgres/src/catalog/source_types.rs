@@ -1,9 +1,12 @@
 //! How the server compares the values of each column.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use serde::Deserialize;
 use tidegate_capture::{FilterTypes, SourceType, SourceTypes, TypeFamily};
+use tidegate_change::spec::{TextComparison, TextComparisons};
 
 use super::Table;
 use super::shape::Column;
@@ -24,6 +27,8 @@ pub(crate) struct BaseType {
     /// The column's collation in SQL, unless it is the database's.
     collation: Option<String>,
     is_deterministic: bool,
+    /// Whether its collation sorts by anything but code points.
+    has_locale_order: bool,
 }
 
 impl BaseType {
@@ -49,6 +54,53 @@ impl BaseType {
         }
     }
 
+    /// The marks of a column that is stored as text.
+    fn text_comparisons(&self, column: &Column) -> BTreeSet<TextComparison> {
+        let mark = match (self.family(column), self.name.as_str()) {
+            (TypeFamily::CollatedText | TypeFamily::CaseInsensitiveText, _) => {
+                return BTreeSet::from([TextComparison::IgnoresCase]);
+            }
+            // The database cannot compare `json` and `xml`.
+            (TypeFamily::Text, _)
+            | (_, "json" | "xml" | "\"char\"" | "\"bit\"" | "bit varying") => None,
+            (TypeFamily::DecimalText, _) if column.modifier.is_none() => {
+                Some(TextComparison::Number)
+            }
+            (TypeFamily::DecimalText, _) | (_, "oid") => Some(TextComparison::FixedScaleNumber),
+            (TypeFamily::PaddedText, _) => {
+                // A modifier includes the four bytes of a value's header.
+                let length = column
+                    .modifier
+                    .and_then(|modifier| usize::try_from(modifier - 4).ok());
+                Some(length.map_or(
+                    TextComparison::IgnoresTrailingSpaces,
+                    TextComparison::Padded,
+                ))
+            }
+            (TypeFamily::Enum, _) => Some(TextComparison::DeclaredOrder),
+            (TypeFamily::Uuid, _) => Some(TextComparison::Uuid),
+            (_, "time without time zone") => Some(TextComparison::TimeOfDay),
+            (
+                _,
+                "inet"
+                | "cidr"
+                | "macaddr"
+                | "macaddr8"
+                | "money"
+                | "pg_lsn"
+                | "time with time zone"
+                | "int4range"
+                | "int8range"
+                | "daterange"
+                | "tsrange"
+                | "tstzrange",
+            ) => Some(TextComparison::CanonicalValue),
+            _ => Some(TextComparison::Value),
+        };
+        let order = self.has_locale_order.then_some(TextComparison::LocaleOrder);
+        mark.into_iter().chain(order).collect()
+    }
+
     pub(super) fn source_type(&self, column: &Column) -> SourceType {
         let brackets = if column.is_array { "[]" } else { "" };
         let collate = self
@@ -71,6 +123,21 @@ impl BaseType {
 }
 
 impl Table {
+    /// Its columns whose stored text compares differently from their values.
+    #[must_use]
+    pub fn text_comparisons(&self) -> TextComparisons {
+        let columns = self.shape.columns.iter();
+        let texts = columns.filter(|column| column.data_type() == DataType::Utf8);
+        let marked = texts.filter_map(|column| {
+            let marks = self
+                .base_types
+                .get(&column.number)?
+                .text_comparisons(column);
+            (!marks.is_empty()).then(|| (column.name.clone(), marks))
+        });
+        marked.collect()
+    }
+
     /// The types of its columns.
     #[must_use]
     pub fn source_types(&self) -> SourceTypes {

@@ -54,6 +54,14 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
   FROM pg_publication main JOIN pg_publication registry ON registry.pubname = left(main.pubname, 50) || '_schemas',
     regexp_matches(obj_description(registry.oid, 'pg_publication'), '([0-9]+)=([0-9]+)', 'g') found
   WHERE main.pubname IN ({publications})
+), byte_orders AS MATERIALIZED (
+  -- The collations that sort by code point. The database's is 100, and has no provider in version 14.
+  SELECT oid FROM (
+    SELECT oid, collprovider::text, collcollate::text FROM pg_collation
+    UNION ALL SELECT 100, coalesce(to_jsonb(d) ->> 'datlocprovider', 'c'), datcollate::text
+    FROM pg_database d WHERE datname = current_database()
+  ) collations(oid, provider, locale)
+  WHERE provider = 'b' OR (provider = 'c' AND split_part(locale, '.', 1) IN ('C', 'POSIX'))
 ), attributes AS (
   SELECT a.attrelid, json_agg(json_build_object(
     'column', json_build_object(
@@ -72,6 +80,7 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
         WHERE opcintype = t.oid AND opcdefault AND amname = 'btree' AND oprnamespace = t.typnamespace
           AND (amopstrategy, oprname) IN ((2, '<='), (5, '>'))),
       'collation', CASE WHEN attcollation NOT IN (0, 100) THEN attcollation::regcollation::text END,
+      'has_locale_order', attcollation <> 0 AND attcollation NOT IN (SELECT oid FROM byte_orders),
       'is_deterministic', attcollation IN (0, 100) OR (SELECT collisdeterministic FROM pg_collation WHERE oid = attcollation)),
     'generation', CASE WHEN attgenerated <> '' THEN (
       SELECT json_build_object('id', d.oid::int8,

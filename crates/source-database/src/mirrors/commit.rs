@@ -177,6 +177,7 @@ impl MirrorSession {
         }
         if delivered.is_whole_copy {
             let layout = self.received(table, &delivered.layout).await?;
+            let layout = self.with_marks(table, layout);
             let followed = self.followed(table);
             replacement =
                 target::end_atomic_copy(self, table, &layout, &followed, !files.is_empty()).await?;
@@ -267,7 +268,7 @@ impl MirrorSession {
         }
         let (members, union) = self.members(table)?;
         if members.layouts.keys().all(|name| joint.contains(name)) {
-            return Ok(Some(union.clone()));
+            return Ok(Some(self.with_marks(table, union.clone())));
         }
         let message = "a source changed while all of them were copied";
         Err(Error::new(Code::Unavailable, message).with_hint("the copy is repeated"))

@@ -3,6 +3,7 @@
 //! - `status`, `checkpoint`, `routing` and `tables` each implement one role of the target.
 //! - `merged` keeps several source tables in one target, and `commit` makes one batch of them.
 //! - `privacy` keeps hidden values and erased rows out of a table.
+//! - `text_comparisons` marks the columns that the database does not compare as plain text.
 //! - `entering` reads the values that the log lacks of a row that enters a filter, and `filters` warns of inexact ones.
 
 mod checkpoint;
@@ -14,6 +15,7 @@ mod privacy;
 mod routing;
 mod status;
 mod tables;
+mod text_comparisons;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -24,6 +26,7 @@ use futures::future::BoxFuture;
 use tempfile::TempDir;
 use tidegate_capture::StagingMemory;
 use tidegate_capture::mirror::{Options, Target};
+use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Error, Result};
 use tidegate_privacy::identity::{Followed, GeneratedInputs};
 use tidegate_stream::session::Session;
@@ -55,6 +58,8 @@ pub(crate) struct MirrorSession {
     /// Identifies a PostgreSQL database, once it was asked.
     database_id: Option<u32>,
     rename_history: privacy::RenameHistory,
+    /// By table: the marks of its sources' columns.
+    text_comparisons: BTreeMap<String, TextComparisons>,
 }
 
 impl Deref for MirrorSession {
@@ -95,6 +100,7 @@ impl MirrorSession {
             findings: Default::default(),
             prepared: BTreeMap::new(),
             database_id: None,
+            text_comparisons: BTreeMap::new(),
             rename_history: privacy::RenameHistory::default(),
         }
     }

@@ -13,7 +13,9 @@ use tidegate_capture::mirror::{
     Tables,
 };
 use tidegate_capture::{CopyPlan, Layout, Ranges, RowIds, Staged};
-use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode};
+use tidegate_change::spec::{
+    OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode, TextComparisons,
+};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_stream::staging::failed;
 
@@ -43,12 +45,15 @@ impl MirrorSession {
 
     async fn prepare_table(&mut self, table: &str, layout: &Layout) -> Result<Prepared> {
         let layout = self.received(table, layout).await?;
+        let layout = self.with_marks(table, layout);
         let followed = self.followed(table);
         let (spec, existed, is_atomic) =
             match target::begin_atomic_copy(self, table, &layout, &followed).await? {
                 Some(spec) => (spec, true, true),
                 None => {
                     let (spec, existed) = target::prepare(self, table, &layout, &followed).await?;
+                    let digest = self.marks_digest(table);
+                    self.progress(table).database_mut().marks_digest = digest;
                     // Rows without a key get new ids, so the old ones would go first.
                     (spec, existed, existed && !layout.has_key)
                 }
@@ -80,6 +85,17 @@ impl Tables for MirrorSession {
         layout: &'a Layout,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(self.warn_of_new_filter(name, layout))
+    }
+
+    fn note_text_comparisons(&mut self, tables: BTreeMap<String, TextComparisons>) {
+        // Logged and polled tables are noted separately.
+        self.text_comparisons
+            .retain(|table, _| self.session.target(table).is_some());
+        self.text_comparisons.extend(tables);
+    }
+
+    fn store_text_comparisons<'a>(&'a mut self, table: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.store_marks(table))
     }
 
     fn takes_remote_files(&self, name: &str) -> bool {

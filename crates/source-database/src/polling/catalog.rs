@@ -9,7 +9,7 @@ use tidegate_capture::mirror::{
     Catalog, Followed, Mirror, SourceTable, Verdict, revealing_row_ids,
 };
 use tidegate_capture::{Layout, Problem};
-use tidegate_change::spec::Hiding;
+use tidegate_change::spec::{Hiding, TextComparisons};
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_stream::source::Listing;
 use tidegate_stream::spec::Target;
@@ -88,6 +88,10 @@ impl SourceTable for Table {
         warnings
             .extend(message.map(|message| Warning::new(WarningCode::TransactionsHidden, message)));
         warnings
+    }
+
+    fn text_comparisons(&self) -> TextComparisons {
+        self.source.relation.text_comparisons()
     }
 
     fn has_ordered_key(&self) -> bool {

@@ -77,6 +77,9 @@ pub(crate) struct DatabaseTableProgress {
     /// The generated columns with a hidden input that it has been warned about.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) exposed: BTreeSet<String>,
+    /// Identifies the marks of its text columns, so that the table is opened only when they change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) marks_digest: Option<u64>,
 }
 
 /// The fields that a database adds to the part of a table or member.

@@ -2,10 +2,12 @@
 //!
 //! - `reader` reads either database with `SELECT`, and `events` reads and writes files of events.
 //! - `filter` and `transform` apply those settings of a table entry, and `generated` chooses its generated columns.
+//! - `copied_columns` finds the columns that a transform passes on.
 //! - `union` decides the columns of a merged table, and `member_events` converts the events of one of its sources.
 //! - `compared` decides what can be compared with the source, and `corrections` turns differences into events.
 
 mod compared;
+mod copied_columns;
 mod corrections;
 pub(crate) mod events;
 mod filter;
@@ -16,6 +18,7 @@ mod transform;
 pub(crate) mod union;
 
 pub(crate) use compared::{Columns, explain_duplicate, filter_of, masked};
+pub(crate) use copied_columns::copied_columns;
 pub(crate) use corrections::{Corrector, Stored, check_deletes, row_filter};
 pub(crate) use filter::{Evaluator, RowFilter, WhereClause, filter_types};
 pub(crate) use generated::GeneratedPolicy;

@@ -11,6 +11,7 @@ use tidegate_capture::mirror::{TableCopy, member_name};
 use tidegate_capture::{
     Address, Chunk, CopyPlan, Dialect, FilterTypes, Layout, Lsn, SourceTypes, Staged,
 };
+use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Code, Error, Result, Warning};
 use tidegate_privacy::identity::Description;
 use tidegate_stream::spec::{StreamSpec, Target};
@@ -498,6 +499,13 @@ impl Relation {
         match &self.table {
             Table::Postgres(table) => table.source_types(),
             Table::Mysql(table) => table.source_types(),
+        }
+    }
+
+    pub(crate) fn text_comparisons(&self) -> TextComparisons {
+        match &self.table {
+            Table::Postgres(table) => table.text_comparisons(),
+            Table::Mysql(table) => table.text_comparisons(),
         }
     }
 

@@ -11,11 +11,12 @@ use tidegate_capture::Layout;
 use tidegate_capture::mirror::Prepared;
 use tidegate_change::spec::{
     ColumnSpec, RETIRED, ResolvedSpec, SOURCE_TABLE, ScdType, SchemaEvolution, SourceFormat,
-    TableMode,
+    TableMode, TextComparisons,
 };
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_cluster::coordinator::Replacement;
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
+use tidegate_engine::Sink;
 use tidegate_privacy::identity::Followed;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::{Target, invalid, is_merged, is_plain};
@@ -317,7 +318,22 @@ fn with_columns(mut spec: TableSpec, layout: &Layout) -> Result<TableSpec> {
     let columns = columns_of(layout, &spec)?;
     check_names(&columns)?;
     spec.schema = Some(columns);
-    Ok(spec)
+    Ok(with_marks(spec, &layout.text_comparisons))
+}
+
+fn with_marks(mut spec: TableSpec, fields: &TextComparisons) -> TableSpec {
+    let columns: TextComparisons = fields
+        .iter()
+        .map(|(field, marks)| (renamed(&spec, field).to_owned(), marks.clone()))
+        .collect();
+    spec.set_text_comparisons(&columns);
+    spec
+}
+
+/// Replaces the marks of a table's text columns, which are given under the source's names.
+pub(crate) async fn mark_columns(sink: &Sink, table: &str, fields: &TextComparisons) -> Result<()> {
+    let derive = |stored: &ResolvedSpec| Ok(with_marks(stored.spec.clone(), fields));
+    sink.alter(table, &derive).await
 }
 
 /// Creates or alters a table for a new copy. Returns its spec, and whether it may have rows.
@@ -368,6 +384,9 @@ async fn prepare_with(
         hiding::exclusions(session, table)?,
     );
     let mut warnings = reconcile(&sink, table, columns, new_columns, &excluded).await?;
+    if existed {
+        mark_columns(&sink, table, &layout.text_comparisons).await?;
+    }
     warnings.extend(replaced);
     if existed && spec.stored_as_scd_type == ScdType::Two {
         warnings.push(history_gap());

@@ -1,8 +1,8 @@
 //! Compares the settings of a pipeline file with the spec of a stored table.
 
 use serde_json::{Value, json};
-use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
+use tidegate_change::spec::{ResolvedSpec, TextComparisons};
 use tidegate_change::{Result, TableSpec};
 
 use super::Target;
@@ -38,7 +38,9 @@ pub fn changed_fields(before: &TableSpec, after: &TableSpec) -> Vec<String> {
 impl Target {
     /// The fields that the file omits, and in which the table keeps another value than the default.
     pub fn kept_fields(&self, stored: &TableSpec) -> Result<Vec<String>> {
-        let mut names = changed_fields(stored, &self.settings()?);
+        let mut stored = stored.clone();
+        stored.set_text_comparisons(&TextComparisons::new());
+        let mut names = changed_fields(&stored, &self.settings()?);
         names.retain(|name| {
             !self.fields.contains_key(name) && !DERIVED_FIELDS.contains(&name.as_str())
         });

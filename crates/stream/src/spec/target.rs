@@ -166,6 +166,13 @@ impl Target {
             }
         }
         let mut spec = parse(&fields)?;
+        // The file's `properties` replace the table's, but a mirror's marks come from its source.
+        if let Some(marks) = existing
+            .map(TableSpec::text_comparisons)
+            .filter(|marks| !marks.is_empty())
+        {
+            spec.set_text_comparisons(&marks);
+        }
         self.layers.add_masks(&mut spec, existing);
         Ok(spec)
     }

@@ -299,7 +299,7 @@ impl MirrorSession {
 
     /// Creates the table for a member's copy, or gives it the member's columns.
     pub(super) async fn prepare_member(&mut self, table: &str, source: &str) -> Result<Prepared> {
-        let union = self.members(table)?.1.clone();
+        let union = self.with_marks(table, self.members(table)?.1.clone());
         let followed = self.followed(table);
         if self.stored(table).is_none() {
             target::prepare(self, table, &union, &followed).await?;
