@@ -33,6 +33,7 @@ use crate::error::{from_datafusion, invalid};
 use crate::execution::spawn;
 use crate::outcome::{Outcome, expectation_notes, rows_of};
 use crate::plan::Planner;
+use crate::plan::comparisons::RowOrder;
 use crate::session::settings::EVOLVES_SCHEMA;
 use crate::sources::{Subset, TableRows};
 use crate::syntax::Fragment;
@@ -436,6 +437,7 @@ async fn plan_insert(
             .map_err(from_datafusion)
     } else {
         let source = planner.query(query).await?;
+        planner.warn_of_comparisons(&source, RowOrder::Ignored)?;
         let given = source.schema().columns();
         if is_by_name {
             names = given.iter().map(|column| column.name.clone()).collect();

@@ -15,13 +15,14 @@ use tidegate_pipeline::{Host, PipelineSpec, stored_names};
 use tidegate_stream::host::FLOW_PREFIX;
 
 use super::direct::store_rules;
-use super::feeds::warn_of_ignored_changes;
+use super::feeds::{warn_of_ignored_changes, warn_of_mirrored_streams};
 use super::plain_name;
 use super::target::{Events, Target};
 use super::transform::{Binding, HEADER, SqlTransformer};
 use crate::context::Context;
 use crate::error::{invalid, unsupported};
 use crate::names::FILE_RULES;
+use crate::plan::comparisons::RowOrder;
 use crate::plan::streams::StreamSource;
 use crate::plan::{Destination, Planner, Shape};
 use crate::session::View;
@@ -275,6 +276,8 @@ async fn find_stream(
             return Ok(Plan::Whole(target.has_no_flows()));
         }
         warn_of_ignored_changes(context, &planner, &plan, flow)?;
+        warn_of_mirrored_streams(context, &planner).await?;
+        planner.warn_of_comparisons(&plan, RowOrder::Ignored)?;
         binding.store_settings(&planner);
         let events = events_of(&mut planner, &plan, &shape, target, flow)?;
         let warning = if shape.joins_streams() {

@@ -1,11 +1,14 @@
-//! Warns of a flow that takes the deletes of a change feed, or the old images of its updates, for new rows.
+//! Warns of a flow that takes the deletes of a change feed, or the old images of its updates, for new rows, and of one
+//! that expects only inserts from a mirror.
 
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use tidegate_change::spec::{SourceFormat, TableMode};
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 
 use super::target::event_name;
+use crate::catalog::exists;
 use crate::context::Context;
 use crate::error::from_datafusion;
 use crate::plan::Planner;
@@ -74,6 +77,31 @@ impl Usage {
         }
         problems
     }
+}
+
+pub(super) async fn warn_of_mirrored_streams(
+    context: &Context,
+    planner: &Planner<'_>,
+) -> Result<()> {
+    for source in &planner.streams.sources {
+        if let StreamSource::Table(table, options) = source
+            && !options.is_feed
+            && !options.skips_changes
+            && exists(&planner.reader, table)
+        {
+            let spec = planner.reader.resolved(table).await?.spec;
+            // MySQL mirrors have this format too.
+            if spec.source.format == SourceFormat::Postgres && spec.mode == TableMode::Cdc {
+                let message = format!(
+                    "{table} mirrors a database, and STREAM({table}) fails after its first update or delete; to follow those, use CREATE MATERIALIZED VIEW ... TRIGGER ON UPDATE"
+                );
+                context
+                    .warnings
+                    .add_once(Warning::new(WarningCode::ViewInexact, message));
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn warn_of_ignored_changes(

@@ -23,17 +23,20 @@ use tidegate_change::{Error, Result};
 use tidegate_expression::spark::syntax::lower;
 use tidegate_expression::spark::{AnsiMode, Resolver, carrier, function_names};
 
+use super::comparisons::NumericText;
 use super::operators::SparkOperators;
 use crate::error::from_datafusion;
 use crate::functions::Function;
 use crate::syntax::types::arrow_type;
 
+#[derive(Clone)]
 pub(super) struct Catalog<'a> {
     state: &'a SessionState,
     tables: HashMap<String, Arc<dyn TableProvider>>,
     parameters: &'a [ScalarValue],
     planners: Vec<Arc<dyn ExprPlanner>>,
     operators: [Arc<dyn RelationPlanner>; 1],
+    ansi: AnsiMode,
 }
 
 impl<'a> Catalog<'a> {
@@ -51,6 +54,7 @@ impl<'a> Catalog<'a> {
             parameters,
             planners,
             operators: [Arc::new(SparkOperators(ansi))],
+            ansi,
         }
     }
 
@@ -68,8 +72,19 @@ impl<'a> Catalog<'a> {
         let ast::Expr::Subquery(query) = tree else {
             return Err(Error::internal("expected a query"));
         };
-        self.planner()
-            .sql_statement_to_plan(ast::Statement::Query(query))
+        let statement = ast::Statement::Query(query);
+        let plan = self
+            .planner()
+            .sql_statement_to_plan(statement.clone())
+            .map_err(from_datafusion)?;
+        let Some(numbers) = NumericText::of(&plan, self.ansi)? else {
+            return Ok(plan);
+        };
+        let mut catalog = self.clone();
+        catalog.planners.insert(0, Arc::new(numbers));
+        catalog
+            .planner()
+            .sql_statement_to_plan(statement)
             .map_err(from_datafusion)
     }
 

@@ -20,6 +20,7 @@ use tidegate_query::Rows;
 
 use super::Planner;
 use super::columns::unique;
+use super::comparisons::RowOrder;
 use super::size;
 use super::streams::outside_of_flow;
 use crate::error::{from_arrow, from_datafusion};
@@ -134,6 +135,10 @@ impl Planner<'_> {
     /// The rows that users see. Variants are JSON text.
     pub(crate) async fn result(&self, plan: LogicalPlan) -> Result<Rows> {
         let typed = self.result_schema(&plan)?;
+        // A flow warns when it is defined, and not in each batch.
+        if self.streams.input.is_none() {
+            self.warn_of_comparisons(&plan, RowOrder::Used)?;
+        }
         let schema = stored_schema(&typed);
         let own = Arc::clone(&schema);
         let batches = self.execute(&plan).await?.into_stream().map(move |batch| {

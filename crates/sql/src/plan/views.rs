@@ -10,6 +10,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
 
 use super::Planner;
+use super::comparisons::RowOrder;
 use super::streams::StreamSource;
 use crate::catalog::StoredView;
 use crate::error::{from_datafusion, invalid};
@@ -80,7 +81,7 @@ impl Planner<'_> {
             {
                 Ok(())
             }
-            planned => planned.map(drop),
+            planned => self.warn_of_comparisons(&planned?, RowOrder::Used),
         }
     }
 
@@ -98,7 +99,7 @@ impl Planner<'_> {
             )
         };
         let mut note = |expression: &Expr| {
-            self.is_repeatable = self.is_repeatable && !expression.exists(varies)?;
+            self.has_varying_calls |= expression.exists(varies)?;
             Ok(TreeNodeRecursion::Continue)
         };
         let visited = plan.apply_with_subqueries(|node| node.apply_expressions(&mut note));

@@ -25,6 +25,7 @@ use super::edits::{EditQuery, Matches, row_ids};
 use super::lineage::record_merge;
 use super::target::Target;
 use crate::error::from_datafusion;
+use crate::plan::comparisons::RowOrder;
 use crate::plan::{Executor, Planner};
 use crate::sources::{ROW_ID, Subset};
 use crate::syntax::statement::{Action, Merge, MergeClause, When};
@@ -38,6 +39,7 @@ pub(super) async fn edits(
     merge: &Merge,
 ) -> Result<RowEdits> {
     let plan = planner.query(&merge.source_query("*")?).await?;
+    planner.warn_of_comparisons(&plan, RowOrder::Ignored)?;
     let qualifier = plan
         .schema()
         .iter()

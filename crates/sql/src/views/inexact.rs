@@ -1,0 +1,46 @@
+//! Records with each refresh why a view may differ from the same query in the source database.
+
+use datafusion::logical_expr::LogicalPlan;
+use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_engine::lineage::{Lineage, trigger};
+use tidegate_engine::views::schedule;
+
+use super::columns::Columns;
+use super::query::ViewQuery;
+use crate::plan::comparisons::{RowOrder, Trace};
+
+/// A table keeps eight warnings of one code, and other causes share this one.
+const MESSAGES_MAX: usize = 6;
+const CLOCK: &str = "the query filters by the clock, but the view is refreshed only when an input changes; run \
+    SET tidegate.schedules = true and declare it with SCHEDULE EVERY, or move the filter to a logical view";
+
+/// Adds the marks of a view's columns and its warnings to its lineage. `plan` has exactly the view's columns.
+pub(super) fn record(
+    view: &ViewQuery,
+    plan: &LogicalPlan,
+    columns: &mut Columns,
+    lineage: &mut Lineage,
+) -> Result<()> {
+    let trace = Trace::of(plan, RowOrder::Ignored)?;
+    let spec = &view.spec;
+    let waits_for_input =
+        trigger(spec).is_some() && schedule(spec).is_none() && !view.stored.is_streaming;
+    let clock = (trace.compares_clock && waits_for_input).then(|| CLOCK.to_owned());
+    let messages = clock
+        .into_iter()
+        .chain(trace.messages())
+        .chain(columns.outdated.iter().cloned());
+    lineage.inexact = messages.take(MESSAGES_MAX).collect();
+    for (column, facts) in spec.schema.iter().flatten().zip(trace.columns) {
+        for (mark, _) in facts.marks {
+            lineage
+                .text_comparisons
+                .entry(column.name.clone())
+                .or_default()
+                .insert(mark);
+        }
+    }
+    let note = |message: &String| Warning::new(WarningCode::ViewInexact, message).to_string();
+    columns.warnings.extend(lineage.inexact.iter().map(note));
+    Ok(())
+}
