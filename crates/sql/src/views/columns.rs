@@ -1,13 +1,16 @@
-//! Checks that a view's table can still store the result of its query, after its inputs have changed their columns.
+//! Fits a view's table to the result of its query, after its inputs have changed their columns.
+//!
+//! An inferred type follows the query. A streaming table keeps its types, because it cannot compute its rows again.
 
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::spec::ColumnChange;
-use tidegate_change::{Error, Result, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result, types};
 
 use super::query::ViewQuery;
 use crate::catalog::spec::declared_columns;
+use crate::dml::NewTable;
 use crate::error::invalid;
 use crate::functions::assign;
 use crate::plan::Planner;
@@ -25,10 +28,14 @@ pub(super) struct Columns {
     /// The name that each column of the view now has in the result.
     pub(super) result_names: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// A message for each column that keeps a type which may no longer fit.
+    pub(super) outdated: Vec<String>,
+    /// The new types, by the position of their column.
+    new_types: Vec<(usize, DataType)>,
     narrow: Vec<NarrowColumn>,
 }
 
-/// A column whose inferred type cannot hold every value that the query now returns.
+/// A streaming table's column whose inferred type cannot hold every value that the query now returns.
 #[derive(Clone, Debug)]
 struct NarrowColumn {
     position: usize,
@@ -37,6 +44,46 @@ struct NarrowColumn {
 }
 
 impl Columns {
+    /// Gives a view's spec the new types, if there are any. Returns the table that then replaces one that `is_stored`.
+    pub(super) fn adopt_types(
+        &mut self,
+        view: &mut ViewQuery,
+        is_stored: bool,
+    ) -> Result<Option<NewTable>> {
+        if self.new_types.is_empty() {
+            return Ok(None);
+        }
+        if !is_stored {
+            let message = format!(
+                "an input of {} changed its types while the view was defined",
+                view.spec.name
+            );
+            return Err(
+                Error::new(Code::CommitConflict, message).with_hint("run the statement again")
+            );
+        }
+        view.replaced = Some(view.spec.clone());
+        let spec = &mut view.spec;
+        let mut declared = spec.schema.take().unwrap_or_default();
+        for (position, data_type) in self.new_types.drain(..) {
+            let column = &mut declared[position];
+            spec.properties
+                .remove(&format!("column.{}.sqlType", column.name));
+            column.type_name = spec.declare_sql_type(&column.name, &data_type)?;
+            self.warnings.push(format!(
+                "column {} of {} became {}, as in its query",
+                column.name,
+                spec.name,
+                sql_name(&data_type)?
+            ));
+        }
+        spec.schema = Some(declared);
+        Ok(Some(NewTable {
+            spec: spec.clone(),
+            replaces: true,
+        }))
+    }
+
     /// Fails if storing these rows would round a value.
     pub(super) fn check_values(&self, rows: RecordBatch) -> Result<RecordBatch> {
         for NarrowColumn {
@@ -106,7 +153,11 @@ pub(super) fn match_columns(
             ))
             .with_hint(REMEDY));
         };
-        if converts_exactly(found.data_type(), column.data_type()) {
+        let is_declared = typed
+            .iter()
+            .flatten()
+            .any(|typed| typed.eq_ignore_ascii_case(name));
+        if is_declared || fits(found.data_type(), column.data_type()) {
             continue;
         }
         let message = format!(
@@ -114,18 +165,22 @@ pub(super) fn match_columns(
             sql_name(column.data_type())?,
             sql_name(found.data_type())?
         );
-        match &typed {
-            Some(typed) if typed.contains(name) => {}
-            Some(_) => columns.narrow.push(NarrowColumn {
+        if typed.is_none() {
+            columns.outdated.push(format!("{message}; {REMEDY}"));
+        } else if !query.stored.is_streaming {
+            columns
+                .new_types
+                .push((position, found.data_type().clone()));
+        } else if *column.data_type() == DataType::Utf8 {
+            columns
+                .outdated
+                .push(format!("{message}; declare the streaming table again"));
+        } else {
+            columns.narrow.push(NarrowColumn {
                 position,
                 field: column.as_ref().clone(),
                 message,
-            }),
-            None => {
-                let warning =
-                    Warning::new(WarningCode::ViewInexact, format!("{message}; {REMEDY}"));
-                columns.warnings.push(warning.to_string());
-            }
+            });
         }
     }
     Ok(columns)
@@ -158,22 +213,11 @@ fn renamed_position(plan: &LogicalPlan, earlier_name: &str) -> Result<Option<usi
     Ok(positions.pop().filter(|_| positions.is_empty()))
 }
 
-/// Whether storing a value either keeps it or fails.
-fn converts_exactly(from: &DataType, to: &DataType) -> bool {
-    let scale = |data_type: &DataType| match data_type {
-        DataType::Decimal128(_, scale) => Some(*scale),
-        _ => data_type.is_integer().then_some(0),
-    };
-    match (from, to) {
-        (_, DataType::Utf8) | (DataType::Float32, DataType::Float64) => true,
-        _ if from.is_nested() => sql_name(from).ok() == sql_name(to).ok(),
-        _ => {
-            from == to
-                || scale(from)
-                    .zip(scale(to))
-                    .is_some_and(|(from, to)| from <= to)
-        }
-    }
+/// Whether a column holds every value of a type, and compares them alike.
+fn fits(from: &DataType, to: &DataType) -> bool {
+    let is_same_kind =
+        from.is_numeric() && to.is_numeric() && from.is_floating() == to.is_floating();
+    sql_name(from).ok() == sql_name(to).ok() || (is_same_kind && types::widens_to(from, to))
 }
 
 #[cfg(test)]
@@ -181,11 +225,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_digits_fail_by_themselves_but_more_decimals_would_be_rounded() {
+    fn only_a_narrower_number_fits_another_type() {
         let money = DataType::Decimal128(10, 2);
-        assert!(converts_exactly(&DataType::Int64, &DataType::Int32));
-        assert!(converts_exactly(&DataType::Decimal128(20, 2), &money));
-        assert!(!converts_exactly(&DataType::Decimal128(10, 4), &money));
-        assert!(!converts_exactly(&DataType::Float64, &money));
+        assert!(fits(&DataType::Int32, &DataType::Int64));
+        assert!(fits(&DataType::Decimal128(8, 2), &money));
+        assert!(!fits(&DataType::Int64, &DataType::Int32));
+        assert!(!fits(&DataType::Decimal128(10, 4), &money));
+        assert!(!fits(&money, &DataType::Utf8));
     }
 }
