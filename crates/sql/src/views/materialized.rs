@@ -28,6 +28,9 @@ use crate::session::View;
 use crate::syntax::statement::{ColumnDefinition, Name, TableDefinition, ViewDefinition};
 use crate::syntax::{Fragment, quote_name};
 
+/// The setting with which `CREATE OR REPLACE MATERIALIZED VIEW` also replaces a table, in one commit.
+const REPLACES_TABLES: &str = "tidegate.materializedViews.replaceTables";
+
 /// A materialized view as its statement defines it.
 pub(crate) struct Materialization {
     pub(crate) spec: TableSpec,
@@ -181,7 +184,7 @@ fn conform(
 pub(crate) async fn create(
     context: &Context,
     name: Name,
-    statement: ViewDefinition,
+    mut statement: ViewDefinition,
     is_streaming: bool,
 ) -> Result<Outcome> {
     let (writer, reader) = (
@@ -198,11 +201,14 @@ pub(crate) async fn create(
     if exists(&reader, &table) && statement.if_not_exists {
         return Outcome::status(format!("table {table} already exists"));
     }
+    let schedule_note =
+        super::schedule::activate(context, &writer, &mut statement.definition, is_streaming)?;
     let Materialization { mut spec } =
         Materialization::plan(context, &table, &statement, is_streaming)
             .boxed()
             .await?;
     let mut notes = without_effect(&statement.definition);
+    notes.extend(schedule_note);
     // A triggered refresh runs without a caller, like a flow.
     if !context.caller.allows(Permission::Admin) && spec.properties.remove(TRIGGER).is_some() {
         notes.push(
@@ -216,13 +222,16 @@ pub(crate) async fn create(
     let mut altered = None;
     let new_table = if new.replaces {
         let old = reader.resolved(&table).await?;
-        if !old.spec.properties.contains_key(VIEW_DEFINITION) {
+        let is_view = old.spec.properties.contains_key(VIEW_DEFINITION);
+        if !is_view && statement.replace && context.session.flag(REPLACES_TABLES) == Some(true) {
+            context.caller.require_on(Permission::Admin, &table)?;
+        } else if !is_view {
             let message = format!("table {table} already exists, and is not a materialized view");
             return Err(Error::new(Code::TableExists, message)
                 .with_hint(format!("run DROP TABLE {table} first")));
         }
         new.spec.location = new.spec.location.or_else(|| old.spec.location.clone());
-        if alter_in_place(&writer, &new.spec).await? {
+        if is_view && alter_in_place(&writer, &new.spec).await? {
             altered = Some((old.spec, new.spec));
             None
         } else {
