@@ -25,6 +25,7 @@ use tidegate_expression::spark::{AnsiMode, Resolver, carrier, function_names};
 
 use super::comparisons::NumericText;
 use super::operators::SparkOperators;
+use crate::corrections::CorrectedRelations;
 use crate::error::from_datafusion;
 use crate::functions::Function;
 use crate::syntax::types::arrow_type;
@@ -35,7 +36,7 @@ pub(super) struct Catalog<'a> {
     tables: HashMap<String, Arc<dyn TableProvider>>,
     parameters: &'a [ScalarValue],
     planners: Vec<Arc<dyn ExprPlanner>>,
-    operators: [Arc<dyn RelationPlanner>; 1],
+    operators: [Arc<dyn RelationPlanner>; 2],
     ansi: AnsiMode,
 }
 
@@ -53,7 +54,10 @@ impl<'a> Catalog<'a> {
             tables,
             parameters,
             planners,
-            operators: [Arc::new(SparkOperators(ansi))],
+            operators: [
+                Arc::new(CorrectedRelations::default()),
+                Arc::new(SparkOperators(ansi)),
+            ],
             ansi,
         }
     }

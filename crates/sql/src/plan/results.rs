@@ -23,8 +23,9 @@ use super::columns::unique;
 use super::comparisons::RowOrder;
 use super::size;
 use super::streams::outside_of_flow;
+use crate::corrections::hide_false_orderings;
 use crate::error::{from_arrow, from_datafusion};
-use crate::functions::{convert, hide_padded_constants, sql_type};
+use crate::functions::{convert, sql_type};
 use crate::outcome::rows_of;
 use crate::repetition;
 
@@ -56,7 +57,7 @@ impl Executor {
     pub(crate) fn execute_optimized(&self, plan: LogicalPlan) -> BoxFuture<'_, Result<Rows>> {
         Box::pin(async move {
             let state = self.tolerant_state();
-            let plan = hide_padded_constants(plan).map_err(from_datafusion)?;
+            let plan = hide_false_orderings(plan).map_err(from_datafusion)?;
             repetition::execute(state, plan, self.is_restartable).await
         })
     }
@@ -190,6 +191,6 @@ impl Planner<'_> {
 
 pub(super) fn optimized(state: &SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
     size::check(plan)?;
-    let optimized = state.optimize(plan).and_then(hide_padded_constants);
+    let optimized = state.optimize(plan).and_then(hide_false_orderings);
     optimized.map_err(from_datafusion)
 }
