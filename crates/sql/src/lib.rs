@@ -3,6 +3,7 @@
 //! Each module imports only those before it:
 //!
 //! - `names`, `wording`, `error`, `warnings` and `outcome` are what statements report, and `syntax` parses them;
+//! - `corrections` keep DataFusion's planner from giving wrong results;
 //! - `settings`, a `session`, a `host` and the threads of `execution` make up a statement's `context`;
 //! - `catalog` finds and alters tables, and `sources` reads tables, feeds and files;
 //! - `functions` adds casts and parameters, and `repetition` keeps a running plan within the memory limit;
@@ -22,6 +23,7 @@
 
 mod catalog;
 mod context;
+mod corrections;
 mod ddl;
 mod dml;
 mod error;
