@@ -14,6 +14,7 @@ mod parse;
 mod privacy;
 mod source;
 mod source_format;
+mod text_comparison;
 mod validate;
 mod validate_history;
 
@@ -34,6 +35,7 @@ pub use privacy::hide_request::HideRequest;
 pub use privacy::masks::Mask;
 pub use source::{OnReset, OnResnapshot, SourceSpec, TextExport};
 pub use source_format::SourceFormat;
+pub use text_comparison::{TextComparison, TextComparisons};
 pub use validate::{PSEUDO_COLUMNS, RESERVED};
 
 use crate::{Result, hidden, types};
