@@ -3,28 +3,30 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
-use datafusion::logical_expr::lit;
+use arrow::array::{RecordBatch, new_null_array};
+use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::logical_expr::Expr;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use roaring::RoaringTreemap;
-use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
+use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits, TargetRows};
+use tidegate_change::variant::stored_schema;
 use tidegate_change::{BatchResult, Result, TableSpec};
+use tidegate_delta::data::FileBatch;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::statements::Edit;
-use tidegate_query::{Rows, Scan};
+use tidegate_query::{Rows, Scan, ScanUnit};
 
-use super::edits::{EditQuery, Matches};
 use super::target::{Target, as_stored};
 use super::{NewTable, Unmatched};
 use crate::context::Context;
 use crate::execution::spawn;
 use crate::functions::assign;
-use crate::plan::{Executor, Planner};
-use crate::sources::{Located, Subset};
-use crate::syntax::statement::Action;
+use crate::plan::Planner;
+
+/// The most positions of deleted rows that are listed at once.
+const DELETE_POSITIONS: usize = 256 << 10;
 
 /// Computes the next version of a table while it is locked. It runs again if another commit wins.
 pub(crate) trait Derivation: Debug + Send + Sync {
@@ -135,7 +137,6 @@ impl DerivedEditor {
             .boxed()
             .await?;
         let pending = Pending {
-            executor: planner.executor()?,
             target: Arc::new(Target::of_table(&self.table, scan, self.context.deadline)?),
             rows: self.context.deadline.stream(rows),
             deleted,
@@ -152,7 +153,6 @@ impl DerivedEditor {
 
 /// The inserts that are left, and the deletes, which are only known after the last insert.
 struct Pending {
-    executor: Executor,
     target: Arc<Target>,
     rows: Rows,
     deleted: Deleted,
@@ -174,29 +174,54 @@ impl Pending {
                 ));
             }
         }
-        Ok((spawn(self.deletes().boxed()).await?, None))
+        Ok((self.deletes(), None))
     }
 
-    async fn deletes(self) -> Result<RowEdits> {
+    /// Reads the rows without a query, whose plan would cost more than a few rows do.
+    fn deletes(self) -> RowEdits {
         let ids = match self.deleted {
             Deleted::Rows(ids) => ids,
             Deleted::Unmatched(stored) => stored.into_ids(),
         };
-        if ids.is_empty() {
-            return Ok(stream::empty().boxed());
-        }
-        let query = EditQuery {
-            clause: lit(0_i64),
-            clauses: vec![(Action::Delete, Vec::new())],
-            matches: Matches::Distinct,
-        };
-        let rows = self
-            .target
-            .rows(Subset::Only(Arc::new(Located { ids, known: None })))?;
-        let rows = self
-            .executor
-            .execute(&query.plan(rows, &self.target)?)
-            .await?;
-        Ok(query.edits(rows, &self.target))
+        let target = self.target;
+        let stored = stored_schema(&target.stored);
+        let mut needed = stored.fields().to_vec();
+        needed.retain(|field| matches!(target.old_value(field), Expr::Column(_)));
+        let needed = Arc::new(Schema::new(needed));
+        let files: Vec<_> = target.scan.snapshot.files.iter().cloned().collect();
+        let mut ids = ids.into_iter().peekable();
+        let units = std::iter::from_fn(move || {
+            let file = ids.peek()? >> 32;
+            let in_file = std::iter::from_fn(|| ids.next_if(|id| id >> 32 == file));
+            let positions = in_file.take(DELETE_POSITIONS).map(|id| id as u32).collect();
+            Some(ScanUnit::at(Arc::clone(&files[file as usize]), positions))
+        });
+        let edits = stream::iter(units).flat_map(move |unit| {
+            let (stored, path) = (
+                Arc::clone(&stored),
+                Arc::<str>::from(unit.file.path.as_str()),
+            );
+            target
+                .scan
+                .read(&unit, &needed)
+                .map(move |batch| deletion(&stored, &path, &batch?))
+        });
+        edits.boxed()
     }
+}
+
+/// Deletes some rows of a file. The stored columns that were not read are NULL.
+fn deletion(stored: &SchemaRef, path: &Arc<str>, batch: &FileBatch) -> Result<RowEdit> {
+    let columns = stored.fields().iter().map(|field| {
+        let read = batch.rows.column_by_name(field.name()).cloned();
+        read.unwrap_or_else(|| new_null_array(field.data_type(), batch.positions.len()))
+    });
+    let positions = batch.positions.iter();
+    Ok(RowEdit::Delete(TargetRows {
+        rows: as_stored(stored, &columns.collect::<Vec<_>>())?,
+        omits_values: false,
+        addresses: positions
+            .map(|position| (Arc::clone(path), *position))
+            .collect(),
+    }))
 }
