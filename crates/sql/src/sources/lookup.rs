@@ -1,20 +1,16 @@
-//! Finds the rows of a table that have given values in some columns.
-//!
-//! The key index is used if the columns include the key. Otherwise only those columns are scanned, in the files and row
-//! groups whose bounds allow a value. A prefix of the key therefore reads little of a clustered table.
+//! Finds the parts of a table that may have given values in some columns: through the key index, or else by the bounds
+//! of its files and row groups.
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, Scalar};
+use arrow::array::{Array, ArrayRef, RecordBatch, Scalar};
 use arrow::compute::kernels::cmp::{gt_eq, lt_eq};
 use arrow::compute::{SortOptions, and, sort_limit};
-use arrow::datatypes::{DataType, Field, Schema};
-use datafusion::common::hash_utils::{QualityRandomState, create_hashes};
-use datafusion::common::{DFSchema, HashSet, Result as PlanResult, ScalarValue};
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::{DFSchema, Result as PlanResult, ScalarValue};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{ident, lit};
 use datafusion::physical_expr::PhysicalExpr;
-use futures::TryStreamExt;
 use roaring::RoaringTreemap;
 use tidegate_change::Result;
 use tidegate_change::variant::has_variant;
@@ -24,62 +20,25 @@ use tidegate_query::{Scan, ScanUnit};
 use super::{TableRows, file_numbers, row_id};
 use crate::error::{from_arrow, from_datafusion};
 
+/// Adjacent row groups that are read together, because each read also loads the deletion vector.
+const UNIT_GROUPS: usize = 8;
+
 /// Whether values of a type are equal in SQL exactly if their bytes are.
 pub(crate) fn is_searchable(data_type: &DataType) -> bool {
     !data_type.is_floating() && !data_type.is_nested() && !has_variant(data_type)
 }
 
-/// A superset of the rows that equal one row of `keys`: the positions of searchable columns, each with values of its
-/// type. NULL matches NULL.
-pub(crate) async fn locate(
-    state: &SessionState,
-    table: &TableRows,
-    keys: &[(usize, ArrayRef)],
-) -> Result<Vec<ScanUnit>> {
-    let scan = &table.scan;
-    match keys.first() {
-        None => return Ok(scan.plan(None).await?.units),
-        Some((_, values)) if values.is_empty() => return Ok(Vec::new()),
-        Some(_) => {}
-    }
-    let fields: Vec<_> = keys
-        .iter()
-        .map(|(column, _)| table.columns.field(*column).clone())
-        .collect();
-    let values: Vec<_> = keys.iter().map(|(_, values)| Arc::clone(values)).collect();
-    let values_of = |key: &Field| {
-        let position = fields.iter().position(|field| field.name() == key.name())?;
-        Some(Arc::clone(&values[position]))
+/// The rows with the keys of the wanted ones. None if those lack a key column, or if the index cannot be used.
+pub(crate) async fn indexed_units(
+    scan: &Scan,
+    wanted: &RecordBatch,
+) -> Result<Option<Vec<ScanUnit>>> {
+    let values_of = |key: &Field| wanted.column_by_name(key.name()).cloned();
+    let keys: Option<Vec<_>> = scan.indexed_keys()?.iter().map(values_of).collect();
+    let Some(keys) = keys else {
+        return Ok(None);
     };
-    let indexed: Option<Vec<_>> = scan.indexed_keys()?.iter().map(values_of).collect();
-    if let Some(indexed) = indexed
-        && let Some(plan) = scan.plan_keys(&indexed).await?
-    {
-        return Ok(plan.units);
-    }
-    let wanted: HashSet<_> = hashes(&values)?.into_iter().collect();
-    let columns = Arc::new(Schema::new(fields));
-    let mut located = Vec::new();
-    for unit in within_bounds(state, table, keys).await? {
-        let mut positions = Vec::new();
-        let mut batches = scan.read(&unit, &columns);
-        while let Some(batch) = batches.try_next().await? {
-            let rows = hashes(batch.rows.columns())?
-                .into_iter()
-                .zip(batch.positions);
-            positions.extend(
-                rows.filter(|(hash, _)| wanted.contains(hash))
-                    .map(|(_, position)| position),
-            );
-        }
-        // Many matches are cheaper to scan again than to list.
-        if positions.len() as u64 > unit.rows / 8 {
-            located.push(unit);
-        } else if !positions.is_empty() {
-            located.push(ScanUnit::at(unit.file, positions));
-        }
-    }
-    Ok(located)
+    Ok(scan.plan_keys(&keys).await?.map(|plan| plan.units))
 }
 
 /// The ids of the rows with these keys, which have one array for each indexed column. None if the index cannot be used.
@@ -109,14 +68,8 @@ pub(crate) fn value_range(values: &ArrayRef) -> PlanResult<(ScalarValue, ScalarV
     Ok((first(false)?, first(true)?))
 }
 
-fn hashes(columns: &[ArrayRef]) -> Result<Vec<u64>> {
-    let mut hashes = vec![0; columns.first().map_or(0, |column| column.len())];
-    create_hashes(columns, &QualityRandomState::with_seed(0), &mut hashes)
-        .map_err(from_datafusion)?;
-    Ok(hashes)
-}
-
-async fn within_bounds(
+/// The parts whose bounds allow a row of `keys`: the positions of searchable columns, each with values of its type.
+pub(crate) async fn within_bounds(
     state: &SessionState,
     table: &TableRows,
     keys: &[(usize, ArrayRef)],
@@ -161,11 +114,11 @@ async fn within_bounds(
             .next_if(|next| next.file.path == unit.file.path)
             .is_some()
         {}
-        units.extend(
-            ranges
-                .into_iter()
-                .map(|rows| ScanUnit::range(Arc::clone(&unit.file), rows)),
-        );
+        let adjacent = ranges.chunk_by(|first, second| first.end == second.start);
+        for groups in adjacent.flat_map(|groups| groups.chunks(UNIT_GROUPS)) {
+            let rows = groups[0].start..groups[groups.len() - 1].end;
+            units.push(ScanUnit::range(Arc::clone(&unit.file), rows));
+        }
     }
     Ok(units)
 }

@@ -23,7 +23,7 @@ use tidegate_query::Rows;
 use super::rows::{Change, conform, nullable, numbered};
 use super::state::read_as;
 use super::subqueries::{SubqueryValues, subqueries_of};
-use super::{Attempt, OUT_OF_MEMORY, Stop, log};
+use super::{Attempt, OUT_OF_MEMORY, ReadBudget, Stop, log};
 use crate::dml::refresh_memory;
 use crate::plan::Executor;
 use crate::sources::TableRows;
@@ -38,8 +38,7 @@ pub(crate) struct Evaluator {
     pub(super) executor: Executor,
     /// The versions from which changes start.
     recorded: Lineage,
-    /// Whether to give up where recomputing is cheaper.
-    is_cost_based: bool,
+    pub(super) budget: ReadBudget,
     /// Counts all intermediate rows until the refresh ends.
     memory: MemoryReservation,
     /// The current values of the subqueries whose change has been computed.
@@ -107,7 +106,7 @@ pub(super) fn scanned_table(scan: &TableScan) -> Attempt<(TableRows, SchemaRef)>
 }
 
 impl Evaluator {
-    pub(crate) fn new(executor: &Executor, recorded: Lineage, is_cost_based: bool) -> Self {
+    pub(crate) fn new(executor: &Executor, recorded: Lineage, budget: ReadBudget) -> Self {
         let mut executor = executor.clone();
         let config = executor.state.config_mut();
         *config = config.clone().with_target_partitions(1);
@@ -116,7 +115,7 @@ impl Evaluator {
         Self {
             executor,
             recorded,
-            is_cost_based,
+            budget,
             memory,
             subqueries: SubqueryValues::default(),
             scanned: Mutex::default(),
@@ -139,7 +138,7 @@ impl Evaluator {
 
     /// The most rows of a table that a refresh handles before it recomputes instead.
     pub(super) fn rows_max(&self, table: &TableRows) -> u64 {
-        if self.is_cost_based {
+        if self.budget.is_limited() {
             log::economical_rows(&table.scan)
         } else {
             u64::MAX
@@ -296,6 +295,7 @@ impl Evaluator {
 
     /// Runs a plan, and notes the inputs that it scans.
     pub(super) async fn scan(&self, plan: LogicalPlan) -> Attempt<Rows> {
+        self.budget.charge_scan(&plan)?;
         for table in TableRows::all_in(&plan)? {
             self.note_scan(&table.name);
         }

@@ -14,6 +14,7 @@ use datafusion::common::HashMap;
 use datafusion::logical_expr::{Aggregate, LogicalPlan};
 use futures::TryStreamExt;
 use tidegate_change::Error;
+use tidegate_change::variant::stored_schema;
 
 use super::aggregates::{Maintenance, call_of};
 use super::exact_sum::{self, ExactSum};
@@ -22,7 +23,6 @@ use super::state::group_keys;
 use super::{Attempt, Evaluator, Stop};
 use crate::dml::encode_rows;
 use crate::sources::TableRows;
-use crate::sources::lookup::locate;
 
 /// One measure for each changed group: as it is stored, and over the removed and the added rows. NULL means no rows.
 struct Parts<'a> {
@@ -83,9 +83,10 @@ impl Evaluator {
         groups: &RecordBatch,
     ) -> Attempt<RecordBatch> {
         let keys = [(node.schema.fields().len(), group_keys(groups)?)];
+        let columns = stored_schema(&table.columns);
         let mut found = self.collector(&node.schema);
-        for unit in locate(&self.executor.state, table, &keys).await? {
-            let mut batches = table.scan.read(&unit, &table.columns);
+        for unit in self.locate(table, &keys, columns.fields().len()).await? {
+            let mut batches = table.scan.read(&unit, &columns);
             while let Some(batch) = batches.try_next().await? {
                 found.push(&batch.rows)?;
             }

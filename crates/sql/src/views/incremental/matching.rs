@@ -6,21 +6,26 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::{cast, filter_record_batch};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::future::{BoxFuture, try_join_all};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use roaring::RoaringTreemap;
 use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_delta::actions::SPEC_DOMAIN;
-use tidegate_query::Rows;
+use tidegate_delta::data::ROW_GROUP_ROWS;
+use tidegate_query::{Rows, ScanUnit, Search};
 
 use super::evaluator::scanned_table;
 use super::rows::{RowCounts, conform, distinct, nullable, numbered};
 use super::{Attempt, Evaluator};
+use crate::dml::live_rows;
 use crate::outcome::single;
 use crate::plan::lineage::column_position;
-use crate::sources::lookup::{is_searchable, locate};
+use crate::sources::lookup::{indexed_units, is_searchable, within_bounds};
 use crate::sources::{TableRows, file_numbers, row_id};
+
+/// Parts of a table that are sampled at once, so that their requests overlap.
+const CONCURRENT_UNITS: usize = 8;
 
 /// Positions of columns, each with the values that it has in the wanted rows.
 pub(super) type ColumnKeys = Vec<(usize, ArrayRef)>;
@@ -74,7 +79,7 @@ impl Evaluator {
                 .await?
             {
                 Some(rows) => rows,
-                None => self.executor.execute_optimized(plan.clone()).await?,
+                None => self.scan(plan.clone()).await?,
             };
             let wanted = RowCounts::of(&values)?;
             let keys = self.compile(keys, plan.schema())?;
@@ -126,7 +131,7 @@ impl Evaluator {
                         .as_ref()
                         .map_or(*position, |projection| projection[*position]);
                 }
-                let units = locate(&self.executor.state, &table, &keys).await?;
+                let units = self.locate(&table, &keys, columns.fields().len()).await?;
                 let schema = Arc::clone(&columns);
                 let batches =
                     stream::iter(units).flat_map(move |unit| table.scan.read(&unit, &columns));
@@ -158,6 +163,72 @@ impl Evaluator {
         Ok(Some(single(rows)))
     }
 
+    /// A superset of a table's rows with these keys, of which the caller will read `columns` columns.
+    pub(super) async fn locate(
+        &self,
+        table: &TableRows,
+        keys: &[(usize, ArrayRef)],
+        columns: usize,
+    ) -> Attempt<Vec<ScanUnit>> {
+        match keys.first() {
+            None => return Ok(table.scan.plan(None).await?.units),
+            Some((_, values)) if values.is_empty() => return Ok(Vec::new()),
+            Some(_) => {}
+        }
+        let mut named = Vec::new();
+        for (position, values) in keys {
+            let field = table.columns.field(*position);
+            named.push((field.name(), cast(values, field.data_type())?, true));
+        }
+        let wanted = RecordBatch::try_from_iter_with_nullable(named)?;
+        let units = if let Some(units) = indexed_units(&table.scan, &wanted).await? {
+            self.budget.charge_rows(total_rows(&units))?;
+            units
+        } else {
+            self.search(table, keys, &wanted).boxed().await?
+        };
+        self.budget.charge_pages(&units, columns)?;
+        Ok(units)
+    }
+
+    async fn search(
+        &self,
+        table: &TableRows,
+        keys: &[(usize, ArrayRef)],
+        wanted: &RecordBatch,
+    ) -> Attempt<Vec<ScanUnit>> {
+        let search = Search::new(&table.scan, wanted)?;
+        let mut possible = Vec::new();
+        let bounded = within_bounds(&self.executor.state, table, keys).await?;
+        for units in bounded.chunks(CONCURRENT_UNITS) {
+            let mut narrowed = Vec::new();
+            for unit in units {
+                narrowed.push(search.narrow(unit.clone()).boxed());
+            }
+            possible.extend(try_join_all(narrowed).await?);
+        }
+        possible.retain(|unit| unit.rows > 0);
+        self.budget.charge_pages(&possible, keys.len())?;
+        // A table whose files are too small to sample is not worth a note.
+        let noted_rows_min = if search.has_key_prefix() {
+            ROW_GROUP_ROWS as u64
+        } else {
+            1
+        };
+        if total_rows(&possible) >= live_rows(&table.scan).max(noted_rows_min) {
+            self.note_scan(&table.name);
+        }
+        let mut located = Vec::new();
+        for unit in possible {
+            let (unit, count) = search.matches(unit).await?;
+            self.budget.charge_rows(count)?;
+            if count > 0 {
+                located.push(unit);
+            }
+        }
+        Ok(located)
+    }
+
     /// The id of one equal stored row, if there is any, for each of these rows.
     pub(crate) async fn row_ids(
         &self,
@@ -174,22 +245,23 @@ impl Evaluator {
             .collect();
         let mut wanted = RowCounts::of(rows)?;
         let numbers = file_numbers(&table.scan);
-        for unit in locate(&self.executor.state, table, &keys).await? {
+        for unit in self.locate(table, &keys, rows.num_columns()).await? {
             let file = numbers[unit.file.path.as_str()];
             let mut batches = table.scan.read(&unit, rows.schema_ref());
             while ids.len() < rows.num_rows() as u64
                 && let Some(batch) = batches.try_next().await?
             {
-                let found = wanted.take(&batch.rows)?.into_iter().zip(batch.positions);
-                ids.extend(
-                    found
-                        .filter(|(is_taken, _)| *is_taken)
-                        .map(|(_, position)| row_id(file, position)),
-                );
+                let is_taken = wanted.take(&batch.rows)?;
+                let found = is_taken.values().set_indices();
+                ids.extend(found.map(|row| row_id(file, batch.positions[row])));
             }
         }
         Ok(ids)
     }
+}
+
+fn total_rows(units: &[ScanUnit]) -> u64 {
+    units.iter().map(|unit| unit.rows).sum()
 }
 
 /// The columns by which a table's rows are found: its key or those with statistics, or else all that can be searched.

@@ -7,9 +7,10 @@
 //!   version is ever searched.
 //! - `state` stores the result of an aggregate or a window, and `groups` merges changes into it.
 //!
-//! A change is held in memory. One that does not fit is a reason to recompute.
+//! A change is held in memory. One that does not fit is a reason to recompute, and so are lookups beyond the `budget`.
 
 mod aggregates;
+mod budget;
 mod evaluator;
 mod exact_sum;
 mod grouping_sets;
@@ -29,6 +30,7 @@ use datafusion::common::DataFusionError;
 use tidegate_change::{Code, Error};
 
 use crate::error::{from_arrow, from_datafusion};
+pub(super) use budget::ReadBudget;
 pub(super) use evaluator::Evaluator;
 pub(super) use state::StateTable;
 pub(super) use strategy::Strategy;

@@ -6,7 +6,8 @@ use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{cast, concat_batches, filter_record_batch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
-use datafusion::common::{DFSchema, HashMap, HashSet};
+use datafusion::common::DFSchema;
+use tidegate_query::multiset::{Multiset, differences, first_occurrences};
 
 use super::Attempt;
 use crate::dml::encode_rows;
@@ -21,9 +22,14 @@ pub(crate) struct Change {
 impl Change {
     /// The same change without the rows that it both removes and adds.
     pub(crate) fn consolidated(self) -> Attempt<Self> {
+        if self.removed.num_rows() == 0 || self.added.num_rows() == 0 {
+            return Ok(self);
+        }
+        let (removed, added) =
+            differences(&encode_rows(&self.removed)?, &encode_rows(&self.added)?);
         Ok(Self {
-            removed: subtract(&self.removed, &self.added)?,
-            added: subtract(&self.added, &self.removed)?,
+            removed: filter_record_batch(&self.removed, &removed)?,
+            added: filter_record_batch(&self.added, &added)?,
         })
     }
 
@@ -80,12 +86,7 @@ pub(super) fn union(first: &RecordBatch, second: &RecordBatch) -> Attempt<Record
 }
 
 pub(super) fn distinct(rows: &RecordBatch) -> Attempt<RecordBatch> {
-    let encoded = encode_rows(rows)?;
-    let mut seen = HashSet::new();
-    let is_first: BooleanArray = encoded
-        .iter()
-        .map(|row| Some(seen.insert(row.data())))
-        .collect();
+    let is_first = first_occurrences(&encode_rows(rows)?);
     Ok(filter_record_batch(rows, &is_first)?)
 }
 
@@ -94,40 +95,25 @@ pub(super) fn subtract(rows: &RecordBatch, others: &RecordBatch) -> Attempt<Reco
     if rows.num_rows() == 0 || others.num_rows() == 0 {
         return Ok(rows.clone());
     }
-    let taken = RowCounts::of(others)?.take(rows)?;
-    Ok(filter_record_batch(
-        rows,
-        &taken.into_iter().map(|is_taken| Some(!is_taken)).collect(),
-    )?)
+    let (remains, _) = differences(&encode_rows(rows)?, &encode_rows(others)?);
+    Ok(filter_record_batch(rows, &remains)?)
 }
 
 /// How often each row occurs.
-pub(super) struct RowCounts(HashMap<Box<[u8]>, usize>);
+pub(super) struct RowCounts(Multiset);
 
 impl RowCounts {
     pub(super) fn of(rows: &RecordBatch) -> Attempt<Self> {
-        let mut counts = HashMap::<Box<[u8]>, usize>::with_capacity(rows.num_rows());
-        for row in &encode_rows(rows)? {
-            *counts.entry(row.data().into()).or_default() += 1;
-        }
-        Ok(Self(counts))
+        Ok(Self(Multiset::of(&encode_rows(rows)?)))
     }
 
     pub(super) fn contains(&self, rows: &RecordBatch) -> Attempt<BooleanArray> {
-        Ok(encode_rows(rows)?
-            .iter()
-            .map(|row| Some(self.0.contains_key(row.data())))
-            .collect())
+        Ok(self.0.contains(&encode_rows(rows)?))
     }
 
     /// Which rows have an occurrence left. Each uses up one.
-    pub(super) fn take(&mut self, rows: &RecordBatch) -> Attempt<Vec<bool>> {
-        let encoded = encode_rows(rows)?;
-        let taken = encoded.iter().map(|row| {
-            let count = self.0.get_mut(row.data()).filter(|count| **count > 0);
-            count.map(|count| *count -= 1).is_some()
-        });
-        Ok(taken.collect())
+    pub(super) fn take(&mut self, rows: &RecordBatch) -> Attempt<BooleanArray> {
+        Ok(self.0.take(&encode_rows(rows)?))
     }
 }
 

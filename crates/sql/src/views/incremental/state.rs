@@ -119,12 +119,13 @@ pub(super) fn project_as(
 
 /// Reads the first columns of a relation, which are named by position, in place of a plan with this schema.
 pub(super) fn read_as(
+    name: &str,
     relation: Arc<dyn TableProvider>,
     schema: &DFSchema,
 ) -> PlanResult<LogicalPlan> {
     let positions = 0..schema.fields().len();
     let scan = LogicalPlanBuilder::scan(
-        "state",
+        name,
         provider_as_source(relation),
         Some(positions.clone().collect()),
     )?;
@@ -197,7 +198,7 @@ impl StateTable {
 
     /// A plan that reads the operator's result from its table.
     pub(crate) fn read(&self, table: TableRows) -> PlanResult<LogicalPlan> {
-        read_as(Arc::new(table), self.node.schema())
+        read_as("state", Arc::new(table), self.node.schema())
     }
 
     /// Rows of the operator as rows of its table.
