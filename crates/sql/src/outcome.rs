@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Schema};
+use futures::StreamExt;
 use serde_json::Value;
 use tidegate_change::{Error, ExpectationReport, Result, json};
 use tidegate_query::Rows;
@@ -48,6 +49,21 @@ impl Outcome {
         if let Some(message) = &mut self.message {
             message.extend(notes.iter().flat_map(|note| ["\n", note]));
         }
+        self
+    }
+
+    /// Adds a last column with this text in every row.
+    pub(crate) fn with_column(mut self, name: &str, text: Option<String>) -> Self {
+        let mut fields = self.rows.schema().fields().to_vec();
+        fields.push(Arc::new(Field::new(name, DataType::Utf8, true)));
+        let schema = Arc::new(Schema::new(fields));
+        let extended = Arc::clone(&schema);
+        let batches = self.rows.into_stream().map(move |batch| {
+            let (_, mut columns, rows) = batch?.into_parts();
+            columns.push(Arc::new(StringArray::from(vec![text.as_deref(); rows])));
+            RecordBatch::try_new(Arc::clone(&extended), columns).map_err(from_arrow)
+        });
+        self.rows = Rows::new(schema, batches);
         self
     }
 

@@ -13,8 +13,8 @@ use crate::context::{Context, Engine};
 use crate::error::without_value;
 use crate::execution::spawn;
 use crate::versions::input_versions;
-use crate::views::query::ViewQuery;
-use crate::views::refresh::{Request, run, scan_table};
+use crate::views::query::{ViewQuery, scan_table};
+use crate::views::refresh::{Request, run};
 
 impl ViewRefresher for Engine {
     fn refresh(&self, view: &str, oldest: BTreeMap<String, u64>) -> BoxFuture<'static, Result<()>> {

@@ -3,20 +3,24 @@
 //! Both kinds keep a [`StoredView`] in a property of a table: a `materialized` view in the table of its rows, and a
 //! permanent view in an empty table below `_views`.
 //!
-//! A `refresh` plans the `query` at chosen versions, and commits one `step` for each table that it writes.
-//! `incremental` computes their changes.
+//! A `refresh` plans the `query` at chosen versions, unless its `fingerprint` shows that nothing has changed. Its
+//! `commit` has one `step` for each table that it writes, and `incremental` computes their changes.
 
 mod appended;
 mod approximate;
 mod columns;
+mod commit;
 mod compare;
 mod explain;
+mod fingerprint;
 mod incremental;
+mod inexact;
 mod materialized;
 mod operations;
 pub(crate) mod query;
 pub(crate) mod refresh;
 mod rewrites;
+mod schedule;
 mod step;
 mod timed_rules;
 
@@ -93,6 +97,16 @@ pub(crate) async fn create(
         return Outcome::status(format!("view {name} already exists"));
     }
     if !statement.replace {
+        // `COMMENT ON` may have changed them since, and earlier releases did not store those of columns.
+        let mut keys = existing.keys().chain(spec.properties.keys());
+        if keys.all(|key| {
+            key.rsplit('.').next() == Some("comment")
+                || existing.get(key) == spec.properties.get(key)
+        }) {
+            return Outcome::status(format!(
+                "view {name} already exists\nwarning: it keeps its comments; use CREATE OR REPLACE VIEW to change them"
+            ));
+        }
         // Earlier releases ignored the settings, and the same script must still run.
         if existing.get(VIEW_DEFINITION) != spec.properties.get(VIEW_DEFINITION)
             && existing.get(VIEW_DEFINITION) == Some(&without_settings(stored).to_json())

@@ -1,13 +1,18 @@
 //! The query of a materialized view, planned at chosen versions of its inputs.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use futures::future::BoxFuture;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, TableVersion};
-use tidegate_engine::lineage::{Lineage, LineageInput, VIEW_DEFINITION, VIEW_PREFIX, trigger};
+use tidegate_delta::actions::SPEC_DOMAIN;
+use tidegate_engine::lineage::{
+    Lineage, LineageInput, RefreshRecord, VIEW_DEFINITION, VIEW_PREFIX, trigger,
+};
 use tidegate_engine::statements::ViewCounts;
+use tidegate_engine::{Embedded, Reader};
 use tidegate_query::Scan;
 
 use super::columns::{Columns, match_columns};
@@ -16,6 +21,7 @@ use super::rewrites::StreamShape;
 use crate::catalog::StoredView;
 use crate::catalog::spec::declared_columns;
 use crate::context::Context;
+use crate::corrections::has_mixed_joins;
 use crate::error::{from_datafusion, invalid};
 use crate::plan::{Executor, Planner};
 use crate::sources::TableRows;
@@ -23,7 +29,7 @@ use crate::syntax::Fragment;
 use crate::syntax::policy::Policy;
 
 /// Changes when a release computes or stores state differently, so that its first refresh rebuilds it.
-const STATE_FORMAT: u32 = 1;
+pub(super) const STATE_FORMAT: u32 = 1;
 
 /// A materialized view, with the context in which its query is planned.
 #[derive(Clone, Debug)]
@@ -31,6 +37,10 @@ pub(crate) struct ViewQuery {
     pub(super) context: Context,
     pub(super) spec: TableSpec,
     pub(crate) stored: StoredView,
+    /// The spec of the table that a refresh replaces, because its types are outdated.
+    pub(super) replaced: Option<TableSpec>,
+    /// Set during a refresh, which then shares the snapshots that the coordinator keeps in memory.
+    pub(super) writer: Option<Arc<Embedded>>,
 }
 
 #[derive(Clone, Debug)]
@@ -43,6 +53,36 @@ pub(crate) struct Planned {
     pub(super) columns: Columns,
     /// Set for a streaming table.
     pub(super) stream: Option<StreamShape>,
+    /// For each permanent view, the digest of its definition, and an id and version at which it had that definition.
+    pub(super) view_origins: Vec<(String, String)>,
+}
+
+impl Planned {
+    /// Why every refresh runs the whole query.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        self.strategy
+            .obstacle
+            .clone()
+            .filter(|_| !self.strategy.is_incremental)
+    }
+}
+
+pub(crate) async fn scan_table(
+    context: &Context,
+    table: &str,
+    version: Option<TableVersion>,
+) -> Result<Scan> {
+    let reader = context.engine.host.reader().await?;
+    Ok(Scan {
+        root: reader.root(table)?,
+        snapshot: Arc::new(reader.snapshot(table, version).await?),
+    })
+}
+
+pub(super) fn stored_spec(table: &str, scan: &Scan) -> Result<TableSpec> {
+    let resolved: Option<ResolvedSpec> = scan.snapshot.domain(SPEC_DOMAIN)?;
+    let resolved = resolved.ok_or_else(|| Error::corrupt(format!("table {table} has no spec")))?;
+    Ok(resolved.spec)
 }
 
 impl ViewQuery {
@@ -59,12 +99,32 @@ impl ViewQuery {
             context,
             spec,
             stored,
+            replaced: None,
+            writer: None,
         })
     }
 
     pub(crate) async fn open(context: &Context, table: &str) -> Result<Self> {
         let reader = context.engine.host.reader().await?;
         Self::new(context, reader.resolved(table).await?.spec)
+    }
+
+    pub(super) async fn scan_at(&self, table: &str, version: u64) -> Result<Scan> {
+        let reader = self.context.engine.host.reader().await?;
+        self.scan_with(&reader, table, version).await
+    }
+
+    async fn scan_with(&self, reader: &Reader, table: &str, version: u64) -> Result<Scan> {
+        let root = reader.root(table)?;
+        if let Some(writer) = &self.writer {
+            let snapshot = writer.cluster().known_snapshot(table).await?;
+            if snapshot.version.0 == version && snapshot.metadata.id == reader.identify(table)?.0.0
+            {
+                return Ok(Scan { root, snapshot });
+            }
+        }
+        let snapshot = Arc::new(reader.snapshot(table, Some(TableVersion(version))).await?);
+        Ok(Scan { root, snapshot })
     }
 
     /// A planner that reads these inputs at their versions, and others at their latest.
@@ -77,13 +137,7 @@ impl ViewQuery {
                 let message = format!("table {} was dropped and created again", input.name);
                 return Err(Error::new(Code::CommitConflict, message).with_hint("refresh the view"));
             }
-            let snapshot = reader
-                .snapshot(&input.name, Some(TableVersion(input.version)))
-                .await?;
-            let scan = Scan {
-                root: reader.root(&input.name)?,
-                snapshot: Arc::new(snapshot),
-            };
+            let scan = self.scan_with(reader, &input.name, input.version).await?;
             planner.pinned.insert(input.name.clone(), scan);
         }
         Ok(planner)
@@ -91,6 +145,7 @@ impl ViewQuery {
 
     pub(crate) fn plan<'a>(&'a self, inputs: &'a [LineageInput]) -> BoxFuture<'a, Result<Planned>> {
         Box::pin(async move {
+            tracing::debug!(view = %self.spec.name, "planning a view");
             let mut planner = self.planner(inputs).await?;
             let query = Fragment::of(&self.stored.view.sql)?;
             let plan = self.context.deadline.bound(planner.query(&query)).await?;
@@ -100,9 +155,10 @@ impl ViewQuery {
                 .iter()
                 .map(|field| field.name().clone())
                 .collect();
-            let columns = match_columns(self, &planner, &plan)?;
+            let mut columns = match_columns(self, &planner, &plan)?;
             let plan = select_columns(plan, &columns.result_names)?;
-            let lineage = planner.lineage_as(&plan, &names)?;
+            let mut lineage = planner.lineage_as(&plan, &names)?;
+            super::inexact::record(self, &plan, &mut columns, &mut lineage)?;
             let executor = planner.executor()?;
             let stream = self
                 .stored
@@ -117,13 +173,14 @@ impl ViewQuery {
                     &plan,
                     "it is new, or a full refresh was requested",
                 )?
-            } else if lineage.has_other_inputs {
+            } else if !planner.reads_only_tables() {
                 let reason = "its query depends on more than the current rows of tables, such as files, variables or the clock";
                 Strategy::recompute(&executor, &plan, reason)?
             } else {
                 Strategy::choose(&executor, &plan)?
             };
             Ok(Planned {
+                view_origins: view_origins(&planner)?,
                 executor,
                 query: plan,
                 strategy,
@@ -134,24 +191,8 @@ impl ViewQuery {
         })
     }
 
-    /// The same plan at other versions, given by table id.
-    pub(super) async fn plan_at(
-        &self,
-        latest: Planned,
-        versions: &BTreeMap<String, u64>,
-    ) -> Result<Planned> {
-        let mut inputs = latest.lineage.inputs.clone();
-        for input in &mut inputs {
-            input.version = versions.get(&input.id).copied().unwrap_or(input.version);
-        }
-        if inputs == latest.lineage.inputs {
-            return Ok(latest);
-        }
-        self.plan(&inputs).await
-    }
-
     /// Identifies what a part of the query computes, apart from the rows of its tables.
-    pub(super) fn plan_digest(&self, plan: &LogicalPlan, lineage: &Lineage) -> Result<String> {
+    pub(super) fn record(&self, plan: &LogicalPlan, planned: &Planned) -> Result<RefreshRecord> {
         let mut parts = vec![
             STATE_FORMAT.to_string(),
             definition_digest(&self.spec),
@@ -159,13 +200,38 @@ impl ViewQuery {
         ];
         parts.extend(TableRows::all_in(plan)?.into_iter().map(|table| table.name));
         // The text of a plan abbreviates some constants, so the definitions that it came from count too.
-        let views = lineage
-            .inputs
-            .iter()
-            .filter(|input| input.name.starts_with(VIEW_PREFIX));
-        parts.extend(views.map(|view| format!("{} {}", view.id, view.version)));
-        Ok(Digest::of(parts.join("\n").as_bytes()).to_hex()[..24].to_owned())
+        parts.extend(
+            planned
+                .view_origins
+                .iter()
+                .map(|(_, origin)| origin.clone()),
+        );
+        if has_mixed_joins(plan).map_err(from_datafusion)? {
+            parts.push("mixed joins".to_owned());
+        }
+        Ok(RefreshRecord {
+            definition: definition_digest(&self.spec),
+            plan: Digest::of(parts.join("\n").as_bytes()).to_hex()[..24].to_owned(),
+            ..RefreshRecord::default()
+        })
     }
+}
+
+/// The permanent views that a planner has read, in the order of their names.
+fn view_origins(planner: &Planner<'_>) -> Result<Vec<(String, String)>> {
+    let mut views: Vec<_> = planner
+        .pinned
+        .iter()
+        .filter(|(name, _)| name.starts_with(VIEW_PREFIX))
+        .collect();
+    views.sort_by_key(|(name, _)| *name);
+    let mut origins = Vec::new();
+    for (name, scan) in views {
+        let definition = format!("{name} {}", definition_digest(&stored_spec(name, scan)?));
+        let origin = format!("{} {}", scan.snapshot.metadata.id, scan.snapshot.version.0);
+        origins.push((Digest::of(definition.as_bytes()).to_hex(), origin));
+    }
+    Ok(origins)
 }
 
 /// Covers whether the view has a trigger. Any writer can set that property, but only a refresh records this digest.

@@ -1,37 +1,28 @@
-//! Refreshes a materialized view: first its state tables, from the bottom of the plan up, and then its own table.
-//!
-//! Each of these tables commits the versions that it has read, and continues from them. A crash between two commits
-//! therefore loses nothing.
+//! Decides what a refresh of a materialized view has to do: nothing, or a `commit` at chosen versions of its inputs.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidegate_change::{BatchResult, Code, Error, Result, TableVersion};
+use tidegate_change::{Code, Error, Result};
 use tidegate_engine::access::Permission;
-use tidegate_engine::lineage::{Lineage, LineageInput, RefreshRecord, trigger};
-use tidegate_engine::view_state;
+use tidegate_engine::lineage::{Lineage, LineageInput, trigger};
 use tidegate_query::Scan;
 
+use super::commit::{Refresh, no_new_input};
 use super::compare::compare;
-use super::incremental::{StateTable, is_stateful};
-use super::query::{Planned, ViewQuery, definition_digest};
-use super::rewrites::{rewritten, undone};
-use super::step::{Step, Stored, continued_lineage};
+use super::fingerprint::{fingerprint, has_same_inputs, is_permanent_view};
+use super::query::{Planned, ViewQuery, definition_digest, scan_table, stored_spec};
+use super::step::continued_lineage;
 use crate::context::Context;
-use crate::dml::{self, NewTable};
-use crate::error::from_datafusion;
+use crate::dml::NewTable;
 use crate::outcome::Outcome;
-use crate::plan::lineage::input_of;
-use crate::sources::TableRows;
-use crate::syntax::policy::Policy;
 use crate::syntax::statement::Name;
 use crate::versions::{input_versions, is_modified};
 
+/// The result column that says why every refresh runs the whole query. It is NULL for an incremental view.
+const FULL_REFRESH_REASON: &str = "full_refresh_reason";
 /// How often a refresh starts again after a concurrent one, on another node, came first.
 const RETRIES: usize = 4;
 
@@ -102,18 +93,6 @@ fn turn_of(view: &str) -> Arc<tokio::sync::Mutex<()>> {
     turn
 }
 
-pub(crate) async fn scan_table(
-    context: &Context,
-    table: &str,
-    version: Option<TableVersion>,
-) -> Result<Scan> {
-    let reader = context.engine.host.reader().await?;
-    Ok(Scan {
-        root: reader.root(table)?,
-        snapshot: Arc::new(reader.snapshot(table, version).await?),
-    })
-}
-
 async fn attempt(
     context: &Context,
     table: &str,
@@ -121,22 +100,79 @@ async fn attempt(
     first_wanted: &mut Option<Lineage>,
 ) -> Result<Outcome> {
     // The view is read before its inputs, so that they are at least as new as what it has recorded.
-    let (view, current) = match &request.new {
-        Some(new) => (ViewQuery::new(context, new.spec.clone())?, None),
-        None => (
-            ViewQuery::open(context, table).await?,
-            Some(scan_table(context, table, None).await?),
-        ),
+    let (spec, current) = match &request.new {
+        Some(new) => (new.spec.clone(), None),
+        None => {
+            let current = scan_table(context, table, None).await?;
+            (stored_spec(table, &current)?, Some(current))
+        }
     };
+    let mut view = ViewQuery::new(context, spec)?;
+    view.writer = Some(context.engine.host.writer().await?);
     let previous = current
         .as_ref()
         .map(|current| Lineage::of(&current.snapshot))
         .transpose()?
         .flatten();
-    // A refresh without a caller may only run a definition that an admin has run with its trigger.
-    let last = previous
-        .as_ref()
-        .and_then(|lineage| lineage.refresh.as_ref());
+    check_definition(&view, previous.as_ref(), request)?;
+    let reader = context.engine.host.reader().await?;
+    let (found, latest) = match &previous {
+        Some(recorded) if has_same_inputs(&view, &reader, recorded).await? => {
+            (recorded.clone(), None)
+        }
+        _ => {
+            let latest = view.plan(&[]).await?;
+            (latest.lineage.clone(), Some(latest))
+        }
+    };
+    let (versions, notes) = match &request.versions {
+        Some(versions) => (versions.clone(), Vec::new()),
+        None => input_versions(context, table, &found).boxed().await?,
+    };
+    let mut chosen = found.inputs.clone();
+    for input in &mut chosen {
+        if let Some(version) = versions.get(&input.id) {
+            input.version = *version;
+        } else if latest.is_none() {
+            input.version = reader.snapshot(&input.name, None).await?.version.0;
+        }
+    }
+    // Only a recorded lineage has a refresh.
+    if let Some((last, current)) = found.refresh.as_ref().zip(current.as_ref())
+        && chosen == found.inputs
+        && !request.is_full
+        && !is_modified(current, 0).await?
+    {
+        let outcome = no_new_input(table)?
+            .with_notes(notes)
+            .with_notes(last.warnings.clone());
+        return Ok(outcome.with_column(FULL_REFRESH_REASON, last.obstacle.clone()));
+    }
+    let planned = match latest.filter(|_| chosen == found.inputs) {
+        Some(latest) => latest,
+        None => view.plan(&chosen).await?,
+    };
+    // Another version of a permanent view may read other tables than those that were found.
+    let is_settled = found
+        .inputs
+        .iter()
+        .zip(&chosen)
+        .all(|(found, chosen)| !is_permanent_view(found) || found == chosen);
+    let prepared = Prepared {
+        fingerprint: fingerprint(&view, &reader, &planned.lineage)?.filter(|_| is_settled),
+        view,
+        planned,
+        current,
+        previous,
+        notes,
+    };
+    prepared.finish(request, first_wanted).boxed().await
+}
+
+/// A refresh without a caller may only run a definition that an admin has run with its trigger.
+fn check_definition(view: &ViewQuery, previous: Option<&Lineage>, request: &Request) -> Result<()> {
+    let (context, table) = (&view.context, &view.spec.name);
+    let last = previous.and_then(|lineage| lineage.refresh.as_ref());
     let is_redefined = last.is_none_or(|last| last.definition != definition_digest(&view.spec));
     if is_redefined && trigger(&view.spec).is_some() {
         context
@@ -154,54 +190,114 @@ async fn attempt(
             Error::new(Code::InvalidSpec, message).with_hint("run REFRESH MATERIALIZED VIEW")
         );
     }
-    let latest = view.plan(&[]).await?;
-    let (versions, mut notes) = match &request.versions {
-        Some(versions) => (versions.clone(), Vec::new()),
-        None => {
-            input_versions(context, table, &latest.lineage)
-                .boxed()
-                .await?
+    Ok(())
+}
+
+/// A view with its plan at the chosen versions.
+struct Prepared {
+    view: ViewQuery,
+    planned: Planned,
+    fingerprint: Option<String>,
+    /// The view's table and its lineage, unless the table is new.
+    current: Option<Scan>,
+    previous: Option<Lineage>,
+    notes: Vec<String>,
+}
+
+impl Prepared {
+    async fn finish(
+        mut self,
+        request: &Request,
+        first_wanted: &mut Option<Lineage>,
+    ) -> Result<Outcome> {
+        let (context, table) = (self.view.context.clone(), self.view.spec.name.clone());
+        let strategy = &mut self.planned.strategy;
+        if !context.engine.host.writer().await?.allows_view_state() && strategy.has_state() {
+            strategy.is_incremental = false;
+            strategy.obstacle = Some("state tables need `tidegate cluster upgrade`".to_owned());
+            self.fingerprint = None;
         }
-    };
-    let mut planned = view.plan_at(latest, &versions).await?;
-    notes.append(&mut planned.columns.warnings);
-    let mut refresh = Refresh {
-        view,
-        planned,
-        is_full: request.is_full,
-        is_modified: false,
-        state: Vec::new(),
-        reason: None,
-    };
-    let lineage = refresh.lineage_of(
-        &refresh.planned.strategy.plan,
-        refresh.planned.lineage.clone(),
-    )?;
-    // A concurrent refresh that has read what the first attempt wanted has done its work.
-    let wanted = first_wanted.get_or_insert_with(|| lineage.clone());
-    if let Some(current) = current.as_ref().filter(|_| !request.is_full)
-        && let Ok(recorded) = continued_lineage(current, &lineage).await?
-        && (has_read(&recorded, wanted) || has_read(&recorded, &lineage))
-    {
-        return Ok(Outcome::status(format!("{table}: no new input"))?.with_notes(notes));
+        let retyped = self
+            .planned
+            .columns
+            .adopt_types(&mut self.view, request.new.is_none())?;
+        // Only the warnings of `columns` are stored.
+        if retyped.is_some() || !context.warnings.all().is_empty() {
+            self.fingerprint = None;
+        }
+        let lineage = self.lineage()?;
+        self.notes.append(&mut self.planned.columns.warnings);
+        let obstacle = self.planned.obstacle();
+        let appends = self
+            .planned
+            .stream
+            .as_ref()
+            .is_some_and(|stream| stream.appends);
+        let mut refresh = Refresh::new(self.view, self.planned, request.is_full);
+
+        // A concurrent refresh that has read what the first attempt wanted has done its work.
+        let wanted = first_wanted.get_or_insert_with(|| lineage.clone());
+        let mut is_current = false;
+        if let Some(current) = self
+            .current
+            .as_ref()
+            .filter(|_| !request.is_full && retyped.is_none())
+            && let Ok(recorded) = continued_lineage(current, &lineage).await?
+        {
+            is_current = has_read(&recorded, wanted) || has_read(&recorded, &lineage);
+            refresh.has_same_tables = table_versions(&recorded).eq(table_versions(&lineage));
+        }
+        let outcome = if is_current {
+            no_new_input(&table)?
+        } else {
+            if let Some(current) = self.current.as_ref().filter(|_| !appends)
+                && is_modified(current, 0).await?
+            {
+                // An erasure that only deleted history leaves the view equal. If that cannot be shown, the refresh warns.
+                let comparison = compare(&context, &table).boxed().await;
+                refresh.is_modified = !comparison.is_ok_and(|comparison| comparison.is_equal());
+            }
+            let new = retyped.or_else(|| request.new.clone());
+            refresh.commit(new, self.previous, lineage).boxed().await?
+        };
+        Ok(outcome
+            .with_notes(self.notes)
+            .with_column(FULL_REFRESH_REASON, obstacle))
     }
-    let appends = refresh
-        .planned
-        .stream
-        .as_ref()
-        .is_some_and(|stream| stream.appends);
-    if let Some(current) = current.as_ref().filter(|_| !appends)
-        && is_modified(current, 0).await?
-    {
-        // An erasure that only deleted history leaves the view equal. If that cannot be shown, the refresh warns.
-        let comparison = compare(context, table).boxed().await;
-        refresh.is_modified = !comparison.is_ok_and(|comparison| comparison.is_equal());
+
+    /// What the view's commit records.
+    fn lineage(&mut self) -> Result<Lineage> {
+        if let Some(last) = self
+            .previous
+            .as_ref()
+            .and_then(|lineage| lineage.refresh.as_ref())
+        {
+            for (definition, origin) in &mut self.planned.view_origins {
+                if let Some(earlier) = last.view_origins.get(definition) {
+                    origin.clone_from(earlier);
+                }
+            }
+        }
+        let mut record = self
+            .view
+            .record(&self.planned.strategy.plan, &self.planned)?;
+        record.view_origins = self.planned.view_origins.iter().cloned().collect();
+        record.obstacle = self.planned.obstacle();
+        record.fingerprint = self.fingerprint.take();
+        record.warnings.clone_from(&self.planned.columns.warnings);
+        Ok(Lineage {
+            refresh: Some(record),
+            ..self.planned.lineage.clone()
+        })
     }
-    let outcome = refresh
-        .commit(request.new.clone(), previous, lineage)
-        .boxed()
-        .await?;
-    Ok(outcome.with_notes(notes))
+}
+
+fn table_versions(lineage: &Lineage) -> impl Iterator<Item = (&str, u64)> {
+    let tables = lineage
+        .inputs
+        .iter()
+        .filter(|input| !is_permanent_view(input));
+    tables.map(|table| (table.id.as_str(), table.version))
 }
 
 /// Whether a view has read these versions, or a later one of any input. A view never goes back.
@@ -213,228 +309,6 @@ fn has_read(recorded: &Lineage, wanted: &Lineage) -> bool {
         && orders.is_some_and(|orders| {
             orders.iter().all(|order| order.is_eq()) || orders.iter().any(|order| order.is_gt())
         })
-}
-
-struct Refresh {
-    view: ViewQuery,
-    planned: Planned,
-    is_full: bool,
-    /// Whether another writer may have made the view differ from its query.
-    is_modified: bool,
-    /// The state tables that are current so far.
-    state: Vec<LineageInput>,
-    /// Why the first of them that was recomputed had to be.
-    reason: Option<String>,
-}
-
-impl Refresh {
-    fn lineage_of(&self, plan: &LogicalPlan, inputs: Lineage) -> Result<Lineage> {
-        let refresh = RefreshRecord {
-            definition: definition_digest(&self.view.spec),
-            plan: self.view.plan_digest(plan, &self.planned.lineage)?,
-            ..RefreshRecord::default()
-        };
-        Ok(Lineage {
-            refresh: Some(refresh),
-            ..inputs
-        })
-    }
-
-    fn step(&self, plan: LogicalPlan, lineage: Lineage, stored: Stored) -> Step {
-        Step {
-            view: self.view.clone(),
-            executor: self.planned.executor.clone(),
-            columns: self.planned.columns.clone(),
-            plan,
-            lineage,
-            stored,
-            reason: Mutex::default(),
-            may_append: false,
-            is_superseded: AtomicBool::new(false),
-            forced_reason: self
-                .is_full
-                .then(|| "a full refresh was requested".to_owned()),
-        }
-    }
-
-    async fn commit(
-        &mut self,
-        new: Option<NewTable>,
-        previous: Option<Lineage>,
-        mut lineage: Lineage,
-    ) -> Result<Outcome> {
-        let table = self.view.spec.name.clone();
-        let writer = self.view.context.engine.host.writer().await?;
-        let mut strategy = self.planned.strategy.clone();
-        if !writer.allows_view_state() && strategy.has_state() {
-            strategy.maintained_depth = None;
-            strategy.obstacle = Some("state tables need `tidegate cluster upgrade`".to_owned());
-        }
-        let mut unused = writer.state_tables(&table);
-        let plan = match strategy.maintained_depth {
-            Some(depth) => self.store_state(strategy.plan, depth).await?,
-            None => strategy.plan,
-        };
-        lineage.state.clone_from(&self.state);
-        let is_new = new.is_some();
-        let stored = Stored::View {
-            previous: previous.clone(),
-            is_maintained: strategy.obstacle.is_none(),
-            state_reason: self.reason.clone(),
-        };
-        let mut step = self.step(plan, lineage, stored);
-        let obstacle = strategy
-            .obstacle
-            .filter(|_| strategy.maintained_depth.is_none());
-        step.may_append = self.view.stored.is_streaming && !is_new && !self.is_full;
-        let created = is_new.then(|| "its table is new".to_owned());
-        step.forced_reason = obstacle.clone().or(created).or(step.forced_reason);
-        let step = Arc::new(step);
-        let result =
-            dml::commit_derived(&self.view.context, &table, new, Arc::<Step>::clone(&step)).await;
-        let result = match result {
-            Err(error) if step.is_superseded.load(Ordering::Relaxed) => {
-                return Err(Error::new(Code::CommitConflict, error.to_string()));
-            }
-            result => result?,
-        };
-        unused.retain(|name| self.state.iter().all(|state| state.name != *name));
-        writer.drop_state_tables(&unused).await?;
-
-        let previous = previous.unwrap_or_default();
-        let mut notes = Vec::new();
-        match step.reason() {
-            None => notes.push(format!("{table} was refreshed incrementally")),
-            Some(reason) => {
-                notes.push(format!("{table} was recomputed in full, because {reason}"));
-                let is_expected = obstacle.is_none() && (is_new || self.is_full);
-                if Policy::of(&self.view.spec) == Policy::Incremental && !is_expected {
-                    notes.push(format!(
-                        "warning: REFRESH POLICY INCREMENTAL cannot be met, because {reason}"
-                    ));
-                }
-            }
-        }
-        if self.view.stored.is_streaming {
-            notes.push(format!(
-                "the query of {table} spans batches; run the statement again to update it"
-            ));
-        }
-        notes.extend(
-            self.warn_of_rewrite(&step, &previous, &result)
-                .boxed()
-                .await?,
-        );
-        Ok(dml::summary(&table, &result)?.with_notes(notes))
-    }
-
-    /// A refresh without a caller also stores the warning.
-    async fn warn_of_rewrite(
-        &self,
-        step: &Step,
-        previous: &Lineage,
-        result: &BatchResult,
-    ) -> Result<Option<String>> {
-        let table = &self.view.spec.name;
-        let counts = &result.counters;
-        let stream = self.planned.stream.as_ref().filter(|_| step.may_append);
-        let reason =
-            stream.and_then(|stream| stream.rewrite_reason(previous, step.reason(), counts));
-        let warning = if self.is_modified {
-            Some(undone(table))
-        } else {
-            reason.map(|reason| rewritten(table, &reason))
-        };
-        let Some(warning) = warning.filter(|_| counts.inserted + counts.deleted > 0) else {
-            return Ok(None);
-        };
-        let warning = warning.at(format!("version {}", result.version));
-        if self.view.context.is_triggered {
-            let writer = self.view.context.engine.host.writer().await?;
-            writer.warn(table, &warning).await?;
-        }
-        Ok(Some(warning.to_string()))
-    }
-
-    /// Updates the state of each aggregate and window from `depth` down, and returns a plan that reads it instead.
-    fn store_state(
-        &mut self,
-        plan: LogicalPlan,
-        depth: usize,
-    ) -> BoxFuture<'_, Result<LogicalPlan>> {
-        Box::pin(async move {
-            let mut inputs = Vec::new();
-            for input in plan.inputs() {
-                inputs.push(
-                    self.store_state(input.clone(), depth.saturating_sub(1))
-                        .await?,
-                );
-            }
-            let mut inputs = inputs.into_iter();
-            let plan =
-                plan.map_children(|input| Ok(Transformed::yes(inputs.next().unwrap_or(input))));
-            let plan = plan.map_err(from_datafusion)?.data;
-            if depth > 0 || !is_stateful(&plan) {
-                return Ok(plan);
-            }
-            let state = StateTable::new(plan);
-            let rows = self
-                .update(&state)
-                .boxed()
-                .await
-                .map_err(|error| match error.code() {
-                    Code::TableExists | Code::TableNotFound => Error::new(
-                        Code::CommitConflict,
-                        "the view's state was changed concurrently",
-                    )
-                    .with_source(error),
-                    _ => error,
-                })?;
-            self.state.push(input_of(&rows.name, &rows.scan));
-            state.read(rows).map_err(from_datafusion)
-        })
-    }
-
-    async fn update(&mut self, state: &StateTable) -> Result<TableRows> {
-        let context = &self.view.context;
-        let tables = TableRows::all_in(&state.node)?;
-        let inputs: BTreeMap<_, _> = tables
-            .iter()
-            .map(|table| (&table.name, input_of(&table.name, &table.scan)))
-            .collect();
-        let lineage = Lineage {
-            inputs: inputs.into_values().collect(),
-            ..Lineage::default()
-        };
-        let lineage = self.lineage_of(&state.node, lineage)?;
-        let name = view_state::prefix_of(&self.view.spec.name)
-            + &self.view.plan_digest(&state.node, &self.planned.lineage)?;
-        let mut step = self.step(state.node.clone(), lineage, Stored::State(state.clone()));
-        let new = match scan_table(context, &name, None).await {
-            Ok(current) => {
-                let recorded = continued_lineage(&current, &step.lineage).await?;
-                if !self.is_full
-                    && recorded.is_ok_and(|recorded| recorded.inputs == step.lineage.inputs)
-                {
-                    return TableRows::visible(name, current);
-                }
-                None
-            }
-            Err(error) if error.code() == Code::TableNotFound => {
-                step.forced_reason = Some("its state had to be rebuilt".to_owned());
-                Some(NewTable {
-                    spec: state.spec(&name, &self.view.spec)?,
-                    replaces: false,
-                })
-            }
-            Err(error) => return Err(error),
-        };
-        let step = Arc::new(step);
-        let result = dml::commit_derived(context, &name, new, Arc::<Step>::clone(&step)).await?;
-        self.reason = self.reason.take().or_else(|| step.reason());
-        let committed = scan_table(context, &name, Some(result.version)).await?;
-        TableRows::visible(name, committed)
-    }
 }
 
 #[cfg(test)]

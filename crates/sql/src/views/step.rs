@@ -1,21 +1,23 @@
 //! One commit of a refresh: incremental if that is possible, and otherwise recomputed, with the reason.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use datafusion::logical_expr::LogicalPlan;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, stream};
+use roaring::RoaringTreemap;
 use tidegate_change::spec::{OnViolation, ResolvedSpec};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
-use tidegate_engine::lineage::Lineage;
+use tidegate_engine::lineage::{Lineage, STATE_PREFIX};
 use tidegate_query::{Rows, Scan};
 
 use super::appended;
 use super::columns::Columns;
-use super::incremental::{Attempt, Evaluator, StateTable, Stop};
-use super::query::{ViewQuery, definition_digest};
+use super::incremental::{Attempt, Evaluator, ReadBudget, StateTable, Stop};
+use super::query::{ViewQuery, definition_digest, scan_table};
 use crate::dml::{Deleted, Derivation, Derived, Unmatched, stored_rows};
 use crate::error::MEMORY_HINT;
 use crate::plan::Executor;
@@ -29,12 +31,32 @@ pub(super) enum Stored {
     State(StateTable),
     View {
         /// The view's lineage when the refresh began.
-        previous: Option<Lineage>,
+        previous: Option<Box<Lineage>>,
         /// Whether changes pass through all operators above the state.
         is_maintained: bool,
-        /// Why its state was recomputed.
-        state_reason: Option<String>,
+        /// Whether it had already read these versions of its tables when the refresh began.
+        has_same_tables: bool,
+        state_method: Method,
     },
+}
+
+/// How the rows of a table were computed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Method {
+    /// Why they were recomputed.
+    pub(super) reason: Option<String>,
+    /// Otherwise, the inputs that were still scanned in full.
+    pub(super) scanned: BTreeSet<String>,
+    /// Whether nothing was computed, because nothing that the plan reads has changed.
+    pub(super) kept_rows: bool,
+}
+
+impl Method {
+    /// Adds a later step. The first reason counts.
+    pub(super) fn include(&mut self, later: Self) {
+        self.reason = self.reason.take().or(later.reason);
+        self.scanned.extend(later.scanned);
+    }
 }
 
 #[derive(Debug)]
@@ -45,14 +67,16 @@ pub(super) struct Step {
     pub(super) columns: Columns,
     pub(super) lineage: Lineage,
     pub(super) stored: Stored,
+    /// The inputs that the operators above the state read whenever they run.
+    pub(super) unmaintained_inputs: BTreeSet<String>,
     /// Whether it continues a streaming table.
     pub(super) may_append: bool,
     /// A reason to recompute that is known in advance.
     pub(super) forced_reason: Option<String>,
     /// Whether it was cancelled because the refresh must be planned again.
     pub(super) is_superseded: AtomicBool,
-    /// Why the latest attempt recomputed.
-    pub(super) reason: Mutex<Option<String>>,
+    /// How the latest attempt computed its rows.
+    pub(super) method: Mutex<Method>,
 }
 
 /// A table's lineage if its rows are still the result of the wanted plan at those versions, and otherwise the reason.
@@ -78,8 +102,15 @@ pub(super) async fn continued_lineage(
 impl Derivation for Step {
     fn derive<'a>(&'a self, table: &'a Scan) -> BoxFuture<'a, Result<Derived>> {
         Box::pin(async move {
-            self.check_not_superseded(table)?;
-            let (mut derived, reason) = self.compute(table).await?;
+            self.check_not_superseded(table).await?;
+            let mut method = match &self.stored {
+                Stored::View { state_method, .. } => state_method.clone(),
+                Stored::State(_) => Method::default(),
+            };
+            let mut derived = self.compute(table, &mut method).await?;
+            if method.reason.is_some() {
+                method.scanned.clear();
+            }
             if matches!(self.stored, Stored::View { .. }) {
                 let columns = self.columns.clone();
                 let schema = Arc::clone(derived.rows.schema());
@@ -90,34 +121,43 @@ impl Derivation for Step {
                 derived.rows = Rows::new(schema, checked);
             }
             if let Some(refresh) = &mut derived.lineage.refresh {
-                refresh.recompute_reason.clone_from(&reason);
+                refresh.recompute_reason.clone_from(&method.reason);
+                refresh.scanned.clone_from(&method.scanned);
             }
-            *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+            *self.method.lock().unwrap_or_else(PoisonError::into_inner) = method;
             Ok(derived)
         })
     }
 }
 
 impl Step {
-    pub(super) fn reason(&self) -> Option<String> {
-        self.reason
+    pub(super) fn method(&self) -> Method {
+        self.method
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
 
     /// The plan was made before the table was locked, and must not undo a later refresh or definition.
-    fn check_not_superseded(&self, table: &Scan) -> Result<()> {
+    async fn check_not_superseded(&self, table: &Scan) -> Result<()> {
         let Stored::View { previous, .. } = &self.stored else {
             return Ok(());
         };
+        // A replacement is given an empty table, while the old one is locked.
+        let table = match &self.view.replaced {
+            Some(old) => scan_table(&self.view.context, &old.name, None).await?,
+            None => table.clone(),
+        };
         let resolved: Option<ResolvedSpec> = table.snapshot.domain(SPEC_DOMAIN)?;
-        let is_same = |resolved: ResolvedSpec| {
-            definition_digest(&resolved.spec) == definition_digest(&self.view.spec)
-                && resolved.spec.has_columns_of(&self.view.spec)
+        let is_same = |resolved: ResolvedSpec| match &self.view.replaced {
+            Some(old) => resolved.spec == *old,
+            None => {
+                definition_digest(&resolved.spec) == definition_digest(&self.view.spec)
+                    && resolved.spec.has_columns_of(&self.view.spec)
+            }
         };
         let concurrent =
-            Lineage::of(&table.snapshot)?.filter(|recorded| Some(recorded) != previous.as_ref());
+            Lineage::of(&table.snapshot)?.filter(|recorded| Some(recorded) != previous.as_deref());
         let is_overtaken = concurrent
             .iter()
             .flat_map(|recorded| &recorded.inputs)
@@ -138,39 +178,79 @@ impl Step {
         Err(Error::new(Code::Cancelled, message))
     }
 
-    /// The next version, and the reason if the view's inputs were read in full.
-    async fn compute(&self, table: &Scan) -> Result<(Derived, Option<String>)> {
+    /// The next version. `method` starts as that of the state below.
+    async fn compute(&self, table: &Scan, method: &mut Method) -> Result<Derived> {
         if self.may_append
-            && let Some(next) = appended::compute(self, table).boxed().await?
+            && let Some((derived, reason)) = appended::compute(self, table).boxed().await?
         {
-            return Ok(next);
+            method.reason = reason;
+            return Ok(derived);
         }
-        let recorded = match &self.forced_reason {
-            Some(reason) => Err(reason.clone()),
-            None => continued_lineage(table, &self.lineage).await?,
+        let (is_maintained, has_same_tables) = match self.stored {
+            Stored::View {
+                is_maintained,
+                has_same_tables,
+                ..
+            } => (is_maintained, has_same_tables),
+            Stored::State(_) => (true, false),
         };
-        let reason = match (recorded, &self.stored) {
-            (Err(reason), _) => Some(reason),
-            (
-                Ok(_),
-                Stored::View {
-                    is_maintained,
-                    state_reason,
-                    ..
+        method.reason = self.forced_reason.clone().or_else(|| method.reason.take());
+        if !self.lineage.has_other_inputs && (self.forced_reason.is_none() || has_same_tables) {
+            match continued_lineage(table, &self.lineage).await? {
+                Err(reason) => method.reason = Some(reason),
+                Ok(recorded) if self.reads_same_rows(&recorded).await? => {
+                    method.kept_rows = true;
+                    return Ok(Derived {
+                        rows: Rows::new(Arc::clone(self.plan.schema().inner()), stream::empty()),
+                        deleted: Deleted::Rows(RoaringTreemap::new()),
+                        lineage: self.lineage.clone(),
+                    });
+                }
+                Ok(_) if !is_maintained || method.reason.is_some() => {}
+                Ok(recorded) => match self.incremental(table, recorded, method).boxed().await {
+                    Ok(derived) => return Ok(derived),
+                    Err(Stop::Recompute(reason)) => method.reason = Some(reason),
+                    Err(Stop::Failed(error)) => return Err(error),
                 },
-            ) if !is_maintained || state_reason.is_some() => state_reason.clone(),
-            (Ok(recorded), _) => match self.incremental(table, recorded).boxed().await {
-                Ok(derived) => return Ok((derived, None)),
-                Err(Stop::Recompute(reason)) => Some(reason),
-                Err(Stop::Failed(error)) => return Err(error),
-            },
-        };
-        Ok((self.recompute(table).boxed().await?, reason))
+            }
+        }
+        method
+            .scanned
+            .extend(self.unmaintained_inputs.iter().cloned());
+        self.recompute(table).boxed().await
     }
 
-    async fn incremental(&self, table: &Scan, recorded: Lineage) -> Attempt<Derived> {
+    /// Whether the plan's tables have the rows that they had. An input can also change through its columns, so only a
+    /// state table may have a later version.
+    async fn reads_same_rows(&self, recorded: &Lineage) -> Result<bool> {
+        for TableRows { name, scan, .. } in TableRows::all_in(&self.plan)? {
+            let Some(read) = recorded.input(&scan.snapshot.metadata.id) else {
+                return Ok(false);
+            };
+            let version = scan.snapshot.version.0;
+            let is_later_state = read.version < version && name.starts_with(STATE_PREFIX);
+            if read.version != version
+                && (!is_later_state || has_changed_since(&scan, read.version).await?)
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn incremental(
+        &self,
+        table: &Scan,
+        recorded: Lineage,
+        method: &mut Method,
+    ) -> Attempt<Derived> {
         let spec = &self.view.spec;
-        let evaluator = Evaluator::new(&self.executor, recorded, Policy::of(spec) == Policy::Auto);
+        let budget = if Policy::of(spec) == Policy::Auto {
+            ReadBudget::of_recomputing(&self.plan, table)?
+        } else {
+            ReadBudget::default()
+        };
+        let evaluator = Evaluator::new(&self.executor, recorded, budget);
         let table = TableRows::visible(spec.name.clone(), table.clone())?;
         let (change, drops_rows) = match &self.stored {
             Stored::State(state) => (state.change(&evaluator, &table).boxed().await?, false),
@@ -185,6 +265,7 @@ impl Step {
                 )
             }
         };
+        method.scanned.extend(evaluator.scanned());
         let removed = stored_rows(&table.columns, &change.removed)?;
         let ids = evaluator.row_ids(&table, &removed).await?;
         if ids.len() < removed.num_rows() as u64 && !drops_rows {
@@ -205,7 +286,7 @@ impl Step {
                 "the stored rows of the streaming table exceed the statement's memory limit";
             return Err(Error::new(Code::ResourceExhausted, message).with_hint(MEMORY_HINT));
         }
-        let mut rows = if self.lineage.has_other_inputs {
+        let mut rows = if self.lineage.has_other_inputs && self.lineage.state.is_empty() {
             // Some of those inputs can be read only once, so each attempt opens them.
             let planned = self.view.plan(&self.lineage.inputs).await?;
             planned
