@@ -47,10 +47,14 @@ pub(crate) async fn explain(
             read.unwrap_or_default()
         ));
     }
-    lines.extend(recorded.refresh.map(|last| match last.recompute_reason {
-        Some(reason) => format!("last refresh: recomputed, because {reason}"),
-        None => "last refresh: incremental".to_owned(),
-    }));
+    if let Some(last) = recorded.refresh {
+        let scanned = last.scanned.iter();
+        lines.extend(scanned.map(|name| format!("scanned in full by the last refresh: {name}")));
+        lines.push(match last.recompute_reason {
+            Some(reason) => format!("last refresh: recomputed, because {reason}"),
+            None => "last refresh: incremental".to_owned(),
+        });
+    }
     let rows: Vec<_> = lines.iter().map(|line| json!([line])).collect();
     rows_of(&[("plan", DataType::Utf8)], &rows)
 }
