@@ -7,6 +7,7 @@
 //! - [`source`]: what decoding yields, [`SourceBatch`].
 //! - [`position`]: what tells the rows of tables without keys apart.
 //! - [`outcome`]: ids, versions, counters and the result of a batch.
+//! - [`view`]: the state and the lag of a materialized view.
 //! - [`clock`]: time and randomness, which always come from outside.
 //! - [`store`]: what is asked of object stores beyond their interface.
 //! - [`yaml`]: reading what users write, and [`json_schema`]: describing it.
@@ -44,6 +45,7 @@ pub mod temp_rows;
 pub mod text;
 pub mod types;
 pub mod variant;
+pub mod view;
 mod warning;
 pub mod yaml;
 

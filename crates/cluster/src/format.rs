@@ -318,6 +318,18 @@ impl Feature {
         protocol: 10,
     };
 
+    /// An older leader would refresh such a view only after an input changes.
+    pub const VIEW_SCHEDULES: Self = Self {
+        name: "schedules of views",
+        protocol: 10,
+    };
+
+    /// An older node cannot parse a change of a pipeline that only adds events.
+    pub const VIEW_EVENTS: Self = Self {
+        name: "pipeline events about views",
+        protocol: 10,
+    };
+
     /// Large tables have stored key ranges, whose owners write their index runs and deletion vectors.
     pub const KEY_RANGES: Self = Self {
         name: "key ranges",

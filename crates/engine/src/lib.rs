@@ -10,7 +10,7 @@
 //! - [`access`]: callers, permissions and the audit log; [`memory`]: budgets and admission; [`batches`]: their status;
 //! - [`stores`] opens object stores, and `lake` locates tables in them;
 //! - [`spool`] holds uploads, and [`input`] lists the files of a batch;
-//! - [`reader`] describes tables, and reads their rows and changes;
+//! - [`reader`] describes tables, and reads their rows and changes; [`views`] reads how current views are;
 //! - [`embedded`] commits batches and statements, and runs the maintenance that follows them;
 //! - [`lineage`] records what a derived table has read, and [`view_state`] names the private tables of views;
 //! - [`privacy`] erases keys and hides columns, and [`export`](mod@export) copies whole tables.
@@ -35,6 +35,7 @@ pub mod spool;
 pub mod stores;
 pub mod upstream;
 pub mod view_state;
+pub mod views;
 
 pub use embedded::apply::ApplyOptions;
 pub use embedded::checkpoints::{CheckpointReader, FeedPosition, TableInputs};

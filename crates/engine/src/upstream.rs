@@ -5,14 +5,13 @@ use std::collections::{BTreeSet, VecDeque};
 use futures::future::BoxFuture;
 use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Code, Result, TableVersion};
-use tidegate_cluster::metadata::PIPELINE_PREFIX;
-use tidegate_delta::TableSnapshot;
 
 use crate::access::{Caller, Permission};
 use crate::embedded::Embedded;
 use crate::embedded::checkpoints::FeedPosition;
 use crate::lineage::{Lineage, LineageEdge, changes_rows};
 use crate::reader::Reader;
+use crate::views::pipelines_of;
 
 /// Returns how far a pipeline has read the feed from which it writes a table, given the names of both.
 pub type FeedPositions<'a> = &'a (dyn Fn(&str, &str) -> Result<Option<FeedPosition>> + Sync);
@@ -152,13 +151,4 @@ impl Embedded {
         };
         self.reader().upstream(table, caller, &feeds).await
     }
-}
-
-/// The pipelines that have committed to a table.
-fn pipelines_of(snapshot: &TableSnapshot) -> Vec<&str> {
-    let prefix = format!("{}/{PIPELINE_PREFIX}", snapshot.metadata.id);
-    let positions = snapshot.transactions.keys();
-    positions
-        .filter_map(|name| name.strip_prefix(&prefix)?.strip_suffix(":batch"))
-        .collect()
 }

@@ -288,11 +288,13 @@ crate::codes::documented_codes! {
     /// A PostgreSQL `numeric` value has more fraction digits than the type in `source.postgres.numeric`, and was
     /// rounded. Choose a larger scale, or `string`.
     ValueRounded = "VALUE_ROUNDED";
-    /// The automatic refresh of a materialized view failed, and is retried.
+    /// The automatic refresh of a materialized view failed, and is retried. Its state stays `failed` until a refresh
+    /// succeeds, even if you acknowledge the warning.
     ViewFailed = "VIEW_FAILED";
     /// A materialized view does not read its inputs as of one source transaction, was changed outside of a refresh, or
     /// comes from an earlier release that may round a column. It also reports that the earlier rows of a streaming
-    /// table were computed again.
+    /// table were computed again. A query or view also warns if it compares a mirrored column differently from the
+    /// database, and a triggered view if it filters by the clock.
     ViewInexact = "VIEW_INEXACT";
     /// A materialized view is behind, because one of its inputs is not ready or not refreshed.
     ViewWaiting = "VIEW_WAITING";

@@ -131,6 +131,8 @@ pub enum PipelineChange {
         #[serde(default, skip_serializing_if = "PartChanges::is_empty")]
         parts: PartChanges,
     },
+    /// Changes nothing, for events that belong to no other change. Needs protocol 10.
+    Note,
     /// Makes a change, and records events if it is accepted.
     WithEvents {
         /// The change.
@@ -181,6 +183,7 @@ impl PipelineChange {
             Self::Assign(_)
             | Self::SetLoad(_)
             | Self::RequestCommit
+            | Self::Note
             | Self::SetPacing { .. }
             | Self::Fail { .. }
             | Self::Measure { .. }
@@ -268,6 +271,7 @@ impl PipelineRecord {
                 self.assigned = Some(*node);
             }
             PipelineChange::SetLoad(load) => self.load = Some(*load),
+            PipelineChange::Note => {}
             PipelineChange::RequestCommit => {
                 if let Some(requests) = &mut self.commit_requests {
                     requests.made += 1;

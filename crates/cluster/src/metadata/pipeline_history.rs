@@ -37,6 +37,8 @@ pub enum PipelineEventKind {
     Schema,
     /// A table was compared with its source database.
     Verify,
+    /// A view over its tables started to fail, with an error code, or recovered, without one. Needs protocol 10.
+    View,
 }
 
 impl PipelineEventKind {
@@ -54,6 +56,7 @@ impl PipelineEventKind {
             Self::Recovered => "recovered",
             Self::Schema => "schema",
             Self::Verify => "verify",
+            Self::View => "view",
         }
     }
 }
@@ -115,6 +118,9 @@ pub struct PipelineHistory {
     bytes: BTreeMap<PipelineEventKind, usize>,
     /// When each current error began, by table. The empty name stands for the source.
     failing: BTreeMap<String, i64>,
+    /// The error code of each view whose failure was recorded, and has not ended.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    failing_views: BTreeMap<String, String>,
 }
 
 impl PipelineHistory {
@@ -130,8 +136,14 @@ impl PipelineHistory {
         self.failing.get(table.unwrap_or_default()).copied()
     }
 
+    /// The error codes of the views that are recorded as failing.
+    #[must_use]
+    pub fn failing_views(&self) -> &BTreeMap<String, String> {
+        &self.failing_views
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.failing.is_empty()
+        self.events.is_empty() && self.failing.is_empty() && self.failing_views.is_empty()
     }
 
     /// Adds an event, and tracks the error that it begins or ends.
@@ -143,6 +155,12 @@ impl PipelineHistory {
             }
             PipelineEventKind::Recovered => {
                 self.failing.remove(&subject);
+            }
+            PipelineEventKind::View => {
+                match &event.code {
+                    Some(code) => self.failing_views.insert(subject, code.clone()),
+                    None => self.failing_views.remove(&subject),
+                };
             }
             _ => {}
         }

@@ -52,6 +52,8 @@ named_enum! {
         Truncated = "tidegate.truncated",
         /// The tables and columns that this table is derived from.
         Lineage = "tidegate.lineage",
+        /// Why the automatic refreshes of a view fail or wait.
+        ViewObstacles = "tidegate.view_obstacles",
         /// Unacknowledged warnings; a source that replaces its own table keeps them.
         Warnings = LastingWarnings::DOMAIN,
         /// The fingerprint of `mask_secret`, and the state that protects hidden columns.
@@ -92,6 +94,7 @@ impl Domain {
             Self::SourceDdl       => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::Sequences),
             Self::Truncated       => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Lineage         => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
+            Self::ViewObstacles   => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Warnings        => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
             Self::Mask            => (Restore::Rewound, Replace::Enforced,  Branch::Updated,  Files::No,  Erase::Kept,    Values::Hashes),
             Self::Erasures        => (Restore::Kept,    Replace::Enforced,  Branch::Updated,  Files::Yes, Erase::Updated, Values::No),

@@ -49,6 +49,7 @@ use crate::reader::Reader;
 use crate::reader::description::{HistoryLine, TableDescription, TableListing};
 use crate::spool::{RangeReader, Spool};
 use crate::stores::RemoteStores;
+use crate::views::{ViewCache, ViewSurvey};
 
 pub use apply::{IdentifiedBatch, Submission, check_options};
 pub use entrance::Entrance;
@@ -189,6 +190,7 @@ pub struct OpenDirectory {
     /// Held while the node cleans up after an erasure.
     pub(crate) scrubbing: tokio::sync::Mutex<()>,
     paced_runs: paced::PacedRuns,
+    views: Arc<ViewCache>,
     memory: MemoryBudget,
 }
 
@@ -286,6 +288,7 @@ impl Embedded {
             entrance: Entrance::default(),
             scrubbing: tokio::sync::Mutex::default(),
             paced_runs: paced::PacedRuns::default(),
+            views: Arc::default(),
             memory: MemoryBudget::new(plan),
         });
         let embedded = Self { coordinator, open };
@@ -440,6 +443,13 @@ impl Embedded {
             self.after_commit(name).await;
             Ok(version)
         })
+    }
+
+    /// Reads the status of views from this node's copy of the state, which needs no quorum.
+    #[must_use]
+    pub fn view_survey(&self) -> ViewSurvey<'_> {
+        let survey = ViewSurvey::new(self.reader(), self.options.clock.now_ms());
+        survey.on_node(self.cluster(), self.member.state(), Arc::clone(&self.views))
     }
 
     /// Keeps a warning with a table until it is acknowledged.

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tidegate_apply::progress::IndexSize;
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::view::ViewStatus;
 use tidegate_change::{BatchId, Error, LastingWarning, LastingWarnings, Result, TableVersion};
 use tidegate_cluster::coordinator::answer::files_of;
 use tidegate_delta::TableSnapshot;
@@ -60,6 +61,9 @@ pub struct TableDescription {
     /// Its entries in catalogs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub catalogs: Vec<tidegate_iceberg::CatalogStatus>,
+    /// The state of a materialized view. It depends on other tables, so a `ViewSurvey` provides it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub view: Option<ViewStatus>,
     /// The tables that it is derived from. They depend on the caller, so `Reader::upstream` provides them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lineage: Vec<LineageEdge>,
@@ -206,6 +210,7 @@ impl TableDescription {
             condition: TableCondition::of(snapshot, (rows, dead), log_bytes)?,
             iceberg: None,
             catalogs: Vec::new(),
+            view: None,
             lineage: Vec::new(),
             key_ranges: Vec::new(),
             warnings: snapshot

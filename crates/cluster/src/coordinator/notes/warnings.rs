@@ -1,6 +1,7 @@
 //! A table's lasting warnings. They are stored in its log, so they commit with the batch that caused them.
 
 use futures::future::BoxFuture;
+use tidegate_change::view::Obstacles;
 use tidegate_change::{
     Error, LastingWarning, LastingWarnings, Result, TableSpec, TableVersion, Warning,
 };
@@ -127,33 +128,66 @@ impl TableNotes {
         })
     }
 
+    /// Edits the warnings of a view and its obstacles, in one commit. `edit` gets the latest version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, a storage error, or that of `edit`.
+    pub fn edit_view<'a>(
+        &'a self,
+        name: &'a str,
+        edit: impl Fn(&TableSnapshot, &mut LastingWarnings) -> Result<Obstacles> + Send + Sync + 'a,
+    ) -> BoxFuture<'a, Result<()>> {
+        let actions = move |snapshot: &TableSnapshot, warnings: &mut LastingWarnings| {
+            let obstacles = edit(snapshot, warnings)?;
+            let is_new = obstacles != snapshot.domain::<Obstacles>(Domain::ViewObstacles)?;
+            let action = Action::Domain(DomainMetadata::of(Domain::ViewObstacles, &obstacles)?);
+            Ok((is_new.then_some(action), ()))
+        };
+        Box::pin(async move { self.edit_notes(name, "VIEW STATE", actions).await.map(drop) })
+    }
+
     async fn edit_warnings<T>(
         &self,
         name: &str,
         operation: &'static str,
         edit: impl Fn(&mut LastingWarnings) -> T,
     ) -> Result<(TableVersion, T)> {
+        let only_warnings =
+            |_: &TableSnapshot, warnings: &mut LastingWarnings| Ok((None, edit(warnings)));
+        self.edit_notes(name, operation, only_warnings).await
+    }
+
+    /// `edit` may return another action for the same commit.
+    async fn edit_notes<T>(
+        &self,
+        name: &str,
+        operation: &'static str,
+        edit: impl Fn(&TableSnapshot, &mut LastingWarnings) -> Result<(Option<Action>, T)>,
+    ) -> Result<(TableVersion, T)> {
         let (id, _) = self.cluster.table_named(name).await?;
-        let one_try = || self.try_edit_warnings(&id, name, operation, &edit);
+        let one_try = || self.try_edit_notes(&id, name, operation, &edit);
         self.committer.retry_beside_jobs(&id, name, one_try).await
     }
 
     /// Returns none if another commit was first.
-    async fn try_edit_warnings<T>(
+    async fn try_edit_notes<T>(
         &self,
         id: &TableId,
         name: &str,
         operation: &'static str,
-        edit: &impl Fn(&mut LastingWarnings) -> T,
+        edit: &impl Fn(&TableSnapshot, &mut LastingWarnings) -> Result<(Option<Action>, T)>,
     ) -> Result<Option<(TableVersion, T)>> {
         let (table, snapshot) = self.reconciler.writable_head(id, name).await?;
         let before: LastingWarnings = snapshot.domain(Domain::Warnings)?;
         let mut after = before.clone();
-        let outcome = edit(&mut after);
-        if after == before {
+        let (other, outcome) = edit(&snapshot, &mut after)?;
+        let mut actions = Vec::from_iter(other);
+        if after != before {
+            actions.push(store(&after)?);
+        }
+        if actions.is_empty() {
             return Ok(Some((snapshot.version, outcome)));
         }
-        let actions = vec![store(&after)?];
         let version = self
             .committer
             .commit_schema(id, &table, operation, actions)

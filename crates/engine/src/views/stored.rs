@@ -1,0 +1,149 @@
+//! What one version of a table says about its refreshes and its inputs.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tidegate_change::view::{Obstacles, Progress, ViewFacts};
+use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_cluster::metadata::PIPELINE_PREFIX;
+use tidegate_delta::{Domain, TableSnapshot};
+
+use crate::lineage::{Lineage, VIEW_DEFINITION, VIEW_PREFIX, trigger};
+use crate::reader::{Reader, resolved_spec};
+
+/// The property of a view with an active `SCHEDULE EVERY`: its period in seconds.
+pub const SCHEDULE: &str = "view.schedule";
+
+/// The period of a view's schedule. It needs a trigger, because that proves an admin's consent.
+#[must_use]
+pub fn schedule(spec: &TableSpec) -> Option<Duration> {
+    let seconds = spec.properties.get(SCHEDULE)?.parse().ok()?;
+    (seconds > 0 && trigger(spec).is_some()).then(|| Duration::from_secs(seconds))
+}
+
+/// The start of the next period. Periods count from the epoch, so that a view and its inputs become due together.
+#[must_use]
+pub fn next_period_ms(time_ms: i64, period: Duration) -> i64 {
+    let period_ms = i64::try_from(period.as_millis()).unwrap_or(i64::MAX).max(1);
+    (time_ms / period_ms + 1).saturating_mul(period_ms)
+}
+
+/// The obstacles of a view, without a failure that a later refresh has ended.
+///
+/// # Errors
+/// `CORRUPT` if a domain is invalid.
+pub fn obstacles(snapshot: &TableSnapshot) -> Result<Obstacles> {
+    let mut stored: Obstacles = snapshot.domain(Domain::ViewObstacles)?;
+    if stored.failure.is_some() {
+        let refresh = Lineage::of(snapshot)?.and_then(|lineage| lineage.refresh);
+        if stored.failed_after != refresh.map(|refresh| refresh.version) {
+            stored.failure = None;
+            stored.failed_after = None;
+        }
+    }
+    Ok(stored)
+}
+
+/// The pipelines that have committed to a table.
+pub(crate) fn pipelines_of(snapshot: &TableSnapshot) -> Vec<&str> {
+    let prefix = format!("{}/{PIPELINE_PREFIX}", snapshot.metadata.id);
+    let positions = snapshot.transactions.keys();
+    positions
+        .filter_map(|name| name.strip_prefix(&prefix)?.strip_suffix(":batch"))
+        .collect()
+}
+
+#[derive(Debug)]
+pub(super) struct StoredTable {
+    id: String,
+    pub(super) version: TableVersion,
+    time_ms: i64,
+    /// None unless it is a materialized view.
+    pub(super) view: Option<ViewFacts>,
+    /// The tables that a view or a flow follows.
+    pub(super) inputs: Vec<FollowedInput>,
+    /// The names of its direct and indirect inputs.
+    pub(super) sources: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct FollowedInput {
+    id: String,
+    pub(super) name: String,
+    /// The version up to which its log was searched for an unread change, and the result.
+    searched: Mutex<(TableVersion, Progress)>,
+}
+
+impl StoredTable {
+    pub(super) async fn read(
+        reader: &Reader,
+        name: &str,
+        snapshot: &TableSnapshot,
+    ) -> Result<Self> {
+        let spec = resolved_spec(name, snapshot)?.spec;
+        let mut lineage = Lineage::of(snapshot)?.unwrap_or_default();
+        let has_query = spec.properties.contains_key(VIEW_DEFINITION);
+        let is_logical = name.starts_with(VIEW_PREFIX);
+        let period = schedule(&spec).filter(|_| lineage.has_other_inputs);
+        let time_ms = match snapshot.in_commit_timestamp_ms {
+            None if is_logical || period.is_some() => {
+                reader.log(name)?.timestamp_of(snapshot.version).await?
+            }
+            known => known.unwrap_or_default(),
+        };
+        let view = match trigger(&spec) {
+            _ if is_logical || !has_query => None,
+            None => Some(ViewFacts::default()),
+            interval => Some(ViewFacts {
+                interval,
+                due_ms: period.map(|period| next_period_ms(time_ms, period)),
+                obstacles: obstacles(snapshot)?,
+            }),
+        };
+        // A table that a statement filled once does not follow its inputs.
+        if !has_query && pipelines_of(snapshot).is_empty() {
+            lineage.inputs.clear();
+        }
+        let sources = lineage.sources();
+        let followed = lineage
+            .inputs
+            .into_iter()
+            .filter(|input| !(has_query && input.is_fixed));
+        let inputs = followed.map(|input| FollowedInput {
+            id: input.id,
+            name: input.name,
+            searched: Mutex::new((TableVersion(input.version), Progress::Complete)),
+        });
+        Ok(Self {
+            id: snapshot.metadata.id.clone(),
+            version: snapshot.version,
+            time_ms,
+            view,
+            inputs: inputs.collect(),
+            sources,
+        })
+    }
+}
+
+impl FollowedInput {
+    /// Compares what was read with the table that has the input's name now. Each commit is searched once.
+    pub(super) async fn progress(&self, reader: &Reader, latest: &StoredTable) -> Result<Progress> {
+        if latest.id != self.id {
+            return Ok(Progress::Dropped);
+        }
+        let (version, known) = *self.searched.lock().unwrap_or_else(PoisonError::into_inner);
+        if known != Progress::Complete || version >= latest.version {
+            return Ok(known);
+        }
+        // A logical view has no rows, and each of its versions may have another query.
+        let since_ms = if self.name.starts_with(VIEW_PREFIX) {
+            Some(latest.time_ms)
+        } else {
+            Box::pin(reader.first_change_ms(&self.name, version, latest.version)).await?
+        };
+        let progress = since_ms.map_or(Progress::Complete, Progress::UnreadSince);
+        *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = (latest.version, progress);
+        Ok(progress)
+    }
+}

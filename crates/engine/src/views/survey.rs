@@ -1,0 +1,204 @@
+//! Reads the status of views at one moment. Each table is visited once, after its inputs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tidegate_change::view::{InputFacts, Progress, ViewFacts, ViewStatus};
+use tidegate_change::{Code, Result};
+use tidegate_cluster::coordinator::ClusterAccess;
+use tidegate_cluster::metadata::State;
+
+use super::cache::ViewCache;
+use super::stored::{FollowedInput, StoredTable};
+use crate::lineage::VIEW_PREFIX;
+use crate::reader::Reader;
+
+/// The status of several views.
+#[derive(Debug, Default)]
+pub struct ViewList {
+    /// In name order.
+    pub views: Vec<ViewStatus>,
+    /// Whether a table that may be one of them could not be read.
+    pub has_unread: bool,
+}
+
+/// One reading of the status of views.
+#[derive(Debug)]
+pub struct ViewSurvey<'a> {
+    reader: Reader,
+    node: Option<(&'a ClusterAccess, Arc<State>)>,
+    cache: Arc<ViewCache>,
+    /// A table has none while its inputs are visited, which ends a cycle.
+    visited: BTreeMap<String, Option<ViewStatus>>,
+    now_ms: i64,
+}
+
+impl<'a> ViewSurvey<'a> {
+    /// Reads the logs of a data directory, and takes no lock.
+    #[must_use]
+    pub fn new(reader: Reader, now_ms: i64) -> Self {
+        Self {
+            reader,
+            node: None,
+            cache: Arc::default(),
+            visited: BTreeMap::new(),
+            now_ms,
+        }
+    }
+
+    pub(crate) fn on_node(
+        self,
+        cluster: &'a ClusterAccess,
+        state: Arc<State>,
+        cache: Arc<ViewCache>,
+    ) -> Self {
+        cache.lock().advance(&state);
+        Self {
+            node: Some((cluster, state)),
+            cache,
+            ..self
+        }
+    }
+
+    /// The status of a table, if it is a materialized view.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or a storage error of that table. An unreadable input makes the state `unknown`.
+    pub async fn status(&mut self, name: &str) -> Result<Option<ViewStatus>> {
+        if self
+            .reader
+            .summary(name)
+            .is_some_and(|summary| !summary.has_query)
+        {
+            return Ok(None);
+        }
+        let table = self.read(name).await?;
+        Ok(match table.view {
+            Some(_) => self.visit(name, &table).await,
+            None => None,
+        })
+    }
+
+    /// All views, or those that depend on a table for which `is_source` holds. Such a table is no view itself.
+    pub async fn list(&mut self, is_source: Option<&(dyn Fn(&str) -> bool + Sync)>) -> ViewList {
+        let mut list = ViewList::default();
+        for name in self.candidates() {
+            if is_source.is_some_and(|is_source| is_source(&name)) {
+                continue;
+            }
+            match self.read(&name).await {
+                Ok(table) => {
+                    let is_related = is_source.is_none_or(|is_source| {
+                        table.sources.iter().any(|source| is_source(source))
+                    });
+                    if is_related && table.view.is_some() {
+                        list.views.extend(self.visit(&name, &table).await);
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(table = name, %error, "failed to read the state of a possible view");
+                    list.has_unread = true;
+                }
+            }
+        }
+        list
+    }
+
+    fn candidates(&self) -> BTreeSet<String> {
+        if self.node.is_some() {
+            return self.cache.lock().candidates.values().cloned().collect();
+        }
+        let names = self.reader.names_after(None);
+        let names = names.filter(|name| {
+            self.reader
+                .summary(name)
+                .is_none_or(|summary| summary.has_query)
+        });
+        names
+            .filter(|name| !name.starts_with(VIEW_PREFIX))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    fn read<'b>(&'b self, name: &'b str) -> BoxFuture<'b, Result<Arc<StoredTable>>> {
+        Box::pin(async move {
+            let (id, _) = self.reader.identify(name)?;
+            let head = self
+                .node
+                .as_ref()
+                .map(|(_, state)| state.tables.get(&id).and_then(|table| table.head));
+            let cached = self.cache.lock().tables.get(&id).cloned();
+            if let Some(table) =
+                cached.filter(|table| head.is_none_or(|head| head == Some(table.version)))
+            {
+                return Ok(table);
+            }
+            let snapshot = match &self.node {
+                Some((cluster, _)) => cluster.known_snapshot(name).await?,
+                None => Arc::new(self.reader.snapshot(name, None).await?),
+            };
+            let table = Arc::new(StoredTable::read(&self.reader, name, &snapshot).await?);
+            self.cache.lock().tables.insert(id, Arc::clone(&table));
+            Ok(table)
+        })
+    }
+
+    fn visit<'b>(
+        &'b mut self,
+        name: &'b str,
+        table: &'b StoredTable,
+    ) -> BoxFuture<'b, Option<ViewStatus>> {
+        Box::pin(async move {
+            if let Some(status) = self.visited.get(name) {
+                return status.clone();
+            }
+            self.visited.insert(name.to_owned(), None);
+            let mut inputs = Vec::new();
+            for input in &table.inputs {
+                let (progress, status) = match self.visit_input(table, input).await {
+                    Ok(found) => found,
+                    Err(error) if error.code() != Code::TableNotFound => {
+                        tracing::debug!(table = input.name, %error, "failed to read an input of a view");
+                        (Progress::Unreadable, None)
+                    }
+                    Err(_) if table.view.is_none() => continue,
+                    Err(_) => (Progress::Dropped, None),
+                };
+                let name = input
+                    .name
+                    .strip_prefix(VIEW_PREFIX)
+                    .unwrap_or(&input.name)
+                    .to_owned();
+                inputs.push(InputFacts {
+                    name,
+                    progress,
+                    status,
+                });
+            }
+            let flow = ViewFacts {
+                interval: Some(Duration::ZERO),
+                ..ViewFacts::default()
+            };
+            let facts = table.view.as_ref().unwrap_or(&flow);
+            let status = Some(ViewStatus::decide(name, facts, &inputs, self.now_ms));
+            self.visited.insert(name.to_owned(), status.clone());
+            status
+        })
+    }
+
+    /// A flow only passes on the status of the views that it reads, because its pipeline reports its own lag.
+    async fn visit_input(
+        &mut self,
+        table: &StoredTable,
+        input: &FollowedInput,
+    ) -> Result<(Progress, Option<ViewStatus>)> {
+        let latest = self.read(&input.name).await?;
+        let progress = match table.view {
+            Some(_) => input.progress(&self.reader, &latest).await?,
+            None => Progress::Complete,
+        };
+        Ok((progress, self.visit(&input.name, &latest).await))
+    }
+}
