@@ -5,13 +5,11 @@ use tidegate_change::spec::{Expectation, OnViolation};
 use tidegate_change::{Result, types};
 
 use super::cursor::Cursor;
-use super::policy::clause_property;
+use super::policy::{INACTIVE_CLAUSE, clause_property};
 use super::statement::{ColumnDefinition, TableDefinition};
 use super::types::arrow_type;
 use crate::error::{at, invalid, unsupported};
 
-/// The property that records a refresh clause without effect.
-const SCHEDULE: &str = "pipelines.schedule";
 const REFRESH_CLAUSES: [&str; 3] = ["SCHEDULE", "TRIGGER ON UPDATE", "REFRESH POLICY"];
 
 /// Options that describe a constraint which is not enforced.
@@ -76,7 +74,7 @@ impl Cursor {
                 let clause = self.fragment(Self::schedule)?.to_sql();
                 let property =
                     clause_property(&clause).filter(|_| defined == Defined::MaterializedView);
-                let (key, value) = property.unwrap_or((SCHEDULE, clause));
+                let (key, value) = property.unwrap_or((INACTIVE_CLAUSE, clause));
                 table.properties.insert(key.to_owned(), value);
             } else {
                 return Ok(table);

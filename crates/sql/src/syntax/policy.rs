@@ -1,9 +1,11 @@
-//! The `REFRESH POLICY` and `TRIGGER ON UPDATE` clauses, which are stored as table properties.
+//! The `REFRESH POLICY`, `SCHEDULE` and `TRIGGER ON UPDATE` clauses, which are stored as table properties.
 
 use tidegate_change::TableSpec;
 use tidegate_engine::lineage::TRIGGER;
 
 const POLICY: &str = "view.refreshPolicy";
+/// The property that records a refresh clause without effect.
+pub(crate) const INACTIVE_CLAUSE: &str = "pipelines.schedule";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
@@ -47,20 +49,32 @@ pub(super) fn clause_property(clause: &str) -> Option<(&'static str, String)> {
             "interval",
             count,
             unit,
-        ] => {
-            let unit_seconds = match unit.trim_end_matches('s') {
-                "second" => 1,
-                "minute" => 60,
-                "hour" => 3_600,
-                "day" => 86_400,
-                "week" => 604_800,
-                _ => return None,
-            };
-            let count: u32 = count.parse().ok()?;
-            Some((TRIGGER, (u64::from(count) * unit_seconds).to_string()))
+        ] => Some((TRIGGER, seconds(count, unit)?.to_string())),
+        _ => None,
+    }
+}
+
+/// The period of a `SCHEDULE EVERY` clause, in seconds.
+pub(crate) fn schedule_seconds(clause: &str) -> Option<u64> {
+    let text = clause.to_ascii_lowercase();
+    match Vec::from_iter(text.split_whitespace())[..] {
+        ["schedule", "every", count, unit] | ["schedule", "refresh", "every", count, unit] => {
+            seconds(count, unit).filter(|period| *period > 0)
         }
         _ => None,
     }
+}
+
+fn seconds(count: &str, unit: &str) -> Option<u64> {
+    let unit_seconds = match unit.trim_end_matches('s') {
+        "second" => 1,
+        "minute" => 60,
+        "hour" => 3_600,
+        "day" => 86_400,
+        "week" => 604_800,
+        _ => return None,
+    };
+    Some(u64::from(count.parse::<u32>().ok()?) * unit_seconds)
 }
 
 #[cfg(test)]
@@ -80,5 +94,10 @@ mod tests {
             "incremental"
         );
         assert_eq!(value("SCHEDULE EVERY 1 HOUR"), None);
+        assert_eq!(
+            schedule_seconds("SCHEDULE REFRESH EVERY 2 HOURS"),
+            Some(7_200)
+        );
+        assert_eq!(schedule_seconds("SCHEDULE EVERY 0 DAYS"), None);
     }
 }

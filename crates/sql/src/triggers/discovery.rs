@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, SharedMap};
 use tidegate_cluster::metadata::{State, TableId, TableState, TableStatus};
-use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_PREFIX, trigger};
+use tidegate_engine::lineage::{VIEW_DEFINITION, trigger};
+use tidegate_engine::views::may_be_view;
 use tidegate_pipeline::Host;
 
 #[derive(Default)]
@@ -30,7 +31,11 @@ impl Discovery {
         let mut errors = Vec::new();
         for id in std::mem::take(&mut self.unread) {
             self.triggered.remove(&id);
-            let Some(table) = state.tables.get(&id).filter(|table| may_be_view(table)) else {
+            let Some(table) = state
+                .tables
+                .get(&id)
+                .filter(|table| table.status == TableStatus::Active && may_be_view(table))
+            else {
                 self.ordinary.remove(&id);
                 continue;
             };
@@ -53,12 +58,4 @@ impl Discovery {
         }
         errors
     }
-}
-
-/// Source positions rule out the tables of pipelines, of which there can be many thousands, without reading them.
-fn may_be_view(table: &TableState) -> bool {
-    table.head.is_some()
-        && table.status == TableStatus::Active
-        && table.offsets.is_empty()
-        && !table.name.starts_with(VIEW_PREFIX)
 }

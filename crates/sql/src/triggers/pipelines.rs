@@ -112,7 +112,7 @@ async fn catch_up(host: Host, tables: BTreeSet<String>) -> Result<Vec<ViewReport
     // On a node, the scheduler stores the status.
     if host.is_embedded && host.foreground.is_none() {
         for report in &pass.reports {
-            status::store(&host, &report.view, &status::warnings_of(report)).await?;
+            status::store(&host, report, None).await?;
         }
     }
     // Only a view that is known to be related fails the run.

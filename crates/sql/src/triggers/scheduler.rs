@@ -1,6 +1,6 @@
 //! Refreshes the views that have a trigger while this node leads.
 //!
-//! It stores nothing: each view's lineage tells a new leader where to continue. If two nodes refresh a view at once, the
+//! Each view's lineage tells a new leader where to continue. If two nodes refresh a view at once, the
 //! later commit builds on the earlier one.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,6 @@ use super::discovery::Discovery;
 use super::status;
 use crate::context::Engine;
 use crate::execution::spawn;
-use crate::versions::modification_warning;
 use crate::versions::pass::{Attempt, Pass};
 
 /// The pause between two passes.
@@ -34,6 +33,8 @@ struct Scheduler {
     shown: BTreeMap<String, Shown>,
     /// The state of the last pass, if only a change of it can bring new work.
     settled: Option<Arc<State>>,
+    /// When a schedule brings new work without such a change.
+    next_due_ms: Option<i64>,
 }
 
 #[derive(Default)]
@@ -63,6 +64,9 @@ pub(crate) async fn schedule(engine: Engine, node: NodeHandle) -> Result<()> {
             .settled
             .as_ref()
             .is_some_and(|state| Arc::ptr_eq(state, &host.sink.local_state()))
+            && scheduler
+                .next_due_ms
+                .is_none_or(|due_ms| host.now_ms() < due_ms)
         {
             continue;
         }
@@ -96,13 +100,10 @@ impl Scheduler {
         let state = host.sink.local_state();
         let mut errors = self.discovery.update(&host, &state).await;
         for view in &self.discovery.untriggered {
-            let stored = match modification_warning(&host, view).await {
-                Ok(warning) => status::store(&host, view, warning.as_slice()).await,
-                Err(error) => Err(error),
-            };
-            errors.extend(stored.err());
+            errors.extend(status::store_untriggered(&host, view).await.err());
         }
         self.settled = None;
+        self.next_due_ms = None;
         let mut is_settled = true;
         let mut reports = Vec::new();
         let triggered = &self.discovery.triggered;
@@ -119,6 +120,7 @@ impl Scheduler {
                 errors.extend(pass.visit(view).await.err());
             }
             self.attempts = pass.attempts;
+            self.next_due_ms = pass.next_due_ms;
             is_settled = !pass.has_postponed;
             reports = pass.reports;
         }
@@ -158,6 +160,7 @@ impl Shown {
         if self
             .waits_since
             .is_some_and(|since| now < since + QUIET_WAIT)
+            && report.error.is_none()
         {
             return Ok(false);
         }
@@ -166,9 +169,9 @@ impl Shown {
             for warning in &warnings {
                 tracing::warn!(view = report.view, "{warning}");
             }
-            status::store(host, &report.view, &warnings).await?;
-            self.warnings = Some(warnings);
         }
+        status::store(host, report, self.warnings.as_deref()).await?;
+        self.warnings = Some(warnings);
         Ok(true)
     }
 }

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::metadata::State;
 use tidegate_engine::access::Caller;
 use tidegate_engine::lineage::{Lineage, VIEW_DEFINITION, VIEW_PREFIX, trigger};
+use tidegate_engine::views::{next_period_ms, schedule};
 use tidegate_pipeline::derived::{MirroredTable, Point, mirrored_table};
 use tidegate_pipeline::{Failure, Host};
 use tidegate_query::Scan;
@@ -35,6 +36,8 @@ pub(crate) struct Attempt {
     /// The version of the view up to which no other writer has changed its rows.
     checked_version: u64,
     error: Option<Failure>,
+    /// The version of the last refresh before that error.
+    failed_after: Option<u64>,
     failures: u32,
     retry_at: Duration,
 }
@@ -50,8 +53,12 @@ pub(crate) struct Pass {
     pub(crate) reports: Vec<ViewReport>,
     /// Whether a refresh was left for a later time.
     pub(crate) has_postponed: bool,
+    /// When the next schedule is due.
+    pub(crate) next_due_ms: Option<i64>,
     /// By the table's name.
     pub(crate) visited: BTreeMap<String, Input>,
+    /// Why mirrored tables cannot be followed, by name.
+    table_obstacles: BTreeMap<String, String>,
     /// The views whose inputs are being visited, outermost first.
     path: Vec<String>,
     /// The views that read themselves through other views.
@@ -68,6 +75,14 @@ pub(crate) fn versions_of(lineage: &Lineage) -> Versions {
         .collect()
 }
 
+/// What a view's last refresh found inexact about its query.
+fn query_warnings(lineage: &Lineage) -> Vec<Warning> {
+    let messages = lineage.inexact.iter();
+    messages
+        .map(|message| Warning::new(WarningCode::ViewInexact, message))
+        .collect()
+}
+
 impl Pass {
     pub(crate) async fn start(engine: &Engine) -> Result<Self> {
         let host = Host::embedded(engine.host.writer().await?);
@@ -81,6 +96,8 @@ impl Pass {
             attempts: BTreeMap::new(),
             reports: Vec::new(),
             has_postponed: false,
+            next_due_ms: None,
+            table_obstacles: BTreeMap::new(),
             visited: BTreeMap::new(),
             path: Vec::new(),
             cyclic: BTreeSet::new(),
@@ -156,7 +173,7 @@ impl Pass {
         })
     }
 
-    fn mirrored(&self, table: &str, mirrored: MirroredTable) -> Result<Input> {
+    fn mirrored(&mut self, table: &str, mirrored: MirroredTable) -> Result<Input> {
         let mut input = self.head(table)?;
         input.mirrors.insert(mirrored.pipeline);
         match mirrored.point {
@@ -169,6 +186,10 @@ impl Pass {
             Point::Inexact => {
                 input.unaligned = Some(format!("table {table} does not follow the database's log"));
             }
+        }
+        if let Some(reason) = input.not_ready.as_ref().or(input.stale.as_ref()) {
+            self.table_obstacles
+                .insert(table.to_owned(), reason.clone());
         }
         Ok(input)
     }
@@ -193,17 +214,17 @@ impl Pass {
             }
             return Ok(input);
         }
-        let Some(interval) = trigger(&spec) else {
+        if trigger(&spec).is_none() {
             return self.untriggered(table, input, recorded).await;
-        };
+        }
+        let recorded = recorded.unwrap_or_default();
         let mut report = ViewReport {
             view: table.to_owned(),
+            last_refresh: recorded.refresh.as_ref().map(|refresh| refresh.version),
+            query_warnings: query_warnings(&recorded),
             ..ViewReport::default()
         };
-        let recorded = recorded.unwrap_or_default();
-        let is_ready = self
-            .update(&mut report, &mut input, &recorded, interval)
-            .await;
+        let is_ready = self.update(&mut report, &mut input, &recorded, &spec).await;
         if !matches!(is_ready, Ok(true)) {
             input.not_ready = Some(format!("view {table} is behind its inputs"));
         }
@@ -275,7 +296,7 @@ impl Pass {
         report: &mut ViewReport,
         input: &mut Input,
         recorded: &Lineage,
-        interval: Duration,
+        spec: &TableSpec,
     ) -> Result<bool> {
         let view = report.view.clone();
         let has_same_tables = recorded.refresh.is_some()
@@ -291,15 +312,36 @@ impl Pass {
         inherit(&view, input, &choice);
         report.inexact = choice.inexact();
         report.waits_for = choice.not_ready.clone().or_else(|| choice.stale.clone());
+        report.obstacle = if self.cyclic.contains(&view) {
+            choice.not_ready.clone()
+        } else {
+            tables
+                .inputs
+                .iter()
+                .find_map(|input| self.table_obstacles.get(&input.name))
+                .cloned()
+        };
         if choice.not_ready.is_some() {
             return Ok(false);
         }
         let read = versions_of(recorded);
         let is_modified = self.is_modified(&view, &input.id).await?;
+        // A query that reads only tables has the same result until one of them changes.
+        let period = schedule(spec).filter(|_| recorded.has_other_inputs);
+        let next_ms = period.map(|period| next_period_ms(self.start_ms, period));
+        self.next_due_ms = self.next_due_ms.into_iter().chain(next_ms).min();
+        let has_expired = period.is_some_and(|period| self.is_due(&view, period));
         let last = self.attempts.get(&input.id);
-        let has_read = read == choice.versions
+        // A view of an earlier release is planned once, because this release may compute it differently.
+        let is_planned = recorded.has_other_inputs
+            || recorded
+                .refresh
+                .as_ref()
+                .is_some_and(|last| last.fingerprint.is_some());
+        let has_read = (read == choice.versions && is_planned)
             || last.is_some_and(|last| last.given == choice.versions && last.recorded == read);
-        if has_read && !is_modified {
+        if has_read && !is_modified && !has_expired {
+            report.has_caught_up = true;
             return Ok(true);
         }
         if choice.is_before(&read) {
@@ -308,20 +350,32 @@ impl Pass {
             return Ok(false);
         }
         if let Some(error) = last
-            .filter(|last| self.host.elapsed() < last.retry_at)
+            .filter(|last| {
+                self.host.elapsed() < last.retry_at && last.failed_after == report.last_refresh
+            })
             .and_then(|last| last.error.as_ref())
         {
             return Err(error.into());
         }
-        if (choice.is_postponed && choice.combines_mirrored) || !self.is_due(&view, interval) {
+        let is_due = has_expired
+            || !self.is_scheduled
+            || self.is_due(&view, trigger(spec).unwrap_or_default());
+        if (choice.is_postponed && choice.combines_mirrored) || !is_due {
             self.has_postponed = true;
             input.is_postponed = true;
             return Ok(true);
         }
+        self.attempts
+            .entry(input.id.clone())
+            .or_default()
+            .failed_after = report.last_refresh;
         report.summary = self.refresh(&view, &input.id, &choice.versions).await?;
+        report.has_caught_up = true;
         // A concurrent refresh may have gone further, so the version and its inputs are read together.
         let (snapshot, _) = self.host.sink.latest(&view).await?;
-        let recorded = versions_of(&Lineage::of(&snapshot)?.unwrap_or_default());
+        let lineage = Lineage::of(&snapshot)?.unwrap_or_default();
+        report.query_warnings = query_warnings(&lineage);
+        let recorded = versions_of(&lineage);
         input.version = snapshot.version.0;
         if choice.is_before(&recorded) {
             return Ok(false);
@@ -347,16 +401,14 @@ impl Pass {
         Ok(is_modified)
     }
 
-    /// Intervals are periods of the clock, so that the inputs of a view become due in the same pass.
+    /// Whether the last refresh was in an earlier period.
     fn is_due(&self, view: &str, interval: Duration) -> bool {
         let last = self
             .state
             .table_named(view)
             .and_then(|(_, stored)| stored.marks.back());
-        let period = |time_ms: i64| u128::from(time_ms.unsigned_abs()) / interval.as_millis();
-        !self.is_scheduled
-            || interval.is_zero()
-            || last.is_none_or(|batch| period(batch.time_ms) < period(self.start_ms))
+        interval.is_zero()
+            || last.is_none_or(|batch| next_period_ms(batch.time_ms, interval) <= self.start_ms)
     }
 
     async fn refresh(
