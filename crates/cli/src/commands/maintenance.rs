@@ -2,7 +2,8 @@
 
 use clap::Args;
 use serde::Serialize;
-use tidegate_change::{Code, Error, Result, json};
+use tidegate_change::view::{ViewState, ViewStatus};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, json};
 use tidegate_client::v1;
 use tidegate_client::v1::submit_job_request::Work;
 use tidegate_engine::lineage::VIEW_DEFINITION;
@@ -91,10 +92,7 @@ pub(crate) async fn verify(context: &Context, arguments: VerifyArguments) -> Res
         render::object(context, &found)?;
         if found.returned_count > 0 {
             let message = "some erased keys are new records, and were not searched for; `returned` lists their hashes";
-            let warning = tidegate_change::Warning::new(
-                tidegate_change::WarningCode::ErasedKeyReturned,
-                message,
-            );
+            let warning = Warning::new(WarningCode::ErasedKeyReturned, message);
             context.say(&warning.times(found.returned_count).to_string());
         }
         return found.require_clean(table);
@@ -150,7 +148,7 @@ pub(crate) async fn verify(context: &Context, arguments: VerifyArguments) -> Res
             )),
             None => error,
         })?;
-    match view {
+    match view.map(|view| view.comparison) {
         None => {}
         Some(ViewCheck::Equal { rows }) => {
             context.say(&format!("the view equals its query (rows: {rows})"));
@@ -183,7 +181,27 @@ struct Verified<'a> {
     #[serde(flatten)]
     check: &'a TableCheck,
     #[serde(skip_serializing_if = "Option::is_none")]
-    view: Option<&'a ViewCheck>,
+    view: Option<&'a VerifiedView>,
+}
+
+#[derive(Serialize)]
+struct VerifiedView {
+    #[serde(flatten)]
+    comparison: ViewCheck,
+    /// None if an older node described the view.
+    state: Option<ViewState>,
+    lag_seconds: Option<f64>,
+}
+
+/// A view can equal its query on the versions that it has read, and still be outdated.
+fn outdated_warning(status: &ViewStatus) -> Option<Warning> {
+    let code = match status.state {
+        ViewState::Current => return None,
+        state if state.is_failing() => WarningCode::ViewFailed,
+        _ => WarningCode::ViewWaiting,
+    };
+    let message = format!("the comparison uses the versions of the last refresh; {status}");
+    Some(Warning::new(code, message))
 }
 
 /// How a materialized view compares with the result of its query on the versions that it has read.
@@ -196,10 +214,14 @@ enum ViewCheck {
 }
 
 /// None if the table is not a materialized view.
-async fn compare_view(context: &Context, table: &str) -> Result<Option<ViewCheck>> {
-    let spec = context.backend().describe_table(table).await?.spec.spec;
-    if !spec.properties.contains_key(VIEW_DEFINITION) {
+async fn compare_view(context: &Context, table: &str) -> Result<Option<VerifiedView>> {
+    let described = context.backend().describe_table(table).await?;
+    if !described.spec.spec.properties.contains_key(VIEW_DEFINITION) {
         return Ok(None);
+    }
+    let status = described.view.as_ref();
+    if let Some(warning) = status.and_then(outdated_warning) {
+        context.say(&warning.to_string());
     }
     let compare = async {
         let sql = format!("SELECT row_count, missing, unexpected FROM verify_view('`{table}`')");
@@ -213,7 +235,7 @@ async fn compare_view(context: &Context, table: &str) -> Result<Option<ViewCheck
         };
         Ok::<_, Error>([count(0)?, count(1)?, count(2)?])
     };
-    Ok(Some(match compare.await {
+    let comparison = match compare.await {
         Ok([rows, 0, 0]) => ViewCheck::Equal { rows },
         Ok([_, missing, unexpected]) => ViewCheck::Different {
             missing,
@@ -222,5 +244,10 @@ async fn compare_view(context: &Context, table: &str) -> Result<Option<ViewCheck
         Err(error) => ViewCheck::NotCompared {
             reason: error.to_string(),
         },
+    };
+    Ok(Some(VerifiedView {
+        comparison,
+        state: status.map(|status| status.state),
+        lag_seconds: status.and_then(|status| status.lag_seconds),
     }))
 }

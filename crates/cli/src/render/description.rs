@@ -33,6 +33,7 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             "iceberg",
             "catalogs",
             "lineage",
+            "view",
             "key_ranges",
         ]
         .contains(&name.as_str());
@@ -40,12 +41,11 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             summary.push(vec![name, text]);
         }
     }
+    if let Some(status) = &table.view {
+        summary.extend(prefixed_fields("view", status)?);
+    }
     if let Some(status) = &table.iceberg {
-        let known = Members::of(status)?
-            .0
-            .into_iter()
-            .filter(|(_, value)| !value.is_null());
-        summary.extend(known.map(|(name, value)| vec![format!("iceberg_{name}"), cell(&value)]));
+        summary.extend(prefixed_fields("iceberg", status)?);
     }
     for entry in &table.catalogs {
         let lag = (entry.lag_versions > 0).then(|| {
@@ -102,6 +102,15 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         context.say("note: delta-rs can misread this table's change feed; set `change_data_feed: true` before you use load_cdf");
     }
     warnings::print(context, "", &table.warnings)
+}
+
+/// A row for each field that is set, except the table's name.
+fn prefixed_fields(prefix: &str, status: &impl serde::Serialize) -> Result<Vec<Vec<String>>> {
+    let fields = Members::of(status)?.0.into_iter();
+    let known = fields.filter(|(name, value)| !value.is_null() && name != "name");
+    Ok(known
+        .map(|(name, value)| vec![format!("{prefix}_{name}"), cell(&value)])
+        .collect())
 }
 
 fn range_table(ranges: &[KeyRangeInfo]) -> String {

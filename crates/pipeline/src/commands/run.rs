@@ -11,7 +11,7 @@ use tidegate_stream::session::Session;
 use tidegate_stream::spec::StreamSpec;
 
 use super::single_run;
-use crate::derived::{Dependents, declared};
+use crate::derived::{Dependents, declared, states};
 use crate::saved::local;
 use crate::spec::{PipelineSpec, empty_checkpoint, source_of};
 
@@ -44,8 +44,10 @@ pub fn run(
     let (sink, is_command) = (host.sink.clone(), options.definition.is_none());
     // A stored flow that runs once has neither background maintenance nor a final publication.
     let defers_catalogs = is_command || !options.once;
+    let mut host = host.clone();
+    host.pending_views = PendingViews::default();
     let running = with_views(host.clone(), StreamSpec::clone(spec), options.clone()).boxed();
-    let running = super::notify::during(host, spec, options, running);
+    let running = super::notify::during(&host, spec, options, running);
     async move {
         let deferral = defers_catalogs.then(|| sink.tables().publications.defer_catalogs());
         let report = running.await;
@@ -65,7 +67,7 @@ pub fn run(
 
 /// Also creates the views of the pipeline file and, after a single run, updates what is derived from the tables.
 async fn with_views(mut host: Host, spec: StreamSpec, options: RunOptions) -> Result<Report> {
-    host.pending_views = PendingViews::default();
+    let name = spec.name().to_owned();
     host.lookups = Lookups::default();
     let views = spec.views.clone();
     let running = own(host.clone(), spec, options.clone()).boxed();
@@ -73,6 +75,7 @@ async fn with_views(mut host: Host, spec: StreamSpec, options: RunOptions) -> Re
         return tokio::select! {
             report = running => report,
             never = declared::create_eventually(&host, views, &options).boxed() => match never {},
+            never = states::watch(&host, &name, &options).boxed() => match never {},
         };
     }
     let report = running.await?;
@@ -80,9 +83,11 @@ async fn with_views(mut host: Host, spec: StreamSpec, options: RunOptions) -> Re
     if options.definition.is_some() {
         return Ok(report);
     }
-    single_run::finish(&host, views, &options, report)
+    let report = single_run::finish(&host, views, &options, report)
         .boxed()
-        .await
+        .await;
+    states::record(&host, &name).boxed().await;
+    report
 }
 
 async fn own(mut host: Host, spec: StreamSpec, options: RunOptions) -> Result<Report> {

@@ -27,6 +27,8 @@ pub(crate) async fn finish(
         .collect();
     tables.extend(listed.iter().map(|view| view.name.clone()));
     let errors = declared::create(host, &mut listed, options).await;
+    host.pending_views
+        .set(errors.iter().map(declared::warning_of).collect());
     let mut failures: Vec<_> = errors.iter().map(Failure::from).collect();
     let mut outcomes = Vec::new();
     if let Some(views) = host.views() {
@@ -49,6 +51,8 @@ pub(crate) async fn finish(
         view,
         waits_for,
         inexact,
+        query_warnings,
+        summary,
         error,
         ..
     } in outcomes
@@ -65,6 +69,10 @@ pub(crate) async fn finish(
                 format!("the inputs of view {view} are not as of one source transaction: {reason}");
             let warning = Warning::new(WarningCode::ViewInexact, message);
             notify(options, Event::Warned(&warning.to_string()));
+        }
+        // The summary of a refresh already has them.
+        for warning in query_warnings.iter().filter(|_| summary.is_none()) {
+            notify(options, Event::Warned(&format!("view {view}: {warning}")));
         }
         failures.extend(error);
     }

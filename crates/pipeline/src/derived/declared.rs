@@ -64,8 +64,11 @@ pub(crate) async fn create_eventually(
             notify(options, Event::Warned(&warning.to_string()));
         }
         shown.clone_from(&warnings);
-        host.pending_views.set(warnings);
+        if !warnings.is_empty() {
+            host.pending_views.set(warnings);
+        }
     }
+    host.pending_views.set(Vec::new());
     std::future::pending().await
 }
 
@@ -73,7 +76,7 @@ fn is_waiting(error: &Error) -> bool {
     matches!(error.code(), Code::Unavailable | Code::TableNotFound)
 }
 
-fn warning_of(error: &Error) -> Warning {
+pub(crate) fn warning_of(error: &Error) -> Warning {
     let code = if is_waiting(error) {
         WarningCode::ViewWaiting
     } else {

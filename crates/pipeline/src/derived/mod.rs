@@ -1,11 +1,12 @@
 //! Views and flows over the tables of a pipeline.
 //!
 //! `points` tells a view which versions of mirrored tables belong to one source transaction. `declared` creates the views
-//! of a pipeline file. `dependents` finds what reads a table.
+//! of a pipeline file, and `states` reports how current views are. `dependents` finds what reads a table.
 
 pub(crate) mod declared;
 mod dependents;
 mod points;
+pub(crate) mod states;
 
 use std::path::Path;
 
@@ -19,6 +20,7 @@ use tidegate_stream::run::{Event, RunOptions};
 use crate::saved::parse_head;
 pub use dependents::Dependents;
 pub use points::{MirroredTable, Point, mirrored_table};
+pub use states::add_local_views;
 
 /// How far a pipeline in a local data directory has read the feed from which it writes a table. Takes no lock.
 ///

@@ -133,6 +133,11 @@ impl PipelineApi {
     async fn get_pipeline(&self, request: Request<v1::GetPipelineRequest>) -> Reply<v1::Pipeline> {
         let mut pipeline = reply(self.status(&request.get_ref().name).await)?;
         self.retention.complete(pipeline.get_mut()).await;
+        Box::pin(crate::derived::states::add_views(
+            &self.host,
+            pipeline.get_mut(),
+        ))
+        .await;
         for table in &mut pipeline.get_mut().tables {
             let latest = self.host.sink.latest(&table.table).await;
             let reader = self.host.sink.tables().reader();

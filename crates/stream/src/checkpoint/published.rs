@@ -3,6 +3,7 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -70,6 +71,20 @@ pub fn write_definition(host: &Host, name: &str, file: &Value) -> Result<()> {
     write(host, name, DEFINITION, file.to_string())
 }
 
+/// In embedded mode, publishes a pipeline's events.
+pub fn publish_history(host: &Host, name: &str) -> Result<()> {
+    // A run's source and its views both add events, and the latest state must be written last.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let state = host.sink.local_state();
+    let Some(record) = state.pipelines.get(name).filter(|_| host.is_embedded) else {
+        return Ok(());
+    };
+    let json = serde_json::to_vec(&record.history)
+        .map_err(|e| Error::internal("failed to serialize a pipeline's events").with_source(e))?;
+    write(host, name, HISTORY, json)
+}
+
 /// One save in the checkpoint's file.
 #[derive(Serialize, Deserialize)]
 struct Save {
@@ -93,12 +108,7 @@ impl StatusFiles {
         };
         let failed = |e| Error::internal("failed to serialize a pipeline's status").with_source(e);
         if has_events {
-            write(
-                host,
-                name,
-                HISTORY,
-                serde_json::to_vec(&record.history).map_err(failed)?,
-            )?;
+            publish_history(host, name)?;
         }
         let since = |earlier: &Parts| Save {
             head: record.checkpoint.clone(),

@@ -141,6 +141,8 @@ impl<'a> Status<'a> {
                 .map(|(name, own)| self.table(name, own, now_ms))
                 .collect(),
             partitions: Vec::new(),
+            views: Vec::new(),
+            has_unread_views: false,
             source_tables: self.source_tables(since_ms),
             retains_log: self.last_retention().is_some(),
             retained_log_bytes: self.retention().map(|log| log.retained_bytes),

@@ -50,6 +50,7 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
         },
         iceberg: table.iceberg.map(iceberg_status).transpose()?,
         catalogs: table.catalogs.into_iter().map(catalog_status).collect(),
+        view: table.view.map(Into::into),
         lineage: table
             .lineage
             .into_iter()

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use serde::Serialize;
 use tidegate_change::text::time::write_timestamp;
+use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_change::{BatchResult, Counters, LastingWarning, Result, TableVersion};
 use tidegate_client::{convert_warnings, timestamp_ms, v1};
 use tidegate_pipeline::{Event, Failure, Report, TableReport};
@@ -36,6 +37,10 @@ struct PipelineLine<Tables> {
     verify_bytes_per_day: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     source_tables: Vec<SourceTableLine>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    views: Vec<ViewStatus>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_unread_views: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<LastingWarning>>,
 }
@@ -229,6 +234,8 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> 
             .then_some(pipeline.retained_log_bytes),
         verify_bytes_per_day: None,
         source_tables: Vec::new(),
+        views: Vec::new(),
+        has_unread_views: pipeline.has_unread_views,
         warnings: None,
     }
 }
@@ -301,6 +308,7 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
         .iter()
         .filter_map(|table| table.verified.as_ref()?.bytes_per_day)
         .reduce(u64::saturating_add);
+    let views = Vec::from_iter(pipeline.views.drain(..).map(ViewStatus::from));
     let own = convert_warnings(std::mem::take(&mut pipeline.warnings));
     if matches!(context.format, OutputFormat::Json | OutputFormat::JsonLines) {
         let partitions = pipeline.partitions.drain(..).map(Into::into).collect();
@@ -308,6 +316,7 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
         line.partitions = partitions;
         line.verify_bytes_per_day = verify_bytes_per_day;
         line.source_tables = sources;
+        line.views = views;
         line.warnings = Some(own);
         return render::object(context, &line);
     }
@@ -346,6 +355,7 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
     } else if !tables.is_empty() {
         render::objects(context, &tables, &columns)?;
     }
+    print_views(context, &views)?;
     for text in sources.iter().filter_map(SourceTableLine::text) {
         text.lines().for_each(|line| context.say(line));
     }
@@ -353,6 +363,25 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
     warned
         .iter()
         .try_for_each(|(prefix, warnings)| print(context, prefix, warnings))
+}
+
+fn print_views(context: &Context, views: &[ViewStatus]) -> Result<()> {
+    if views.is_empty() {
+        return Ok(());
+    }
+    let line = |view: &ViewStatus| serde_json::json!({"view": view.name, "state": view.state, "lag_seconds": view.lag_seconds});
+    render::objects(
+        context,
+        &Vec::from_iter(views.iter().map(line)),
+        &["view", "state", "lag_seconds"],
+    )?;
+    for view in views.iter().filter(|view| view.state < ViewState::Behind) {
+        context.say(&view.to_string());
+        if let Some(hint) = &view.hint {
+            context.say(&format!("  hint: {hint}"));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn partitions(context: &Context, pipeline: v1::Pipeline) -> Result<()> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::WarningCode;
+use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_rpc::v1;
 use tidegate_stream::spec::NotifySpec;
 
@@ -20,6 +21,15 @@ pub(super) enum Kind {
     TableFailed,
     TableDiffers,
     VerificationFailed,
+    ViewNotCreated,
+    ViewFailed,
+    ViewLag,
+}
+
+impl Kind {
+    pub(super) fn is_of_view(self) -> bool {
+        matches!(self, Self::ViewFailed | Self::ViewLag)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +65,38 @@ impl Alert {
         }
     }
 
+    fn view_not_created() -> Self {
+        let summary = "a view of the pipeline file cannot be created or redefined";
+        Self::new(Kind::ViewNotCreated, None, summary.to_owned())
+    }
+
+    /// A failing view lags too, but the failure is the cause.
+    fn of_view(view: ViewStatus, max_lag: Duration) -> Option<Self> {
+        let code = view.code.as_deref().unwrap_or_default();
+        let (kind, summary) = match view.state {
+            ViewState::Failed => (Kind::ViewFailed, format!("failed with {code}")),
+            ViewState::Blocked => (
+                Kind::ViewFailed,
+                format!("is blocked by a view that failed with {code}"),
+            ),
+            state if view.overdue_seconds > max_lag.as_secs_f64() => {
+                let limit = humantime::format_duration(max_lag);
+                (
+                    Kind::ViewLag,
+                    format!(
+                        "is {state}, and {:.0}s overdue; the limit is {limit}",
+                        view.overdue_seconds
+                    ),
+                )
+            }
+            _ => return None,
+        };
+        Some(Self {
+            code: view.code,
+            ..Self::new(kind, Some(&view.name), summary)
+        })
+    }
+
     /// `tables` are those that the pipeline still writes.
     fn resolution(&self, tables: &BTreeSet<String>) -> Self {
         let has_left = self
@@ -63,9 +105,10 @@ impl Alert {
             .is_some_and(|table| !tables.contains(table));
         let summary = match self.kind {
             _ if has_left => "is no longer updated by the pipeline",
-            Kind::PipelineFailed | Kind::TableFailed => "recovered",
+            Kind::PipelineFailed | Kind::TableFailed | Kind::ViewFailed => "recovered",
+            Kind::ViewNotCreated => "all views of the pipeline file were created",
             Kind::WalRetained => "the retained WAL is within its limit again",
-            Kind::Lag => "the lag is within its limit again",
+            Kind::Lag | Kind::ViewLag => "the lag is within its limit again",
             Kind::TableDiffers => "equals its source again",
             Kind::VerificationFailed => "its verification no longer fails",
         };
@@ -116,6 +159,7 @@ fn can_resolve(kind: Kind, status: &v1::Pipeline, table: Option<&v1::PipelineTab
             status.retained_log_bytes.is_some() || (is_running && !status.retains_log)
         }
         (Kind::Lag, _) => status.error.is_none() && highest_lag(status).is_some(),
+        (Kind::ViewNotCreated | Kind::ViewFailed | Kind::ViewLag, _) => false,
         (_, None) => true,
         (Kind::TableFailed, Some(table)) => {
             !matches!(table.state.as_deref(), Some("copying" | "failed"))
@@ -178,7 +222,19 @@ fn of_status(status: &v1::Pipeline, spec: &NotifySpec) -> Vec<Alert> {
             _ => {}
         }
     }
+    alerts.extend(views_of(status).filter_map(|view| Alert::of_view(view, max_lag)));
+    if status
+        .warnings
+        .iter()
+        .any(|warning| warning.code == WarningCode::ViewFailed.as_str())
+    {
+        alerts.push(Alert::view_not_created());
+    }
     alerts
+}
+
+fn views_of(status: &v1::Pipeline) -> impl Iterator<Item = ViewStatus> {
+    status.views.iter().cloned().map(Into::into)
 }
 
 /// The content of one message. An alert that began and ended since the last message is in both lists.
@@ -198,7 +254,7 @@ pub(super) struct Tracker {
     /// The alerts that were open at any time since the last message.
     observed: Alerts,
     open: Alerts,
-    /// The tables that the pipeline writes.
+    /// The tables that the pipeline writes, and the views over them.
     tables: BTreeSet<String>,
 }
 
@@ -229,11 +285,26 @@ impl Tracker {
         let written = status.tables.iter().filter(|table| !has_left(table));
         let written = BTreeMap::from_iter(written.map(|table| (&table.table, table)));
         self.tables = written.keys().copied().cloned().collect();
+        let views = BTreeMap::from_iter(views_of(status).map(|view| (view.name.clone(), view)));
+        self.tables.extend(views.keys().cloned());
         self.open.retain(|(kind, name), _| {
+            if kind.is_of_view() {
+                let view = name.as_ref().and_then(|name| views.get(name));
+                return view.map_or(status.has_unread_views, |view| {
+                    !view.is_known() || view.state.is_failing()
+                });
+            }
             let table = name.as_ref().and_then(|name| written.get(name).copied());
             !can_resolve(*kind, status, table)
         });
         self.open.extend(by_subject(of_status(status, spec)));
+    }
+
+    /// Notes whether the run has failed to create the views of its file. The saved status can lag behind that.
+    pub(super) fn observe_declarations(&mut self, has_failed: bool) {
+        self.open.remove(&(Kind::ViewNotCreated, None));
+        self.open
+            .extend(by_subject(has_failed.then(Alert::view_not_created)));
     }
 
     /// Adds alerts that the status may not show, and keeps all open ones for the next message.
@@ -327,6 +398,39 @@ mod tests {
             observe(&mut tracker, with_lag(Some(0.0))),
             [vec![], vec![Kind::Lag]]
         );
+    }
+
+    #[test]
+    fn only_a_measured_state_resolves_the_alerts_of_a_view() {
+        let spec = serde_json::from_str(r#"{"url": "env:HOOK", "max_lag": "1m"}"#).unwrap();
+        let mut tracker = Tracker::default();
+        let both = vec![Kind::ViewFailed, Kind::ViewLag];
+        for (state, overdue_seconds, open) in [
+            (Some("behind"), 59.0, vec![]),
+            (Some("waiting"), 61.0, vec![Kind::ViewLag]),
+            (Some("blocked"), 70.0, both.clone()),
+            (Some("unknown"), 0.0, both.clone()),
+            (None, 0.0, both),
+            (Some("current"), 0.0, vec![]),
+        ] {
+            let view = state.map(|state| v1::ViewStatus {
+                state: state.to_owned(),
+                lag_seconds: Some(overdue_seconds),
+                overdue_seconds,
+                ..v1::ViewStatus::default()
+            });
+            let status = v1::Pipeline {
+                has_unread_views: view.is_none(),
+                views: Vec::from_iter(view),
+                ..v1::Pipeline::default()
+            };
+            tracker.observe(&status, &spec);
+            assert_eq!(
+                Vec::from_iter(tracker.open.keys().map(|(kind, _)| *kind)),
+                open,
+                "{state:?}"
+            );
+        }
     }
 
     #[test]

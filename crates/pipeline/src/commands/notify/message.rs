@@ -20,6 +20,9 @@ pub(super) fn of_changes(format: NotifyFormat, pipeline: &str, changes: &Changes
     let mut lines = vec![format!("Tidegate pipeline {pipeline}")];
     for (label, alerts) in [("Alert", &changes.raised), ("Resolved", &changes.resolved)] {
         lines.extend(listed(alerts).iter().map(|alert| match &alert.table {
+            Some(view) if alert.kind.is_of_view() => {
+                format!("{label}: view {view}: {}", alert.summary)
+            }
             Some(table) => format!("{label}: table {table}: {}", alert.summary),
             None => format!("{label}: {}", alert.summary),
         }));

@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use self::alerts::{Alert, Kind, Tracker};
 use self::webhook::Undelivered;
 use super::checkpoint_edit::edit_after_run;
+use crate::derived::states::add_views;
 use crate::saved::retention::RetentionProbe;
 use crate::saved::status_of;
 use crate::spec::PipelineSpec;
@@ -194,7 +195,8 @@ impl Notifier {
         match self.status().await {
             Ok(Some(mut status)) => {
                 self.retention.complete(&mut status).await;
-                let tables = status.tables.len().max(status.source_tables.len());
+                let tables =
+                    status.tables.len().max(status.source_tables.len()) + status.views.len();
                 self.poll_interval = POLL_INTERVAL
                     + Duration::from_millis(POLL_INTERVAL_PER_TABLE_MS * tables as u64);
                 self.tracker.observe(&status, &self.spec);
@@ -203,6 +205,9 @@ impl Notifier {
             _ if fatal.is_some() => {}
             Ok(None) => return Ok(false),
             Err(error) => return Err(error.into()),
+        }
+        if let Some(has_failed) = self.host.pending_views.has_failed() {
+            self.tracker.observe_declarations(has_failed);
         }
         let mut others = self.new_differences();
         others.extend(fatal.map(|code| Alert::failure(None, &code.to_string())));
@@ -232,7 +237,7 @@ impl Notifier {
         let host = self.host.clone();
         let name = self.name.clone();
         let has_saved = self.options.deliveries.epoch().is_some();
-        blocking(move || {
+        let mut status = blocking(move || {
             let Some(record) = host.sink.local_state().pipelines.get(&name).cloned() else {
                 return Ok(None);
             };
@@ -240,7 +245,11 @@ impl Notifier {
             status.set_owner_view(has_saved);
             Ok(Some(status.summary(host.now_ms())))
         })
-        .await
+        .await?;
+        if let Some(status) = &mut status {
+            add_views(&self.host, status).boxed().await;
+        }
+        Ok(status)
     }
 
     /// The differences since the last call. They are read from the events, because a repair may already have ended them.
