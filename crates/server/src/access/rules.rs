@@ -131,6 +131,7 @@ pub(crate) fn http_rule(path: &str) -> Option<Rule> {
         "/api/pipeline/unselected" | "/api/pipeline/select" => Pipeline(Admin),
         "/api/pipeline/recopy" | "/api/pipeline/clean" | "/api/pipeline/drop" => Pipeline(Admin),
         "/api/table/acknowledge" => OPERATE,
+        "/api/table/refresh" => WRITE,
         "/api/jobs" => Authenticated,
         "/api/job/cancel" | "/api/mirror/check" | "/api/mirror/start" => Change,
         "/api/session" | "/api/attention" | "/api/tables" | "/api/sql" => Authenticated,

@@ -14,10 +14,12 @@ use tonic::service::RoutesBuilder;
 pub use handle::NodeHandle;
 pub use sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use tidegate_engine::monitoring::PartitionLagView;
+/// The earlier name of [`ConsoleSql`].
+pub use views::ConsoleSql as ReadOnlySql;
 pub use views::{
-    LagSample, MirrorCheck, MirrorMask, MirrorObstacle, MirrorRequest, MirrorTable,
+    ConsoleSql, LagSample, MirrorCheck, MirrorMask, MirrorObstacle, MirrorRequest, MirrorTable,
     PipelineEventView, PipelineMonitor, PipelineOperation, PipelineTableView, PipelineView,
-    ReadOnlySql, SourceTableView,
+    SourceTableView,
 };
 
 /// Installs an extension. Runs once on each metadata node, before it serves and before a leader is known.
@@ -35,7 +37,7 @@ pub struct Extensions {
     /// Pipeline status, for metrics and the console.
     pub pipelines: Option<Arc<dyn PipelineMonitor>>,
     /// Runs the console's queries.
-    pub queries: Option<Arc<dyn ReadOnlySql>>,
+    pub queries: Option<Arc<dyn ConsoleSql>>,
 }
 
 impl fmt::Debug for Extensions {

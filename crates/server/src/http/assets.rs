@@ -38,6 +38,7 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
         "problems.js" => (SCRIPT, include_str!("console/problems.js")),
         "sql.js" => (SCRIPT, include_str!("console/sql.js")),
         "tables.js" => (SCRIPT, include_str!("console/tables.js")),
+        "views.js" => (SCRIPT, include_str!("console/views.js")),
         _ => return StatusCode::NOT_FOUND.into_response(),
     };
     ([(CONTENT_TYPE, content_type)], text).into_response()

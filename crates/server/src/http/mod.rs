@@ -25,7 +25,7 @@ use serde::Deserialize;
 use tidegate_change::{Code, Error, Result};
 
 use self::activity::Activity;
-use crate::extension::{Extensions, PipelineMonitor, ReadOnlySql};
+use crate::extension::{ConsoleSql, Extensions, PipelineMonitor};
 use crate::health::Health;
 use crate::serving::Serving;
 
@@ -62,6 +62,7 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
         ("/api/tables", get(tables::list)),
         ("/api/table", get(tables::describe)),
         ("/api/table/acknowledge", post(tables::acknowledge)),
+        ("/api/table/refresh", post(tables::refresh)),
         ("/api/history", get(tables::history)),
         ("/api/rows", get(rows::sample)),
         ("/api/changes", get(rows::changes)),
@@ -77,7 +78,7 @@ pub(crate) struct Site {
     health: Arc<Health>,
     serving: Option<Serving>,
     pipelines: Option<Arc<dyn PipelineMonitor>>,
-    queries: Option<Arc<dyn ReadOnlySql>>,
+    queries: Option<Arc<dyn ConsoleSql>>,
     activity: Activity,
 }
 
@@ -105,6 +106,11 @@ impl Site {
             )
         };
         self.serving.as_ref().ok_or_else(worker)
+    }
+
+    fn queries(&self) -> Result<&dyn ConsoleSql> {
+        let queries = self.queries.as_deref();
+        queries.ok_or_else(|| Error::new(Code::Unsupported, "this node does not run SQL"))
     }
 
     fn monitor(&self) -> Result<&dyn PipelineMonitor> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_change::{Error, LastingWarning};
 
 use crate::extension::{PipelineTableView, PipelineView};
@@ -18,14 +19,17 @@ pub(super) enum Condition {
     Quarantined,
     Unreadable,
     Failing,
+    Blocked,
     Different,
     Stopped,
     Paused,
     Starting,
+    Waiting,
     Lagging,
     Warned,
     Unknown,
     Dropping,
+    Stale,
     Retired,
     Excluded,
     Active,
@@ -96,6 +100,23 @@ pub(super) fn mirrored_conditions(pipelines: &[PipelineView]) -> BTreeMap<String
         *known = condition.max(*known);
     }
     conditions
+}
+
+/// The problem of a view. One that only lacks a manual refresh, or is within its interval, has none.
+pub(super) fn of_view(view: &ViewStatus) -> Option<Problem> {
+    let state = match view.state {
+        ViewState::Failed => Condition::Failing,
+        ViewState::Blocked => Condition::Blocked,
+        ViewState::Unknown => Condition::Unknown,
+        ViewState::Waiting => Condition::Waiting,
+        _ if view.overdue_seconds > LAGGING_SECONDS => Condition::Lagging,
+        _ => return None,
+    };
+    let reason = view.reason.as_deref().unwrap_or_default();
+    Some(Problem {
+        hint: view.hint.clone(),
+        ..Problem::new(state, format!("The view is not current: {reason}"))
+    })
 }
 
 /// The problems of a pipeline as a whole.

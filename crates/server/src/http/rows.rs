@@ -9,7 +9,7 @@ use arrow::util::display::array_value_to_string;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_change::{Error, Result, TableVersion};
 use tidegate_engine::access::Caller;
 use tidegate_engine::reader::tickets;
 use tidegate_rpc::batch::version_message;
@@ -80,10 +80,7 @@ pub(super) async fn sql(
     Extension(caller): Extension<Caller>,
     Json(statement): Json<Statement>,
 ) -> Result<Json<Grid>, Failure> {
-    let queries = site
-        .queries
-        .as_ref()
-        .ok_or_else(|| Error::new(Code::Unsupported, "this node does not run SQL"))?;
+    let queries = site.queries()?;
     let batch = queries.query(&caller, &statement.sql, ROWS_MAX + 1).await?;
     let mut grid = Grid::new(batch.schema_ref());
     grid.append(&batch)?;

@@ -3,6 +3,7 @@
 mod diagnosis;
 mod jobs;
 mod key_ranges;
+mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -267,6 +268,7 @@ impl Scrape {
         let mut is_complete =
             within(COLLECT_TIMEOUT, self.table_sizes(serving)).await == Some(true);
         is_complete &= within(COLLECT_TIMEOUT, self.publication_lags(serving)).await == Some(true);
+        is_complete &= within(COLLECT_TIMEOUT, self.views(serving)).await == Some(true);
         if let Some(monitor) = pipelines {
             match within(COLLECT_TIMEOUT, monitor.pipelines()).await {
                 Some(Ok(views)) => {

@@ -9,11 +9,13 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use futures::StreamExt;
 use serde_json::json;
+use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_change::{Code, Error, LastingWarning, LastingWarnings, Result};
 use tidegate_cluster::metadata::{Refusal, TableId, TableState, TableStatus};
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::batches::BatchStatus;
-use tidegate_engine::runtime::pause;
+use tidegate_engine::runtime::{pause, within};
+use tidegate_engine::views::may_be_view;
 
 use super::Site;
 use super::failure::Reply;
@@ -63,6 +65,8 @@ pub(super) struct Survey<'a> {
     targets: BTreeMap<String, Vec<(usize, usize)>>,
     /// The condition of each table that a mirror has a state for, if it has no problem.
     mirrored: BTreeMap<String, Condition>,
+    /// By name; none if they could not be read in time.
+    views: Option<BTreeMap<String, ViewStatus>>,
     /// The latest batch of each table that failed on this node, with its time.
     failed_batches: BTreeMap<TableId, (i64, Arc<Error>)>,
 }
@@ -77,6 +81,7 @@ impl<'a> Survey<'a> {
             },
             None => (Vec::new(), None),
         };
+        let views = within(WARNINGS_TIMEOUT, serving.embedded.view_survey().list(None)).await;
         let mut targets = BTreeMap::<_, Vec<_>>::new();
         for (outer, pipeline) in pipelines.iter().enumerate() {
             for (inner, table) in pipeline.tables.iter().enumerate() {
@@ -105,6 +110,12 @@ impl<'a> Survey<'a> {
                 .map(|(id, table)| (table.name.clone(), (id.clone(), Arc::clone(table))))
                 .collect(),
             mirrored: problems::mirrored_conditions(&pipelines),
+            views: views.map(|list| {
+                list.views
+                    .into_iter()
+                    .map(|view| (view.name.clone(), view))
+                    .collect()
+            }),
             pipelines,
             pipelines_error,
             targets,
@@ -121,8 +132,18 @@ impl<'a> Survey<'a> {
         self.tables.contains_key(table) && self.caller.allows(Permission::Inspect(table))
     }
 
+    pub(super) fn view(&self, table: &str) -> Option<&ViewStatus> {
+        self.views.as_ref()?.get(table)
+    }
+
     /// The condition of a table that has no problem.
     pub(super) fn resting_condition(&self, table: &str) -> Condition {
+        if self
+            .view(table)
+            .is_some_and(|view| view.state == ViewState::Stale)
+        {
+            return Condition::Stale;
+        }
         self.mirrored
             .get(table)
             .copied()
@@ -150,7 +171,12 @@ impl<'a> Survey<'a> {
             let message = "The status of the pipelines cannot be read.";
             found.push(Problem::new(Condition::Unknown, message));
         }
+        found.extend(self.view(table).and_then(problems::of_view));
         if let Some((id, state)) = self.tables.get(table) {
+            if self.views.is_none() && may_be_view(state) {
+                let message = "The state of views could not be read in time.";
+                found.push(Problem::new(Condition::Unknown, message));
+            }
             match &state.status {
                 TableStatus::Dropping { .. } => {
                     return vec![Problem::new(

@@ -63,7 +63,8 @@ pub(super) async fn describe(
             "partitions": partitions(std::slice::from_ref(target)),
         }));
     }
-    let lineage = match Lineage::of(&snapshot)? {
+    let recorded = Lineage::of(&snapshot)?;
+    let lineage = match &recorded {
         Some(_) => embedded.upstream(&name, &caller).await?,
         None => Vec::new(),
     };
@@ -74,6 +75,8 @@ pub(super) async fn describe(
         "now_ms": survey.now_ms(),
         "table": table,
         "can_read": caller.allows(Permission::Read(&name)),
+        "can_write": caller.allows(Permission::Write(&name)),
+        "recompute_reason": recorded.and_then(|lineage| lineage.refresh?.recompute_reason),
         "feeds": feeds,
         "lineage": lineage,
         "key_ranges": Vec::from_iter(ranges.iter().map(key_range)),
@@ -121,6 +124,20 @@ pub(super) async fn acknowledge(
     let work = async move { embedded.acknowledge(&query.table, &codes).await };
     let warnings = serving.threads.run(work).await?;
     Ok(Json(json!({"warnings": warnings})))
+}
+
+/// Runs `REFRESH MATERIALIZED VIEW` with the caller's roles, which must also cover the view's inputs.
+pub(super) async fn refresh(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    Extension(query): Extension<TableQuery>,
+) -> Reply {
+    // In its own task, so that a closed tab or the request's timeout does not cancel it.
+    let task = tokio::spawn(async move { site.queries()?.refresh(&caller, &query.table).await });
+    let outcome = task
+        .await
+        .map_err(|e| Error::internal("a refresh panicked").with_source(e))?;
+    Ok(Json(json!({"message": outcome?})))
 }
 
 /// One unreadable table must not hide the others.
@@ -188,6 +205,7 @@ fn status(survey: &Survey<'_>, name: &str, stored: Vec<Problem>) -> Value {
         "state": state,
         "error": error,
         "condition": worst(&problems).min(survey.resting_condition(name)),
+        "view": survey.view(name),
         "problems": problems,
         "pipelines": pipelines.collect::<Vec<_>>(),
         "commits": [],

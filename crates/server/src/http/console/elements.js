@@ -3,10 +3,10 @@
 import { count, plural } from "./format.js";
 
 const TONES = {
-  good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded", "following"],
-  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete", "stale", "different"],
-  warning: ["paused", "stopped", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists", "not followed"],
-  accent: ["leader", "key", "update_postimage", "queued", "copying", "comparing"],
+  good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded", "following", "current", "healthy"],
+  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete", "stale", "different", "blocked"],
+  warning: ["paused", "stopped", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists", "not followed", "waiting"],
+  accent: ["leader", "key", "update_postimage", "queued", "copying", "comparing", "behind"],
 };
 
 /** Replaces the children of an element. Lists are flattened, and `null` and `false` are skipped. */

@@ -2,13 +2,23 @@
 
 import { post } from "./api.js";
 import { badge, failure, fill, html, link, muted, toneOf } from "./elements.js";
-import { ago, count, timestamp } from "./format.js";
+import { ago, count, plural, timestamp } from "./format.js";
 
-const ORDER = "quarantined unreadable failing different stopped paused starting lagging warned unknown dropping".split(" ");
+const words = (text) => text.split(/\s+/);
+
+const ORDER = words(`quarantined unreadable failing blocked different stopped paused starting waiting lagging warned unknown
+  dropping stale`);
+/** Warnings that personal data is exposed, or that rows are missing or wrong. */
+const HARMFUL = words(`ERASURE_INCOMPLETE HIDDEN_VALUES_STORED HIDING_OVERRIDDEN NEW_CLEAR_COLUMN REVEALING_ROW_ID
+  CHANGES_NOT_MIRRORED COMPACTED_DELETES FILES_SKIPPED HISTORY_GAP QUARANTINED_EVENTS SOURCE_COLUMN_DIVERGED
+  SOURCE_DATABASE_CHANGED STATEMENT_LOGGED UNRESOLVED_VALUES VIEW_FAILED`);
+/** Warnings that leave the rows correct. */
+const NOTICES = words("COLUMN_CHANGED COSTLY_COMMITS FEED_NOT_PORTABLE READER_FEATURE STREAMS_INTERRUPTED UNUSED_SETTING");
 const NAMES_MAX = 4;
 const BRIEF_MAX = 3;
 
 export const rank = (state) => (ORDER.includes(state) ? ORDER.indexOf(state) : ORDER.length);
+const harm = ({ code }) => HARMFUL.includes(code) - NOTICES.includes(code);
 
 /** A button that runs `work`, shows its error or the message that it returns, and then reloads the page's data. */
 export function taskButton(label, work) {
@@ -50,18 +60,27 @@ export function pauseButton(pipeline, isPaused, session) {
 export const tableLink = ({ name, has_page }) => (has_page ? link(name, "tables", name) : html("span", {}, name));
 export const pipelineLink = (name, session) => (session.can_monitor ? link(name, "pipelines", name) : name);
 
-/** Merges the problems that tables share with each other or with their pipeline. The worst come first. */
+/** Omits the warnings that only repeat the state of a view. */
+function distinct(problems) {
+  const hasState = problems.some(({ state }) => ["failing", "blocked", "waiting"].includes(state));
+  return problems.filter(({ code }) => !hasState || !["VIEW_FAILED", "VIEW_WAITING"].includes(code));
+}
+
+/** Merges the problems with one cause: the same message, or the same warning code. The most harmful come first. */
 export function grouped(tables, ofPipelines = []) {
   const groups = new Map();
   function add(problem, table) {
-    // Each table's warnings are acknowledged separately.
-    const key = JSON.stringify([problem.state, problem.pipeline, problem.message, problem.code && table?.name]);
-    if (!groups.has(key)) groups.set(key, { ...problem, tables: [] });
-    if (table) groups.get(key).tables.push(table);
+    const key = JSON.stringify([problem.state, problem.pipeline, problem.code ?? problem.message]);
+    if (!groups.has(key)) groups.set(key, { ...problem, tables: [], cases: [] });
+    const group = groups.get(key);
+    if (table && group.tables.at(-1) !== table) group.tables.push(table);
+    if (!problem.code) return;
+    group.cases.push({ ...problem, tables: table ? [table] : [] });
+    group.since_ms = Math.min(group.since_ms, problem.since_ms);
   }
   for (const problem of ofPipelines) add(problem);
-  for (const table of tables) for (const problem of table.problems) add(problem, table);
-  return [...groups.values()].sort((a, b) => rank(a.state) - rank(b.state));
+  for (const table of tables) for (const problem of distinct(table.problems)) add(problem, table);
+  return [...groups.values()].sort((a, b) => rank(a.state) - rank(b.state) || harm(b) - harm(a));
 }
 
 /** The problems that concern a table or a pipeline that `shown` does not. */
@@ -72,10 +91,10 @@ export function without(groups, shown) {
   return groups.filter((problem) => !subjects(problem).some((key) => known.has(key)));
 }
 
-function subject({ state, tables, pipeline }, session) {
+function subject({ state, code, tables, pipeline }, session) {
   const more = tables.length - NAMES_MAX;
   return [
-    badge(state),
+    badge(NOTICES.includes(code) ? "notice" : state),
     tables.slice(0, NAMES_MAX).map(tableLink),
     more > 0 && muted(`and ${count(more)} more`),
     pipeline && muted("pipeline ", pipelineLink(pipeline, session)),
@@ -85,9 +104,10 @@ function subject({ state, tables, pipeline }, session) {
 function remedy({ state, code, pipeline, tables }, session) {
   if (state === "paused") return pauseButton(pipeline, true, session);
   if (!code || !session.can_operate) return null;
-  return pipeline
-    ? action("Acknowledge", "pipeline/acknowledge", { pipeline }, { codes: [code] })
-    : action("Acknowledge", "table/acknowledge", { table: tables[0].name }, { codes: [code] });
+  if (pipeline) return action("Acknowledge", "pipeline/acknowledge", { pipeline }, { codes: [code] });
+  return taskButton("Acknowledge", async () => {
+    for (const { name } of tables) await post("table/acknowledge", { codes: [code] }, { table: name });
+  });
 }
 
 /** The message, with a link in place of the command that lists the rejects. */
@@ -97,6 +117,35 @@ function cause({ code, message, tables: [table] }) {
   return [text, " · ", link("Show the rejects", "tables", table.name, "rejects")];
 }
 
+/** The warnings whose further cases stay open across refreshes. */
+const expanded = new Set();
+
+/** A problem's first message, above its other ones, which are collapsed. */
+function causes(problem) {
+  const { code, cases, tables } = problem;
+  if (cases.length < 2) return html("p", {}, cause(problem));
+  const [first, ...others] = cases.map((one) => html("p", {}, tables.length > 1 && `${one.tables[0].name}: `, cause(one)));
+  const toggle = ({ target }) => (target.open ? expanded.add(code) : expanded.delete(code));
+  const label = html("summary", {}, `${count(others.length)} more with this cause`);
+  return [first, html("details", { open: expanded.has(code), toggle }, label, others)];
+}
+
+/** One line about all tables and pipelines. Its button scrolls to `details`. */
+export function healthLine(groups, details) {
+  const subjects = new Map();
+  for (const { state, tables, pipeline } of groups.filter(({ code }) => !code)) {
+    const names = tables.length ? tables.map(({ name }) => name) : [`pipeline ${pipeline}`];
+    subjects.set(state, new Set([...(subjects.get(state) ?? []), ...names]));
+  }
+  const parts = [...subjects].map(([state, names]) => [badge(state), names.size > 1 ? count(names.size) : [...names]]);
+  const warnings = groups.filter(({ code }) => code);
+  const isWarned = warnings.some((warning) => harm(warning) >= 0);
+  if (!parts.length && !isWarned) parts.push([badge("healthy"), "Nothing is failing or overdue"]);
+  if (warnings.length) parts.push([badge(isWarned ? "warned" : "notice"), plural(warnings.length, "cause")]);
+  const show = groups.length > 0 && html("button", { class: "action", click: () => details.scrollIntoView() }, "Details");
+  return html("div", { class: "card subject health", "aria-label": "Health" }, parts.map((part) => html("span", {}, part)), show);
+}
+
 /** Each problem with its cause, hint, start time and remedy. */
 export function problemList(groups, { session, now }) {
   return groups.map((problem) => {
@@ -104,9 +153,9 @@ export function problemList(groups, { session, now }) {
     const since = since_ms !== null && muted(`since ${timestamp(since_ms)} UTC (${ago(since_ms, now)})`);
     return html(
       "div",
-      { class: `problem ${toneOf(problem.state)}` },
+      { class: `problem ${harm(problem) < 0 ? "muted" : toneOf(problem.state)}` },
       html("div", { class: "subject" }, subject(problem, session), since, remedy(problem, session)),
-      html("p", {}, cause(problem)),
+      causes(problem),
       hint && html("p", { class: "muted" }, `Hint: ${hint}`),
     );
   });

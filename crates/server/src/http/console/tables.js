@@ -23,7 +23,8 @@ import { ago, bytes, compact, count, dataType, duration, plural, timestamp } fro
 import { jobsTab } from "./jobs.js";
 import { lineageCard } from "./lineage.js";
 import { partitionCard } from "./pipelines.js";
-import { grouped, pipelineLink, problemList, rank } from "./problems.js";
+import { grouped, healthLine, pipelineLink, problemList, rank } from "./problems.js";
+import { conditionBadge, refreshButton, viewTab } from "./views.js";
 
 const PROBLEMS_MAX = 50;
 
@@ -33,6 +34,7 @@ const pipelinesOf = (table, session) =>
   table.pipelines.map(({ name }, index) => [index > 0 && ", ", pipelineLink(name, session)]);
 
 function lagOf(table) {
+  if (table.view) return duration(table.view.lag_seconds);
   const lags = table.pipelines.map((pipeline) => pipeline.lag_seconds).filter((lag) => lag !== null);
   return duration(lags.length ? Math.max(...lags) : null);
 }
@@ -45,7 +47,7 @@ function tableGrid(tables, range, now, session) {
     );
   const columns = [
     ["Name", (table) => link(table.name, "tables", table.name)],
-    ["State", (table) => html("span", { title: table.problems[0]?.message }, badge(table.condition))],
+    ["State", (table) => html("span", { title: table.problems[0]?.message }, conditionBadge(table))],
     ["Pipeline", (table) => pipelinesOf(table, session)],
     ["Lag", lagOf, "number"],
     ["Last batch", (table) => ago(table.last_batch_ms, now)],
@@ -65,6 +67,7 @@ function tableGrid(tables, range, now, session) {
 
 export function tablesPage(page) {
   let latest = null;
+  const health = html("div");
   const [problems, overview, list] = [html("div"), html("div"), html("div", {}, empty("Loading…"))];
   const filter = html("input", {
     type: "search",
@@ -75,9 +78,10 @@ export function tablesPage(page) {
   fill(
     page,
     heading("Tables", "State, lag and throughput of the tables in this lake"),
+    health,
+    card("All tables", filter, list),
     problems,
     overview,
-    card("All tables", filter, list),
   );
 
   function draw() {
@@ -99,6 +103,7 @@ export function tablesPage(page) {
   return async (context) => {
     const more = context.problems.length - PROBLEMS_MAX;
     const rest = more > 0 && html("p", {}, `Not shown: ${plural(more, "further problem")}.`);
+    fill(health, healthLine(context.problems, problems));
     fill(problems, problemList(context.problems.slice(0, PROBLEMS_MAX), context), rest);
     latest = { ...(await get("tables")), session: context.session };
     draw();
@@ -203,6 +208,7 @@ async function rangesTab({ key_ranges: ranges, can_read }) {
 }
 
 const TABS = new Map([
+  ["view", ["View", viewTab]],
   ["schema", ["Schema", schemaTab]],
   ["rows", ["Rows", rowsTab]],
   ["history", ["History", historyTab]],
@@ -214,28 +220,31 @@ const TABS = new Map([
 const READERS_TABS = ["rows", "changes", "rejects"];
 
 export function tablePage(page, name, chosenTab, version) {
-  const tab = chosenTab ?? "schema";
   const [overview, content] = [html("div"), html("div", {}, empty("Loading…"))];
   const activity = html("div");
-  const tabLink = ([id, [title]]) =>
-    html("a", { href: href("tables", name, ...(id === "schema" ? [] : [id])), "aria-current": id === tab && "page" }, title);
-  let isShown = false;
+  // The button outlasts redraws, so that it stays disabled during a long refresh.
+  const refresh = html("span", { class: "buttons" }, refreshButton(name));
+  let shownVersion = null;
 
   return async (context) => {
     const details = await get("table", { table: name });
     const { table, feeds, expectations, now_ms } = details;
+    const firstTab = table.view ? "view" : "schema";
+    const tab = chosenTab ?? firstTab;
+    const tabLink = ([id, [title]]) =>
+      html("a", { href: href("tables", name, ...(id === firstTab ? [] : [id])), "aria-current": id === tab && "page" }, title);
     const problems = grouped([{ name, problems: table.problems }]);
     const writers = table.pipelines.length > 0 && [" · pipeline ", pipelinesOf(table, context.session)];
     fill(
       overview,
-      heading([name, badge(table.condition)], [table.location, writers]),
+      heading([name, conditionBadge(table), table.view && details.can_write && refresh], [table.location, writers]),
       problemList(problems, context),
       stats({
         Rows: count(table.rows),
         Size: bytes(table.bytes),
-        Files: count(table.files),
+        ...(table.view ? { Lag: lagOf(table) } : { Files: count(table.files) }),
         Version: count(table.version),
-        "Last batch": ago(table.last_batch_ms, now_ms),
+        [table.view ? "Last refresh" : "Last batch"]: ago(table.last_batch_ms, now_ms),
       }),
     );
     fill(
@@ -246,13 +255,16 @@ export function tablePage(page, name, chosenTab, version) {
       expectationCard(expectations),
     );
     // Other tabs are loaded once, so that rows do not move while they are being read.
-    if (isShown && tab !== "jobs" && tab !== "ranges") return problems;
+    const isLive = tab === "jobs" || tab === "ranges" || (tab === "view" && shownVersion !== table.version);
+    const isShown = shownVersion !== null;
+    if (isShown && !isLive) return problems;
     const tabs = [...TABS]
       .filter(([id]) => details.can_read || !READERS_TABS.includes(id))
       .filter(([id]) => id !== "ranges" || details.key_ranges.length > 0)
+      .filter(([id]) => id !== "view" || table.view)
       .map(tabLink);
     if (!isShown) fill(page, overview, html("nav", { class: "tabs", "aria-label": "Table" }, tabs), content, activity);
-    isShown = true;
+    shownVersion = table.version;
     const [, load] = TABS.get(tab) ?? TABS.get("schema");
     fill(content, await load(details, version).catch(failure));
     return problems;

@@ -188,6 +188,7 @@ impl TableApi {
             let workers = self.serving.embedded.options.workers.range_workers(table);
             let mut described = reader.describe_for(table, &workers, &caller).await?;
             described.lineage = self.serving.embedded.upstream(table, &caller).await?;
+            described.view = self.serving.embedded.view_survey().status(table).await?;
             table_message(described)
         };
         let table = deadline::bounded(request.metadata(), work).await;
@@ -395,6 +396,7 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
         .map_err(|e| Error::internal("failed to serialize the spec").with_source(e))?;
     let condition = table.condition;
     Ok(v1::Table {
+        view: table.view.map(Into::into),
         lineage: Vec::from_iter(table.lineage.into_iter().map(|edge| v1::LineageEdge {
             table: edge.table,
             input: edge.input,
