@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::execution::{SessionState, SessionStateBuilder};
+use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::corrections::optimizer_rules;
+use crate::corrections::{NullableSubqueries, optimizer_rules};
 use crate::error::from_datafusion;
 
 /// Planning recurses over the statement. Only the touched part of a stack uses memory.
@@ -79,12 +79,16 @@ pub(crate) fn session_state(
     execution.time_zone = Some("UTC".to_owned());
     execution.sort_spill_reservation_bytes = execution.sort_spill_reservation_bytes.min(share);
     let runtime = runtime.build_arc().map_err(from_datafusion)?;
-    Ok(SessionStateBuilder::new()
+    let mut state = SessionStateBuilder::new()
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
         .with_optimizer_rules(optimizer_rules())
-        .build())
+        .build();
+    state
+        .register_function_rewrite(Arc::new(NullableSubqueries))
+        .map_err(from_datafusion)?;
+    Ok(state)
 }
 
 /// When a statement must end.

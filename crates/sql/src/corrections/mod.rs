@@ -5,6 +5,7 @@
 
 mod null_safe_joins;
 mod orderings;
+mod scalar_subqueries;
 mod subqueries;
 mod uniqueness;
 
@@ -17,6 +18,7 @@ use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRul
 
 pub(crate) use null_safe_joins::has_mixed_joins;
 pub(crate) use orderings::hide_false_orderings;
+pub(crate) use scalar_subqueries::NullableSubqueries;
 pub(crate) use uniqueness::CorrectedRelations;
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;

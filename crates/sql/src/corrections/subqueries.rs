@@ -9,16 +9,17 @@ use datafusion::functions_aggregate::expr_fn::count;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::utils::can_hash;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, in_subquery, lit,
-    not_exists, scalar_subquery,
+    Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, ident, in_subquery,
+    lit, not_exists, scalar_subquery,
 };
 
 use super::any_node;
+use super::scalar_subqueries::is_total;
 
 /// Operators of a subquery that is copied. Each level of nesting may triple them.
 const COPIED_OPERATORS_MAX: usize = 5_000;
 
-/// Corrects a simplified operator, in which `NOT (x IN …)` has become `x NOT IN …`, and its subqueries.
+/// Corrects a simplified operator, in which `NOT` has moved below `AND` and `OR`, and its subqueries.
 pub(super) fn correct(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     node.map_subqueries(|subquery| subquery.transform_up_with_subqueries(correct_filter))?
         .transform_data(correct_filter)
@@ -29,7 +30,23 @@ fn correct_filter(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         return Ok(Transformed::no(node));
     };
     let schema = Arc::clone(filter.input.schema());
-    node.map_expressions(|condition| correct_conjunct(condition, &schema))
+    node.map_expressions(|condition| {
+        condition
+            .transform_up(|term| Ok(move_negation(term)))?
+            .transform_data(|condition| correct_conjunct(condition, &schema))
+    })
+}
+
+/// Writes `NOT (x IN …)` as `x NOT IN …`.
+fn move_negation(term: Expr) -> Transformed<Expr> {
+    if let Expr::Not(inner) = &term
+        && let Expr::InSubquery(test) = inner.as_ref()
+    {
+        let mut test = test.clone();
+        test.negated = !test.negated;
+        return Transformed::yes(Expr::InSubquery(test));
+    }
+    Transformed::no(term)
 }
 
 fn correct_conjunct(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
@@ -87,8 +104,12 @@ fn not_in(test: &InSubquery, schema: &DFSchema) -> Result<Expr> {
         let counted = rows.aggregate(Vec::<Expr>::new(), [count(lit(1_i64))])?;
         Ok(scalar_subquery(Arc::new(counted.build()?)).eq(lit(0_i64)))
     };
-    let mut holds = in_subquery(value.clone(), Arc::clone(rows)).is_not_true();
     let member = Expr::from(rows.schema().qualified_field(0));
+    // DataFusion fails to plan this join if the selected expression names a column of the subquery's result.
+    let renamed = copy(rows)?
+        .project([member.clone().alias("__member")])?
+        .project([ident("__member").alias("__value")])?;
+    let mut holds = in_subquery(value.clone(), Arc::new(renamed.build()?)).is_not_true();
     if member.nullable(rows.schema())? {
         holds = holds.and(is_empty(copy(rows)?.filter(member.is_null())?)?);
     }
@@ -113,12 +134,10 @@ fn only_row(subquery: &Subquery) -> Result<Option<OnlyRow>> {
         LogicalPlan::Filter(filter) => (Some(&filter.predicate), &filter.input),
         _ => (None, &select.input),
     };
-    let is_total =
-        matches!(input.as_ref(), LogicalPlan::Aggregate(node) if node.group_expr.is_empty());
     let Some(value) = select
         .expr
         .first()
-        .filter(|_| is_total && !input.all_out_ref_exprs().is_empty())
+        .filter(|_| is_total(input) && !input.all_out_ref_exprs().is_empty())
     else {
         return Ok(None);
     };
