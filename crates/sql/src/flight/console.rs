@@ -1,16 +1,17 @@
-//! The console's read-only queries.
+//! The console's read-only queries, and its refreshes of views.
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::access::Caller;
-use tidegate_server::extension::{ReadOnlySql, SqlCall};
+use tidegate_server::extension::{ConsoleSql, SqlCall};
 
 use super::{Service, collect};
 use crate::error::at;
 use crate::script::run::parse;
+use crate::syntax::quote_name;
 
-impl ReadOnlySql for Service {
+impl ConsoleSql for Service {
     fn query<'a>(
         &'a self,
         caller: &'a Caller,
@@ -36,6 +37,24 @@ impl ReadOnlySql for Service {
                     .limited(Some(max_rows as u64)),
             )
             .await
+        })
+    }
+
+    fn refresh<'a>(&'a self, caller: &'a Caller, view: &'a str) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let parts: Vec<_> = view.split('.').map(quote_name).collect();
+            let sql = format!("REFRESH MATERIALIZED VIEW {}", parts.join("."));
+            let script = parse(&sql, 0).await?;
+            let call = SqlCall {
+                caller: caller.clone(),
+                timeout: self.node.config().limits.query_timeout.duration(),
+            };
+            Ok(self
+                .context(call)
+                .run(script)
+                .await?
+                .message
+                .unwrap_or_default())
         })
     }
 }
