@@ -25,10 +25,11 @@ pub(crate) const SUBSTITUTES: &str = "spark.sql.variable.substitute";
 const TIME_ZONE: &str = "spark.sql.session.timeZone";
 
 /// The settings that a definition depends on, with their defaults.
-const OF_DEFINITIONS: [(&str, &str); 5] = [
+const OF_DEFINITIONS: [(&str, &str); 6] = [
     (ANSI, "true"),
     (DOUBLE_QUOTES, "false"),
     (FILE_RULES, "warn"),
+    ("tidegate.schedules", "false"),
     (DEFAULT_FEED, "false"),
     (DEFAULT_ROW_TRACKING, "false"),
 ];
