@@ -33,6 +33,7 @@ pub(super) struct Refresh {
     pub(super) has_same_tables: bool,
     /// The state tables that are current so far, and how they were computed.
     state: Vec<LineageInput>,
+    state_tables: BTreeMap<String, StateTable>,
     state_method: Method,
 }
 
@@ -49,6 +50,7 @@ impl Refresh {
             is_modified: false,
             has_same_tables: false,
             state: Vec::new(),
+            state_tables: BTreeMap::new(),
             state_method: Method::default(),
         }
     }
@@ -61,6 +63,7 @@ impl Refresh {
             plan,
             lineage,
             stored,
+            state_tables: self.state_tables.clone(),
             method: Mutex::default(),
             may_append: false,
             unmaintained_inputs: BTreeSet::new(),
@@ -105,7 +108,7 @@ impl Refresh {
             }
             result => result?,
         };
-        unused.retain(|name| self.state.iter().all(|state| state.name != *name));
+        unused.retain(|name| !self.state_tables.contains_key(name));
         writer.drop_state_tables(&unused).await?;
 
         let method = step.method();
@@ -186,7 +189,7 @@ impl Refresh {
                     .with_source(error),
                     _ => error,
                 })?;
-            if self.state.iter().all(|known| known.name != rows.name) {
+            if self.state_tables.insert(rows.name.clone(), state).is_none() {
                 self.state.push(input_of(&rows.name, &rows.scan));
             }
             self.planned.strategy.read_state(rows)?;

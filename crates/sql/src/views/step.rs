@@ -1,6 +1,6 @@
 //! One commit of a refresh: incremental if that is possible, and otherwise recomputed, with the reason.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -67,6 +67,8 @@ pub(super) struct Step {
     pub(super) columns: Columns,
     pub(super) lineage: Lineage,
     pub(super) stored: Stored,
+    /// The state tables of the earlier steps, by name.
+    pub(super) state_tables: BTreeMap<String, StateTable>,
     /// The inputs that the operators above the state read whenever they run.
     pub(super) unmaintained_inputs: BTreeSet<String>,
     /// Whether it continues a streaming table.
@@ -250,8 +252,12 @@ impl Step {
         } else {
             ReadBudget::default()
         };
-        let evaluator = Evaluator::new(&self.executor, recorded, budget);
-        let table = TableRows::visible(spec.name.clone(), table.clone())?;
+        let evaluator = Evaluator::new(&self.executor, recorded, budget, self.state_tables.clone());
+        let name = match self.stored {
+            Stored::State(_) => format!("{STATE_PREFIX}{}", spec.name),
+            Stored::View { .. } => spec.name.clone(),
+        };
+        let table = TableRows::visible(name, table.clone())?;
         let (change, drops_rows) = match &self.stored {
             Stored::State(state) => (state.change(&evaluator, &table).boxed().await?, false),
             Stored::View { .. } => {

@@ -1,6 +1,6 @@
 //! Passes the changes of tables up through the operators that need no state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{Array, AsArray, RecordBatch};
@@ -23,7 +23,7 @@ use tidegate_query::Rows;
 use super::rows::{Change, conform, nullable, numbered};
 use super::state::read_as;
 use super::subqueries::{SubqueryValues, subqueries_of};
-use super::{Attempt, OUT_OF_MEMORY, ReadBudget, Stop, log};
+use super::{Attempt, OUT_OF_MEMORY, ReadBudget, StateTable, Stop, log};
 use crate::dml::refresh_memory;
 use crate::plan::Executor;
 use crate::sources::TableRows;
@@ -39,6 +39,8 @@ pub(crate) struct Evaluator {
     /// The versions from which changes start.
     recorded: Lineage,
     pub(super) budget: ReadBudget,
+    /// The state tables that the plan may read, by name.
+    pub(super) state_tables: BTreeMap<String, StateTable>,
     /// Counts all intermediate rows until the refresh ends.
     memory: MemoryReservation,
     /// The current values of the subqueries whose change has been computed.
@@ -106,7 +108,12 @@ pub(super) fn scanned_table(scan: &TableScan) -> Attempt<(TableRows, SchemaRef)>
 }
 
 impl Evaluator {
-    pub(crate) fn new(executor: &Executor, recorded: Lineage, budget: ReadBudget) -> Self {
+    pub(crate) fn new(
+        executor: &Executor,
+        recorded: Lineage,
+        budget: ReadBudget,
+        state_tables: BTreeMap<String, StateTable>,
+    ) -> Self {
         let mut executor = executor.clone();
         let config = executor.state.config_mut();
         *config = config.clone().with_target_partitions(1);
@@ -116,6 +123,7 @@ impl Evaluator {
             executor,
             recorded,
             budget,
+            state_tables,
             memory,
             subqueries: SubqueryValues::default(),
             scanned: Mutex::default(),

@@ -131,6 +131,11 @@ impl Evaluator {
                         .as_ref()
                         .map_or(*position, |projection| projection[*position]);
                 }
+                if let Some(state) = self.state_tables.get(&table.name)
+                    && let Some(key) = state.indexed_key(&keys)?
+                {
+                    keys = vec![key];
+                }
                 let units = self.locate(&table, &keys, columns.fields().len()).await?;
                 let schema = Arc::clone(&columns);
                 let batches =

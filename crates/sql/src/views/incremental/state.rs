@@ -201,6 +201,26 @@ impl StateTable {
         read_as("state", Arc::new(table), self.node.schema())
     }
 
+    /// The indexed column of an aggregate's table and its values, if `keys` has every grouping column.
+    pub(super) fn indexed_key(
+        &self,
+        keys: &[(usize, ArrayRef)],
+    ) -> Attempt<Option<(usize, ArrayRef)>> {
+        let LogicalPlan::Aggregate(node) = &self.node else {
+            return Ok(None);
+        };
+        let values_of = |column: usize| {
+            let (_, values) = keys.iter().find(|(position, _)| *position == column)?;
+            Some(Arc::clone(values))
+        };
+        let groups: Option<Vec<_>> = (0..node.group_expr.len()).map(values_of).collect();
+        let Some(groups) = groups.filter(|groups| !groups.is_empty()) else {
+            return Ok(None);
+        };
+        let digests = group_keys(&numbered(&groups, groups[0].len())?)?;
+        Ok(Some((node.schema.fields().len(), digests)))
+    }
+
     /// Rows of the operator as rows of its table.
     pub(crate) fn encode(&self, rows: &RecordBatch) -> Result<RecordBatch> {
         let mut columns = rows.columns().to_vec();
