@@ -1,26 +1,19 @@
 """TPC-H from end to end: a copy from PostgreSQL, a load, batches, and DuckDB's queries, against apitap and delta-rs."""
 
 import argparse
-import sys
 import tempfile
 from pathlib import Path
 
-from _mirror_tools import install
 from _orders import Tidegate
 from _report import DOCS, add_record_option, machine, publish, record_section, shown, table
+from _tpch import generate
 from _tpch_lakes import BATCHES, Comparison, Lakes
 from _tpch_mirror import MirrorRuns, measure_mirror
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
-from readers import open_duckdb
-
-# It has the generator and all 22 queries. Its version must be DuckDB's.
-EXTENSION = "duckdb_extension_tpch==1.5.5"
 COPY = "Copy from PostgreSQL"
 BATCH = "A batch that changes 0.1% of the orders"
 QUERIES = "DuckDB's 22 queries"
 QUERIES_AFTER_BATCHES = f"DuckDB's 22 queries after {BATCHES} batches"
-FIRST_PAGES = [DOCS.parent / "README.md", DOCS / "index.md"]
 
 
 def measure_lakes(lakes: Lakes) -> dict[str, Comparison]:
@@ -51,10 +44,12 @@ def report(scale: float, results: dict[str, Comparison], mirror: MirrorRuns) -> 
 def headline(scale: float, results: dict[str, Comparison], mirror: MirrorRuns) -> str:
     return "\n".join([
         f"On TPC-H at scale {scale:g}, with {machine()}:\n",
-        f"- A small batch takes **{results[BATCH].ratio:.1%} of the CPU time** of a delta-rs `MERGE`.",
+        f"- A small batch takes **{results[BATCH].ratio:.1%} of the CPU time** of a `MERGE` in delta-rs,"
+        " the Rust library for Delta Lake.",
         f"- A PostgreSQL mirror copies **{round(mirror.copy.rate, -3):,.0f} rows a second**, and applies a backlog at"
         f" **{round(mirror.backlog.rate, -3):,.0f} changes a second**.",
-        f"  The copy takes {results[COPY].ratio:.1f} times the CPU time of apitap with delta-rs.",
+        f"  The copy takes {results[COPY].ratio:.1f} times the CPU time of apitap, a database extraction library,"
+        " writing through delta-rs.",
         f"- DuckDB's queries take {results[QUERIES].ratio:.2f} times the CPU time that they take on delta-rs's tables,"
         f" and {results[QUERIES_AFTER_BATCHES].ratio:.2f} times after {BATCHES} batches.",
     ])
@@ -68,9 +63,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.scale < 0.01:
         parser.error("--scale must be at least 0.01")
-    sys.path.append(str(install(EXTENSION, "--no-deps")))
-    with open_duckdb(("delta", "tpch")) as database:
-        database.execute(f"SET enable_progress_bar = false; CALL dbgen(sf = {options.scale})").fetchall()
+    with generate(options.scale) as database:
         with tempfile.TemporaryDirectory() as scratch:
             results = measure_lakes(Lakes(Tidegate(options.bin, Path(scratch)), database))
         with tempfile.TemporaryDirectory() as scratch:
@@ -78,8 +71,7 @@ def main() -> None:
     results = {COPY: Comparison(mirror.copy.cpu_seconds, mirror.peer_copy.cpu_seconds)} | results
     publish("tpch", report(options.scale, results, mirror), options.bin, options.record)
     if options.record:
-        for page in FIRST_PAGES:
-            record_section(page, "headline", headline(options.scale, results, mirror))
+        record_section(DOCS.parent / "README.md", "headline", headline(options.scale, results, mirror))
 
 
 if __name__ == "__main__":
