@@ -11,12 +11,15 @@ import pytest
 import tidegate
 from readers import open_duckdb
 from support.sample_seed import SEED
-from view_queries import COLUMNS, OPERATORS, for_duckdb, literals, nested_query, row
+from view_queries import COLUMNS, OPERATORS, RECOMPUTED_OPERATORS, for_duckdb, literals, row, view_query
 
 TABLES = ["events", "keyed", "bag"]
 NAMES = ", ".join(COLUMNS)
 SHORT_RETENTION = "delta.deletedFileRetentionDuration = '0 seconds', tidegate.maintenance = manual"
-DISTURBANCES = ["kill", "compact", "add column", "vacuum", "restore"]
+DISTURBANCES = ["kill", "compact", "add column", "vacuum", "restore", "empty"]
+# This many consecutive scenarios share the operators among their views.
+SHARES = 4
+SCENARIOS = range(40 if os.environ.get("TIDEGATE_TEST_TIER") == "full" else SHARES)
 
 
 class Scenario:
@@ -48,7 +51,7 @@ class Scenario:
     def rows(self, query):
         return Counter(self.duckdb.execute(for_duckdb(query)).fetchall())
 
-    def create(self):
+    def create(self, operators):
         columns = ", ".join(f"{name} {kind}" for name, kind in COLUMNS.items())
         kinds = {"k": "long", "g": "int", "s": "string", "d": "decimal(18,2)", "f": "double", "seq": "long"}
         schema = [{"name": name, "type": kind} for name, kind in (kinds | {"op": "string"}).items()]
@@ -60,14 +63,13 @@ class Scenario:
         for table in TABLES:
             self.change(table, 14)
             self.use(table, len(self.commits(table)) - 1)
-        operators = self.rng.sample(OPERATORS, len(OPERATORS))
         inputs = TABLES
         for level in range(3):
             others = TABLES + list(self.views)
             inputs = [self.create_view(operator, inputs, others) for operator in operators[level::3]]
 
     def create_view(self, operator, inputs, others):
-        candidates = (nested_query(self.rng, operator, inputs, others) for _ in range(1000))
+        candidates = (view_query(self.rng, operator, inputs, others) for _ in range(1000))
         query = next(query for query in candidates if 0 < self.rows(query).total() < 100)
         name = f"v{len(self.views)}"
         print(name, query)
@@ -118,6 +120,12 @@ class Scenario:
             self.sql("OPTIMIZE bag FULL; VACUUM bag")
         elif kind == "restore":
             self.sql(f"RESTORE TABLE keyed TO VERSION AS OF {len(self.commits('keyed')) - 3}")
+        elif kind == "empty":
+            tables = self.rng.sample(["keyed", "bag"], self.rng.randint(1, 2))
+            self.sql(";".join(f"DELETE FROM {table}" for table in tables))
+            self.refresh()
+            for table in tables:
+                self.change(table, 10)
 
     def check(self):
         """Compares the new versions of all views, and returns the reasons for which any were recomputed."""
@@ -147,15 +155,16 @@ class Scenario:
 
 
 @pytest.mark.filterwarnings("ignore:.*REFRESH POLICY", "ignore:.*VIEW_WAITING")
-@pytest.mark.parametrize("number", range(30 if os.environ.get("TIDEGATE_TEST_TIER") == "full" else 1))
+@pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.core), *SCENARIOS[1:]])
 @pytest.mark.background_work
-@pytest.mark.core
 def test_every_version_equals_duckdb(serve, number):
     scenario = Scenario(serve, f"{SEED} {number}")
     rng = scenario.rng
-    scenario.create()
+    operators = OPERATORS + RECOMPUTED_OPERATORS
+    random.Random(f"{SEED} {number // SHARES}").shuffle(operators)
+    scenario.create(operators[number % SHARES :: SHARES])
     assert scenario.check() == {"its table is new"}
-    for disturbance in rng.sample([*DISTURBANCES, None, None], len(DISTURBANCES) + 2):
+    for disturbance in rng.sample([*DISTURBANCES, None], len(DISTURBANCES) + 1):
         for table in rng.sample(TABLES, rng.randint(1, 3)):
             scenario.change(table, rng.randint(1, 4))
         scenario.disturb(disturbance)
@@ -174,3 +183,5 @@ def test_every_version_equals_duckdb(serve, number):
         scenario.use(table, len(scenario.commits(table)) - 1)
     for name, query in scenario.views.items():
         assert scenario.rows(f"FROM {name}") == scenario.rows(query), query
+        selected = Counter(tuple(values.values()) for values in scenario.sql(query).to_pylist())
+        assert selected == scenario.rows(query), query
