@@ -13,8 +13,7 @@ use tidegate_expression::spark::AnsiMode;
 use tidegate_query::Scan;
 
 use super::approximate::ApproximateRows;
-use super::query::{Planned, ViewQuery, definition_digest};
-use super::refresh::scan_table;
+use super::query::{Planned, ViewQuery, definition_digest, scan_table};
 use crate::catalog::spec::declared_columns;
 use crate::context::{Comparison, Context};
 use crate::dml::{Unmatched, stored_rows};
