@@ -31,7 +31,7 @@ export function mirrorStats(pipeline, sources, problems) {
   const transfer = [bytes(transfers.reduce((sum, size) => sum + size, 0)), html("small", { class: "muted" }, "in the last 24 hours")];
   return {
     "Tables followed": sources.length ? `${count(followed.length)} of ${count(selected.length)}` : count(null),
-    Warnings: count(problems.filter(({ state }) => state === "warned").length),
+    Warnings: count(problems.flatMap(({ cases }) => cases).length),
     ...(pipeline.retains_wal && { "Retained WAL": wal }),
     ...(transfers.length > 0 && { "Read to verify": transfer }),
   };
