@@ -240,6 +240,25 @@ groups:
           summary: "{{ $labels.table }} cannot be compared with its source database."
           description: Run `tidegate pipeline status` for the reason.
 
+      # The views that it blocks need no alert of their own.
+      - alert: TidegateViewFailed
+        expr: max by (job, table) (max_over_time(tidegate_view_state{state="failed"}[1m])) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "View {{ $labels.table }} cannot be refreshed, so it and the views that read it are outdated."
+          description: Run `tidegate table describe {{ $labels.table }}` for the error, and follow the runbook "A failed or overdue view".
+
+      - alert: TidegateViewLagging
+        expr: >-
+          max by (job, table) (max_over_time(tidegate_view_overdue_seconds[1m])) > 600
+          unless on (job, table) max_over_time(tidegate_view_state{state=~"failed|blocked"}[1m])
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The refresh of view {{ $labels.table }} is more than 10 minutes overdue."
+          description: Run `tidegate table describe {{ $labels.table }}` for the reason, and follow the runbook "A failed or overdue view".
+
       - alert: TidegateIcebergLagging
         expr: max by (job, table) (max_over_time(tidegate_iceberg_lag_seconds[1m])) > 900
         for: 10m

@@ -16,6 +16,7 @@ def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cl
     expectations = [{"name": "first", "expect": "seq = 1"}]
     nodes[0].create(spec("orders", on_invalid="quarantine", expectations=expectations, iceberg=True))
     nodes[0].apply("orders", [EVENT])
+    nodes[0].run("sql", "CREATE MATERIALIZED VIEW ids AS SELECT id FROM orders")
     with prometheus(rig, templates, nodes) as server:
         query = server.query
         eventually(lambda: query("tidegate_ready") == [1] * 4)
