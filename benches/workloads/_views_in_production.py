@@ -1,10 +1,12 @@
-"""A silver and a gold view over the mirror of the production workload. Transfers must never change their total."""
+"""Views over the mirror of the production workload: two whose total must never change, and two that break."""
 
 import json
 import random
 import time
 from collections.abc import Callable
 from typing import Any
+
+from _production_cluster import CommandFailed
 
 ACCOUNTS = 1_000
 BALANCE = 100
@@ -55,4 +57,72 @@ class AccountViews:
             [compared] = self.call("sql", f"SELECT * FROM verify_view('{view}')")
             if compared["missing"] or compared["unexpected"]:
                 problems.append(f"view {view} differs from its query: {compared}")
+        return problems
+
+
+class BrokenViews:
+    """A migration renames a column that a view reads. `hook` records the notifications of the pipeline."""
+
+    names = ("silver.prices", "gold.prices")
+
+    def __init__(self, source: Callable[[str], str], call: Callable[..., Any], hook: Any) -> None:
+        self.source = source
+        self.call = call
+        self.hook = hook
+        self.column = "price"
+        self.is_migrated = False
+        source("CREATE TABLE prices (id int PRIMARY KEY, price int); INSERT INTO prices VALUES (1, 10), (2, 20)")
+
+    def add_to(self, pipeline: dict[str, Any]) -> dict[str, Any]:
+        silver, gold = self.names
+        views = [
+            {"name": silver, "query": f"SELECT id, {self.column} AS amount FROM shop.prices"},
+            {"name": gold, "query": f"SELECT sum(amount) AS total FROM {silver}"},
+        ]
+        return pipeline | {"views": pipeline["views"] + views, "notify": {"url": "env:HOOK", "interval": "1s"}}
+
+    def migrate(self) -> None:
+        """Only the first call changes anything."""
+        if not self.is_migrated:
+            self.is_migrated = True
+            self.source("ALTER TABLE prices RENAME price TO net_price; UPDATE prices SET net_price = net_price + 1")
+
+    def observe(self) -> list[tuple[str | None, bool]]:
+        """The state of each view, and whether the webhook has an open alert about it."""
+        is_open = {
+            alert["table"]: section == "raised"
+            for message in self.hook.messages
+            for section in ("raised", "resolved")
+            for alert in message[section]
+            if alert["kind"] == "view_failed"
+        }
+        try:
+            views = self.call("pipeline", "status", "shop").get("views", [])
+        except CommandFailed:
+            views = []
+        states = {view["name"]: view["state"] for view in views}
+        return [(states.get(name), is_open.get(name, False)) for name in self.names]
+
+    def expect(self, states: list[str], timeout: float) -> list[str]:
+        """Waits for these states and their alerts, and returns a problem if they do not come."""
+        expected = [(state, state != "current") for state in states]
+        deadline = time.monotonic() + timeout
+        while (found := self.observe()) != expected:
+            if time.monotonic() > deadline:
+                return [f"the states and alerts of {self.names} are {found}, not {expected}"]
+            time.sleep(1)
+        return []
+
+    def problems(self, replace_pipeline: Callable[[], None], timeout: float) -> list[str]:
+        """The alerts must have outlasted all faults, and must end once the query is corrected."""
+        self.migrate()
+        silver, gold = self.names
+        problems = self.expect(["failed", "blocked"], timeout)
+        if ("view_failed", silver) in self.hook.alerts("resolved"):
+            problems.append(f"the alert about {silver} was resolved before its correction")
+        self.column = "net_price"
+        replace_pipeline()
+        problems += self.expect(["current", "current"], timeout)
+        if self.call("read", gold) != [{"total": int(self.source("SELECT sum(net_price) FROM prices"))}]:
+            problems.append(f"view {gold} differs from the database after its correction")
         return problems

@@ -1,6 +1,7 @@
 """Everything at once on three metadata nodes and three workers: a PostgreSQL mirror under migrations and edits of its
 file, streams of small batches, and long jobs on the same tables, while nodes fail. Fails unless every job succeeds,
-every table is exact, and the lake has no masked value and no customer whom a cascade has erased."""
+every table is exact, a broken view has an alert until it is corrected, and the lake has no masked value and no customer
+whom a cascade has erased."""
 
 import argparse
 import itertools
@@ -28,7 +29,7 @@ from _privacy_in_production import SECRET, Customers
 from _production_cluster import METADATA_NODES, Cluster, CommandFailed, Faults
 from _production_tables import EventTable, MirroredTable
 from _report import publish, table
-from _views_in_production import AccountViews
+from _views_in_production import AccountViews, BrokenViews
 
 SCHEDULERS = 2
 SMALL_BATCH_EVENTS = 50
@@ -75,7 +76,9 @@ class Timeline:
 class Load:
     """The clients of one run. Each has its own random numbers, which the seed determines."""
 
-    def __init__(self, cluster: Cluster, store: SeaweedStore, postgres: Any, arguments: argparse.Namespace) -> None:
+    def __init__(
+        self, cluster: Cluster, store: SeaweedStore, postgres: Any, hook: Any, arguments: argparse.Namespace
+    ) -> None:
         self.cluster = cluster
         self.store = store
         self.seed = arguments.seed
@@ -85,6 +88,7 @@ class Load:
         self.history = EventTable("history", 2, self.rows, cluster.directory)
         self.people = MirroredTable(postgres, self.rows)
         self.views = AccountViews(self.people.sql, cluster.call)
+        self.broken_views = BrokenViews(self.people.sql, cluster.call, hook)
         self.customers = Customers(self.people.sql, cluster.call)
         self.exports = store.create("exports")
         self.timeline = Timeline(max(10, arguments.seconds / TIMELINE_ROWS), cluster.directory / "clients.log")
@@ -96,7 +100,8 @@ class Load:
         self.problems: list[str] = []
 
     def pipeline(self) -> str:
-        return json.dumps(self.customers.add_to(self.people.pipeline() | self.views.section()))
+        pipeline = self.customers.add_to(self.people.pipeline() | self.views.section())
+        return json.dumps(self.broken_views.add_to(pipeline))
 
     def create_tables(self) -> None:
         definition = self.cluster.directory / "definition.json"
@@ -106,6 +111,7 @@ class Load:
         definition.write_text(self.pipeline())
         self.cluster.call("pipeline", "create", "-f", definition)
         self.await_mirror()
+        self.problems += self.broken_views.expect(["current", "current"], TIMEOUT)
         if self.has_tiny_ranges:
             # Even a short run then starts on ranges, and its backfills split them.
             for events in (self.latest, self.history):
@@ -129,6 +135,7 @@ class Load:
             (self.people.change_rows, 0.2),
             (lambda _: self.timeline.add("event", self.people.migrate()), 30),
             (self.views.transfer, 0.2),
+            (lambda _: self.broken_views.migrate(), seconds / 4),
             (self.customers.change_row, 0.5),
             (self.edit_pipeline, 25),
             (lambda _: self.timeline.add("event", faults.strike()), 5),
@@ -275,6 +282,7 @@ class Load:
         if plan := self.cluster.call("pipeline", "validate", "-f", self.cluster.directory / "definition.json")["plan"]:
             self.problems.append(f"the tables differ from the pipeline file: {plan}")
         self.problems += self.views.problems(TIMEOUT)
+        self.problems += self.broken_views.problems(partial(self.replace_pipeline, random.Random(self.seed)), TIMEOUT)
         self.problems += self.customers.problems(self.store, "lake")
         reader = self.store.open_reader()
         mirror = self.cluster.call("table", "describe", self.people.name)["location"]
@@ -314,6 +322,8 @@ def main() -> None:
         stack.callback(postgres.close)
         # Small inputs make many tasks.
         settings = {"TIDEGATE_CLUSTER_BYTES_PER_WORKER": "256KiB", "TIDEGATE_EXPORTS_PREFIXES": "s3://exports"}
+        hook = stack.enter_context(import_module("support.webhook_receiver").receiving())
+        settings["HOOK"] = hook.url
         if arguments.tiny_ranges:
             settings["TIDEGATE_CLUSTER_KEYS_PER_RANGE"] = str(max(1, arguments.rows // 32))
             # The owners write the deletion vectors only if those of the table exceed an eighth of this.
@@ -323,7 +333,7 @@ def main() -> None:
         cluster = Cluster(arguments.bin.resolve(), directory, store.create("lake"), store.variables | settings | SECRET)
         stack.callback(cluster.stop)
         cluster.start()
-        load = Load(cluster, store, postgres, arguments)
+        load = Load(cluster, store, postgres, hook, arguments)
         load.create_tables()
         try:
             load.run(arguments.seconds)
