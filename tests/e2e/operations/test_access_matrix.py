@@ -95,6 +95,7 @@ ROUTES = [
     ("/api/pipeline/pause /api/pipeline/resume /api/pipeline/acknowledge /api/table/acknowledge", OPERATE),
     ("/api/session /api/attention /api/tables /api/jobs", SIGNED_IN),
     ("/api/job/cancel", MAINTAIN),
+    ("/api/table/refresh", WRITE),
     ("/api/table /api/history", INSPECT),
     ("/api/mirror/check /api/mirror/start", PIPELINES),
     ("/api/pipeline/unselected /api/pipeline/select /api/pipeline/recopy", PIPELINES),
@@ -171,10 +172,10 @@ def test_every_route_admits_exactly_its_roles_and_leaks_no_secret(rig, repo):
     texts = []
     for path, allowed in routes.items():
         body = {"sql": "SELECT * FROM shop.orders"} if path == "/api/sql" else None
-        body = {"codes": []} if allowed is OPERATE or path == "/api/job/cancel" else body
+        body = {"codes": []} if allowed is OPERATE or path in ("/api/job/cancel", "/api/table/refresh") else body
         # Only an admin learns that a URL is not accepted in place of a reference.
         body, passed = ({"url": "postgres://u:planted@127.0.0.1:1/d"}, 400) if allowed is PIPELINES else (body, 200)
-        passed = 400 if path == "/api/pipeline/verify" else passed
+        passed = 400 if path in ("/api/pipeline/verify", "/api/table/refresh") else passed
         url = path.format(name="app.js") + "?table=shop.orders&pipeline=landing&job=check"
         for caller, token in CALLERS.items():
             code, text = rig.fetch(node, url, token, body)

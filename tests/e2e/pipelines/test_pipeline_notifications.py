@@ -116,3 +116,22 @@ def test_a_test_alert_fails_until_the_format_is_that_of_the_service(cli, hook, s
     cli.write("landing.yaml", FILE.replace("notify: {", f"notify: {{format: {service}, "))
     cli.run("pipeline", "test-alert", "-f", "landing.yaml")
     assert "Tidegate pipeline landing" in json.dumps(hook.messages)
+
+
+@pytest.mark.core
+def test_single_runs_report_a_view_that_cannot_be_created_or_refreshed(cli, hook):
+    def run(value, fails):
+        cli.write("landing.yaml", FILE + f"views: [{{name: gold, query: 'SELECT {value} AS n FROM a'}}]")
+        assert (cli.run(*ONCE, code=None).returncode != 0) == fails
+
+    cli.write("in/a/1.jsonl", [{"id": 1, "v": 1}])
+    run("missing", fails=True)
+    run("id / v", fails=False)
+    assert hook.alerts("raised") == hook.alerts("resolved") == [("view_not_created", None)]
+    cli.write("in/a/2.jsonl", [{"id": 2, "v": 0}])
+    run("id / v", fails=True)
+    assert hook.alerts("raised")[-1] == ("view_failed", "gold")
+    assert cli.json("pipeline", "status", "landing")["views"][0]["state"] == "failed"
+    run("try_divide(id, v)", fails=False)
+    assert hook.alerts("raised") == hook.alerts("resolved")
+    assert cli.json("pipeline", "events", "landing")[-1]["message"] == "view gold: recovered"

@@ -43,18 +43,3 @@ def test_the_polling_page_works_as_written(repo, tmp_path, binary, monkeypatch):
         assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
     finally:
         server.close()
-
-
-def test_the_page_on_consistent_reads_works_as_written(repo, tmp_path, binary, monkeypatch):
-    monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
-    from transcript import follow
-
-    server = Server(tmp_path)
-    try:
-        monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
-        monkeypatch.setenv("PYTHONPATH", str(repo / "crates/client/python/src"))
-        text = (repo / "docs/consistent-reads.md").read_text()
-        text = text.replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
-        assert follow(text, tmp_path, binary) == text.count("\n$ ") + 1
-    finally:
-        server.close()

@@ -10,6 +10,7 @@ import pyarrow
 import pytest
 from deltalake import DeltaTable, QueryBuilder
 from postgres_server import Server
+from support.webhook_receiver import receiving
 
 ACCOUNTS = "".join(
     f"CREATE TABLE {table} (id int PRIMARY KEY, balance int);"
@@ -28,6 +29,10 @@ def list_views(db, tables=None, **queries):
 
 def warnings(cli, view):
     return {warning["code"]: warning["message"] for warning in cli.json("table", "describe", view)["warnings"]}
+
+
+def states(cli):
+    return {view["name"]: view["state"] for view in cli.json("pipeline", "status", "shop").get("views", [])}
 
 
 def every_version(cli, view):
@@ -84,6 +89,7 @@ def test_a_failing_table_holds_only_the_views_that_read_it(db, cli):
     assert "TRUNCATE_REFUSED" in db.sync(code=1)
     assert [row["balance"] for row in cli.rows("pairs")] == [300] * 5
     assert "table shop.c has an error" in warnings(cli, "total")["VIEW_WAITING"]
+    assert states(cli) == {"pairs": "current", "total": "waiting"}
     assert "VIEW_WAITING" in cli.run("sql", "REFRESH MATERIALIZED VIEW total").stderr
     assert cli.rows("total") == [{"total": 1500, "in_c": 500}]
     assert "VIEW_INEXACT" in cli.run("sql", f"CREATE MATERIALIZED VIEW on_request AS {TOTAL}").stderr
@@ -91,6 +97,7 @@ def test_a_failing_table_holds_only_the_views_that_read_it(db, cli):
     db.sync()
     assert cli.rows("total") == [{"total": 1500, "in_c": 0}]
     assert warnings(cli, "total") == {}
+    assert states(cli) == {"on_request": "stale", "pairs": "current", "total": "current"}
 
 
 def test_a_polled_input_makes_a_view_inexact(db, cli):
@@ -144,6 +151,38 @@ def test_an_invalid_view_is_reported_and_stops_no_table(db, cli, eventually):
     assert "VIEW_FAILED" not in str(cli.json("pipeline", "status", "shop")["warnings"])
 
 
+def test_a_migration_that_breaks_a_view_is_reported_until_the_view_is_corrected(db, cli, eventually):
+    db.sql(ACCOUNTS)
+    silver = "CREATE OR REFRESH MATERIALIZED VIEW silver TRIGGER ON UPDATE AS SELECT id, {} AS n FROM shop.a"
+    gold = "CREATE MATERIALIZED VIEW gold TRIGGER ON UPDATE AS SELECT sum(n) AS total FROM silver"
+    both = [("view_failed", "gold"), ("view_failed", "silver")]
+    db.sync()
+    cli.run("sql", f"{silver.format('balance')}; {gold}")
+    cli.write("shop.yaml", (cli.cwd / "shop.yaml").read_text() + "notify: {url: 'env:HOOK', interval: 1s}\n")
+
+    def events():
+        found = cli.json("pipeline", "events", "shop")
+        return [event["message"].split(": ")[1] for event in found if event["kind"] == "view"]
+
+    with receiving() as hook:
+        cli.env["HOOK"] = hook.url
+        with db.running():
+            db.sql("ALTER TABLE a RENAME balance TO amount; UPDATE a SET amount = 7")
+            eventually(lambda: hook.alerts("raised") == both)
+            eventually(lambda: events() == ["blocked", "failed"])
+            cli.run("table", "acknowledge", "silver")
+        assert states(cli) == {"gold": "blocked", "silver": "failed"}
+        with db.running() as log:
+            eventually(lambda: "view gold: blocked: its input silver has failed" in log())
+            assert hook.alerts("resolved") == []
+            cli.run("sql", silver.format("amount"))
+            eventually(lambda: sorted(hook.alerts("resolved")) == both)
+            eventually(lambda: set(states(cli).values()) == {"current"})
+            eventually(lambda: events() == ["blocked", "failed", "recovered", "recovered"])
+        assert hook.alerts("raised") == both
+    assert cli.rows("gold") == [{"total": int(db.sql("SELECT sum(amount) FROM a"))}]
+
+
 def test_a_view_follows_migrations_of_a_column_that_it_does_not_read(db, cli):
     db.sql(ACCOUNTS)
     db.sync()
@@ -177,7 +216,7 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
     server = Server(tmp_path)
     try:
         monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
-        text = (repo / "docs/silver-and-gold.md").read_text()
+        text = (repo / "docs/views.md").read_text()
         text = text.replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
         assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
     finally:

@@ -175,6 +175,42 @@ def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventuall
     expect(page.locator("main button")).to_have_count(0)
 
 
+def test_a_failed_view_leads_the_home_page_and_a_writer_refreshes_a_view(request, page):
+    rig = Rig(request)
+    node = rig.node(auth=rig.auth)
+    for table in ("shop.orders", "shop.items"):
+        node.create(spec(table))
+        node.apply(table, [EVENT, EVENT | {"note": "tie"}])
+    model = f"""CREATE MATERIALIZED VIEW shop.silver TRIGGER ON UPDATE AS SELECT id, note FROM shop.orders;
+        CREATE MATERIALIZED VIEW shop.gold TRIGGER ON UPDATE AS SELECT count(*) AS n FROM shop.silver;
+        CREATE MATERIALIZED VIEW shop.manual AS SELECT id, '{MARKUP}' AS label FROM shop.items"""
+    node.run("sql", model)
+    node.apply("shop.items", [EVENT | {"id": 2}])
+    for table in ("shop.orders", "shop.items"):
+        node.run("sql", f"ALTER TABLE {table} RENAME COLUMN note TO remark")
+    page.goto(node.http)
+    sign_in(page, TOKENS["operator"])
+    expect(page.get_by_label("Health")).to_contain_text(re.compile("failed.*shop.silver.*blocked.*shop.gold"))
+    expect(page.locator("tbody tr").last).to_be_in_viewport()
+    expect(page.locator(".problem .badge")).to_have_text(["failed", "blocked", "warned", "notice"])
+    check(page, "views-home", "1 more with this cause")
+    press(page, "Acknowledge")
+    expect(page.locator(".problem .badge")).to_have_text(["failed", "blocked", "notice"])
+    follow(page, "shop.silver")
+    check(page, "view-failed", "Last refreshes", "when an input changes")
+    expect(page.get_by_role("button", name="Refresh")).to_have_count(0)
+
+    press(page, "Sign out")
+    sign_in(page, TOKENS["writer"])
+    follow(page, "Tables")
+    follow(page, "shop.manual")
+    expect(page.locator("h1 .badge")).to_have_text("stale")
+    press(page, "Refresh")
+    expect(page.locator("h1 .badge")).to_have_text("current")
+    expect(page.locator("section", has_text="Last refreshes").locator("tbody tr")).to_have_count(2)
+    check(page, "view", MARKUP, "only on request")
+
+
 def test_another_site_cannot_pause_a_pipeline(request, cli, page, eventually):
     rig = Rig(request)
     landing = cli.write("landing/items/1.jsonl", [EVENT]).parents[1]
