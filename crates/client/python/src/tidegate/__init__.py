@@ -2,9 +2,12 @@
 
 from . import spark as spark
 from ._connection import Connection, connect
+from ._cursor import Cursor
+from ._dbapi import *  # noqa: F403 (not in __all__, where Warning would hide the built-in class)
 from ._errors import TidegateError, TidegateWarning
 from ._job_results import AlterResult, BatchProgress, ExportResult, OptimizeResult, VacuumResult, VerifyResult
 from ._jobs import Job
+from ._parameters import sql_literal
 from ._pipeline_results import CleanResult, PipelineEvent, PipelineStatus, PipelineTable, SourceTable, Verification
 from ._results import (
     Batch,
@@ -31,6 +34,7 @@ __all__ = [
     "ClusterUpgrade",
     "ClusterWarning",
     "Connection",
+    "Cursor",
     "ExpectationCounts",
     "ExportResult",
     "Job",
@@ -53,5 +57,6 @@ __all__ = [
     "col",
     "connect",
     "expr",
+    "sql_literal",
     "struct",
 ]

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import pyarrow as pa
 from pyarrow import flight
@@ -37,6 +37,14 @@ SnapshotVersion: TypeAlias = int | str | date
 
 _POLL_SECONDS = 0.2
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+
+
+class SqlResult(NamedTuple):
+    """The result of a statement. A query has no `status`."""
+
+    rows: pa.Table
+    status: str | None
+    warnings: list[str]
 
 
 class Client:
@@ -221,6 +229,14 @@ class Client:
 
     def sql(self, statements: str) -> pa.Table:
         """Runs a statement or script, and returns the last result. Temporary views last as long as the connection."""
+        rows, _, warning_lines = self._run_sql(statements)
+        for line in warning_lines:
+            self._on_warning(line)
+        return rows
+
+    def _run_sql(self, statements: str) -> SqlResult:
+        warning_lines: list[str] = []
+        status_lines: list[str] = []
         result = self._get(**_present(sql=statements, session=self._sql_session, id=str(uuid.uuid4())))
         metadata = result.schema.metadata or {}
         if b"tidegate.session" in metadata:
@@ -229,11 +245,11 @@ class Client:
             for warning in json.loads(self._sql_session).get("warnings", ()):
                 column = f"column {warning['column']}: " if warning["column"] else ""
                 position = f" ({warning['position']})" if warning["position"] else ""
-                self._on_warning(f"warning[{warning['code']}]: {column}{warning['message']}{position}")
+                warning_lines.append(f"warning[{warning['code']}]: {column}{warning['message']}{position}")
         for line in metadata.get(b"tidegate.message", b"").decode().splitlines():
-            if line.startswith(("warning:", "warning[")):
-                self._on_warning(line)
-        return result.replace_schema_metadata()
+            (warning_lines if line.startswith(("warning:", "warning[")) else status_lines).append(line)
+        status = "\n".join(status_lines) if b"tidegate.message" in metadata else None
+        return SqlResult(result.replace_schema_metadata(), status, warning_lines)
 
     def _get(self, **request: Any) -> pa.Table:
         def attempt(node: Node) -> pa.Table:

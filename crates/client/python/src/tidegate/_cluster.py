@@ -25,10 +25,10 @@ class Cluster:
         self._retry_timeout = retry_timeout
         self._nodes = {endpoint: Node(endpoint, credentials, timeout) for endpoint in endpoints}
         self.current = self._nodes[endpoints[0]]
-        self._closed = False
+        self.closed = False
 
     def close(self) -> None:
-        self._closed = True
+        self.closed = True
         for node in self._nodes.values():
             node.close()
 
@@ -40,7 +40,7 @@ class Cluster:
 
     def retry(self, attempt: Callable[[Node], T], *, idempotent: bool = True) -> T:
         """Repeats an attempt after transient errors. One that is not idempotent is repeated only if it did nothing."""
-        if self._closed:
+        if self.closed:
             raise ValueError("the connection is closed")
         deadline, backoff, began = None, _FIRST_BACKOFF_SECONDS, time.monotonic()
         tried: set[Node] = set()

@@ -2,10 +2,11 @@
 
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from ._cluster import Cluster
+from ._cursor import Cursor
 from ._flows import FlowClient
 from ._jobs import JobClient
 from ._local import LocalNode, ServedDirectory, default_binary
@@ -29,6 +30,25 @@ class Connection(FlowClient, JobClient, PipelineClient, StatusClient):
         """The node that calls currently go to."""
         return self._cluster.current.endpoint
 
+    def cursor(self) -> Cursor:
+        """Returns a DB-API cursor in this connection's SQL session."""
+        return Cursor(self)
+
+    def commit(self) -> None:
+        """Has no effect, because each statement commits."""
+
+    def rollback(self) -> None:
+        """Has no effect, as in any DB-API connection in autocommit mode."""
+
+    def session(self, *, on_warning: Callable[[str], None] | None = None) -> "Connection":
+        """Returns a connection with a copy of this SQL session, for one thread's settings and temporary views.
+
+        It stays open as long as this one. `on_warning` receives its SQL warnings instead of the `warnings` module.
+        """
+        session = _Session(self._cluster, self._local)
+        session._sql_session, session._on_warning = self._sql_session, on_warning or self._on_warning
+        return session
+
     def close(self) -> None:
         """Closes the connection, and stops the node if the connection started it."""
         self._cluster.close()
@@ -40,6 +60,11 @@ class Connection(FlowClient, JobClient, PipelineClient, StatusClient):
 
     def __exit__(self, *exception: object) -> None:
         self.close()
+
+
+class _Session(Connection):
+    def close(self) -> None:
+        """Leaves the channels and the node to the connection that opened them."""
 
 
 def connect(
