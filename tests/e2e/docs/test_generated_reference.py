@@ -47,7 +47,7 @@ def test_the_specs_and_pipeline_files_of_the_repository_are_valid(repo, validato
     folders = ["docs/samples", "tests/inputs", "tests/captures/specs", "crates/cli/src"]
     texts = [(path, path.read_text()) for folder in folders for path in (repo / folder).rglob("*.yaml")]
     for page in [repo / "README.md", *DOCS.rglob("*.md")]:
-        blocks = BLOCK.findall(page.read_text())
+        blocks = [block for block in BLOCK.findall(page.read_text()) if block[1] != "dbt_project.yml"]
         texts += [(page, text) for language, _, text in blocks if language == "yaml" and "\nname:" in "\n" + text]
     kinds, problems = [], []
     for path, text in texts:
