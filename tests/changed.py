@@ -22,10 +22,22 @@ FEATURES_OF_CRATE = {
 # A feature is a directory of tests/e2e. The tests of these other directories use it, or its support files.
 DEPENDENT_FEATURES = {
     "deploy": ["docs", "install"],
-    "docs": ["cdc", "cli", "deploy", "files", "install", "mysql", "operations", "pipelines", "postgres", "sql"],
+    "docs": [
+        "cdc",
+        "cli",
+        "dbt_adapter",
+        "deploy",
+        "files",
+        "install",
+        "mysql",
+        "operations",
+        "pipelines",
+        "postgres",
+        "sql",
+    ],
     "mysql": ["cli", "docs", "operations", "privacy"],
     "open_tables": ["cli", "docs", "postgres", "privacy", "storage"],
-    "postgres": ["cli", "docs", "operations", "privacy"],
+    "postgres": ["cli", "dbt_adapter", "docs", "operations", "privacy"],
     "privacy": ["postgres"],
     "released": ["sql", "storage"],
 }
@@ -48,6 +60,8 @@ def affected(path: str, dependencies: Dependencies) -> tuple[set[str], set[str]]
     match PurePosixPath(path).parts:
         case ("crates", "client", "python", *_):
             return set(), {ALL}
+        case ("crates", "client", "dbt", *_):
+            return set(), {"dbt_adapter", "install"}
         case ("crates", crate, "tests", *_):
             return {crate}, set()
         case ("crates", crate, *_):

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import sysconfig
 import tarfile
+import zipfile
 
 import pytest
 
@@ -41,6 +42,10 @@ def test_the_packaged_binary_runs_the_demo_and_serves_the_python_client(cli, rep
     assert len(cli.rows("orders")) == result["inserted"] > 0
 
     (wheel,) = tmp_path.glob("tidegate-*.whl")
+    version = wheel.name.split("-")[1]
+    with zipfile.ZipFile(tmp_path / f"dbt_tidegate-{version}-py3-none-any.whl") as adapter:
+        assert "dbt/adapters/tidegate/include/macros/create.sql" in adapter.namelist()
+        assert f'"{version}"' in adapter.read("dbt/adapters/tidegate/__version__.py").decode()
     headers = subprocess.check_output(["objdump", "--private-headers", packaged], text=True)
     glibc = max(map(int, re.findall(r"GLIBC_2\.(\d+)", headers)))
     if "libssl" in headers:

@@ -1,0 +1,131 @@
+"""What the macros need from Python, and where Tidegate's catalog and constraints differ from Spark's."""
+
+import hashlib
+from collections.abc import Callable
+
+import agate
+from dbt.adapters.base import available
+from dbt.adapters.base.impl import ConstraintSupport
+from dbt.adapters.capability import Capability, CapabilityDict, CapabilitySupport, Support
+from dbt.adapters.spark import SparkAdapter
+from dbt.adapters.sql import SQLAdapter
+from dbt_common.contracts.constraints import ConstraintType, ModelLevelConstraint
+from dbt_common.exceptions import DbtDatabaseError
+
+import tidegate
+
+from . import seeds
+from .connections import TidegateConnectionManager
+from .relation import TidegateColumn, TidegateRelation, quote
+
+
+def _code(error: DbtDatabaseError) -> str | None:
+    return error.__cause__.code if isinstance(error.__cause__, tidegate.TidegateError) else None
+
+
+class TidegateAdapter(SparkAdapter):
+    ConnectionManager = TidegateConnectionManager
+    Relation = TidegateRelation
+    Column = TidegateColumn
+
+    CONSTRAINT_SUPPORT = {
+        ConstraintType.check: ConstraintSupport.ENFORCED,
+        ConstraintType.not_null: ConstraintSupport.ENFORCED,
+        ConstraintType.primary_key: ConstraintSupport.ENFORCED,
+        ConstraintType.unique: ConstraintSupport.NOT_SUPPORTED,
+        ConstraintType.foreign_key: ConstraintSupport.NOT_SUPPORTED,
+    }
+    _capabilities = CapabilityDict({Capability.SchemaMetadataByRelations: CapabilitySupport(support=Support.Full)})
+
+    # These query information_schema through macros, where dbt-spark parses text that a comment can imitate.
+    list_relations_without_caching = SQLAdapter.list_relations_without_caching
+    get_catalog = SQLAdapter.get_catalog
+    _get_one_catalog = SQLAdapter._get_one_catalog
+
+    @classmethod
+    def is_cancelable(cls) -> bool:
+        return False
+
+    @classmethod
+    def quote(cls, identifier: str) -> str:
+        return quote(str(identifier))
+
+    @available
+    def literal(self, value: object) -> str:
+        return tidegate.sql_literal(value)
+
+    def valid_incremental_strategies(self) -> list[str]:
+        return ["append", "merge", "delete+insert", "insert_overwrite", "microbatch"]
+
+    def get_columns_in_relation(self, relation: TidegateRelation) -> list[TidegateColumn]:
+        try:
+            return self._describe(f"table {relation}")
+        except DbtDatabaseError as error:
+            # dbt expects no columns for a missing relation.
+            if _code(error) == "TABLE_NOT_FOUND":
+                return []
+            raise
+
+    def get_column_schema_from_query(self, sql: str) -> list[TidegateColumn]:
+        return self._describe(f"query {sql}")
+
+    def _describe(self, subject: str) -> list[TidegateColumn]:
+        _, cursor = self.connections.add_select_query(f"describe {subject}")
+        return [TidegateColumn(name, data_type) for name, data_type, *_ in cursor]
+
+    def get_missing_columns(
+        self, from_relation: TidegateRelation, to_relation: TidegateRelation
+    ) -> list[TidegateColumn]:
+        known = {column.name.lower() for column in self.get_columns_in_relation(to_relation)}
+        return [column for column in self.get_columns_in_relation(from_relation) if column.name.lower() not in known]
+
+    @available
+    def widen_columns(self, table: TidegateRelation, new_rows: TidegateRelation) -> list[TidegateColumn]:
+        """Widens each column whose type would change a new value. Returns the new columns that still do not fit."""
+        stored_types = {column.name.lower(): column.dtype for column in self.get_columns_in_relation(table)}
+        unfit = []
+        for column in self.get_columns_in_relation(new_rows):
+            stored = stored_types.get(column.name.lower(), column.dtype)
+            # A string that does not fit fails the write itself.
+            if stored == column.dtype or column.is_string():
+                continue
+            # Maps cannot be compared, but their text can.
+            restored = f"string(try_cast(try_cast({column.quoted} as {stored}) as {column.dtype}))"
+            query = f"select 1 from {new_rows} where not ({restored} <=> string({column.quoted})) limit 1"
+            try:
+                if self.connections.add_select_query(query)[1].rowcount:
+                    self.execute(f"alter table {table} alter column {column.quoted} type {column.dtype}")
+            except DbtDatabaseError as error:
+                if _code(error) not in ("INVALID_ALTER", "INVALID_EXPRESSION"):
+                    raise
+                unfit.append(column)
+        return unfit
+
+    @available
+    def in_place_of(self, relation: TidegateRelation, caller: Callable[[], str]) -> str:
+        """Drops a relation and runs the body of a Jinja `call` block. If that fails, a view is created again."""
+        definition = relation.is_view and self.execute(f"show create table {relation}", fetch=True)[1][0][0]
+        self.execute_macro("drop_relation", kwargs={"relation": relation})
+        try:
+            return caller()
+        except DbtDatabaseError:
+            if definition:
+                self.execute("set spark.sql.variable.substitute = false; set spark.sql.ansi.enabled = true")
+                self.execute(definition)
+            raise
+
+    @classmethod
+    def render_model_constraint(cls, constraint: ModelLevelConstraint) -> str | None:
+        if constraint.type == ConstraintType.check and constraint.expression:
+            name = constraint.name or f"check_{hashlib.sha256(constraint.expression.encode()).hexdigest()[:8]}"
+            # NULL passes a check, but would fail an expectation.
+            return f"constraint {quote(name)} expect (coalesce({constraint.expression}, true)) on violation fail update"
+        rendered: str | None = super().render_model_constraint(constraint)
+        return rendered
+
+    @available
+    def with_seed_rows(self, seed: agate.Table, staging: TidegateRelation, caller: Callable[[str], str]) -> str:
+        """Runs the body of a Jinja `call` block with a relation that holds the seed's values as strings."""
+        session = self.connections.get_thread_connection().handle
+        with self.connections.exception_handler("seed"), seeds.text_relation(session, seed, staging) as rows:
+            return caller(rows)

@@ -1,0 +1,130 @@
+"""Profiles and connections. Threads share one client, because only one node can hold a local directory."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, ClassVar
+
+from dbt.adapters.contracts.connection import AdapterResponse, Connection, ConnectionState, Credentials
+from dbt.adapters.events.logging import AdapterLogger
+from dbt.adapters.exceptions import FailedToConnectError
+from dbt.adapters.sql import SQLConnectionManager
+from dbt_common.exceptions import DbtDatabaseError
+
+import tidegate
+
+logger = AdapterLogger("Tidegate")
+
+
+@dataclass(kw_only=True)
+class TidegateCredentials(Credentials):
+    """A profile: the arguments of `tidegate.connect`, and the SQL settings of each session."""
+
+    database: str = "tidegate"
+    # A URL or a list of them. With a union type, dbt would read a string as a list of characters.
+    endpoint: Any = None
+    local: str | None = None
+    binary: str | None = None
+    config: str | None = None
+    token: str | None = field(default=None, repr=False)
+    token_file: str | None = None
+    ca_cert: str | None = None
+    client_certificate: str | None = None
+    client_key: str | None = None
+    timeout: float | None = None
+    retry_timeout: float = 30
+    settings: dict[str, Any] = field(default_factory=dict)
+
+    _ALIASES = {"catalog": "database"}
+
+    @property
+    def type(self) -> str:
+        return "tidegate"
+
+    @property
+    def unique_field(self) -> str:
+        return str(self.endpoint or self.local)
+
+    def _connection_keys(self) -> tuple[str, ...]:
+        return "endpoint", "local", "database", "schema"
+
+    def connect(self) -> tidegate.Connection:
+        return tidegate.connect(
+            self.endpoint,
+            local=self.local,
+            binary=self.binary,
+            config=self.config,
+            token=self.token,
+            token_file=self.token_file,
+            ca_cert=self.ca_cert,
+            client_certificate=self.client_certificate,
+            client_key=self.client_key,
+            timeout=self.timeout,
+            retry_timeout=self.retry_timeout,
+        )
+
+
+class TidegateConnectionManager(SQLConnectionManager):
+    """Gives each dbt connection a SQL session of its own, which ends with its model."""
+
+    TYPE = "tidegate"
+
+    # dbt opens connections through a class method.
+    _clients: ClassVar[list[tuple[TidegateCredentials, tidegate.Connection]]] = []
+    _clients_lock = threading.Lock()
+
+    @classmethod
+    def open(cls, connection: Connection) -> Connection:
+        if connection.state == ConnectionState.OPEN:
+            return connection
+        try:
+            client = cls._client(connection.credentials)
+            session = client.session(on_warning=lambda line: logger.warning("{}: {}", connection.name, line))
+            for key, value in connection.credentials.settings.items():
+                session.sql(f"SET {key} = {value}")
+        except (tidegate.TidegateError, OSError, ValueError) as error:
+            connection.handle, connection.state = None, ConnectionState.FAIL
+            raise FailedToConnectError(str(error)) from error
+        connection.handle, connection.state = session, ConnectionState.OPEN
+        return connection
+
+    @classmethod
+    def _client(cls, credentials: TidegateCredentials) -> tidegate.Connection:
+        with cls._clients_lock:
+            for known, client in cls._clients:
+                if known == credentials:
+                    return client
+            client = credentials.connect()
+            cls._clients.append((credentials, client))
+            return client
+
+    def cleanup_all(self) -> None:
+        super().cleanup_all()
+        with self._clients_lock:
+            while self._clients:
+                _, client = self._clients.pop()
+                client.close()
+
+    @contextmanager
+    def exception_handler(self, sql: str) -> Iterator[None]:
+        try:
+            yield
+        except (tidegate.TidegateError, OSError) as error:
+            raise DbtDatabaseError(str(error)) from error
+
+    @classmethod
+    def get_response(cls, cursor: tidegate.Cursor) -> AdapterResponse:
+        lines = (cursor.statusmessage or "OK").splitlines()
+        if reason := cursor.summary.get("full_refresh_reason"):
+            lines = [*(line for line in lines if not line.endswith(reason)), f"not incremental, because {reason}"]
+        return AdapterResponse("; ".join(lines), rows_affected=cursor.rowcount if cursor.rowcount >= 0 else None)
+
+    def cancel(self, connection: Connection) -> None:
+        """The server runs a statement that writes to its end, so dbt waits for it."""
+
+    def begin(self) -> None:
+        """There are no transactions."""
+
+    def commit(self) -> None:
+        """Each statement has committed."""

@@ -1,0 +1,3 @@
+select manager, sum(amount) as total
+from {{ ref('paid') }} join {{ ref('regions') }} using (region)
+group by manager

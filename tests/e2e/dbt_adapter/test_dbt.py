@@ -1,0 +1,219 @@
+"""dbt projects against a node, a data directory and a running mirror."""
+
+import hashlib
+import json
+import os
+import re
+import shutil
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+import tidegate
+
+NORTH, SOUTH = "O'Neil \\", '${name} "?" %s'
+DESCRIPTION = 'Type: VIEW\nit\'s "${name}" \\'
+ORDERS = """CREATE TABLE {0} (id INT PRIMARY KEY, region VARCHAR(9), amount INT);
+    INSERT INTO {0} VALUES (1, 'north', 30), (2, 'south', 20), (3, 'south', 5)"""
+PROJECT = Path(__file__).with_name("project")
+
+
+@pytest.fixture
+def lake(serve, dbt):
+    with tidegate.connect(serve().endpoint) as connection:
+        dbt.profile(endpoint=connection.endpoint)
+        yield connection
+
+
+@pytest.fixture
+def postgres(repo, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(repo / "tests/e2e/postgres")
+    from postgres_server import Server
+
+    server = Server(tmp_path)
+    yield server
+    server.close()
+
+
+def rows(lake, relation, columns="*"):
+    return sorted(lake.cursor().execute(f"SELECT {columns} FROM gold.{relation}"), key=repr)
+
+
+@pytest.mark.core
+def test_a_project_builds_and_follows_its_source(dbt, lake, eventually):
+    shutil.copytree(PROJECT, dbt.directory, dirs_exist_ok=True)
+    lake.sql(ORDERS.format("shop.orders"))
+    printed = dbt.run("build")
+    assert "PASS=8 WARN=0" in printed and "warning" not in printed
+    assert re.findall(r"model gold\.(\w+) .*not incremental, because", printed) == ["dated"]
+    assert dict(rows(lake, "revenue")) == {NORTH: 30, SOUTH: 25}
+
+    lake.sql("DELETE FROM shop.orders WHERE id = 2; UPDATE shop.orders SET amount = 7 WHERE id = 3")
+    eventually(lambda: dict(rows(lake, "revenue")) == {NORTH: 30, SOUTH: 7})
+    version = lake.describe("gold.revenue").version
+    dbt.run("build", "--select", "paid revenue ledger history", "--indirect-selection", "empty")
+    assert lake.describe("gold.revenue").version == version
+    assert rows(lake, "ledger") == [(1, 30), (2, 20), (3, 7)]
+    assert rows(lake, "history", "id, amount, dbt_valid_to IS NULL, dbt_is_deleted") == [
+        (1, 30, True, "False"),
+        (2, 20, False, "False"),
+        (2, 20, True, "True"),
+        (3, 5, False, "False"),
+        (3, 7, True, "False"),
+    ]
+
+    dbt.run("docs", "generate", "--no-compile")
+    catalog = json.loads((dbt.directory / "target/catalog.json").read_text())
+    assert list(catalog["sources"]["source.shop.shop.orders"]["columns"]) == ["id", "region", "amount"]
+    for name, kind in {"paid": "view", "revenue": "materialized_view", "ledger": "table"}.items():
+        node = catalog["nodes"][f"model.shop.{name}"]
+        assert (node["metadata"]["type"], node["metadata"]["comment"]) == (kind, DESCRIPTION)
+        assert list(node["columns"].values())[-1]["comment"] == DESCRIPTION
+
+
+def test_a_project_builds_while_a_mirror_holds_the_directory(dbt, postgres, cli, eventually):
+    from postgres_server import Database
+
+    shutil.copytree(PROJECT, dbt.directory, dirs_exist_ok=True)
+    dbt.profile(local=cli.env["TIDEGATE_LOCAL"])
+    database = Database(postgres, "shop", cli)
+    database.sql(ORDERS.format("orders"))
+    database.admin("CREATE PUBLICATION tidegate_shop FOR ALL TABLES")
+    database.pipeline()
+    with database.running() as diagnostics:
+        eventually(lambda: diagnostics() and "south" in cli.run("read", "shop.orders", code=None).stdout)
+        dbt.run("build")
+        assert "a full refresh was requested" in dbt.run("run", "--select", "revenue", "--full-refresh")
+        database.sql("UPDATE orders SET region = 'north'")
+        eventually(lambda: cli.json("read", "gold.revenue") == [{"manager": NORTH, "total": 55}])
+
+
+def test_a_failed_run_keeps_the_previous_relation_of_any_kind(dbt, lake):
+    types = {"view": "VIEW", "table": "MANAGED", "materialized_view": "MATERIALIZED_VIEW"}
+    pairs = [*permutations(types, 2), *((kind, kind) for kind in types)]
+    changes = {f"{old}_to_{new}": (old, new) for old, new in pairs}
+    lake.sql("CREATE TABLE input AS SELECT 1 AS n, 'x' AS text")
+    for name, (old, _) in changes.items():
+        dbt.model(name, "select n from input", old)
+    dbt.run("run")
+    for name, (_, new) in changes.items():
+        dbt.model(name, f"select n, cast({'missing' if new == 'view' else 'text'} as int) as m from input", new)
+    assert "ERROR=9" in dbt.run("run", succeeds=False)
+    assert {name: rows(lake, name) for name in changes} == dict.fromkeys(changes, [(1,)])
+
+    for name, (_, new) in changes.items():
+        dbt.model(name, "select n + 1 as n from input -- a comment", new)
+    dbt.run("run")
+    assert {name: rows(lake, name) for name in changes} == dict.fromkeys(changes, [(2,)])
+    listing = "SELECT table_name, table_type FROM information_schema.tables WHERE table_schema = 'gold'"
+    assert dict(lake.cursor().execute(listing)) == {name: types[new] for name, (_, new) in changes.items()}
+
+
+def test_incremental_strategies_commit_once(dbt, lake):
+    lake.sql("CREATE TABLE input AS SELECT * FROM VALUES (1, 'a'), (2, 'b'), (3, NULL) AS v (id, part)")
+    new = [(2, "b"), (4, "b"), (5, None)]
+    cases = {
+        "appended": ("append", {}, [(1, "a"), (2, "b"), (3, None)]),
+        "merged": ("merge", {"unique_key": "id"}, [(1, "a"), (3, None)]),
+        "groups": ("delete+insert", {"unique_key": "part"}, [(1, "a"), (3, None)]),
+        "partitions": ("insert_overwrite", {"partition_by": "part"}, [(1, "a")]),
+        "overwritten": ("insert_overwrite", {}, []),
+    }
+    for name, (strategy, config, _) in cases.items():
+        dbt.model(name, "select * from input", "incremental", incremental_strategy=strategy, **config)
+    dbt.run("run")
+    lake.sql("INSERT OVERWRITE input VALUES (2, 'b'), (4, 'b'), (5, NULL)")
+    dbt.run("run")
+    dbt.run("run", "--empty")
+    for name, (*_, kept) in cases.items():
+        assert rows(lake, name) == sorted(kept + new), name
+        assert lake.describe(f"gold.{name}").version == 1
+
+
+def test_column_changes_and_a_rejected_location_lose_nothing(dbt, lake, tmp_path):
+    def build(columns, **options):
+        lake.sql(f"CREATE OR REPLACE TABLE input AS SELECT 1 AS id, {columns}")
+        return dbt.run("build", **options)
+
+    config = "{{ config(unique_key='id', strategy='check', check_cols=['n']) }}"
+    dbt.write("snapshots/history.sql", "{% snapshot history %}" + config + "select * from input{% endsnapshot %}")
+    dbt.model("appended", "select id, n from input", "incremental")
+    dbt.model("synced", "select * from input", "incremental", unique_key="id", on_schema_change="sync_all_columns")
+    dbt.model("moved", "select 1 as n", "view")
+    build("1.5 AS n, 'a' AS v")
+    build("1.25 AS n, 'b' AS V")
+    assert rows(lake, "history", "n") == rows(lake, "appended", "n") == [(1.25,), (1.5,)]
+
+    dbt.model("moved", "select 2 as n", "table", location_root=str(tmp_path / "outside"))
+    printed = build("double(1.125) AS n", succeeds=False)
+    assert "ERROR=3" in printed and "INVALID_LOCATION" in printed
+    assert set(re.findall(r"(\w+)`: column n cannot hold", printed)) == {"appended", "history"}
+    assert rows(lake, "history", "n") == [(1.25,), (1.5,)]
+    assert (rows(lake, "synced"), rows(lake, "moved")) == ([(1, 1.25, "b")], [(1,)])
+
+
+def test_seeds_of_any_size_load_whole_or_not_at_all(dbt, cli):
+    dbt.profile(local=cli.env["TIDEGATE_LOCAL"], binary=cli.binary, schema="Gold", database="main")
+    dbt.write("dbt_project.yml", {"name": "shop", "profile": "shop", "seeds": {"+column_types": {"n": "int"}}})
+    sizes = {"empty": 0, "small": 2, "large": 20_000}
+    for last_line in ["", "x,,\n"]:
+        for name, size in sizes.items():
+            dbt.write(f"seeds/{name}.csv", "n,order,a note\n" + f"1,2.0,{NORTH}\n" * size + last_line)
+        dbt.run("seed", succeeds=not last_line)
+        for name, size in sizes.items():
+            assert cli.json("sql", f"SELECT * FROM main.gold.{name}") == [{"n": 1, "order": 2, "a note": NORTH}] * size
+        assert "dbt_tmp" not in cli.run("table", "list").stdout
+
+
+def test_contracts_hooks_and_settings(dbt, lake):
+    dbt.profile(endpoint=[lake.endpoint], settings={"spark.sql.ansi.enabled": False})
+    lake.sql("CREATE TABLE input AS SELECT 1 AS id, 'x' AS n; CREATE TABLE gold.log (n INT)")
+    columns = [
+        {"name": "id", "data_type": "int", "constraints": [{"type": "not_null"}, {"type": "primary_key"}]},
+        {"name": "n", "data_type": "integer", "constraints": [{"type": "check", "expression": "n > 0"}]},
+    ]
+    kinds = ["table", "materialized_view"]
+    dbt.write("models/schema.yml", {"models": [{"name": kind, "columns": columns} for kind in kinds]})
+    config = {
+        "contract": {"enforced": True},
+        "refresh": False,
+        "sql_header": "create temporary view header as select * from input;",
+        "post_hook": {
+            "sql": "insert into {{ api.Relation.create(none, this.schema, 'log', 'managed') }} values (1)",
+            "transaction": False,
+        },
+        "grants": {"select": ["analyst"]},
+    }
+    for kind in kinds:
+        dbt.model(kind, "select cast(n as int) as n, id from header", kind, **config)
+    printed = dbt.run("run")
+    assert "grants were not applied" in printed and "view is not enforced" in printed
+    for invalid in ["(NULL, '1')", "(1, '0')"]:
+        lake.sql(f"INSERT OVERWRITE input VALUES {invalid}")
+        assert "ERROR=2" in dbt.run("run", succeeds=False)
+    assert [rows(lake, name) for name in [*kinds, "log"]] == [[(1, None)], [(1, None)], [(1,), (1,)]]
+
+
+def test_a_token_is_sent_and_never_logged(dbt, serve, cli):
+    token = "a-secret-for-dbt"
+    entry = {"name": "dbt", "sha256": hashlib.sha256(token.encode()).hexdigest(), "roles": ["writer", "reader"]}
+    cli.write("tokens.json", json.dumps({"tokens": [entry]}))
+    node = serve(env={"TIDEGATE_AUTH_TOKENS_FILE": "tokens.json"})
+    dbt.model("one", "select 1 as n", "materialized_view")
+    dbt.profile(endpoint=node.endpoint)
+    assert "PERMISSION_DENIED" in dbt.run("debug", "--connection", succeeds=False)
+    dbt.profile(endpoint=node.endpoint, token=token)
+    assert token not in dbt.run("debug", "--connection")
+    assert "needs the admin role" in dbt.run("run")
+    assert token not in (dbt.directory / "logs/dbt.log").read_text()
+
+
+def test_the_guide_works_as_written(repo, tmp_path, binary, postgres, dbt_variables, monkeypatch):
+    monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
+    from transcript import follow
+
+    for name, value in dbt_variables.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("PATH", str(postgres.bin), prepend=os.pathsep)
+    text = (repo / "docs/guides/dbt.md").read_text().replace("localhost:5432", f"127.0.0.1:{postgres.port}")
+    assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
