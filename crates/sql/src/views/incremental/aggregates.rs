@@ -17,6 +17,7 @@ use datafusion::logical_expr::{
 };
 
 use super::exact_sum::{exact_sum, rounded_sum};
+use super::obstacles::PERCENTILES;
 use super::rows::column_name;
 use super::state::{is_storable, project_as};
 use crate::sources::lookup::is_searchable;
@@ -79,7 +80,7 @@ pub(super) fn unmergeable(node: &Aggregate) -> Option<String> {
             ("min" | "max", [Some(argument)]) => is_scalar(argument),
             ("sum", [Some(DataType::Decimal128(..) | DataType::Decimal256(..))]) => true,
             ("sum" | "avg", [Some(DataType::Float64)]) => true,
-            ("array_agg", _) => {
+            _ if name == "array_agg" || PERCENTILES.iter().any(|start| name.starts_with(start)) => {
                 return Some(
                     "an aggregate of all values, such as median or collect_list".to_owned(),
                 );
@@ -100,7 +101,7 @@ struct Argument {
 }
 
 /// The position of an item, which is added unless the list has it.
-fn position_in<T: PartialEq>(list: &mut Vec<T>, item: T) -> usize {
+pub(super) fn position_in<T: PartialEq>(list: &mut Vec<T>, item: T) -> usize {
     list.iter()
         .position(|known| *known == item)
         .unwrap_or_else(|| {

@@ -1,7 +1,7 @@
 //! Computes how the result of a plan changed between two sets of input versions.
 //!
 //! - `strategy` decides which operators of a plan are maintained, from its `obstacles`. `rewrite` gives them simpler
-//!   forms, with `aggregates` and `grouping_sets`.
+//!   forms, with `aggregates`, `grouping_sets` and `percentiles`.
 //! - `log` reads the change of a table. `evaluator` passes it up the plan, with `joins` and `subqueries`.
 //! - `matching` finds the current rows of a plan by key. Earlier rows are those with the change undone, so no earlier
 //!   version is ever searched.
@@ -19,6 +19,7 @@ mod joins;
 mod log;
 mod matching;
 mod obstacles;
+mod percentiles;
 mod rewrite;
 mod rows;
 mod state;

@@ -1,5 +1,7 @@
 //! Finds the operators that have no incremental form. Each obstacle completes the sentence "its query has …".
 
+use std::collections::HashSet;
+
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
@@ -24,11 +26,10 @@ const COPIES_MAX: usize = 32;
 
 /// The function through which Spark's aggregates read the result of `array_agg`.
 const COLLECTED: &str = "__collected";
-/// The functions of such a list that promise nothing about its order. `collect_set` calls `array_distinct`.
-const ORDER_INSENSITIVE: [&str; 8] = [
-    "__percentile",
-    "__discrete_percentile",
-    "__mode",
+/// The functions that pick one value of such a list, whatever its order.
+pub(super) const PERCENTILES: [&str; 3] = ["__percentile", "__discrete_percentile", "__mode"];
+/// The other functions that promise nothing about its order. `collect_set` calls `array_distinct`.
+const ORDER_INSENSITIVE: [&str; 5] = [
     "sort_array",
     "array_sort",
     "array_distinct",
@@ -45,22 +46,36 @@ impl Obstacles {
     /// Takes the plan before optimization, which can separate a list from the function that reads it.
     pub(super) fn for_query(query: &LogicalPlan) -> Self {
         let calls = |value: &Expr, names: &[&str]| matches!(value, Expr::ScalarFunction(call) if names.contains(&call.name()));
-        let find_list = |value: &Expr| {
-            Ok(match value {
+        let mut shown = HashSet::new();
+        let mut unordered = HashSet::new();
+        let mut note_lists = |value: &Expr| {
+            match value {
                 Expr::ScalarFunction(call)
-                    if calls(value, &ORDER_INSENSITIVE)
+                    if (calls(value, &PERCENTILES) || calls(value, &ORDER_INSENSITIVE))
                         && call.args.iter().any(|list| calls(list, &[COLLECTED])) =>
                 {
-                    TreeNodeRecursion::Jump
+                    return Ok(TreeNodeRecursion::Jump);
                 }
-                _ if calls(value, &[COLLECTED]) => TreeNodeRecursion::Stop,
-                _ => TreeNodeRecursion::Continue,
-            })
+                Expr::AggregateFunction(call) if call.params.order_by.is_empty() => {
+                    unordered.insert(value.schema_name().to_string());
+                }
+                _ if calls(value, &[COLLECTED]) => {
+                    shown.extend(
+                        value
+                            .column_refs()
+                            .into_iter()
+                            .map(|list| list.name.clone()),
+                    );
+                }
+                _ => {}
+            }
+            Ok(TreeNodeRecursion::Continue)
         };
-        let visited = query
-            .apply_with_subqueries(|node| node.apply_expressions(|value| value.apply(find_list)));
+        let visited = query.apply_with_subqueries(|node| {
+            node.apply_expressions(|value| value.apply(&mut note_lists))
+        });
         Self {
-            shows_list_order: matches!(visited, Ok(TreeNodeRecursion::Stop)),
+            shows_list_order: visited.is_err() || !shown.is_disjoint(&unordered),
         }
     }
 
@@ -136,7 +151,7 @@ impl Obstacles {
                 Some("an aggregate that depends on the order of rows, such as collect_list")
             } else if is_list && !call.params.distinct && grouping_sets::has_grand_total(node) {
                 // Its state would be a whole column in one value, which every refresh writes again.
-                Some("an aggregate of all values, such as median, over its whole input")
+                Some("an aggregate that lists its whole input")
             } else {
                 (!has_type(value, is_storable))
                     .then_some("an aggregate of a type that tables cannot store")
@@ -166,9 +181,9 @@ pub(super) fn cheaper_from_groups(node: &LogicalPlan) -> Option<String> {
     inputs.into_iter().all(reads_only_groups).then_some(what)
 }
 
-fn reads_only_groups(node: &LogicalPlan) -> bool {
+pub(super) fn reads_only_groups(node: &LogicalPlan) -> bool {
     match node {
-        LogicalPlan::Aggregate(_) => true,
+        LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_) => true,
         LogicalPlan::TableScan(_) => false,
         _ => node.inputs().into_iter().all(reads_only_groups),
     }

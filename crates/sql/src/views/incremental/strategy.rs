@@ -18,9 +18,9 @@ use tidegate_engine::lineage::STATE_PREFIX;
 
 use super::aggregates::{Maintenance, needs_distinct_input};
 use super::obstacles::{Obstacles, VARYING_CALL, cheaper_from_groups, has_varying_call};
-use super::rewrite;
 use super::state::{StateTable, is_stateful, read_as};
 use super::subqueries::subqueries_of;
+use super::{percentiles, rewrite};
 use crate::error::from_datafusion;
 use crate::plan::Executor;
 use crate::sources::TableRows;
@@ -154,7 +154,8 @@ fn optimize(executor: &Executor, query: &LogicalPlan) -> Result<LogicalPlan> {
     let rules = executor.state.optimizers().iter();
     let rules = rules.filter(|rule| rule.name() != distinct.name());
     let optimizer = Optimizer::with_rules(rules.map(Arc::clone).collect());
-    let optimized = executor.optimize(query, &optimizer)?;
+    let query = percentiles::move_into_aggregates(query.clone(), &executor.state);
+    let optimized = executor.optimize(&query.map_err(from_datafusion)?, &optimizer)?;
     let optimized = optimized.transform_up_with_subqueries(|node| match &node {
         LogicalPlan::Aggregate(aggregate) if needs_distinct_input(aggregate) => {
             distinct.rewrite(node, &*executor.state)
