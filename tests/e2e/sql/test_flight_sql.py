@@ -36,7 +36,7 @@ def test_adbc(serve):
                 cursor.execute(statement)
 
         assert connection.adbc_get_info()["vendor_name"] == "Tidegate"
-        assert connection.adbc_get_table_types() == ["TABLE"]
+        assert connection.adbc_get_table_types() == ["TABLE", "VIEW"]
         assert connection.adbc_get_table_schema("t", db_schema_filter="shop").names == ["id", "v", "price", "at"]
         (catalog,) = connection.adbc_get_objects(db_schema_filter="shop").read_all().to_pylist()
         (table,) = catalog["catalog_db_schemas"][0]["db_schema_tables"]

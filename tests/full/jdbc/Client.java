@@ -8,12 +8,13 @@ import java.util.List;
 /** Uses the driver as an application or a database tool would. */
 public class Client {
   public static void main(String[] arguments) throws Exception {
-    String url = "jdbc:arrow-flight-sql://127.0.0.1:" + arguments[0] + "?useEncryption=false";
+    String url = "jdbc:arrow-flight-sql://127.0.0.1:" + arguments[0] + "?token=" + arguments[1] + "&useEncryption=false";
     try (Connection connection = DriverManager.getConnection(url)) {
       connection.createStatement().executeUpdate("CREATE TABLE items (id BIGINT PRIMARY KEY, name STRING,"
           + " price DECIMAL(8, 2), stock INT, sold BOOLEAN, day DATE, seen TIMESTAMP, weight DOUBLE)");
       parameters(connection);
       metadata(connection.getMetaData());
+      views(connection);
     } catch (Throwable error) {
       // The driver's threads would keep the process alive.
       error.printStackTrace();
@@ -85,6 +86,22 @@ public class Client {
     expect(List.of(), column(metadata.getImportedKeys(null, null, "items"), "PKTABLE_NAME"));
     expect(List.of(), column(metadata.getExportedKeys(null, null, "items"), "PKTABLE_NAME"));
     expect(List.of(), column(metadata.getCrossReference(null, null, "items", null, null, "items"), "PKTABLE_NAME"));
+  }
+
+  static void views(Connection connection) throws SQLException {
+    connection.createStatement().executeUpdate("CREATE VIEW shop.prices AS SELECT id, price FROM items;"
+        + " CREATE MATERIALIZED VIEW shop.totals AS SELECT sum(price) AS total FROM items");
+    DatabaseMetaData metadata = connection.getMetaData();
+    expect(List.of("tidegate"), column(metadata.getCatalogs(), "TABLE_CAT"));
+    expect(List.of("default", "shop"), column(metadata.getSchemas(), "TABLE_SCHEM"));
+    expect(List.of("prices"), column(metadata.getTables("tidegate", "shop", "%", new String[] {"VIEW"}), "TABLE_NAME"));
+    expect(List.of("items", "totals"), column(metadata.getTables(null, null, "%", new String[] {"TABLE"}), "TABLE_NAME"));
+    expect(List.of("id", "price"), column(metadata.getColumns(null, "shop", "prices", "%"), "COLUMN_NAME"));
+    expect(List.of("BIGINT", "DECIMAL"), column(metadata.getColumns(null, "shop", "prices", "%"), "TYPE_NAME"));
+    PreparedStatement select = connection.prepareStatement("SELECT price FROM shop.prices WHERE id = ?");
+    select.setLong(1, 1);
+    expect(List.of("3.75"), column(select.executeQuery(), "price"));
+    select.close();
   }
 
   static List<String> column(ResultSet rows, String name) throws SQLException {
