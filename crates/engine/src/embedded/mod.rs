@@ -595,32 +595,29 @@ impl Embedded {
 
     /// Tells readers the newest versions; without it they only check less.
     pub(crate) fn note_heads(&self) {
-        if !self.is_alone {
-            return;
-        }
-        let mut writers = self
-            .publishing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let raft = self.directory.join(RAFT_DIRECTORY);
-        if let Err(error) = writers.0.write(&raft, &self.member.state()) {
-            tracing::warn!(%error, "failed to record the latest table versions");
+        // A commit can also change the summary of its table's spec.
+        if let Err(error) = self.write_catalog() {
+            tracing::warn!(%error, "failed to update the catalog file");
         }
     }
 
-    /// Updates the catalog where it differs from the state.
+    /// Updates the heads and the catalog where they differ from the state.
     fn write_catalog(&self) -> Result<()> {
         if !self.is_alone {
             return Ok(());
         }
-        self.note_heads();
         let mut writers = self
             .publishing
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let raft = self.directory.join(RAFT_DIRECTORY);
-        let hook = self.options.step_hook.as_ref();
-        writers.1.write(&raft, &self.member.state(), hook)
+        let state = self.member.state();
+        if let Err(error) = writers.0.write(&raft, &state) {
+            tracing::warn!(%error, "failed to record the latest table versions");
+        }
+        writers
+            .1
+            .write(&raft, &state, self.options.step_hook.as_ref())
     }
 
     /// Temporary files of a dead process are of no use to anybody.
