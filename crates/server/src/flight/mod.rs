@@ -205,7 +205,8 @@ impl FlightService for FlightEndpoint {
         &self,
         _request: Request<Streaming<HandshakeRequest>>,
     ) -> Result<Response<Self::HandshakeStream>, Status> {
-        Err(without("Handshake"))
+        // The JDBC driver tests its token with this call. The access rules have already checked it.
+        Ok(Response::new(stream::empty().boxed()))
     }
 
     async fn poll_flight_info(
