@@ -90,6 +90,15 @@ def test_a_repeated_key_does_not_count_as_unique(open_tables):
         compare(f"WITH repeated AS ({relation}) {use}")
 
 
+def test_a_window_over_grouping_sets_sees_their_ties(open_tables):
+    compare = open_tables(1)
+    order, rows = "(ORDER BY g NULLS FIRST)", f"FROM ({COUNTS}) t GROUP BY ROLLUP (g, k)"
+    compare(f"SELECT g, count(*) OVER {order}, rank() OVER {order}, lag(g) OVER {order} {rows}")
+    compare(f"SELECT g, count(*) OVER w {rows} WINDOW w AS {order}")
+    compare(f"SELECT g {rows} QUALIFY count(*) OVER {order} % 2 = 1")
+    compare(f"SELECT g, count(*) OVER {order} FROM {KEYS} t GROUP BY GROUPING SETS ((g), (g))")
+
+
 def test_subqueries_and_joins_with_nulls(open_tables):
     compare = open_tables(1)
     for condition, form in itertools.product(CONDITIONS, ["{}", "{} OR f > 1", "NOT ({} AND f > 0)"]):

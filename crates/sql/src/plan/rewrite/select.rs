@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, Fields};
 use datafusion::common::{Column, DFSchemaRef};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, GroupByExpr, Ident, NamedWindowExpr, OrderByKind, Query, Select,
-    SelectItem, SetExpr, TableWithJoins, With,
+    SelectItem, SetExpr, TableWithJoins, WindowSpec, WindowType, With,
 };
 use tidegate_change::Result;
 use tidegate_expression::spark::syntax::{as_call, own_name, substitute, visit_own};
@@ -194,11 +194,50 @@ pub(super) fn reshape(
     let mut names = wildcards::expand(select, &merged, &definitions, probe)?;
     replace_column(select, probe)?;
     expand_aliases(select, probe)?;
+    if has_grouping_sets(select) {
+        let values = select.projection.iter_mut().filter_map(value_of);
+        values
+            .chain(&mut select.qualify)
+            .for_each(set_default_frames);
+        for window in &mut select.named_window {
+            if let NamedWindowExpr::WindowSpec(spec) = &mut window.1 {
+                set_default_frame(spec);
+            }
+        }
+    }
     names.extend(generators::expand_selected(select, probe)?);
     if !definitions.is_empty() {
         rename_repeated(&mut select.projection);
     }
     Ok((names, definitions))
+}
+
+fn has_grouping_sets(select: &Select) -> bool {
+    let is_set =
+        |key: &Expr| matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_));
+    match &select.group_by {
+        GroupByExpr::Expressions(keys, modifiers) => {
+            !modifiers.is_empty() || keys.iter().any(is_set)
+        }
+        GroupByExpr::All(modifiers) => !modifiers.is_empty(),
+    }
+}
+
+/// DataFusion's own default frame ignores ties if the order is unique in `FROM`, although grouping sets repeat it.
+fn set_default_frame(spec: &mut WindowSpec) {
+    if !spec.order_by.is_empty() {
+        spec.window_frame.get_or_insert_default();
+    }
+}
+
+fn set_default_frames(value: &mut Expr) {
+    visit_own(value, &mut |part, _| {
+        if let Expr::Function(call) = part
+            && let Some(WindowType::WindowSpec(spec)) = &mut call.over
+        {
+            set_default_frame(spec);
+        }
+    });
 }
 
 /// Puts the value of the pipe operator `SET` in the place of its column.
@@ -266,8 +305,12 @@ pub(super) fn define_order(query: &mut Query, mut definitions: Definitions) {
                 definitions.insert(name, column.clone());
             }
         }
-        keys.iter_mut()
-            .for_each(|key| define(&mut key.expr, &definitions, &select.from));
+        for key in keys {
+            define(&mut key.expr, &definitions, &select.from);
+            if has_grouping_sets(select) {
+                set_default_frames(&mut key.expr);
+            }
+        }
     }
 }
 
