@@ -17,7 +17,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
 pub(crate) use null_safe_joins::has_mixed_joins;
-pub(crate) use orderings::hide_false_orderings;
+pub(crate) use orderings::{breaks_ties_of_groups, hide_false_orderings};
 pub(crate) use scalar_subqueries::NullableSubqueries;
 pub(crate) use uniqueness::CorrectedRelations;
 

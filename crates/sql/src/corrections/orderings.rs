@@ -48,7 +48,7 @@ fn hide(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 /// Whether an operator sorts by several keys, and its input has groups that are already sorted.
-fn breaks_ties_of_groups(node: &LogicalPlan) -> Result<bool> {
+pub(crate) fn breaks_ties_of_groups(node: &LogicalPlan) -> Result<bool> {
     let has_several_keys = |term: &Expr| {
         Ok(
             matches!(term, Expr::WindowFunction(call) if call.params.partition_by.len() + call.params.order_by.len() > 1),
