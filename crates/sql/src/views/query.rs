@@ -206,8 +206,12 @@ impl ViewQuery {
                 .iter()
                 .map(|(_, origin)| origin.clone()),
         );
+        // Earlier releases computed other rows from the same text of these plans.
         if has_mixed_joins(plan).map_err(from_datafusion)? {
             parts.push("mixed joins".to_owned());
+        }
+        if Strategy::sorts_recomputed_groups(plan) {
+            parts.push("sorted groups".to_owned());
         }
         Ok(RefreshRecord {
             definition: definition_digest(&self.spec),
