@@ -12,6 +12,7 @@ use tidegate_engine::lineage::{
     Lineage, LineageInput, RefreshRecord, VIEW_DEFINITION, VIEW_PREFIX, trigger,
 };
 use tidegate_engine::statements::ViewCounts;
+use tidegate_engine::views::schedule;
 use tidegate_engine::{Embedded, Reader};
 use tidegate_query::Scan;
 
@@ -238,7 +239,7 @@ fn view_origins(planner: &Planner<'_>) -> Result<Vec<(String, String)>> {
     Ok(origins)
 }
 
-/// Covers whether the view has a trigger. Any writer can set that property, but only a refresh records this digest.
+/// Covers the view's trigger and schedule. Any writer can set those properties, but only a refresh records this digest.
 pub(super) fn definition_digest(spec: &TableSpec) -> String {
     let mut definition = spec
         .properties
@@ -247,6 +248,9 @@ pub(super) fn definition_digest(spec: &TableSpec) -> String {
         .unwrap_or_default();
     if trigger(spec).is_some() {
         definition.push_str("\ntrigger");
+    }
+    if let Some(period) = schedule(spec) {
+        definition += &format!("\nschedule {}", period.as_secs());
     }
     Digest::of(definition.as_bytes()).to_hex()
 }
