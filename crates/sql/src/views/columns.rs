@@ -1,12 +1,16 @@
 //! Fits a view's table to the result of its query, after its inputs have changed their columns.
 //!
-//! An inferred type follows the query. A streaming table keeps its types, because it cannot compute its rows again.
+//! An inferred type follows the query. That replaces the table and stops its streams, so a wider number waits for a value
+//! that needs it. A streaming table keeps its types, because it cannot compute its rows again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::spec::ColumnChange;
-use tidegate_change::{Code, Error, Result, types};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, types};
 
 use super::query::ViewQuery;
 use crate::catalog::spec::declared_columns;
@@ -33,9 +37,11 @@ pub(super) struct Columns {
     /// The new types, by the position of their column.
     new_types: Vec<(usize, DataType)>,
     narrow: Vec<NarrowColumn>,
+    /// Set when a value does not fit a narrow column.
+    is_outgrown: Arc<AtomicBool>,
 }
 
-/// A streaming table's column whose inferred type cannot hold every value that the query now returns.
+/// A column whose inferred type cannot hold every value that the query now returns.
 #[derive(Clone, Debug)]
 struct NarrowColumn {
     position: usize,
@@ -44,12 +50,15 @@ struct NarrowColumn {
 }
 
 impl Columns {
-    /// Gives a view's spec the new types, if there are any. Returns the table that then replaces one that `is_stored`.
+    /// Gives a view's spec the new types, if it needs them. Returns the table that then replaces one that `is_stored`.
     pub(super) fn adopt_types(
         &mut self,
         view: &mut ViewQuery,
         is_stored: bool,
+        is_outgrown: &Arc<AtomicBool>,
     ) -> Result<Option<NewTable>> {
+        let is_needed =
+            is_outgrown.swap(false, Ordering::Relaxed) || self.new_types.len() > self.narrow.len();
         if self.new_types.is_empty() {
             return Ok(None);
         }
@@ -62,6 +71,11 @@ impl Columns {
                 Error::new(Code::CommitConflict, message).with_hint("run the statement again")
             );
         }
+        if !is_needed {
+            self.is_outgrown = Arc::clone(is_outgrown);
+            return Ok(None);
+        }
+        self.narrow.clear();
         view.replaced = Some(view.spec.clone());
         let spec = &mut view.spec;
         let mut declared = spec.schema.take().unwrap_or_default();
@@ -70,12 +84,14 @@ impl Columns {
             spec.properties
                 .remove(&format!("column.{}.sqlType", column.name));
             column.type_name = spec.declare_sql_type(&column.name, &data_type)?;
-            self.warnings.push(format!(
-                "column {} of {} became {}, as in its query",
+            let message = format!(
+                "column {} of {} became {}, so all rows were replaced; streams of the view must start over",
                 column.name,
                 spec.name,
                 sql_name(&data_type)?
-            ));
+            );
+            self.warnings
+                .push(Warning::new(WarningCode::TableRecreated, message).to_string());
         }
         spec.schema = Some(declared);
         Ok(Some(NewTable {
@@ -98,6 +114,7 @@ impl Columns {
             let has_values = values.logical_null_count() < values.len();
             if has_values && !restored.is_ok_and(|restored| restored.to_data() == values.to_data())
             {
+                self.is_outgrown.store(true, Ordering::Relaxed);
                 return Err(invalid(message.clone()).with_hint(REMEDY));
             }
         }
@@ -167,15 +184,19 @@ pub(super) fn match_columns(
         );
         if typed.is_none() {
             columns.outdated.push(format!("{message}; {REMEDY}"));
-        } else if !query.stored.is_streaming {
+            continue;
+        }
+        let is_streaming = query.stored.is_streaming;
+        if !is_streaming {
             columns
                 .new_types
                 .push((position, found.data_type().clone()));
-        } else if *column.data_type() == DataType::Utf8 {
+        }
+        if is_streaming && *column.data_type() == DataType::Utf8 {
             columns
                 .outdated
                 .push(format!("{message}; declare the streaming table again"));
-        } else {
+        } else if is_streaming || are_similar_numbers(found.data_type(), column.data_type()) {
             columns.narrow.push(NarrowColumn {
                 position,
                 field: column.as_ref().clone(),
@@ -215,9 +236,12 @@ fn renamed_position(plan: &LogicalPlan, earlier_name: &str) -> Result<Option<usi
 
 /// Whether a column holds every value of a type, and compares them alike.
 fn fits(from: &DataType, to: &DataType) -> bool {
-    let is_same_kind =
-        from.is_numeric() && to.is_numeric() && from.is_floating() == to.is_floating();
-    sql_name(from).ok() == sql_name(to).ok() || (is_same_kind && types::widens_to(from, to))
+    sql_name(from).ok() == sql_name(to).ok()
+        || (are_similar_numbers(from, to) && types::widens_to(from, to))
+}
+
+fn are_similar_numbers(first: &DataType, second: &DataType) -> bool {
+    first.is_numeric() && second.is_numeric() && first.is_floating() == second.is_floating()
 }
 
 #[cfg(test)]
