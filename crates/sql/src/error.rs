@@ -74,9 +74,15 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
         ),
         cause @ (DataFusionError::ArrowError(..) | DataFusionError::Execution(_)) => {
             let error = Error::new(Code::InvalidValue, sentence(&cause.message()));
+            // Text that is combined with an integer is cast to this type.
+            let fractions = if cause.message().contains("' to bigint") {
+                "; to keep fractions, cast the text to DECIMAL instead"
+            } else {
+                ""
+            };
             match tolerant_function(cause) {
                 Some(function) => error.with_hint(format!(
-                    "use {function} to get NULL instead, or SET {ANSI} = false before the query or definition"
+                    "use {function} to get NULL instead, or SET {ANSI} = false before the query or definition{fractions}"
                 )),
                 None => error,
             }

@@ -65,11 +65,15 @@ def test_a_numeric_compares_with_a_number_by_value(db):
     for query in [
         *selecting("n > 50", "50.0 = n", "n NOT BETWEEN -1 AND 50", "n IN (1, 50.5)", "n < id"),
         *selecting("n IS DISTINCT FROM 1", "id IN (SELECT n FROM t)", "CASE n WHEN 50 THEN true END"),
+        *selecting("coalesce(n, 0) < 50", "greatest(nullif(n, 50), 0) = 0"),
         "SELECT sum(CASE WHEN x > 50 THEN 1 END) FROM (SELECT n AS x FROM t) s",
         "SELECT count(*) FROM t GROUP BY n > 0 ORDER BY 1",
         "SELECT a.id FROM t a JOIN t b ON a.n = b.id",
     ]:
         assert mirror_result(db, query) == (source_rows(db, query), False), query
+    for mode in ("true", "false"):
+        assert mirror_result(db, f"SET spark.sql.ansi.enabled = {mode}; SELECT nullif(n, 0) FROM t WHERE id = 5")[1]
+    assert "DECIMAL" in db.read("t", "SELECT n * id FROM shop.t WHERE id = 2")
 
 
 def test_marks_follow_migrations_and_settings_without_a_copy(db):
@@ -92,7 +96,7 @@ def test_polled_merged_and_transformed_tables_are_marked(db):
         {match: t, name: shop.computed, transform: 'SELECT id, m, rtrim(c) AS c FROM source'}]""")
     db.sync()
     for table in ("polled", "merged", "computed"):
-        assert mirror_result(db, f"SELECT max(m) FROM {table}")[1], table
+        assert mirror_result(db, f"SELECT sort_array(collect_list(m)) FROM {table}")[1], table
     assert mirror_result(db, "SELECT count(*) FROM computed WHERE c = 'ab'") == ([["2"]], False)
 
 
@@ -101,8 +105,10 @@ def test_views_follow_a_wider_integer_without_a_new_reader_feature(db, cli):
     db.sync()
     declare_views(db, silver="SELECT * FROM t", gold="SELECT max(v) AS highest FROM silver")
     features = DeltaTable(cli.location("shop.silver")).protocol().reader_features
-    db.sql("ALTER TABLE t ALTER v TYPE bigint; INSERT INTO t VALUES (2, 5000000000)")
-    db.sync()
+    db.sql("ALTER TABLE t ALTER v TYPE bigint; INSERT INTO t VALUES (3, 10)")
+    assert "TABLE_RECREATED" not in db.sync()
+    db.sql("INSERT INTO t VALUES (2, 5000000000)")
+    assert "streams of the view must start over" in db.sync()
     assert cli.rows("shop.gold") == [{"highest": 5_000_000_000}]
     assert DeltaTable(cli.location("shop.silver")).protocol().reader_features == features
 
@@ -111,7 +117,7 @@ def test_a_view_of_the_last_hour_and_a_stream_of_a_mirror_warn(db, cli):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, raised timestamptz)")
     db.sync()
     recent = "SELECT id FROM t WHERE raised > now() - INTERVAL '1' HOUR"
-    aged = "SELECT count_if(age < 2) AS n FROM (SELECT datediff(current_date(), raised) AS age FROM t)"
+    aged = "SELECT datediff(current_date(), raised) AS age FROM t"
     assert "SCHEDULE EVERY" in declare_views(db, recent=recent)
     declare_views(db, aged=aged, stamped="SELECT id, now() AS refreshed FROM t WHERE id > 0")
     scheduled = f"CREATE MATERIALIZED VIEW scheduled SCHEDULE EVERY 1 HOUR AS {recent}"

@@ -11,8 +11,8 @@ use crate::plan::comparisons::{RowOrder, Trace};
 
 /// A table keeps eight warnings of one code, and other causes share this one.
 const MESSAGES_MAX: usize = 6;
-const CLOCK: &str = "the query filters by the clock, but the view is refreshed only when an input changes; run \
-    SET tidegate.schedules = true and declare it with SCHEDULE EVERY, or move the filter to a logical view";
+const CLOCK: &str = "the query filters or computes by the clock, but the view is refreshed only when an input changes; run \
+    SET tidegate.schedules = true and declare it with SCHEDULE EVERY, or move that part to a logical view";
 
 /// Adds the marks of a view's columns and its warnings to its lineage. `plan` has exactly the view's columns.
 pub(super) fn record(
@@ -25,7 +25,7 @@ pub(super) fn record(
     let spec = &view.spec;
     let waits_for_input =
         trigger(spec).is_some() && schedule(spec).is_none() && !view.stored.is_streaming;
-    let clock = (trace.compares_clock && waits_for_input).then(|| CLOCK.to_owned());
+    let clock = (trace.depends_on_clock && waits_for_input).then(|| CLOCK.to_owned());
     let messages = clock
         .into_iter()
         .chain(trace.messages())

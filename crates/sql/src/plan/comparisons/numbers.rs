@@ -3,8 +3,8 @@
 //! Spark would cast the text to `BIGINT`, which fails for `50.5`, or to `DOUBLE`, which rounds. No decimal type holds
 //! every value either, so both sides become a text that sorts as the number does.
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{AsArray, StringArray};
 use arrow::compute::cast;
@@ -17,7 +17,7 @@ use datafusion::logical_expr::{
     ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
-use tidegate_expression::spark::AnsiMode;
+use tidegate_expression::spark::{AnsiMode, Resolver};
 
 use super::trace::{RowOrder, Trace, passed_operands};
 
@@ -26,6 +26,9 @@ use super::trace::{RowOrder, Trace, passed_operands};
 pub(crate) struct NumericText {
     columns: HashSet<Column>,
     key: ScalarUDF,
+    resolver: Resolver,
+    /// The key of each planned call such as `coalesce(amount, 0)`, which keeps Spark's type unless it is compared.
+    call_keys: Mutex<HashMap<Expr, Expr>>,
 }
 
 impl NumericText {
@@ -35,6 +38,8 @@ impl NumericText {
         columns.retain(|_, is_number| *is_number);
         Ok((!columns.is_empty()).then(|| Self {
             columns: columns.into_keys().collect(),
+            resolver: Resolver(ansi),
+            call_keys: Mutex::default(),
             key: ScalarUDF::new_from_impl(NumberKey {
                 signature: Signature::any(1, Volatility::Immutable),
                 is_strict: ansi == AnsiMode::On,
@@ -66,11 +71,38 @@ impl NumericText {
         }
     }
 
+    /// Notes the key of a call that returns one of its arguments.
+    fn note_call(&self, raw: &RawBinaryExpr, schema: &DFSchema) -> Result<()> {
+        let mut keyed = raw.clone();
+        if let Expr::ScalarFunction(call) = &mut keyed.left
+            && self.convert(
+                call.args
+                    .iter_mut()
+                    .map(|argument| (argument, schema))
+                    .collect(),
+            )?
+            && let PlannerResult::Planned(value) =
+                self.resolver.plan_binary_op(raw.clone(), schema)?
+            && let PlannerResult::Planned(key) = self.resolver.plan_binary_op(keyed, schema)?
+        {
+            self.call_keys
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(value, key);
+        }
+        Ok(())
+    }
+
     /// Converts the operands if they mix marked text with exact numbers. Returns whether it did.
     fn convert(&self, operands: Vec<(&mut Expr, &DFSchema)>) -> Result<bool> {
+        let call_keys = self
+            .call_keys
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let (mut has_text, mut has_number) = (false, false);
         for (operand, schema) in &operands {
             match operand.get_type(*schema) {
+                Ok(_) if call_keys.contains_key(&**operand) => has_text = true,
                 Ok(DataType::Null) => {}
                 Ok(DataType::Utf8) if self.is_marked(operand)? => has_text = true,
                 Ok(number) if number.is_numeric() && !number.is_floating() => has_number = true,
@@ -80,7 +112,11 @@ impl NumericText {
         }
         if has_text && has_number {
             for (operand, _) in operands {
-                *operand = self.key.call(vec![std::mem::take(operand)]);
+                let value = std::mem::take(operand);
+                *operand = call_keys
+                    .get(&value)
+                    .cloned()
+                    .unwrap_or_else(|| self.key.call(vec![value]));
             }
         }
         Ok(has_text && has_number)
@@ -94,6 +130,14 @@ impl ExprPlanner for NumericText {
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
         use BinaryOperator as B;
+        if let B::Custom(name) = &raw.op
+            && matches!(
+                name.as_str(),
+                "coalesce" | "nvl" | "ifnull" | "nullif" | "greatest" | "least"
+            )
+        {
+            self.note_call(&raw, schema)?;
+        }
         // The other comparisons have been lowered to a custom operator.
         let operands: Vec<&mut Expr> = match (&raw.op, &mut raw.left) {
             (B::Eq | B::NotEq | B::Lt | B::LtEq | B::Gt | B::GtEq | B::Spaceship, left) => {

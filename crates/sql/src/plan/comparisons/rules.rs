@@ -13,6 +13,8 @@ pub(super) enum Usage<'a> {
     /// `<` and its like.
     Inequality(Operand<'a>),
     Like(Operand<'a>),
+    /// Spark casts text to an integer if it is combined with one.
+    AsInteger,
 }
 
 /// The other side of a comparison.
@@ -27,6 +29,7 @@ pub(super) fn may_differ(mark: &Mark, usage: Usage<'_>) -> bool {
     let has_other_order = !matches!(mark, Mark::Padded(_) | Mark::Uuid | Mark::TimeOfDay);
     match usage {
         Usage::Group => has_several_spellings(mark),
+        Usage::AsInteger => *mark == Mark::Number,
         Usage::Sort => has_other_order,
         Usage::Equality(other) => may_miss(mark, other),
         Usage::Inequality(other) => has_other_order || may_miss(mark, other),
@@ -72,8 +75,11 @@ fn has_digit_groups(text: &str, separator: char, lengths: &[usize]) -> bool {
 }
 
 /// What the database does instead, and the remedy.
-pub(super) fn explanation(mark: &Mark) -> &'static str {
+pub(super) fn explanation(mark: &Mark, usage: Usage<'_>) -> &'static str {
     match mark {
+        _ if matches!(usage, Usage::AsInteger) => {
+            "allows fractions, which a conversion of text to an integer rejects or loses; use CAST(... AS DECIMAL(38, 10)) first"
+        }
         Mark::Number => {
             "compares numbers; use CAST(... AS DECIMAL(38, 10)), or choose a decimal type with the mirror's --numeric (source.postgres.numeric)"
         }

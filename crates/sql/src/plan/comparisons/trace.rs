@@ -45,7 +45,8 @@ pub(crate) struct Facts {
 pub(crate) struct Trace {
     /// The columns of the result.
     pub(crate) columns: Vec<Facts>,
-    pub(crate) compares_clock: bool,
+    /// Whether the clock is compared, or combined with a column. A mere timestamp of the refresh does not count.
+    pub(crate) depends_on_clock: bool,
     /// For each text column at any level of the plan, whether it is a number wherever it has this qualified name.
     pub(super) is_number: HashMap<Column, bool>,
     /// The columns that are compared differently, by explanation.
@@ -66,7 +67,7 @@ impl Trace {
         let messages = self.differences.iter().map(|(explanation, columns)| {
             let names = Vec::from_iter(columns.iter().take(NAMED_MAX).cloned()).join(", ");
             let more = if columns.len() > NAMED_MAX { " and other columns" } else { "" };
-            format!("the query compares {names}{more} as plain text, but the source database {explanation}")
+            format!("the query treats {names}{more} as plain text, but the source database {explanation}")
         });
         messages.collect()
     }
@@ -92,7 +93,9 @@ impl Trace {
         for ((qualifier, field), facts) in plan.schema().iter().zip(&mut columns) {
             facts.literal = None;
             if *field.data_type() != DataType::Utf8 {
-                facts.marks.clear();
+                if !field.data_type().is_nested() {
+                    facts.marks.clear();
+                }
                 continue;
             }
             let is_number = facts.marks.iter().any(|(mark, _)| {
@@ -168,7 +171,7 @@ impl Trace {
 
     fn condition(&mut self, condition: &Expr) -> Result<()> {
         let facts = self.value(condition)?;
-        self.compares_clock |= facts.reads_clock;
+        self.depends_on_clock |= facts.reads_clock;
         Ok(())
     }
 
@@ -185,8 +188,11 @@ impl Trace {
     fn value(&mut self, value: &Expr) -> Result<Facts> {
         let mut facts = Facts::default();
         let mut operands = Vec::new();
+        let mut reads_row = false;
         value.apply_children(|operand| {
-            operands.push(self.value(operand)?);
+            let found = self.value(operand)?;
+            reads_row = reads_row || (!found.reads_clock && operand.any_column_refs());
+            operands.push(found);
             Ok(TreeNodeRecursion::Continue)
         })?;
         match value {
@@ -221,6 +227,7 @@ impl Trace {
         }
         self.note_uses(value, &operands)?;
         facts.reads_clock |= operands.iter().any(|operand| operand.reads_clock);
+        self.depends_on_clock |= facts.reads_clock && reads_row;
         for position in passed_operands(value) {
             facts.marks.append(&mut operands[position].marks);
         }
@@ -258,8 +265,14 @@ impl Trace {
             }
             _ => {}
         }
-        if let Some(("min" | "max" | "least" | "greatest", count)) = function_of(value) {
-            self.note(&operands[..count], Usage::Sort);
+        match function_of(value) {
+            Some((
+                "min" | "max" | "least" | "greatest" | "sort_array" | "array_sort" | "array_min"
+                | "array_max",
+                count,
+            )) => self.note(&operands[..count], Usage::Sort),
+            Some((name, _)) if name.contains("parse<Int") => self.note(operands, Usage::AsInteger),
+            _ => {}
         }
         Ok(())
     }
@@ -287,7 +300,7 @@ impl Trace {
                 Operator::LikeMatch => Usage::Like(other_side),
                 _ => return,
             };
-            self.compares_clock |= value.reads_clock;
+            self.depends_on_clock |= value.reads_clock;
             if other.literal != Some(None) {
                 self.note(std::slice::from_ref(value), usage);
             }
@@ -298,7 +311,7 @@ impl Trace {
         for (mark, column) in values.iter().flat_map(|value| &value.marks) {
             if may_differ(mark, usage) {
                 self.differences
-                    .entry(explanation(mark))
+                    .entry(explanation(mark, usage))
                     .or_default()
                     .insert(column.clone());
             }
@@ -320,9 +333,11 @@ fn function_of(value: &Expr) -> Option<(&str, usize)> {
 pub(super) fn passed_operands(value: &Expr) -> Vec<usize> {
     match (value, function_of(value)) {
         (Expr::Alias(_), _) => vec![0],
-        // Rows such as `(a, b)` are compared field by field.
+        // Rows such as `(a, b)` are compared field by field, and arrays by their elements.
         (_, Some((name, count)))
-            if name.starts_with("struct<") || name.starts_with("cast<Struct") =>
+            if name.starts_with("struct<")
+                || name.starts_with("cast<Struct")
+                || name.starts_with("cast<List(Utf8") =>
         {
             (0..count).collect()
         }
@@ -338,7 +353,8 @@ pub(super) fn passed_operands(value: &Expr) -> Vec<usize> {
             _,
             Some((
                 "coalesce" | "least" | "greatest" | "min" | "max" | "any_value" | "first_value"
-                | "last_value" | "nth_value" | "lag" | "lead",
+                | "last_value" | "nth_value" | "lag" | "lead" | "array_agg" | "__collected"
+                | "array_distinct",
                 count,
             )),
         ) => (0..count).collect(),
