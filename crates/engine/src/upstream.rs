@@ -140,15 +140,23 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
     pub async fn upstream(&self, table: &str, caller: &Caller) -> Result<Vec<LineageEdge>> {
+        let feeds = |pipeline: &str, table: &str| self.feed_position(pipeline, table);
+        self.reader().upstream(table, caller, &feeds).await
+    }
+
+    pub(crate) fn feed_position(
+        &self,
+        pipeline: &str,
+        table: &str,
+    ) -> Result<Option<FeedPosition>> {
         let state = self.member().state();
-        let feeds = |pipeline: &str, table: &str| match self
+        match self
             .options
             .checkpoint_reader
             .zip(state.pipelines.get(pipeline))
         {
             Some((read, record)) => Ok(read(record, table)?.and_then(|inputs| inputs.feed)),
             None => Ok(None),
-        };
-        self.reader().upstream(table, caller, &feeds).await
+        }
     }
 }

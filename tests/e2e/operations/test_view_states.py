@@ -67,6 +67,9 @@ def test_only_unread_changes_make_a_view_stale(cli):
     assert cli.json("table", "describe", "shop.gold")["view"]["overdue_seconds"] == 0
     cli.run("sql", "REFRESH MATERIALIZED VIEW hr.silver")
     assert [state(cli, view) for view in ("hr.silver", "shop.gold")] == ["current", "behind"]
+    for change, expected in [("ADD COLUMN extra INT", "current"), ("RENAME COLUMN n TO m", "stale")]:
+        cli.run("sql", f"ALTER TABLE hr.t {change}")
+        assert state(cli, "hr.silver") == expected
     cli.run("sql", "DROP TABLE hr.t")
     assert state(cli, "hr.silver") == "stale"
 
@@ -76,6 +79,17 @@ def test_a_failure_reaches_a_view_through_a_flow(serve, eventually):
     node.run("sql", TRIGGERED + "CREATE OR REFRESH STREAMING TABLE copy AS SELECT * FROM STREAM hr.silver")
     node.run("sql", "CREATE MATERIALIZED VIEW v TRIGGER ON UPDATE AS SELECT * FROM copy;" + BREAK)
     eventually(lambda: state(node, "v") == "blocked")
+
+
+def test_a_view_lags_while_a_flow_before_it_is_stuck(any_cli, eventually):
+    flow = "CREATE OR REFRESH STREAMING TABLE copy AS SELECT * FROM STREAM t WHERE id > 0;"
+    any_cli.run("sql", "CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1);" + flow)
+    any_cli.run("sql", "CREATE MATERIALIZED VIEW v TRIGGER ON UPDATE AS SELECT * FROM copy")
+    any_cli.run("sql", "INSERT INTO t VALUES (0);" + flow)
+    eventually(lambda: state(any_cli, "v") == "current")
+    any_cli.run("sql", "DELETE FROM t WHERE id = 1")
+    assert any_cli.json("table", "describe", "v")["view"]["reason"] == "its input copy is behind"
+    eventually(lambda: any_cli.json("table", "describe", "v")["view"]["overdue_seconds"])
 
 
 def test_the_console_refreshes_with_the_roles_of_its_user(rig):
@@ -105,6 +119,8 @@ def test_a_schedule_needs_the_setting_and_an_admin(rig, eventually):
         before = node.rows("shop.active")
         eventually(lambda before=before: node.rows("shop.active") != before)
     assert {name: node.rows(name) for name in inactive} == inactive
+    node.run("sql", "ALTER TABLE shop.active SET TBLPROPERTIES ('view.schedule' = '2')", env=acting_as("writer"))
+    eventually(lambda: state(node, "shop.active") == "failed")
 
 
 def test_a_trigger_follows_nested_logical_views_and_their_replacements(serve, eventually):

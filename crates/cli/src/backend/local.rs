@@ -86,8 +86,11 @@ impl Backend for Local<'_> {
             let caller = Caller::unrestricted();
             let mut described = reader.describe_for(table, &[], &caller).await?;
             described.lineage = reader.upstream(table, &caller, &feeds).await?;
-            let mut survey =
-                tidegate_engine::views::ViewSurvey::new(reader, self.context.clock.now_ms());
+            let mut survey = tidegate_pipeline::derived::local_view_survey(
+                &self.context.local,
+                reader,
+                self.context.clock.now_ms(),
+            );
             described.view = survey.status(table).await?;
             Ok(described)
         })

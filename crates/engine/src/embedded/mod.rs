@@ -448,7 +448,11 @@ impl Embedded {
     /// Reads the status of views from this node's copy of the state, which needs no quorum.
     #[must_use]
     pub fn view_survey(&self) -> ViewSurvey<'_> {
-        let survey = ViewSurvey::new(self.reader(), self.options.clock.now_ms());
+        let flows = move |pipeline: &str, table: &str| {
+            let position = self.feed_position(pipeline, table)?;
+            Ok(position.map(|position| (position.source, position.next_version)))
+        };
+        let survey = ViewSurvey::new(self.reader(), Box::new(flows), self.options.clock.now_ms());
         survey.on_node(self.cluster(), self.member.state(), Arc::clone(&self.views))
     }
 

@@ -11,4 +11,4 @@ pub(crate) use cache::ViewCache;
 pub use cache::may_be_view;
 pub(crate) use stored::pipelines_of;
 pub use stored::{SCHEDULE, next_period_ms, obstacles, schedule};
-pub use survey::{ViewList, ViewSurvey};
+pub use survey::{FlowPositions, ViewList, ViewSurvey};

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use arrow::datatypes::Fields;
 use tidegate_change::view::{Obstacles, Progress, ViewFacts};
-use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_change::{Code, Result, TableSpec, TableVersion};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
 use tidegate_delta::{Domain, TableSnapshot};
 
@@ -59,6 +60,9 @@ pub(super) struct StoredTable {
     id: String,
     pub(super) version: TableVersion,
     time_ms: i64,
+    columns: Fields,
+    /// The pipelines that have written it.
+    pub(super) pipelines: Vec<String>,
     /// None unless it is a materialized view.
     pub(super) view: Option<ViewFacts>,
     /// The tables that a view or a flow follows.
@@ -69,9 +73,9 @@ pub(super) struct StoredTable {
 
 #[derive(Debug)]
 pub(super) struct FollowedInput {
-    id: String,
+    pub(super) id: String,
     pub(super) name: String,
-    /// The version up to which its log was searched for an unread change, and the result.
+    /// A version without unread changes, and what a search has found after it.
     searched: Mutex<(TableVersion, Progress)>,
 }
 
@@ -101,8 +105,9 @@ impl StoredTable {
                 obstacles: obstacles(snapshot)?,
             }),
         };
+        let pipelines = Vec::from_iter(pipelines_of(snapshot).into_iter().map(str::to_owned));
         // A table that a statement filled once does not follow its inputs.
-        if !has_query && pipelines_of(snapshot).is_empty() {
+        if !has_query && pipelines.is_empty() {
             lineage.inputs.clear();
         }
         let sources = lineage.sources();
@@ -119,6 +124,8 @@ impl StoredTable {
             id: snapshot.metadata.id.clone(),
             version: snapshot.version,
             time_ms,
+            columns: snapshot.schema().arrow().fields().clone(),
+            pipelines,
             view,
             inputs: inputs.collect(),
             sources,
@@ -128,22 +135,67 @@ impl StoredTable {
 
 impl FollowedInput {
     /// Compares what was read with the table that has the input's name now. Each commit is searched once.
-    pub(super) async fn progress(&self, reader: &Reader, latest: &StoredTable) -> Result<Progress> {
+    ///
+    /// A flow commits nothing for versions whose rows it filters out, so it also gives the version that it has `passed`.
+    pub(super) async fn progress(
+        &self,
+        reader: &Reader,
+        latest: &StoredTable,
+        passed: Option<TableVersion>,
+    ) -> Result<Progress> {
         if latest.id != self.id {
             return Ok(Progress::Dropped);
         }
-        let (version, known) = *self.searched.lock().unwrap_or_else(PoisonError::into_inner);
+        let searched = *self.searched.lock().unwrap_or_else(PoisonError::into_inner);
+        let (version, known) = match passed {
+            Some(passed) if passed > searched.0 => (passed, Progress::Complete),
+            _ => searched,
+        };
         if known != Progress::Complete || version >= latest.version {
             return Ok(known);
         }
-        // A logical view has no rows, and each of its versions may have another query.
-        let since_ms = if self.name.starts_with(VIEW_PREFIX) {
-            Some(latest.time_ms)
-        } else {
-            Box::pin(reader.first_change_ms(&self.name, version, latest.version)).await?
+        let searched = match Box::pin(self.first_change_ms(reader, version, latest)).await? {
+            Some(since_ms) => (version, Progress::UnreadSince(since_ms)),
+            None => (latest.version, Progress::Complete),
         };
-        let progress = since_ms.map_or(Progress::Complete, Progress::UnreadSince);
-        *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = (latest.version, progress);
-        Ok(progress)
+        *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = searched;
+        Ok(searched.1)
+    }
+
+    /// When rows changed, or else when a column was found renamed, dropped or retyped.
+    async fn first_change_ms(
+        &self,
+        reader: &Reader,
+        after: TableVersion,
+        latest: &StoredTable,
+    ) -> Result<Option<i64>> {
+        // A logical view has no rows, and each of its versions may have another query.
+        if self.name.starts_with(VIEW_PREFIX) {
+            return Ok(Some(latest.time_ms));
+        }
+        if let Some(time_ms) = reader
+            .first_change_ms(&self.name, after, latest.version)
+            .await?
+        {
+            return Ok(Some(time_ms));
+        }
+        let has_all_columns = match reader.snapshot(&self.name, Some(after)).await {
+            Ok(earlier) => earlier.schema().arrow().fields().iter().all(|old| {
+                latest
+                    .columns
+                    .find(old.name())
+                    .is_some_and(|(_, new)| new.data_type() == old.data_type())
+            }),
+            Err(error) if error.code() == Code::Expired => false,
+            Err(error) => return Err(error),
+        };
+        if has_all_columns {
+            return Ok(None);
+        }
+        reader
+            .log(&self.name)?
+            .timestamp_of(latest.version)
+            .await
+            .map(Some)
     }
 }

@@ -1,14 +1,15 @@
 //! Reads the status of views at one moment. Each table is visited once, after its inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tidegate_change::view::{InputFacts, Progress, ViewFacts, ViewStatus};
-use tidegate_change::{Code, Result};
+use tidegate_change::{Code, Result, TableVersion};
 use tidegate_cluster::coordinator::ClusterAccess;
-use tidegate_cluster::metadata::State;
+use tidegate_cluster::metadata::{State, TableId};
 
 use super::cache::ViewCache;
 use super::stored::{FollowedInput, StoredTable};
@@ -24,10 +25,14 @@ pub struct ViewList {
     pub has_unread: bool,
 }
 
+/// Given a pipeline and its target, returns the table that it streams, and the next version that it will read.
+pub type FlowPositions<'a> =
+    Box<dyn Fn(&str, &str) -> Result<Option<(TableId, u64)>> + Send + Sync + 'a>;
+
 /// One reading of the status of views.
-#[derive(Debug)]
 pub struct ViewSurvey<'a> {
     reader: Reader,
+    flows: FlowPositions<'a>,
     node: Option<(&'a ClusterAccess, Arc<State>)>,
     cache: Arc<ViewCache>,
     /// A table has none while its inputs are visited, which ends a cycle.
@@ -35,12 +40,19 @@ pub struct ViewSurvey<'a> {
     now_ms: i64,
 }
 
+impl fmt::Debug for ViewSurvey<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ViewSurvey").finish_non_exhaustive()
+    }
+}
+
 impl<'a> ViewSurvey<'a> {
     /// Reads the logs of a data directory, and takes no lock.
     #[must_use]
-    pub fn new(reader: Reader, now_ms: i64) -> Self {
+    pub fn new(reader: Reader, flows: FlowPositions<'a>, now_ms: i64) -> Self {
         Self {
             reader,
+            flows,
             node: None,
             cache: Arc::default(),
             visited: BTreeMap::new(),
@@ -157,13 +169,12 @@ impl<'a> ViewSurvey<'a> {
             self.visited.insert(name.to_owned(), None);
             let mut inputs = Vec::new();
             for input in &table.inputs {
-                let (progress, status) = match self.visit_input(table, input).await {
+                let (progress, status) = match self.visit_input(name, table, input).await {
                     Ok(found) => found,
                     Err(error) if error.code() != Code::TableNotFound => {
                         tracing::debug!(table = input.name, %error, "failed to read an input of a view");
                         (Progress::Unreadable, None)
                     }
-                    Err(_) if table.view.is_none() => continue,
                     Err(_) => (Progress::Dropped, None),
                 };
                 let name = input
@@ -188,16 +199,31 @@ impl<'a> ViewSurvey<'a> {
         })
     }
 
-    /// A flow only passes on the status of the views that it reads, because its pipeline reports its own lag.
     async fn visit_input(
         &mut self,
+        name: &str,
         table: &StoredTable,
         input: &FollowedInput,
     ) -> Result<(Progress, Option<ViewStatus>)> {
+        let mut positions = Vec::new();
+        for pipeline in &table.pipelines {
+            positions.extend((self.flows)(pipeline, name)?);
+        }
+        positions.retain(|(source, _)| source.0 == input.id);
+        let passed = positions
+            .iter()
+            .map(|(_, next)| TableVersion(next.saturating_sub(1)))
+            .min();
+        // A flow is never behind a table that it only looks up.
+        let is_followed = table.view.is_some() || passed.is_some();
+        if !is_followed && self.reader.identify(&input.name).is_err() {
+            return Ok((Progress::Complete, None));
+        }
         let latest = self.read(&input.name).await?;
-        let progress = match table.view {
-            Some(_) => input.progress(&self.reader, &latest).await?,
-            None => Progress::Complete,
+        let progress = if is_followed {
+            input.progress(&self.reader, &latest, passed).await?
+        } else {
+            Progress::Complete
         };
         Ok((progress, self.visit(&input.name, &latest).await))
     }

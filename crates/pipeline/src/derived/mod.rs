@@ -20,7 +20,7 @@ use tidegate_stream::run::{Event, RunOptions};
 use crate::saved::parse_head;
 pub use dependents::Dependents;
 pub use points::{MirroredTable, Point, mirrored_table};
-pub use states::add_local_views;
+pub use states::{add_local_views, local_view_survey};
 
 /// How far a pipeline in a local data directory has read the feed from which it writes a table. Takes no lock.
 ///

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::path::Path;
 use std::time::Duration;
 
 use tidegate_change::view::ViewStatus;
@@ -17,7 +18,7 @@ use tidegate_stream::checkpoint::published::publish_history;
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::run::{Event, RunOptions};
 
-use super::notify;
+use super::{local_feed_position, notify};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A pipeline's own status and alerts must not wait for a lake that does not respond.
@@ -50,11 +51,28 @@ pub(crate) async fn add_views(host: &Host, pipeline: &mut v1::Pipeline) {
     show(pipeline, list);
 }
 
+/// Reads the status of views in a local data directory. Takes no lock.
+#[must_use]
+pub fn local_view_survey(data: &Path, reader: Reader, now_ms: i64) -> ViewSurvey<'_> {
+    let flows = move |pipeline: &str, table: &str| {
+        let position = local_feed_position(data, pipeline, table)?;
+        Ok(position.map(|position| (position.source, position.next_version)))
+    };
+    ViewSurvey::new(reader, Box::new(flows), now_ms)
+}
+
 /// Adds its views to the status of a pipeline in a local data directory. Takes no lock.
-pub async fn add_local_views(reader: Reader, pipeline: &mut v1::Pipeline, now_ms: i64) {
+pub async fn add_local_views(
+    data: &Path,
+    reader: Reader,
+    pipeline: &mut v1::Pipeline,
+    now_ms: i64,
+) {
     let targets = BTreeSet::from_iter(pipeline.tables.iter().map(|table| table.table.clone()));
     let is_target = |table: &str| targets.contains(table);
-    let list = ViewSurvey::new(reader, now_ms).list(Some(&is_target)).await;
+    let list = local_view_survey(data, reader, now_ms)
+        .list(Some(&is_target))
+        .await;
     show(pipeline, list);
 }
 

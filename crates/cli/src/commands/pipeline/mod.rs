@@ -238,8 +238,13 @@ async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
             .await;
         tidegate_pipeline::add_table_warnings(table, problems);
     }
-    tidegate_pipeline::derived::add_local_views(reader, &mut pipeline, context.clock.now_ms())
-        .await;
+    tidegate_pipeline::derived::add_local_views(
+        &context.local,
+        reader,
+        &mut pipeline,
+        context.clock.now_ms(),
+    )
+    .await;
     Ok(pipeline)
 }
 
