@@ -1,6 +1,7 @@
 //! Decides what a refresh of a materialized view has to do: nothing, or a `commit` at chosen versions of its inputs.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use futures::FutureExt;
@@ -33,6 +34,8 @@ pub(crate) struct Request {
     /// The versions to read, by table id, if the caller has chosen them.
     pub(crate) versions: Option<BTreeMap<String, u64>>,
     pub(crate) is_full: bool,
+    /// Set by an attempt in which a value did not fit its column, so that the next one adopts the new types.
+    pub(crate) is_outgrown: Arc<AtomicBool>,
 }
 
 /// `REFRESH MATERIALIZED VIEW`.
@@ -63,10 +66,9 @@ pub(crate) fn run<'a>(
             .boxed()
             .await;
         for _ in 0..RETRIES {
-            if result
-                .as_ref()
-                .is_err_and(|error| error.code() == Code::CommitConflict)
-            {
+            if result.as_ref().is_err_and(|error| {
+                error.code() == Code::CommitConflict || request.is_outgrown.load(Ordering::Relaxed)
+            }) {
                 result = attempt(context, table, &request, &mut first_wanted)
                     .boxed()
                     .await;
@@ -217,10 +219,11 @@ impl Prepared {
             strategy.obstacle = Some("state tables need `tidegate cluster upgrade`".to_owned());
             self.fingerprint = None;
         }
-        let retyped = self
-            .planned
-            .columns
-            .adopt_types(&mut self.view, request.new.is_none())?;
+        let retyped = self.planned.columns.adopt_types(
+            &mut self.view,
+            request.new.is_none(),
+            &request.is_outgrown,
+        )?;
         // Only the warnings of `columns` are stored.
         if retyped.is_some() || !context.warnings.all().is_empty() {
             self.fingerprint = None;
