@@ -13,6 +13,7 @@ use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::data::ROW_GROUP_ROWS;
+use tidegate_delta::names::FileLevel;
 use tidegate_query::{Rows, ScanUnit, Search};
 
 use super::evaluator::scanned_table;
@@ -203,9 +204,16 @@ impl Evaluator {
         wanted: &RecordBatch,
     ) -> Attempt<Vec<ScanUnit>> {
         let search = Search::new(&table.scan, wanted)?;
-        let mut possible = Vec::new();
         let bounded = within_bounds(&self.executor.state, table, keys).await?;
-        for units in bounded.chunks(CONCURRENT_UNITS) {
+        // A batch writes key ranges in the order of their ranks, which can differ from that of texts with a zero byte.
+        let key = table.scan.indexed_keys()?;
+        let has_rank_order = key
+            .first()
+            .is_some_and(|first| first.data_type().is_primitive());
+        let (sampled, mut possible): (Vec<_>, Vec<_>) = bounded.into_iter().partition(|unit| {
+            has_rank_order || FileLevel::of(&unit.file.path) != Some(FileLevel::Fresh)
+        });
+        for units in sampled.chunks(CONCURRENT_UNITS) {
             let mut narrowed = Vec::new();
             for unit in units {
                 narrowed.push(search.narrow(unit.clone()).boxed());
