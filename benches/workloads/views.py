@@ -162,10 +162,12 @@ def main() -> None:
     parser.add_argument("--queries", type=int, nargs="+", choices=range(1, 23), default=range(1, 23), metavar="NUMBER")
     parser.add_argument("--changes", nargs="+", choices=CHANGES, default=list(CHANGES), help="the kinds of change")
     parser.add_argument("--rounds", type=int, default=3, help="refreshes of each view for each kind of change")
-    parser.add_argument("--memory-mib", type=int, default=4096, help="the node's memory limit")
+    # At scale 1, a join of q18 needs more than the share that queries have of 4 GiB, as a plain SELECT does.
+    parser.add_argument("--memory-mib", type=int, default=12288, help="the node's memory limit")
     add_record_option(parser)
     options = parser.parse_args()
     os.environ["TIDEGATE_MEMORY_LIMIT"] = f"{options.memory_mib}MiB"
+    os.environ["TIDEGATE_LIMITS_QUERY_MEMORY"] = os.environ["TIDEGATE_MEMORY_LIMIT"]
     reports, peaks = [], []
     for scale in options.scales:
         views, peak = measure(options, scale)
