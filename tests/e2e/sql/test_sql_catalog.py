@@ -134,8 +134,9 @@ def test_roles_limit_the_catalog(cli, serve):
 def test_views_of_the_catalog_and_tables_with_its_names(cli):
     cli.run("sql", "CREATE VIEW v AS SELECT column_name FROM information_schema.columns")
     assert rows(cli, "SELECT * FROM v") == [("column_name",)]
-    cli.run("sql", "CREATE MATERIALIZED VIEW m AS SELECT table_name FROM information_schema.tables")
-    assert rows(cli, "DROP VIEW v; REFRESH MATERIALIZED VIEW m; SELECT * FROM m") == [("m",)]
+    for source in ["information_schema.tables", "v"]:
+        error = cli.fails("sql", f"CREATE MATERIALIZED VIEW m AS SELECT * FROM {source}", code=None)
+        assert "a materialized view of information_schema is not supported" in error
     cli.run("sql", "CREATE TABLE information_schema.tables AS SELECT 7 AS n")
     assert rows(cli, "SELECT * FROM information_schema.TABLES") == [(7,)]
 

@@ -77,6 +77,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) settings: Settings,
     /// Whether it reads nothing but the `pinned` versions.
     is_repeatable: bool,
+    /// Whether it reads `information_schema`, whose rows depend on the caller's roles.
+    pub(crate) reads_catalog: bool,
     /// Whether it calls a function such as `now()` or `rand()`.
     has_varying_calls: bool,
     /// The lowercase columns of all relations.
@@ -104,6 +106,7 @@ impl<'a> Planner<'a> {
             namespace: context.session.namespace.clone(),
             settings: context.session.query_settings(),
             is_repeatable: true,
+            reads_catalog: false,
             has_varying_calls: false,
             columns: HashSet::new(),
             open_views: Vec::new(),

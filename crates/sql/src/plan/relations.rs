@@ -91,6 +91,7 @@ impl Planner<'_> {
             && let Some(catalog) = InformationSchema::find(self.context, &self.reader, &name)
         {
             self.is_repeatable = false;
+            self.reads_catalog = true;
             self.remember(&catalog.schema());
             return Ok(Arc::new(catalog));
         }

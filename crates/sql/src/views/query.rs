@@ -23,7 +23,7 @@ use crate::catalog::StoredView;
 use crate::catalog::spec::declared_columns;
 use crate::context::Context;
 use crate::corrections::has_mixed_joins;
-use crate::error::{from_datafusion, invalid};
+use crate::error::{from_datafusion, invalid, unsupported};
 use crate::plan::{Executor, Planner};
 use crate::sources::TableRows;
 use crate::syntax::Fragment;
@@ -150,6 +150,11 @@ impl ViewQuery {
             let mut planner = self.planner(inputs).await?;
             let query = Fragment::of(&self.stored.view.sql)?;
             let plan = self.context.deadline.bound(planner.query(&query)).await?;
+            // An admin's refresh would store what the view's author may not see.
+            if planner.reads_catalog {
+                return Err(unsupported("a materialized view of information_schema")
+                    .with_hint("use CREATE VIEW, or CREATE TABLE ... AS SELECT"));
+            }
             let columns = declared_columns(&self.spec)?;
             let names: Vec<_> = columns
                 .fields()
