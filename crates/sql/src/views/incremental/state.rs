@@ -1,5 +1,6 @@
 //! The private table that stores the result of an aggregate or a window. Its columns are named by position.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
@@ -47,9 +48,26 @@ pub(super) fn is_storable(data_type: &DataType) -> bool {
             DataType::Decimal256(..) | DataType::UInt64 | DataType::Utf8View
         );
     is_lossless
+        && has_storable_names(&stored)
         && types::sql_type_name(&stored)
             .and_then(|name| types::parse_sql_type(&name))
             .is_ok()
+}
+
+/// Whether the nested fields have names, which differ by more than case.
+fn has_storable_names(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::List(item) | DataType::Map(item, _) => has_storable_names(item.data_type()),
+        DataType::Struct(fields) => {
+            let mut names = BTreeSet::new();
+            fields.iter().all(|field| {
+                !field.name().is_empty()
+                    && names.insert(field.name().to_lowercase())
+                    && has_storable_names(field.data_type())
+            })
+        }
+        _ => true,
+    }
 }
 
 /// The expressions that partition every function of a window.
