@@ -14,7 +14,8 @@ from recovery_support import Log
 
 WORKERS = 3
 RANGES = "tidegate.ranges"
-REPAIR = re.compile(r"(?:compaction failed|panicked|index is rebuilt|lack rows).*")
+REPAIR = re.compile(r"(?:compaction failed|panicked|index is rebuilt).*")
+WHOLE_FILES = "lack rows"
 # The key with each number. Numbers are given in the order of insertion.
 KEYS = {
     "ascending": lambda number: {"id": number - 50},
@@ -37,6 +38,7 @@ class RangeCluster:
             "TIDEGATE_SOURCES_DIRECTORIES": str(directory),
         }
         self.eventually = eventually
+        self.may_read_whole_files = False
         self.cluster = start_cluster(voters=1, roles={0: "meta,coordinator"}, env=env)
         self.workers = [self.cluster.start_worker(f"worker{number}", wait=False) for number in range(WORKERS)]
         self.cluster.wait(workers=WORKERS)
@@ -57,6 +59,8 @@ class RangeCluster:
         return self.client.apply("t", self.node.write(f"{batch_id}.jsonl", events), batch_id)
 
     def load(self, stream):
+        # Samples can miss the keys with a zero byte. An index build detects that, and reads whole files.
+        self.may_read_whole_files = stream.key_of is KEYS["composite"]
         self.client.create_table(stream.spec)
         self.apply(stream.batch(inserts=120, changes=0))
         self.wait_for_ranges()
@@ -74,7 +78,9 @@ class RangeCluster:
     def assert_no_repairs(self):
         """Retries and rebuilds would hide a bug."""
         for node in [self.node, *self.workers]:
-            assert not REPAIR.findall(node.log.read_text())
+            log = node.log.read_text()
+            assert not REPAIR.findall(log)
+            assert self.may_read_whole_files or WHOLE_FILES not in log
 
 
 class Stream:
