@@ -73,10 +73,10 @@ def open_tables(serve):
         for execute in (sql, reference.execute):
             execute(script + "DELETE FROM emptied")
 
-        def compare(text):
+        def compare(text, duckdb_text=None):
             print(text)
             rows = Counter(tuple(values.values()) for values in sql(text).to_pylist())
-            assert rows == Counter(reference.execute(for_duckdb(text)).fetchall()), text
+            assert rows == Counter(reference.execute(duckdb_text or for_duckdb(text)).fetchall()), text
 
         return compare
 
@@ -97,6 +97,18 @@ def test_a_window_over_grouping_sets_sees_their_ties(open_tables):
     compare(f"SELECT g, count(*) OVER w {rows} WINDOW w AS {order}")
     compare(f"SELECT g {rows} QUALIFY count(*) OVER {order} % 2 = 1")
     compare(f"SELECT g, count(*) OVER {order} FROM {KEYS} t GROUP BY GROUPING SETS ((g), (g))")
+
+
+def test_grouping_sets_leave_out_a_column_that_a_key_determines(open_tables):
+    compare = open_tables(1)
+    rows = f"SELECT g AS x, k AS y, count(*), grouping(k) FROM ({COUNTS}) t GROUP BY"
+    for keys in ["g, ROLLUP (k)", "CUBE (t.k), g", "x, ROLLUP (y)", "1, ROLLUP (2)", "CUBE (1, 2)", "g, k, ROLLUP (k)"]:
+        compare(f"{rows} {keys}")
+    compare(f"{rows} g, k GROUPING SETS ((g), (k))", f"{rows} GROUPING SETS ((g), (k))")
+    compare(f"SELECT *, count(*) FROM ({COUNTS}) t GROUP BY 1, ROLLUP (2)")
+    compare("SELECT 7, g + 1, s, count(*) FROM a GROUP BY 1, 2, ROLLUP (s)")
+    joined = f"SELECT t.g, t.k, b.s, count(*) FROM ({COUNTS}) t JOIN b ON t.g = b.g GROUP BY t.g, ROLLUP (b.s)"
+    compare(joined, f"{joined}, t.k")
 
 
 def test_subqueries_and_joins_with_nulls(open_tables):

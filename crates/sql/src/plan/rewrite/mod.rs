@@ -2,6 +2,7 @@
 //! `select` for DataFusion. They share one visitor, because each visitor type compiles the whole grammar again.
 
 mod generators;
+mod grouping_sets;
 mod joins;
 mod pivots;
 mod select;

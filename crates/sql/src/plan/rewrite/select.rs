@@ -7,11 +7,12 @@ use arrow::datatypes::{DataType, Fields};
 use datafusion::common::{Column, DFSchemaRef};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, GroupByExpr, Ident, NamedWindowExpr, OrderByKind, Query, Select,
-    SelectItem, SetExpr, TableWithJoins, WindowSpec, WindowType, With,
+    SelectItem, SetExpr, TableWithJoins, With,
 };
 use tidegate_change::Result;
 use tidegate_expression::spark::syntax::{as_call, own_name, substitute, visit_own};
 
+use super::grouping_sets::{self, has_grouping_sets, set_default_frames};
 use super::{generators, joins, wildcards};
 use crate::error::{invalid, unsupported};
 use crate::plan::catalog::Catalog;
@@ -34,16 +35,17 @@ pub(super) struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    /// The schema of `SELECT value FROM from`, or of `SELECT *`.
-    fn schema(&self, from: &[TableWithJoins], value: Option<Expr>) -> Result<DFSchemaRef> {
+    /// The schema of `SELECT item FROM from`, or of `SELECT *`.
+    pub(super) fn schema(
+        &self,
+        from: &[TableWithJoins],
+        item: Option<SelectItem>,
+    ) -> Result<DFSchemaRef> {
         let mut probe = Fragment::of("SELECT *")?.query()?;
         probe.with = (self.with)();
         if let SetExpr::Select(own) = probe.body.as_mut() {
             own.from = from.to_vec();
-            own.projection.splice(
-                ..usize::from(value.is_some()),
-                value.map(SelectItem::UnnamedExpr),
-            );
+            own.projection.splice(..usize::from(item.is_some()), item);
         }
         Ok(Arc::clone(
             self.catalog.subquery(Expr::Subquery(probe))?.schema(),
@@ -61,7 +63,7 @@ impl Probe<'_> {
         value: &Expr,
         is_array: bool,
     ) -> Result<Fields> {
-        let schema = self.schema(from, Some(value.clone()))?;
+        let schema = self.schema(from, Some(SelectItem::UnnamedExpr(value.clone())))?;
         let data_type = match schema.field(0).data_type() {
             DataType::List(item) if is_array => item.data_type(),
             other => other,
@@ -194,50 +196,12 @@ pub(super) fn reshape(
     let mut names = wildcards::expand(select, &merged, &definitions, probe)?;
     replace_column(select, probe)?;
     expand_aliases(select, probe)?;
-    if has_grouping_sets(select) {
-        let values = select.projection.iter_mut().filter_map(value_of);
-        values
-            .chain(&mut select.qualify)
-            .for_each(set_default_frames);
-        for window in &mut select.named_window {
-            if let NamedWindowExpr::WindowSpec(spec) = &mut window.1 {
-                set_default_frame(spec);
-            }
-        }
-    }
+    grouping_sets::correct(select, probe)?;
     names.extend(generators::expand_selected(select, probe)?);
     if !definitions.is_empty() {
         rename_repeated(&mut select.projection);
     }
     Ok((names, definitions))
-}
-
-fn has_grouping_sets(select: &Select) -> bool {
-    let is_set =
-        |key: &Expr| matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_));
-    match &select.group_by {
-        GroupByExpr::Expressions(keys, modifiers) => {
-            !modifiers.is_empty() || keys.iter().any(is_set)
-        }
-        GroupByExpr::All(modifiers) => !modifiers.is_empty(),
-    }
-}
-
-/// DataFusion's own default frame ignores ties if the order is unique in `FROM`, although grouping sets repeat it.
-fn set_default_frame(spec: &mut WindowSpec) {
-    if !spec.order_by.is_empty() {
-        spec.window_frame.get_or_insert_default();
-    }
-}
-
-fn set_default_frames(value: &mut Expr) {
-    visit_own(value, &mut |part, _| {
-        if let Expr::Function(call) = part
-            && let Some(WindowType::WindowSpec(spec)) = &mut call.over
-        {
-            set_default_frame(spec);
-        }
-    });
 }
 
 /// Puts the value of the pipe operator `SET` in the place of its column.
