@@ -54,6 +54,22 @@ WARNINGS = """# Warning codes
 A warning does not fail its batch. It stays with the table until you [acknowledge it](../troubleshooting.md#warnings),
 unless its entry says otherwise. Rule ids refer to the [merge rules](../internals/rules.md)."""
 
+FIELDS = """# Fields of specs and pipeline files
+
+These are the fields of a [table spec](../spec.md) and of a [pipeline file](../pipelines.md). Rule ids refer to the
+[merge rules](../internals/rules.md)."""
+
+METRICS = """# Metrics
+
+A node serves these metrics at `/metrics`. [Monitoring](../monitoring.md#metrics) explains their labels."""
+
+# A node omits the metrics that have no series, so they are read from the code that registers them.
+METRIC_SOURCES = ["engine/src/monitoring/counters.rs", "server/src/http/scrape.rs", "server/src/http/scrape/*.rs"]
+METRIC = re.compile(r'(register\(\s*)?"([a-z_]+)",\s*(?:"([A-Z][^"]*)"|help\b)')
+METRIC_HELP = re.compile(r'let help =\s*"([^"]*)"')
+# The registry appends `_total` to the others, which are counters.
+REGISTERED_WITHOUT_SUFFIX = {"batch_phase_seconds", "reload_failed"}
+
 # Sentences that follow the descriptions of errors.
 ERROR_NOTES = {
     "A source can also deny access, as a database does after a wrong password.": "PERMISSION_DENIED",
@@ -195,6 +211,67 @@ def warnings_page(reference: Json, links: Links) -> Iterator[str]:
         yield from [f"## {warning['name']}", links.add(warning["name"], warning["description"])]
 
 
+def variants(schema: Json) -> Iterator[Json]:
+    """A schema, its alternatives and the schemas of its elements."""
+    yield schema
+    elements = [schema.get("items"), schema.get("additionalProperties")]
+    for inner in [*schema.get("anyOf", []), *schema.get("oneOf", []), *elements]:
+        if isinstance(inner, dict):
+            yield from variants(inner)
+
+
+def json_code(value: object) -> str:
+    return code([json.dumps(value).replace('"', "")])
+
+
+def field_rows(fields: Json, prefix: str, links: Links) -> Iterator[list[str]]:
+    for key, field in fields.items():
+        if "$ref" in field:
+            continue
+        name, default, text = prefix + key, field.get("default"), field["description"]
+        for variant in variants(field):
+            values = ", ".join(dict.fromkeys(map(json_code, variant.get("enum", []))))
+            if values and values not in field["description"]:
+                is_described = variant is not field and "description" in variant
+                text += f" {values}: {variant['description']}" if is_described else f" Values: {values}."
+        shown = "" if default is None or isinstance(default, dict | list) else json_code(default)
+        yield [f"`{name}`", shown, links.add(name, " ".join(text.split()))]
+        for variant in variants(field):
+            yield from field_rows(variant.get("properties", {}), f"{name}.", links)
+
+
+def fields_page(reference: Json, links: Links) -> Iterator[str]:
+    def section(title: str, fields: Json) -> list[str]:
+        return [title, table(["Field", "Default", "Description"], field_rows(fields, "", links))]
+
+    def without(fields: Json, names: Iterable[str]) -> Json:
+        return {name: field for name, field in fields.items() if name not in names}
+
+    spec, pipeline = (reference["schemas"][kind]["properties"] for kind in ("spec", "pipeline"))
+    defaults = pipeline["defaults"] | {"properties": without(pipeline["defaults"]["properties"], spec)}
+    sections = ["source", "trigger", "verify", "notify"]
+    yield FIELDS
+    yield from section("## Table spec", without(spec, ["source"]))
+    yield from section("### Spec source", {"source": spec["source"]})
+    yield from section("## Pipeline file", without(pipeline, sections) | {"defaults": defaults})
+    yield "An entry of `tables` also takes every field of `defaults`."
+    for name in sections:
+        yield from section(f"### Pipeline {name}", {name: pipeline[name]})
+
+
+def metrics_page(_reference: Json, links: Links) -> Iterator[str]:
+    rows = []
+    for path in (path for pattern in METRIC_SOURCES for path in (DOCS.parent / "crates").glob(pattern)):
+        source = path.read_text()
+        for found in METRIC.finditer(source):
+            registered, name, text = found.groups()
+            if registered and name not in REGISTERED_WITHOUT_SUFFIX:
+                name += "_total"
+            text = text or METRIC_HELP.findall(source, 0, found.start())[-1]
+            rows.append([f"`tidegate_{name}`", links.add(name, f"{text}.")])
+    yield from [METRICS, table(["Metric", "Description"], sorted(rows))]
+
+
 def generate(binary: str) -> dict[Path, str]:
     """The content of each generated file."""
 
@@ -203,8 +280,10 @@ def generate(binary: str) -> dict[Path, str]:
 
     files = {DOCS / f"schemas/{kind}.json": output("schema", kind) for kind in ("spec", "pipeline")}
     reference = json.loads(output("reference"))
+    reference["schemas"] = {path.stem: json.loads(text) for path, text in files.items()}
     all_links = yaml.safe_load(Path(__file__).with_name("reference_links.yaml").read_text())
     pages = {"commands": commands_page, "settings": settings_page, "errors": errors_page, "warnings": warnings_page}
+    pages |= {"fields": fields_page, "metrics": metrics_page}
     for name, page in pages.items():
         links = Links(all_links[name])
         title, _, body = "\n\n".join(page(reference, links)).partition("\n\n")

@@ -105,3 +105,36 @@ warnings:
   UNCHECKED_KEY: {'`keys`': mirrors.md#table-settings}
   UNRESOLVED_VALUES: {key change: semantics.md#key-changes, overlapping keys: semantics.md#overlapping-keys}
   UNROUTED_RECORDS: {invalid records: kafka.md#records-and-the-schema-registry}
+fields:
+  change_data_feed: {change feed: table-format.md#change-feed}
+  column_mapping: {column mapping: column-changes.md#streams-and-column-mapping}
+  dedup_horizon: {deduplication: semantics.md#remove-duplicates-deduplication}
+  defaults.merge: {tenants: tenants.md#when-a-table-is-merged}
+  defaults.poll: {polling: polling.md}
+  checkpoint: {checkpointed: maintenance.md#checkpoints}
+  dialect: {SQL semantics: sql-functions.md#dialects}
+  expectations: {Data-quality rules: expectations.md}
+  history_columns: {SCD 2: history.md}
+  iceberg: {Iceberg metadata: open-tables.md#publishing-iceberg}
+  iceberg_location: {catalogs: catalogs.md#protect-the-delta-table}
+  mask: {masks: privacy.md#masks}
+  notify: {reports its problems: notifications.md}
+  on_truncate: {its default: spec.md#deletes-and-truncates}
+  source.check_delete_keys: {filler: guides/debezium-kafka.md#keys}
+  source.format: {layout: cdc-formats.md}
+  source.metadata_columns: {Envelope fields: cdc-formats.md#metadata-columns}
+  source.on_reset: {positions fall: guides/debezium-kafka.md#positions-that-restart}
+  source.on_resnapshot: {second initial snapshot: guides/debezium-kafka.md#a-second-initial-snapshot}
+  source.shared_positions: {share positions: guides/debezium-kafka.md#several-changes-at-one-position}
+  source.text_export: {text export: formats.md#text-exports}
+  tables.filter: {filters: mirrors.md#filters}
+  ties: {equal sequence: semantics.md#ties-partial-updates-and-late-deletes}
+  verify: {compares: verification.md#verify-a-mirror-in-the-background}
+metrics:
+  cache_misses_total: {disk cache: cloud-stores.md#disk-cache}
+  cluster_warning: {cluster warnings: cluster.md#cluster-warnings-links-certificates-and-clock-skew}
+  memory_budget_bytes: {memory limit: sizing.md#memory}
+  pipeline_retained_wal_bytes: {replication slot: postgres.md#the-replication-slot}
+  table_key_ranges: {Key ranges: cluster.md#large-tables}
+  view_state: {the states: views.md#state-and-lag}
+  workers_wanted: {autoscaling: monitoring.md#autoscaling}

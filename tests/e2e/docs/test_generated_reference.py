@@ -1,6 +1,7 @@
 """The generated pages are current, and the JSON Schemas agree with the parser."""
 
 import json
+import re
 
 import pytest
 import yaml
@@ -40,6 +41,15 @@ def test_the_settings_page_has_every_setting_that_a_node_shows(cli):
     found, page = names(cli.json("config", "show")["node"]), (DOCS / "reference/settings.md").read_text()
     assert "limits.batches" in found
     assert [name for name in found if f"`{name}`" not in page] == []
+
+
+@pytest.mark.core
+def test_the_metrics_page_has_every_metric_of_the_alerts_and_the_dashboard(repo):
+    queries = "".join((repo / "deploy/monitoring" / name).read_text() for name in ("alerts.yaml", "dashboard.json"))
+    used = {re.sub("_(bucket|sum|count)$", "", name) for name in re.findall(r"\btidegate_\w+", queries)}
+    page = (DOCS / "reference/metrics.md").read_text()
+    assert used
+    assert [name for name in used if f"`{name}`" not in page] == []
 
 
 @pytest.mark.core

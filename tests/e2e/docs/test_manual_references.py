@@ -76,5 +76,5 @@ def test_every_spec_field_is_documented(repo):
     structs = re.findall(r"^pub struct (?:Table|Column|Source)Spec \{(.*?)^\}", source, re.MULTILINE | re.DOTALL)
     assert len(structs) == 3
     fields = re.findall(r'(?:rename = "(\w+)"\)\]\s+)?pub (\w+):', "".join(structs))
-    page = prose(repo / "docs/spec.md")
+    page = prose(repo / "docs/reference/fields.md").replace("`source.", "`").replace("`schema.", "`")
     assert [name for renamed, name in fields if f"`{renamed or name}`" not in page] == []
