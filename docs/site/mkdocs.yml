@@ -91,6 +91,8 @@ nav:
   - Reference:
       - Commands: reference/commands.md
       - Settings: reference/settings.md
+      - Fields: reference/fields.md
+      - Metrics: reference/metrics.md
       - Error codes: reference/errors.md
       - Warning codes: reference/warnings.md
       - spec.md
@@ -106,3 +108,4 @@ nav:
       - internals/rules.md
       - internals/storage.md
       - internals/scheduling.md
+      - internals/sources.md

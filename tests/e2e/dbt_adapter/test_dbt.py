@@ -215,5 +215,9 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, postgres, dbt_variab
     for name, value in dbt_variables.items():
         monkeypatch.setenv(name, value)
     monkeypatch.setenv("PATH", str(postgres.bin), prepend=os.pathsep)
-    text = (repo / "docs/guides/dbt.md").read_text().replace("localhost:5432", f"127.0.0.1:{postgres.port}")
+    postgres.sql("CREATE DATABASE shop")
+    postgres.sql("CREATE TABLE orders (id int PRIMARY KEY, region text, amount int)", "shop")
+    postgres.sql("INSERT INTO orders VALUES (1, 'north', 30), (2, 'south', 20)", "shop")
+    monkeypatch.setenv("DATABASE_URL", postgres.url("shop"))
+    text = (repo / "docs/guides/dbt.md").read_text()
     assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0

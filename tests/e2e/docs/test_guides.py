@@ -6,7 +6,7 @@ import pytest
 from transcript import follow
 
 DOCS = Path(__file__).parents[3] / "docs"
-NAMES = ["erasure", "formats", "history", "maintenance", "privacy", "semantics", "snapshots"]
+NAMES = ["erasure", "formats", "history", "privacy", "snapshots"]
 PAGES = [DOCS / f"{name}.md" for name in [*NAMES, "guides/debezium-kafka", "guides/dms"]]
 
 

@@ -23,6 +23,8 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, mysql, monkeypatch):
 
     mysql.sql("".join(f"SET GLOBAL {setting};" for setting in DEFAULTS))
     monkeypatch.setenv("PATH", f"{mysql.client.parent}{os.pathsep}{os.environ['PATH']}")
+    mysql.sql("CREATE DATABASE shop; CREATE TABLE shop.orders (id int PRIMARY KEY, item text, total decimal(8, 2))")
+    mysql.sql("INSERT INTO shop.orders VALUES (1, 'lamp', 40), (2, 'desk', 250)")
     text = (repo / "docs/mysql.md").read_text().replace("3306", str(mysql.port))
     assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
 

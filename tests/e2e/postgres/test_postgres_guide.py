@@ -5,6 +5,14 @@ import os
 import pytest
 from postgres_server import Server
 
+CRM = """
+CREATE TABLE leads (id int PRIMARY KEY, city text, updated_at timestamptz DEFAULT now());
+CREATE INDEX ON leads (updated_at);
+INSERT INTO leads VALUES (1, 'Oslo'), (2, 'Lima');
+CREATE VIEW cities AS SELECT city, count(*) AS leads FROM leads GROUP BY city;
+GRANT SELECT ON leads, cities TO reader;
+"""
+
 
 @pytest.mark.core
 def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
@@ -14,6 +22,9 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
     server = Server(tmp_path, wal_level="replica")
     try:
         monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
+        server.sql("CREATE ROLE app; CREATE DATABASE shop OWNER app")
+        server.sql("SET ROLE app; CREATE TABLE orders (id int PRIMARY KEY, item text, total numeric(8, 2))", "shop")
+        server.sql("INSERT INTO orders VALUES (1, 'lamp', 40), (2, 'desk', 250)", "shop")
         text = (
             (repo / "docs/postgres.md").read_text().replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
         )
@@ -39,7 +50,11 @@ def test_the_polling_page_works_as_written(repo, tmp_path, binary, monkeypatch):
     try:
         monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
         text = (repo / "docs/polling.md").read_text()
-        text = text.replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
+        server.sql("CREATE DATABASE crm; CREATE ROLE reader LOGIN PASSWORD 'secret'")
+        server.sql(CRM, "crm")
+        monkeypatch.setenv("DATABASE_URL", server.url("crm", "reader:secret"))
         assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
+        server.sql("UPDATE leads SET city = 'Oslo', updated_at = now() WHERE id = 2", "crm")
+        follow(f"{text}```console\n$ tidegate read crm.cities -o csv\ncity,leads\nOslo,2\n```", tmp_path, binary)
     finally:
         server.close()

@@ -216,8 +216,12 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
     server = Server(tmp_path)
     try:
         monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
+        server.sql("CREATE DATABASE shop")
+        server.sql("CREATE TABLE orders (id int PRIMARY KEY, item text, total numeric(8, 2))", "shop")
+        server.sql("INSERT INTO orders VALUES (1, 'lamp', 40), (2, 'desk', 250)", "shop")
+        monkeypatch.setenv("DATABASE_URL", server.url("shop"))
+        follow("```console\n$ tidegate mirror env:DATABASE_URL --once\n```", tmp_path, binary)
         text = (repo / "docs/views.md").read_text()
-        text = text.replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
         assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
     finally:
         server.close()
