@@ -4,7 +4,7 @@ import pytest
 
 PAGES_MAX = 60
 # Counted as by `wc -w`, so examples and the bars of tables count too.
-WORDS_MAX = 54_500
+WORDS_MAX = 45_000
 README_LINES_MAX = 120
 NOT_COUNTED = {"CHANGELOG.md", "internals", "reference"}
 
