@@ -9,7 +9,7 @@ import duckdb
 import pytest
 import tidegate
 from support.sample_seed import SEED
-from view_queries import ALL_OPERATORS, COLUMNS, for_duckdb, literals, nested_query, query, row
+from view_queries import ALL_OPERATORS, COLUMNS, DUCKDB_SETTINGS, for_duckdb, literals, nested_query, query, row
 
 IS_FULL_TIER = os.environ.get("TIDEGATE_TEST_TIER") == "full"
 SIZES = {"a": 14, "b": 9, "few": 3, "emptied": 2}
@@ -63,7 +63,7 @@ def open_tables(serve):
 
     def fill(seed):
         rng = random.Random(seed)
-        sql, reference = tidegate.connect(serve().endpoint).sql, duckdb.connect(config={"threads": 1})
+        sql, reference = tidegate.connect(serve().endpoint).sql, duckdb.connect().execute(DUCKDB_SETTINGS)
         columns = ", ".join(f"{name} {kind}" for name, kind in COLUMNS.items())
         script = ""
         for table, size in SIZES.items():

@@ -11,7 +11,7 @@ import pytest
 import tidegate
 from readers import open_duckdb
 from support.sample_seed import SEED
-from view_queries import COLUMNS, OPERATORS, RECOMPUTED_OPERATORS, for_duckdb, literals, row, view_query
+from view_queries import COLUMNS, DUCKDB_SETTINGS, OPERATORS, RECOMPUTED_OPERATORS, for_duckdb, literals, row, view_query
 
 TABLES = ["events", "keyed", "bag"]
 NAMES = ", ".join(COLUMNS)
@@ -27,7 +27,7 @@ class Scenario:
         self.serve = serve
         self.rng = random.Random(seed)
         self.duckdb = open_duckdb()
-        self.duckdb.execute("SET threads = 1")
+        self.duckdb.execute(DUCKDB_SETTINGS)
         self.views = {}
         self.checked = Counter()
         self.sequence = 0

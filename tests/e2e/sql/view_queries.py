@@ -44,6 +44,8 @@ OPERATORS += ["holistic", "grouping sets", "exploded groups", "joined groups", "
 # A view recomputes these, from its stored groups if their inputs are aggregates.
 RECOMPUTED_OPERATORS = ["top", "running total", "inequality join"]
 ALL_OPERATORS = [*OPERATORS, *RECOMPUTED_OPERATORS, "nested condition"]
+# DuckDB 1.5 drops a left join on a group's key even after `unnest` has repeated that key.
+DUCKDB_SETTINGS = "SET threads = 1; SET disabled_optimizers = 'join_elimination'"
 
 
 def for_duckdb(query: str) -> str:
