@@ -65,7 +65,7 @@ A node serves these metrics at `/metrics`. [Monitoring](../monitoring.md#metrics
 
 # A node omits the metrics that have no series, so they are read from the code that registers them.
 METRIC_SOURCES = ["engine/src/monitoring/counters.rs", "server/src/http/scrape.rs", "server/src/http/scrape/*.rs"]
-METRIC = re.compile(r'(register\(\s*)?"([a-z_]+)",\s*(?:"([A-Z][^"]*)"|help\b)')
+METRIC = re.compile(r'(register\(\s*)?"([a-z_]+)",\s*(?:"((?:[A-Z]|1 )[^"]*)"|help\b)')
 METRIC_HELP = re.compile(r'let help =\s*"([^"]*)"')
 # The registry appends `_total` to the others, which are counters.
 REGISTERED_WITHOUT_SUFFIX = {"batch_phase_seconds", "reload_failed"}

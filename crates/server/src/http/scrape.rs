@@ -126,7 +126,7 @@ impl Scrape {
     fn process(&mut self, readiness: Readiness) {
         self.gauge(
             "build_info",
-            "Always 1",
+            "1 for the node's version",
             &[("version", env!("CARGO_PKG_VERSION"))],
             1,
         );
@@ -228,7 +228,12 @@ impl Scrape {
             metrics().declare_table(&table.name);
             let labels = &[("table", table.name.as_str())];
             let location = ("location", table.location.as_str());
-            self.gauge("table_info", "Always 1", &[labels[0], location], 1);
+            self.gauge(
+                "table_info",
+                "1 for a table's location",
+                &[labels[0], location],
+                1,
+            );
             self.gauge("table_version", "Latest version", labels, version.0 as f64);
             let quarantined = matches!(table.status, TableStatus::Quarantined { .. });
             self.gauge(
@@ -368,7 +373,7 @@ impl Scrape {
         let name = ("pipeline", view.name.as_str());
         self.gauge(
             "pipeline_state",
-            "Always 1",
+            "1 for a pipeline's current state",
             &[name, ("state", &view.state)],
             1,
         );
@@ -401,7 +406,12 @@ impl Scrape {
         }
         if let Some(owner) = view.owner {
             let labels = &[name, ("node", &owner.to_string())];
-            self.gauge("pipeline_owner", "Always 1", labels, 1);
+            self.gauge(
+                "pipeline_owner",
+                "1 for the node that runs a pipeline",
+                labels,
+                1,
+            );
         }
         let times = view
             .tables

@@ -43,7 +43,12 @@ impl Scrape {
                 ("code", warning.kind.code()),
                 ("address", warning.endpoint.as_str()),
             ];
-            self.gauge("cluster_warning", "Always 1", labels, 1);
+            self.gauge(
+                "cluster_warning",
+                "1 for each current warning about a node",
+                labels,
+                1,
+            );
         }
     }
 }

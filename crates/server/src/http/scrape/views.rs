@@ -11,7 +11,7 @@ impl Scrape {
             let name = ("table", view.name.as_str());
             self.gauge(
                 "view_state",
-                "Always 1",
+                "1 for a view's current state",
                 &[name, ("state", view.state.as_str())],
                 1,
             );
