@@ -23,6 +23,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - name: Free disk space, because the tests need at least 14 GB
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
       - name: Allow the user namespaces in which the full-disk tests mount a tmpfs
