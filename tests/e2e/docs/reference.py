@@ -229,6 +229,9 @@ def field_rows(fields: Json, prefix: str, links: Links) -> Iterator[list[str]]:
         if "$ref" in field:
             continue
         name, default, text = prefix + key, field.get("default"), field["description"]
+        # Both databases share one schema.
+        if prefix == "source.mysql." and text.startswith("PostgreSQL:"):
+            continue
         for variant in variants(field):
             values = ", ".join(dict.fromkeys(map(json_code, variant.get("enum", []))))
             if values and values not in field["description"]:

@@ -27,7 +27,7 @@ commands:
   recover: {Register all tables: runbooks.md#recovering-a-lake}
   restore: {undoing: verification.md#restore-a-table-undo-a-bad-batch}
   result.expectations: {expectation: expectations.md}
-  result.unresolved: {key changes: semantics.md#key-changes}
+  result.unresolved: {key changes: semantics.md#primary-key-changes}
   result.warnings: {Warnings: reference/warnings.md}
   sql: {SQL: sql.md}
   table acknowledge: {warnings: troubleshooting.md#warnings}
@@ -81,7 +81,7 @@ warnings:
   EXPECTATION_VIOLATED: {expectation: expectations.md}
   FILE_MOVED: {archived: file-sources.md#archiving}
   HISTORY_GAP: {copied again: mirrors.md#copies, compared: mirrors.md#comparisons}
-  KEY_CHANGE_PENDING: {key change: semantics.md#key-changes}
+  KEY_CHANGE_PENDING: {key change: semantics.md#primary-key-changes}
   KEY_NOT_IDENTITY: {replica identity: guides/debezium-kafka.md#keys}
   LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-snapshots}
   MISORDERED: {lone tombstones: guides/debezium-kafka.md#compacted-topics}
@@ -103,7 +103,7 @@ warnings:
   TOPIC_MISSING: {Kafka topic: kafka.md#gaps-and-resets}
   TRANSACTIONS_HIDDEN: {polled: polling.md#late-commits}
   UNCHECKED_KEY: {'`keys`': mirrors.md#table-settings}
-  UNRESOLVED_VALUES: {key change: semantics.md#key-changes, overlapping keys: semantics.md#overlapping-keys}
+  UNRESOLVED_VALUES: {key change: semantics.md#primary-key-changes, overlapping keys: semantics.md#overlapping-keys}
   UNROUTED_RECORDS: {invalid records: kafka.md#records-and-the-schema-registry}
 fields:
   change_data_feed: {change feed: table-format.md#change-feed}
