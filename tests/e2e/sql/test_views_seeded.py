@@ -11,7 +11,16 @@ import pytest
 import tidegate
 from readers import open_duckdb
 from support.sample_seed import SEED
-from view_queries import COLUMNS, DUCKDB_SETTINGS, OPERATORS, RECOMPUTED_OPERATORS, for_duckdb, literals, row, view_query
+from view_queries import (
+    COLUMNS,
+    DUCKDB_SETTINGS,
+    OPERATORS,
+    RECOMPUTED_OPERATORS,
+    for_duckdb,
+    literals,
+    row,
+    view_query,
+)
 
 TABLES = ["events", "keyed", "bag"]
 NAMES = ", ".join(COLUMNS)
