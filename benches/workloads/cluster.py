@@ -17,6 +17,7 @@ from _cluster_inputs import Inputs
 from _cluster_large import run_large
 from _cluster_report import CURVE_NOTE, IO_NOTE
 from _cluster_stores import LocalStore, find_weed, seaweedfs
+from _report import add_record_option, publish
 from shapes import subset_of
 
 STORES = ["local", "s3"]
@@ -43,6 +44,7 @@ def arguments() -> argparse.Namespace:
         action="store_true",
         help="load, update and compact a large table on SeaweedFS, with 1 GiB per worker and a kill in each step",
     )
+    add_record_option(parser)
     options = parser.parse_args()
     if options.rows is None:
         options.rows = LARGE_ROWS if options.large else ROWS
@@ -51,8 +53,8 @@ def arguments() -> argparse.Namespace:
         parser.error(f"--bin: {options.bin} is not a file")
     if options.rows < ROWS_MIN:
         parser.error(f"--rows must be at least {ROWS_MIN}")
-    if options.large and (options.stores or options.only):
-        parser.error("--large cannot be used with --stores or --only")
+    if options.large and (options.stores or options.only or options.record):
+        parser.error("--large cannot be used with --stores, --only or --record")
     if options.large and (len(options.workers) > 1 or options.workers[0] < 2):
         parser.error("--large needs one value for --workers, of at least 2")
     options.bin = options.bin.absolute()
@@ -92,8 +94,10 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     print(IO_NOTE, end="\n\n", flush=True)
     with tempfile.TemporaryDirectory() as scratch:
-        print("## Summary", *summaries(options, weed, Path(scratch).resolve()), sep="\n\n")
-    print("\nAll tables hold the expected rows.")
+        summary = "\n\n".join(summaries(options, weed, Path(scratch).resolve()))
+    print("## Summary")
+    publish("cluster", summary, options.bin, options.record)
+    print("All tables hold the expected rows.")
 
 
 if __name__ == "__main__":

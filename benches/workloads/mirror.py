@@ -257,7 +257,7 @@ def main() -> None:
             bench = Bench(options.bin, source, directory)
             costs += bench.throughput(transactions, target.url("postgres"))
             delays.append(bench.freshness(transactions + 1, 5_000))
-            costs += bench.wide_copy(options.rows // 10) + bench.wide_copy(options.rows)
+            costs += bench.wide_copy(options.rows)
     size = f"{options.rows:,} rows are copied, and the backlog has {4 * transactions:,} changes."
     cost_table = table(["Database", "Phase", "Tool", "CPU (s)", "Source's CPU (s)", "Peak (MiB)"], costs)
     delay_table = table(["Database", "Commit to commit, p50 (s)", "p99 (s)"], delays)

@@ -140,12 +140,15 @@ def measure(options: argparse.Namespace, scale: float) -> tuple[list[View], floa
 
 
 def report(scale: float, views: list[View], changes: list[str]) -> str:
+    """Prints the figures of each query, and returns their summary."""
     header = [f"CPU ms at scale {scale:g}", "DuckDB", "Recomputing", "No change", *map(CHANGES.__getitem__, changes)]
     rows = []
     for view in views:
         duckdb_ms = view.duckdb_ms(view.samples) if view.samples else None
         rows.append([view.name, duckdb_ms, view.recompute_ms, view.unchanged_ms, *map(view.cell, changes)])
-    lines = [table(header, rows), "", "A cell is empty if the view reads no changed table."]
+    print(table(header, rows), "A cell is empty if the view reads no changed table.", sep="\n\n")
+    recomputed = [shown(pick([view.recompute_ms for view in views])) for pick in (min, max)]
+    lines = [f"At scale {scale:g}, recomputing a view takes {' to '.join(recomputed)} CPU ms."]
     if changed := [view for view in views if "recent" in view.samples]:
         median = statistics.median(view.refresh_ms("recent") / view.duckdb_ms(["recent"]) for view in changed)
         lines.append(f"For recent orders, the median refresh takes **{median:.2f}** of DuckDB's time.")
