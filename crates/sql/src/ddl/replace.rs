@@ -1,6 +1,7 @@
 //! `CREATE OR REPLACE TABLE` of an existing table. Earlier versions stay readable.
 
 use futures::FutureExt;
+use tidegate_apply::not_null_property;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
@@ -56,8 +57,10 @@ async fn overwrite(
     query: Option<Fragment>,
 ) -> Result<Outcome> {
     let table = &stored.spec.name;
-    if spec.expectations != stored.spec.expectations {
-        writer.alter_table(table, spec.clone()).await?;
+    // The new rows are checked against the stored constraints, so those change first.
+    let changes_constraints = with_constraints_of(&spec, stored) != stored.spec;
+    if changes_constraints {
+        adopt_constraints(writer, table, &spec).await?;
     }
     let statement = Dml {
         table: vec![table.clone()],
@@ -69,7 +72,40 @@ async fn overwrite(
             query,
         }),
     };
-    let outcome = dml::edit(context, writer, table, statement).boxed().await?;
-    writer.alter_table(table, spec).await?;
-    Ok(outcome)
+    match dml::edit(context, writer, table, statement).boxed().await {
+        Ok(outcome) => {
+            writer.alter_table(table, spec).await?;
+            Ok(outcome)
+        }
+        Err(error) => {
+            if changes_constraints
+                && let Err(cause) = adopt_constraints(writer, table, &stored.spec).await
+            {
+                return Err(error.with_hint(format!(
+                    "table {table} keeps the new constraints, because restoring its earlier ones failed: {cause}"
+                )));
+            }
+            Err(error)
+        }
+    }
+}
+
+async fn adopt_constraints(writer: &Embedded, table: &str, source: &TableSpec) -> Result<()> {
+    let derive = |stored: &ResolvedSpec| Ok(with_constraints_of(source, stored));
+    writer.alter_table_with(table, &derive).await?;
+    Ok(())
+}
+
+/// The stored spec, with the expectations and the `NOT NULL` columns of `source`.
+fn with_constraints_of(source: &TableSpec, stored: &ResolvedSpec) -> TableSpec {
+    let mut spec = stored.spec.clone();
+    spec.expectations.clone_from(&source.expectations);
+    for known in &stored.columns {
+        let key = not_null_property(&known.column.name);
+        match source.properties.get(&key) {
+            Some(value) => spec.properties.insert(key, value.clone()),
+            None => spec.properties.remove(&key),
+        };
+    }
+    spec
 }
