@@ -19,6 +19,7 @@ from ._results import (
     TableInfo,
     TableSource,
     TableVersion,
+    ViewStatus,
 )
 from ._statements import col, expr, struct
 from ._status import ClusterStatus, ClusterUpgrade, ClusterWarning, NodeStatus
@@ -54,6 +55,7 @@ __all__ = [
     "VacuumResult",
     "Verification",
     "VerifyResult",
+    "ViewStatus",
     "col",
     "connect",
     "expr",

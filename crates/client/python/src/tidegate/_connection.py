@@ -30,6 +30,11 @@ class Connection(FlowClient, JobClient, PipelineClient, StatusClient):
         """The node that calls currently go to."""
         return self._cluster.current.endpoint
 
+    @property
+    def has_private_node(self) -> bool:
+        """Whether the node stops when this connection closes, and with it all automatic refreshes."""
+        return isinstance(self._local, LocalNode)
+
     def cursor(self) -> Cursor:
         """Returns a DB-API cursor in this connection's SQL session."""
         return Cursor(self)

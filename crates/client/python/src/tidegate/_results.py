@@ -95,6 +95,16 @@ class KeyRangeInfo:
 
 
 @dataclass(frozen=True)
+class ViewStatus:
+    """How current a materialized view is. `lag_seconds` is None if the lag is unknown."""
+
+    state: str
+    lag_seconds: float | None
+    overdue_seconds: float
+    reason: str | None
+
+
+@dataclass(frozen=True)
 class TableInfo:
     """A table at its latest version. `watermark` is None before the first event. `warnings` are unacknowledged."""
 
@@ -108,6 +118,7 @@ class TableInfo:
     spec: dict[str, Any]
     warnings: list[BatchWarning] = field(default_factory=list)
     key_ranges: list[KeyRangeInfo] = field(default_factory=list)
+    view: ViewStatus | None = None
 
 
 @dataclass(frozen=True)
@@ -212,6 +223,16 @@ def table_from_message(table: Any) -> TableInfo:
         spec=json.loads(table.spec)["spec"],
         warnings=warnings_from_message(table),
         key_ranges=[_key_range_from_message(key_range) for key_range in getattr(table, "key_ranges", ())],
+        view=_view_from_message(table.view) if hasattr(table, "view") and table.HasField("view") else None,
+    )
+
+
+def _view_from_message(view: Any) -> ViewStatus:
+    return ViewStatus(
+        state=view.state,
+        lag_seconds=view.lag_seconds if view.HasField("lag_seconds") else None,
+        overdue_seconds=view.overdue_seconds,
+        reason=view.reason or None,
     )
 
 
