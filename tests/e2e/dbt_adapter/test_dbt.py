@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shutil
+from decimal import Decimal
 from itertools import permutations
 from pathlib import Path
 
@@ -147,9 +148,52 @@ def test_column_changes_and_a_rejected_location_lose_nothing(dbt, lake, tmp_path
     dbt.model("moved", "select 2 as n", "table", location_root=str(tmp_path / "outside"))
     printed = build("double(1.125) AS n", succeeds=False)
     assert "ERROR=3" in printed and "INVALID_LOCATION" in printed
-    assert set(re.findall(r"(\w+)`: column n cannot hold", printed)) == {"appended", "history"}
+    assert set(re.findall(r"(\w+)`: column n cannot hold", printed)) == {"appended", "history", "synced"}
     assert rows(lake, "history", "n") == [(1.25,), (1.5,)]
     assert (rows(lake, "synced"), rows(lake, "moved")) == ([(1, 1.25, "b")], [(1,)])
+
+
+def test_a_column_takes_a_type_that_holds_its_old_and_new_values(dbt, lake):
+    def build(value, **options):
+        lake.sql(f"CREATE OR REPLACE TABLE input AS SELECT 1 AS id, {value} AS n")
+        return dbt.run("build", **options)
+
+    config = "{{ config(unique_key='id', strategy='check', check_cols=['n']) }}"
+    dbt.write("snapshots/history.sql", "{% snapshot history %}" + config + "select * from input{% endsnapshot %}")
+    dbt.model("appended", "select * from input", "incremental")
+    dbt.model("synced", "select * from input", "incremental", on_schema_change="sync_all_columns")
+    values = {"12345678.25": "DECIMAL(10, 2)", "1.2345": "DECIMAL(10, 4)", "2.5": "DECIMAL(2, 1)"}
+    for value, data_type in values.items():
+        assert "cannot hold" not in build(f"CAST({value} AS {data_type})")
+    expected = {(Decimal(value),) for value in values}
+    assert [set(rows(lake, name, "n")) for name in ["history", "appended", "synced"]] == [expected] * 3
+
+    printed = build("'1.23456'", succeeds=False)
+    assert set(re.findall(r"(\w+)`: column n cannot hold", printed)) == {"appended", "history", "synced"}
+    assert [set(rows(lake, name, "n")) for name in ["history", "synced"]] == [expected] * 2
+
+
+def test_a_documented_view_keeps_its_columns_by_name(dbt, lake):
+    lake.sql("CREATE TABLE input AS SELECT 1 AS a, 2 AS b")
+    dbt.write("models/schema.yml", {"models": [{"name": "staged", "columns": [{"name": "a", "description": "A"}]}]})
+    dbt.model("staged", "select * from input -- a comment", "view", persist_docs={"columns": True})
+    dbt.run("run")
+    lake.sql("CREATE OR REPLACE TABLE input AS SELECT 3 AS c, 2 AS b, 1 AS a")
+    assert rows(lake, "staged") == [(1, 2)]
+
+
+def test_views_follow_their_inputs_without_a_running_node(dbt, cli):
+    dbt.profile(local=cli.env["TIDEGATE_LOCAL"], binary=cli.binary)
+    dbt.model("base", "select 1 as n", "table")
+    dbt.model("total", "select sum(n) as n from {{ ref('base') }}", "materialized_view")
+    dbt.model("report", "select n from {{ ref('total') }}", "table")
+    dbt.run("run")
+    dbt.model("base", "select 2 as n", "table")
+    dbt.run("run", "--select", "base")
+    assert cli.json("read", "gold.total") == [{"n": 2}]
+    cli.run("sql", "INSERT INTO gold.base VALUES (3)")
+    dbt.run("run", "--select", "report")
+    assert cli.json("read", "gold.report") == [{"n": 5}]
 
 
 def test_seeds_of_any_size_load_whole_or_not_at_all(dbt, cli):

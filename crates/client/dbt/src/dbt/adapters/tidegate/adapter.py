@@ -86,20 +86,40 @@ class TidegateAdapter(SparkAdapter):
         unfit = []
         for column in self.get_columns_in_relation(new_rows):
             stored = stored_types.get(column.name.lower(), column.dtype)
-            # A string that does not fit fails the write itself.
-            if stored == column.dtype or column.is_string():
+            if stored == column.dtype:
                 continue
-            # Maps cannot be compared, but their text can.
-            restored = f"string(try_cast(try_cast({column.quoted} as {stored}) as {column.dtype}))"
-            query = f"select 1 from {new_rows} where not ({restored} <=> string({column.quoted})) limit 1"
             try:
-                if self.connections.add_select_query(query)[1].rowcount:
-                    self.execute(f"alter table {table} alter column {column.quoted} type {column.dtype}")
+                if not self._can_hold(stored, new_rows, column):
+                    wider = self._common_type(table, new_rows, column)
+                    if not (self._can_hold(wider, new_rows, column) and self.try_alter_type(table, column.name, wider)):
+                        unfit.append(column)
             except DbtDatabaseError as error:
-                if _code(error) not in ("INVALID_ALTER", "INVALID_EXPRESSION"):
+                # The two types cannot be converted into each other.
+                if _code(error) != "INVALID_EXPRESSION":
                     raise
                 unfit.append(column)
         return unfit
+
+    def _can_hold(self, data_type: str, rows: TidegateRelation, column: TidegateColumn) -> bool:
+        # Maps cannot be compared, but their text can.
+        restored = f"string(try_cast(try_cast({column.quoted} as {data_type}) as {column.dtype}))"
+        query = f"select 1 from {rows} where not ({restored} <=> string({column.quoted})) limit 1"
+        return not self.connections.add_select_query(query)[1].rowcount
+
+    def _common_type(self, first: TidegateRelation, second: TidegateRelation, column: TidegateColumn) -> str:
+        union = f"select {column.quoted} from {first} union all select {column.quoted} from {second}"
+        return str(self.get_column_schema_from_query(union)[0].dtype)
+
+    @available
+    def try_alter_type(self, table: TidegateRelation, column_name: str, data_type: str) -> bool:
+        """Returns False if the table does not support this conversion."""
+        try:
+            self.execute(f"alter table {table} alter column {quote(column_name)} type {data_type}")
+        except DbtDatabaseError as error:
+            if _code(error) not in ("INVALID_ALTER", "UNSUPPORTED"):
+                raise
+            return False
+        return True
 
     @available
     def in_place_of(self, relation: TidegateRelation, caller: Callable[[], str]) -> str:

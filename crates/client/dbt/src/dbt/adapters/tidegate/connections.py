@@ -14,6 +14,8 @@ from dbt_common.exceptions import DbtDatabaseError
 
 import tidegate
 
+from .relation import quote
+
 logger = AdapterLogger("Tidegate")
 
 
@@ -65,6 +67,24 @@ class TidegateCredentials(Credentials):
         )
 
 
+def _refresh_views_that_are_behind(client: tidegate.Connection) -> None:
+    """Does the pending automatic refreshes, because a private node runs only as long as dbt does."""
+    if not client.has_private_node:
+        return
+    session = client.session(on_warning=lambda line: logger.warning("{}", line))
+    query = "SELECT table_name FROM system.information_schema.tables WHERE table_type = 'MATERIALIZED_VIEW'"
+    view_names = {name for (name,) in session.cursor().execute(query)}
+    for name in session.tables() if view_names else []:
+        # Describing a table reads its log, which is too slow for all tables of a large lake.
+        if name.rpartition(".")[2] not in view_names:
+            continue
+        try:
+            if (view := session.describe(name).view) and view.state == "behind":
+                session.sql(f"REFRESH MATERIALIZED VIEW {'.'.join(map(quote, name.split('.')))}")
+        except tidegate.TidegateError as error:
+            logger.warning("failed to bring {} up to date: {}", name, error)
+
+
 class TidegateConnectionManager(SQLConnectionManager):
     """Gives each dbt connection a SQL session of its own, which ends with its model."""
 
@@ -97,6 +117,7 @@ class TidegateConnectionManager(SQLConnectionManager):
                     return client
             client = credentials.connect()
             cls._clients.append((credentials, client))
+            _refresh_views_that_are_behind(client)
             return client
 
     def cleanup_all(self) -> None:
@@ -104,7 +125,8 @@ class TidegateConnectionManager(SQLConnectionManager):
         with self._clients_lock:
             while self._clients:
                 _, client = self._clients.pop()
-                client.close()
+                with client:
+                    _refresh_views_that_are_behind(client)
 
     @contextmanager
     def exception_handler(self, sql: str) -> Iterator[None]:

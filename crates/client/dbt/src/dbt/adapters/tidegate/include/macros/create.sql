@@ -6,6 +6,10 @@
   {%- if has_contract -%}
     {%- do get_assert_columns_equivalent(sql) -%}
     {%- set sql = get_select_subquery(sql) -%}
+  {%- elif relation.is_view and config.persist_column_docs() and model.columns -%}
+    {#- A view's column list binds by position, so a `*` must not follow the columns of its input. -#}
+    {%- set names = adapter.get_column_schema_from_query(sql) | join(', ', attribute='quoted') -%}
+    {%- set sql = 'select ' ~ names ~ ' from (\n' ~ sql ~ '\n) as model_subq' -%}
   {%- endif -%}
   create or replace {{ relation.type | replace('_', ' ') }} {{ relation }}
   {%- if has_contract or (config.persist_column_docs() and model.columns) %}

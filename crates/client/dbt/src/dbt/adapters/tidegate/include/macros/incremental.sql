@@ -14,7 +14,8 @@
       {% set on_schema_change = incremental_validate_on_schema_change(config.get('on_schema_change')) %}
       {% set columns = process_schema_changes(on_schema_change, new_rows, relation) %}
       {% for column in adapter.widen_columns(relation, new_rows) %}
-        {% do exceptions.warn(tidegate_unfit_message(relation, column) ~ '; run it with --full-refresh') %}
+        {% set report = exceptions.raise_database_error if on_schema_change == 'sync_all_columns' else exceptions.warn %}
+        {% do report(tidegate_unfit_message(relation, column) ~ '; run it with --full-refresh') %}
       {% endfor %}
       {% call statement('main') %}
         {# With --empty, a strategy that overwrites would delete the stored rows. #}
@@ -36,10 +37,11 @@
   {{ return({'relations': [relation]}) }}
 {% endmaterialization %}
 
-{# Columns are dropped only after the new rows have committed, so that a failed run loses no values. #}
+{# Columns are dropped only after the new rows have committed, so that a failed run loses no values. A column that cannot
+   take its new type stays as it is, if it can hold the new values. #}
 {% macro tidegate__sync_column_schemas(on_schema_change, relation, changes) %}
   {% for change in changes.new_target_types if on_schema_change == 'sync_all_columns' %}
-    {% do alter_column_type(relation, change.column_name, change.new_type) %}
+    {% do adapter.try_alter_type(relation, change.column_name, change.new_type) %}
   {% endfor %}
   {% do create_columns(relation, changes.source_not_in_target) %}
 {% endmacro %}
