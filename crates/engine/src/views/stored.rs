@@ -1,16 +1,17 @@
 //! What one version of a table says about its refreshes and its inputs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use arrow::datatypes::Fields;
+use arrow::datatypes::DataType;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::view::{Obstacles, Progress, ViewFacts};
 use tidegate_change::{Code, Result, TableSpec, TableVersion};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
 use tidegate_delta::{Domain, TableSnapshot};
 
-use crate::lineage::{Lineage, VIEW_DEFINITION, VIEW_PREFIX, trigger};
+use crate::lineage::{Lineage, VIEW_DEFINITION, VIEW_PREFIX, column_id, trigger};
 use crate::reader::{Reader, resolved_spec};
 
 /// The property of a view with an active `SCHEDULE EVERY`: its period in seconds.
@@ -55,12 +56,25 @@ pub(crate) fn pipelines_of(snapshot: &TableSnapshot) -> Vec<&str> {
         .collect()
 }
 
+/// The id and the type of each column, by its name. The id tells a column from a later one of the same name.
+type Columns = BTreeMap<String, (String, DataType)>;
+
+fn columns_of(resolved: &ResolvedSpec, snapshot: &TableSnapshot) -> Columns {
+    let fields = snapshot.schema().arrow().fields().iter();
+    let columns = fields.map(|field| {
+        let id = column_id(&resolved.column_changes, field.name());
+        (field.name().clone(), (id, field.data_type().clone()))
+    });
+    columns.collect()
+}
+
 #[derive(Debug)]
 pub(super) struct StoredTable {
     id: String,
     pub(super) version: TableVersion,
+    /// The commit time of a logical view's version, or of a scheduled view's last refresh.
     time_ms: i64,
-    columns: Fields,
+    columns: Columns,
     /// The pipelines that have written it.
     pub(super) pipelines: Vec<String>,
     /// None unless it is a materialized view.
@@ -85,16 +99,30 @@ impl StoredTable {
         name: &str,
         snapshot: &TableSnapshot,
     ) -> Result<Self> {
-        let spec = resolved_spec(name, snapshot)?.spec;
+        let resolved = resolved_spec(name, snapshot)?;
+        let columns = columns_of(&resolved, snapshot);
+        let spec = resolved.spec;
         let mut lineage = Lineage::of(snapshot)?.unwrap_or_default();
         let has_query = spec.properties.contains_key(VIEW_DEFINITION);
         let is_logical = name.starts_with(VIEW_PREFIX);
         let period = schedule(&spec).filter(|_| lineage.has_other_inputs);
+        // A later commit, such as one of a comment, does not postpone a schedule.
+        let version = match lineage.refresh.as_ref().filter(|_| period.is_some()) {
+            Some(refresh) => TableVersion(refresh.version),
+            None => snapshot.version,
+        };
         let time_ms = match snapshot.in_commit_timestamp_ms {
-            None if is_logical || period.is_some() => {
-                reader.log(name)?.timestamp_of(snapshot.version).await?
+            Some(time_ms) if version == snapshot.version => time_ms,
+            _ if is_logical || period.is_some() => {
+                let log = reader.log(name)?;
+                match log.timestamp_of(version).await {
+                    Err(error) if error.code() == Code::Expired => {
+                        log.timestamp_of(snapshot.version).await?
+                    }
+                    found => found?,
+                }
             }
-            known => known.unwrap_or_default(),
+            _ => 0,
         };
         let view = match trigger(&spec) {
             _ if is_logical || !has_query => None,
@@ -124,7 +152,7 @@ impl StoredTable {
             id: snapshot.metadata.id.clone(),
             version: snapshot.version,
             time_ms,
-            columns: snapshot.schema().arrow().fields().clone(),
+            columns,
             pipelines,
             view,
             inputs: inputs.collect(),
@@ -180,12 +208,9 @@ impl FollowedInput {
             return Ok(Some(time_ms));
         }
         let has_all_columns = match reader.snapshot(&self.name, Some(after)).await {
-            Ok(earlier) => earlier.schema().arrow().fields().iter().all(|old| {
-                latest
-                    .columns
-                    .find(old.name())
-                    .is_some_and(|(_, new)| new.data_type() == old.data_type())
-            }),
+            Ok(earlier) => columns_of(&resolved_spec(&self.name, &earlier)?, &earlier)
+                .iter()
+                .all(|(name, column)| latest.columns.get(name) == Some(column)),
             Err(error) if error.code() == Code::Expired => false,
             Err(error) => return Err(error),
         };
