@@ -262,7 +262,7 @@ def fields_page(reference: Json, links: Links) -> Iterator[str]:
         yield from section(f"### Pipeline {name}", {name: pipeline[name]})
 
 
-def metrics_page(_reference: Json, links: Links) -> Iterator[str]:
+def metrics_page(reference: Json, links: Links) -> Iterator[str]:
     rows = []
     for path in (path for pattern in METRIC_SOURCES for path in (DOCS.parent / "crates").glob(pattern)):
         source = path.read_text()
