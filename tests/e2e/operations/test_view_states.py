@@ -74,6 +74,28 @@ def test_only_unread_changes_make_a_view_stale(cli):
     assert state(cli, "hr.silver") == "stale"
 
 
+def test_another_column_with_the_same_name_makes_a_view_stale(cli):
+    cli.run("sql", MODEL.format("") + "ALTER TABLE hr.t DROP COLUMN n; ALTER TABLE hr.t ADD COLUMN n STRING")
+    assert state(cli, "hr.silver") == "stale"
+    cli.run("sql", "REFRESH MATERIALIZED VIEW hr.silver")
+    assert (state(cli, "hr.silver"), cli.rows("hr.silver")) == ("current", [{"id": 1, "n": None}])
+
+
+def test_a_refresh_does_not_make_a_view_follow_an_earlier_version(cli):
+    tables = "CREATE TABLE past AS SELECT 1 AS id; CREATE TABLE t AS SELECT 1 AS id;"
+    cli.run("sql", tables + "CREATE MATERIALIZED VIEW v AS SELECT id FROM t JOIN past VERSION AS OF 0 USING (id)")
+    cli.run("sql", "INSERT INTO t VALUES (1), (2); REFRESH MATERIALIZED VIEW v; INSERT INTO past VALUES (2)")
+    assert (state(cli, "v"), cli.rows("v")) == ("current", [{"id": 1}] * 2)
+
+
+def test_a_comment_does_not_postpone_a_schedule(cli, eventually):
+    view = "CREATE MATERIALIZED VIEW v SCHEDULE EVERY 3 SECONDS AS SELECT now() AS at"
+    cli.run("sql", f"SET tidegate.schedules = true; {view}")
+    eventually(lambda: state(cli, "v") == "behind")
+    cli.run("sql", "COMMENT ON TABLE v IS 'overdue'")
+    assert state(cli, "v") == "behind"
+
+
 def test_a_failure_reaches_a_view_through_a_flow(serve, eventually):
     node = serve()
     node.run("sql", TRIGGERED + "CREATE OR REFRESH STREAMING TABLE copy AS SELECT * FROM STREAM hr.silver")

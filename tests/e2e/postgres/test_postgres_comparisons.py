@@ -57,6 +57,25 @@ def test_a_query_warns_exactly_if_it_differs_from_the_database(db):
     assert_only_differences_warn(db, queries)
 
 
+def test_the_elements_of_an_array_keep_their_marks(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, ns numeric[], ms mood[], c char(4), names text[])")
+    db.sql("INSERT INTO t VALUES (1, '{9, 10}', '{sad, happy}', 'ab', '{a, b}')")
+    db.sync()
+    for query in [
+        "SELECT max(x) FROM (SELECT explode(ns) AS x FROM t)",
+        "SELECT max(x) FROM t LATERAL VIEW posexplode(ms) e AS position, x",
+        "SELECT greatest(ns[0], ns[1]) FROM t",
+    ]:
+        assert mirror_result(db, query)[1], query
+    exploded = "SELECT x FROM (SELECT explode(ns) AS x FROM t) WHERE x > 9.5"
+    assert mirror_result(db, exploded) == (source_rows(db, "SELECT x FROM t, unnest(ns) x WHERE x > 9.5"), False)
+    assert mirror_result(db, "SELECT id FROM t WHERE array_contains(array('ab'), c)")[1]
+    assert mirror_result(db, "SELECT id FROM t WHERE array_contains(ms, 'sad') AND array_contains(names, 'a')") == (
+        [["1"]],
+        False,
+    )
+
+
 def test_a_numeric_compares_with_a_number_by_value(db):
     values = f"'{{1.0, 50.5, 50.00, -0.5, -7, NaN, -Infinity, 1e50, 50.{'0' * 50}1, NULL}}'::numeric[]"
     db.sql(f"CREATE TABLE t AS SELECT id, n FROM unnest({values}) WITH ORDINALITY u(n, id)")
@@ -107,8 +126,10 @@ def test_views_follow_a_wider_integer_without_a_new_reader_feature(db, cli):
     features = DeltaTable(cli.location("shop.silver")).protocol().reader_features
     db.sql("ALTER TABLE t ALTER v TYPE bigint; INSERT INTO t VALUES (3, 10)")
     assert "TABLE_RECREATED" not in db.sync()
+    assert db.warnings("shop.silver") == ["VIEW_INEXACT"]
     db.sql("INSERT INTO t VALUES (2, 5000000000)")
     assert "streams of the view must start over" in db.sync()
+    assert "VIEW_INEXACT" not in db.warnings("shop.silver")
     assert cli.rows("shop.gold") == [{"highest": 5_000_000_000}]
     assert DeltaTable(cli.location("shop.silver")).protocol().reader_features == features
 

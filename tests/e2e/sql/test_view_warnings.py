@@ -66,6 +66,26 @@ def test_auto_cdc_stores_a_pair_once_and_warns_if_its_deliveries_differ(cli, scd
         assert ("deliver a pair twice" in output) == (table == "differing")
 
 
+def test_a_view_warns_while_its_column_is_narrower_than_its_input(cli):
+    view = "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT * FROM t"
+    sql(cli, f"{TABLE} {view}; ALTER TABLE t ALTER COLUMN n TYPE BIGINT; INSERT INTO t VALUES (3, 3000000)")
+    for _ in range(2):
+        assert "column n of v is int, but its query now returns bigint" in sql(cli, REFRESH).lower()
+    assert "VIEW_INEXACT" not in sql(cli, f"{view}; {REFRESH}")
+    assert cli.json("sql", "SELECT max(n * 1000) AS m FROM v") == [{"m": 3_000_000_000}]
+
+
+def test_a_trigger_warns_if_rows_come_from_files_or_the_clock(cli):
+    path = cli.cwd / cli.write("rows.jsonl", '{"id": 1}\n')
+    for query, cause in [
+        (f"SELECT id FROM read_files('{path}', format => 'json')", "reads files"),
+        ("SELECT explode(sequence(current_date() - 2, current_date())) AS day", "by the clock"),
+    ]:
+        assert cause in sql(cli, f"CREATE OR REPLACE MATERIALIZED VIEW v TRIGGER ON UPDATE AS {query}")
+        scheduled = f"CREATE OR REPLACE MATERIALIZED VIEW v SCHEDULE EVERY 1 DAY AS {query}"
+        assert "VIEW_INEXACT" not in sql(cli, f"SET tidegate.schedules = true; {scheduled}")
+
+
 def test_each_view_of_a_cycle_names_it(cli):
     sql(cli, f"{TABLE} CREATE MATERIALIZED VIEW v AS SELECT * FROM t; CREATE MATERIALIZED VIEW w AS SELECT * FROM v")
     assert "view v depends on itself" in sql(cli, "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT * FROM w")

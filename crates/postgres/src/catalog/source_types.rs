@@ -123,11 +123,11 @@ impl BaseType {
 }
 
 impl Table {
-    /// Its columns whose stored text compares differently from their values.
+    /// Its columns whose stored text, or array of text, compares differently from their values.
     #[must_use]
     pub fn text_comparisons(&self) -> TextComparisons {
         let columns = self.shape.columns.iter();
-        let texts = columns.filter(|column| column.data_type() == DataType::Utf8);
+        let texts = columns.filter(|column| column.value_type() == DataType::Utf8);
         let marked = texts.filter_map(|column| {
             let marks = self
                 .base_types

@@ -24,6 +24,7 @@ impl Planner<'_> {
     /// The rows of the latest version, as the inserts of a change feed.
     pub(super) async fn external_inserts(&mut self, location: &str) -> Result<StreamedRows> {
         self.is_repeatable = false;
+        self.reads_files = true;
         let path = self.context.session.path(location)?;
         let opened = self.context.engine.host.delta(&path).await;
         let table = opened.map_err(|error| error.context(location))?;

@@ -79,6 +79,8 @@ pub(crate) struct Planner<'a> {
     is_repeatable: bool,
     /// Whether it reads `information_schema`, whose rows depend on the caller's roles.
     pub(crate) reads_catalog: bool,
+    /// Whether it reads files or a Delta table by its path, whose changes trigger no view.
+    pub(crate) reads_files: bool,
     /// Whether it calls a function such as `now()` or `rand()`.
     has_varying_calls: bool,
     /// The lowercase columns of all relations.
@@ -107,6 +109,7 @@ impl<'a> Planner<'a> {
             settings: context.session.query_settings(),
             is_repeatable: true,
             reads_catalog: false,
+            reads_files: false,
             has_varying_calls: false,
             columns: HashSet::new(),
             open_views: Vec::new(),

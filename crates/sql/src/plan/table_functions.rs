@@ -66,6 +66,7 @@ impl Planner<'_> {
             "table_changes" => self.table_changes(&arguments).await?,
             "verify_view" => self.verify_view(&arguments).await?,
             "read_files" | "cloud_files" => {
+                self.reads_files = true;
                 let mut options = self.file_options(&name, &arguments)?;
                 let files = Files::list(self.context, &options).await?;
                 Box::pin(options.infer(&files, Inference::First(usize::MAX))).await?;

@@ -82,7 +82,8 @@ pub(crate) fn inserts_only(table: &str, feed: &StreamedRows) -> Result<StreamedR
             let message =
                 format!("STREAM({table}) expects only inserts, found an update or a delete");
             return Err(Error::new(Code::AppendOnly, message).with_hint(format!(
-                "read STREAM table_changes('{table}'), or ignore such versions: WITH (skipChangeCommits)"
+                "if the rows of {table} were replaced, run a full refresh; otherwise read STREAM table_changes('{table}'), or \
+                 ignore such versions, with their inserts: WITH (skipChangeCommits)"
             )));
         }
         batch.project(&kept).map_err(from_arrow)

@@ -1,7 +1,7 @@
 //! Fits a view's table to the result of its query, after its inputs have changed their columns.
 //!
 //! An inferred type follows the query. That replaces the table and stops its streams, so a wider number waits for a value
-//! that needs it. A streaming table keeps its types, because it cannot compute its rows again.
+//! that needs it, and the view warns until then. A streaming table keeps its types, because it cannot compute its rows again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,11 +51,14 @@ struct NarrowColumn {
 
 impl Columns {
     /// Gives a view's spec the new types, if it needs them. Returns the table that then replaces one that `is_stored`.
+    ///
+    /// `inexact` gains a message if columns stay narrow.
     pub(super) fn adopt_types(
         &mut self,
         view: &mut ViewQuery,
         is_stored: bool,
         is_outgrown: &Arc<AtomicBool>,
+        inexact: &mut Vec<String>,
     ) -> Result<Option<NewTable>> {
         let is_needed =
             is_outgrown.swap(false, Ordering::Relaxed) || self.new_types.len() > self.narrow.len();
@@ -73,6 +76,14 @@ impl Columns {
         }
         if !is_needed {
             self.is_outgrown = Arc::clone(is_outgrown);
+            let causes = Vec::from_iter(self.narrow.iter().map(|column| column.message.as_str()));
+            let message = format!(
+                "{}, so computations in queries of the view can overflow or round; {REMEDY}",
+                causes.join("; ")
+            );
+            self.warnings
+                .push(Warning::new(WarningCode::ViewInexact, &message).to_string());
+            inexact.push(message);
             return Ok(None);
         }
         self.narrow.clear();

@@ -138,6 +138,10 @@ impl ViewQuery {
                 let message = format!("table {} was dropped and created again", input.name);
                 return Err(Error::new(Code::CommitConflict, message).with_hint("refresh the view"));
             }
+            // The query itself names that version, and pinning it would make the view follow the table.
+            if input.is_fixed {
+                continue;
+            }
             let scan = self.scan_with(reader, &input.name, input.version).await?;
             planner.pinned.insert(input.name.clone(), scan);
         }
@@ -164,7 +168,7 @@ impl ViewQuery {
             let mut columns = match_columns(self, &planner, &plan)?;
             let plan = select_columns(plan, &columns.result_names)?;
             let mut lineage = planner.lineage_as(&plan, &names)?;
-            super::inexact::record(self, &plan, &mut columns, &mut lineage)?;
+            super::inexact::record(self, &planner, &plan, &mut columns, &mut lineage)?;
             let executor = planner.executor()?;
             let stream = self
                 .stored

@@ -223,6 +223,7 @@ impl Prepared {
             &mut self.view,
             request.new.is_none(),
             &request.is_outgrown,
+            &mut self.planned.lineage.inexact,
         )?;
         // Only the warnings of `columns` are stored.
         if retyped.is_some() || !context.warnings.all().is_empty() {

@@ -11,7 +11,7 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchemaRef, Result};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{
-    Distinct, Expr, JoinType, LogicalPlan, Operator, SortExpr, TableScan, Volatility,
+    Distinct, Expr, JoinType, LogicalPlan, Operator, SortExpr, TableScan, Volatility, lit,
 };
 use tidegate_change::spec::{ResolvedSpec, TextComparison};
 use tidegate_delta::actions::SPEC_DOMAIN;
@@ -45,7 +45,7 @@ pub(crate) struct Facts {
 pub(crate) struct Trace {
     /// The columns of the result.
     pub(crate) columns: Vec<Facts>,
-    /// Whether the clock is compared, or combined with a column. A mere timestamp of the refresh does not count.
+    /// Whether the clock is compared, combined with a column, or generates rows. A mere timestamp of the refresh does not count.
     pub(crate) depends_on_clock: bool,
     /// For each text column at any level of the plan, whether it is a number wherever it has this qualified name.
     pub(super) is_number: HashMap<Column, bool>,
@@ -159,6 +159,8 @@ impl Trace {
                 }
             }
             LogicalPlan::Unnest(node) => {
+                let mut arrays = node.list_type_columns.iter();
+                self.depends_on_clock |= arrays.any(|(position, _)| columns[*position].reads_clock);
                 let positions = node.dependency_indices.iter();
                 return Ok(positions
                     .map(|position| columns[*position].clone())
@@ -271,6 +273,7 @@ impl Trace {
                 | "array_max",
                 count,
             )) => self.note(&operands[..count], Usage::Sort),
+            Some(("array_contains", _)) => self.compare(operands, Operator::Eq),
             Some((name, _)) if name.contains("parse<Int") => self.note(operands, Usage::AsInteger),
             _ => {}
         }
@@ -340,6 +343,11 @@ pub(super) fn passed_operands(value: &Expr) -> Vec<usize> {
                 || name.starts_with("cast<List(Utf8") =>
         {
             (0..count).collect()
+        }
+        (_, Some(("__explode" | "__posexplode" | "__index" | "element_at", _))) => vec![0],
+        // A generator returns each element of an array in this field.
+        (Expr::ScalarFunction(call), Some(("get_field", 2))) if call.args[1] == lit("col") => {
+            vec![0]
         }
         (Expr::Case(case), _) => {
             let start = usize::from(case.expr.is_some());
