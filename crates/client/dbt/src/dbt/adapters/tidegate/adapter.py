@@ -85,7 +85,7 @@ class TidegateAdapter(SparkAdapter):
         stored_types = {column.name.lower(): column.dtype for column in self.get_columns_in_relation(table)}
         unfit = []
         for column in self.get_columns_in_relation(new_rows):
-            stored = stored_types.get(column.name.lower(), column.dtype)
+            stored = str(stored_types.get(column.name.lower(), column.dtype))
             if stored == column.dtype:
                 continue
             try:
