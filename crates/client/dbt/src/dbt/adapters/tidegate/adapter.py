@@ -114,7 +114,7 @@ class TidegateAdapter(SparkAdapter):
     def try_alter_type(self, table: TidegateRelation, column_name: str, data_type: str) -> bool:
         """Returns False if the table does not support this conversion."""
         try:
-            self.execute(f"alter table {table} alter column {quote(column_name)} type {data_type}")
+            self.alter_column_type(table, column_name, data_type)
         except DbtDatabaseError as error:
             if _code(error) not in ("INVALID_ALTER", "UNSUPPORTED"):
                 raise
