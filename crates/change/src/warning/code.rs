@@ -294,7 +294,8 @@ crate::codes::documented_codes! {
     /// A materialized view does not read its inputs as of one source transaction, was changed outside of a refresh, or
     /// comes from an earlier release that may round a column. It also reports that the earlier rows of a streaming
     /// table were computed again. A query or view also warns if it compares a mirrored column differently from the
-    /// database, and a triggered view if it filters by the clock.
+    /// database, and a triggered view if it depends on the clock or on files. A view also warns while a column is
+    /// narrower than the result of its query.
     ViewInexact = "VIEW_INEXACT";
     /// A materialized view is behind, because one of its inputs is not ready or not refreshed.
     ViewWaiting = "VIEW_WAITING";
