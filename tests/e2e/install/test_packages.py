@@ -31,7 +31,10 @@ def test_the_packaged_binary_runs_the_demo_and_serves_the_python_client(cli, rep
         archive.extractall(tmp_path / "installed")
     (root,) = (tmp_path / "installed").iterdir()
     assert (root / "LICENSE").is_file()
-    assert (root / "docs/getting-started.md").is_file()
+    pages = [page for page in root.glob("docs/**/*.md") if "internals" not in page.parts]
+    links = [page.parent / link for page in pages for link in re.findall(r"\]\((\.\./[^)#]*)", page.read_text())]
+    assert links
+    assert [link for link in links if not link.exists()] == []
     assert "apply" in (root / "completions/tidegate.bash").read_text()
 
     cli.binary = root / "bin/tidegate"
