@@ -176,10 +176,8 @@ def main() -> None:
         views, peak = measure(options, scale)
         reports.append(report(scale, views, options.changes))
         peaks.append(peak)
-    summary = (
-        "The targets at scale 1 are 0.1 for the median and 1.5 for the worst.\n"
-        f"Every result equals DuckDB's. The node's peak memory was {max(peaks):,.0f} of {options.memory_mib:,} MiB."
-    )
+    memory = f"{max(peaks):,.0f} of {options.memory_mib:,} MiB"
+    summary = f"Every result equals DuckDB's. The node's peak memory was {memory}."
     publish("views", "\n\n".join([*reports, summary]), options.bin, options.record)
     if max(peaks) > options.memory_mib:
         sys.exit("the node exceeded its memory limit")
