@@ -5,13 +5,15 @@ import os
 import re
 import ssl
 import sys
+import threading
 import urllib.request
 from collections import Counter, defaultdict
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from _cluster_processes import Server
 from _cluster_stores import SeaweedStore, Store
 
 CPU = "tidegate_process_cpu_seconds_total"
@@ -21,6 +23,7 @@ TABLE_REQUESTS = "tidegate_table_store_requests_total"
 TABLE_BYTES = "tidegate_table_written_bytes_total"
 SERIES = re.compile(r"^(\w+)(?:\{(.*)\})? (\S+)$", re.MULTILINE)
 LABEL = re.compile(r'(\w+)="([^"]*)"')
+HEAP_SAMPLE_SECONDS = 0.1
 COMMIT = re.compile(r"_delta_log/\d+\.json")
 # The first of these parts that a path contains decides its kind. Other files hold data.
 KINDS = {
@@ -42,6 +45,7 @@ class Costs:
     peak_mib: dict[str, float] = field(default_factory=dict)
     # What the nodes' metrics report, if `written_bytes` comes from listings.
     metered_bytes: dict[str, float] = field(default_factory=dict)
+    peak_heap_mib: dict[str, float] = field(default_factory=dict)
 
     def since(self, start: "Costs") -> "Costs":
         def increase(now: dict[str, float], before: dict[str, float]) -> dict[str, float]:
@@ -53,7 +57,38 @@ class Costs:
             increase(self.requests, start.requests),
             dict(self.peak_mib),
             increase(self.metered_bytes, start.metered_bytes),
+            dict(self.peak_heap_mib),
         )
+
+
+class HeapMeter:
+    """Samples the resident memory that is not backed by files, which is what `memory_limit` covers."""
+
+    def __init__(self) -> None:
+        self.peak_mib: dict[str, float] = {}
+
+    @contextmanager
+    def sampling(self, nodes: Mapping[str, Server]) -> Iterator[None]:
+        done = threading.Event()
+
+        def repeat() -> None:
+            while not done.wait(HEAP_SAMPLE_SECONDS):
+                self.sample(dict(nodes))
+
+        thread = threading.Thread(target=repeat)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
+
+    def sample(self, nodes: Mapping[str, Server]) -> None:
+        for name, node in nodes.items():
+            # A process that has exited has no status file, or one without this field.
+            with suppress(FileNotFoundError, ProcessLookupError, IndexError):
+                if node.process.returncode is None:
+                    self.peak_mib[name] = max(self.peak_mib.get(name, 0), node.counters.memory_mib("RssAnon"))
 
 
 def fetch(url: str) -> str:

@@ -95,6 +95,8 @@ def summary(run: Measurements) -> str:
         ["Key ranges at the end", last.ranges, ""],
         ["Peak index bytes per loaded row", max(sample.index_bytes for sample in run.samples) / shape.rows, ""],
     ]
+    if heap := costs.peak_heap_mib:
+        rows.insert(9, ["The same without mapped files", max(heap.values()), listed(heap)])
     if costs.metered_bytes:
         rows.insert(3, ["Bytes per change, including short-lived files", total(costs.metered_bytes, changes), ""])
     if last.rewritten is not None:

@@ -17,7 +17,18 @@ from _cluster_nodes import COORDINATOR, Cluster
 from _cluster_processes import free_ports, stop, wait_for
 from _cluster_stores import SeaweedStore, Store
 from _orders import cpu_seconds
-from _steady_meters import CPU, MEMORY, NODE_REQUESTS, TABLE_BYTES, TABLE_REQUESTS, Costs, Metrics, TableFiles, fetch
+from _steady_meters import (
+    CPU,
+    MEMORY,
+    NODE_REQUESTS,
+    TABLE_BYTES,
+    TABLE_REQUESTS,
+    Costs,
+    HeapMeter,
+    Metrics,
+    TableFiles,
+    fetch,
+)
 from _steady_stream import Shape, checksum_query
 
 EXIT_UNAVAILABLE = 4
@@ -106,6 +117,7 @@ class LocalCluster(Target):
         self.cluster = Cluster(binary, store, directory / "steady", workers, self.variables_of)
         super().__init__(binary, self.cluster.endpoint(COORDINATOR), "steady")
         self.files = TableFiles(store, f"{self.cluster.lake}/{self.table}")
+        self.heap = HeapMeter()
         # What the processes before a restart used.
         self.earlier_cpu_seconds = 0.0
         self.earlier_peak_mib = 0.0
@@ -122,7 +134,7 @@ class LocalCluster(Target):
         """Collects the logs of all nodes in one file."""
         self.log = log
         log.write_text("")
-        with self.cluster.running():
+        with self.cluster.running(), self.heap.sampling(self.cluster.nodes):
             for name in self.cluster.nodes:
                 self.follow_log(name)
             try:
@@ -146,6 +158,7 @@ class LocalCluster(Target):
             self.store.delete_sources()
         for node in self.cluster.nodes.values():
             node.reset_peak()
+        self.heap.peak_mib.clear()
 
     @contextmanager
     def undivided(self) -> Iterator[None]:
@@ -168,7 +181,7 @@ class LocalCluster(Target):
 
     def costs(self) -> Costs:
         self.files.refresh()
-        costs = Costs(written_bytes=dict(self.files.written))
+        costs = Costs(written_bytes=dict(self.files.written), peak_heap_mib=dict(self.heap.peak_mib))
         for name, node in self.cluster.nodes.items():
             usage = node.usage()
             costs.cpu_seconds[name] = usage.cpu_seconds

@@ -34,3 +34,5 @@ def test_a_stream_is_measured_and_matches_the_model(cli, serve, free_port, clust
     assert "<polyline" in (cli.cwd / "steady-report/steady.svg").read_text()
     if cluster == "existing":
         assert node.json("table", "list") == []
+    else:
+        assert 0 < costs["peak_heap_mib"]["coordinator"] < costs["peak_mib"]["coordinator"]

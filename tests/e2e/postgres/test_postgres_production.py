@@ -18,7 +18,7 @@ def test_the_suggested_settings_work_when_uncommented(db, cli):
     text = re.sub(r"(?m)^# ", "", printed)
     settings = yaml.safe_load(text)
     assert settings["trigger"] == {"interval": "1m", "max_interval": "5m"}
-    assert settings["verify"] == {"repair": True, "max_delete_fraction": 0.5}
+    assert settings["verify"] == {"repair": True, "max_delete_fraction": 0.5, "max_bytes_per_day": "1GB"}
     assert settings["notify"] == {"url": "env:SLACK_WEBHOOK_URL"}
     assert settings["defaults"] == {"on_unrepresentable": "fail", "properties": {"hiddenColumns.strict": "true"}}
     # A run without a failure sends nothing, so the webhook only needs a reserved port.
