@@ -12,14 +12,13 @@ pub(super) fn encoded_bytes(vector: &DeletionVector) -> usize {
     vector.0.serialized_size() + size_of::<u32>()
 }
 
-pub(super) fn encode(vector: &DeletionVector) -> Result<Vec<u8>> {
-    let bitmap = &vector.0;
-    let mut bytes = Vec::with_capacity(encoded_bytes(vector));
+/// Appends the [`encoded_bytes`] of a vector.
+pub(super) fn encode(vector: &DeletionVector, bytes: &mut Vec<u8>) -> Result<()> {
     bytes.extend_from_slice(&MAGIC.to_le_bytes());
-    bitmap
-        .serialize_into(&mut bytes)
-        .map_err(|e| Error::internal("failed to serialize a deletion vector").with_source(e))?;
-    Ok(bytes)
+    vector
+        .0
+        .serialize_into(bytes)
+        .map_err(|e| Error::internal("failed to serialize a deletion vector").with_source(e))
 }
 
 pub(super) fn decode(name: &str, bytes: &[u8]) -> Result<DeletionVector> {

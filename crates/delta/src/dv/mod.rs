@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use roaring::{RoaringBitmap, RoaringTreemap};
@@ -136,7 +136,9 @@ impl DeletionVector {
     /// # Errors
     /// `INTERNAL` when the vector cannot be written.
     pub fn to_bytes(&self) -> Result<Bytes> {
-        format::encode(self).map(Bytes::from)
+        let mut bytes = Vec::with_capacity(self.encoded_bytes());
+        format::encode(self, &mut bytes)?;
+        Ok(bytes.into())
     }
 
     /// The vector that these bytes hold; `name` tells errors whose they are.
@@ -387,7 +389,10 @@ pub async fn write_packed(
     }
     let uuid = file_uuid(attempt, n)?;
     let encoded = z85::encode(uuid.as_bytes());
-    let mut file = BytesMut::new();
+    let frames = vectors
+        .iter()
+        .map(|vector| vector.encoded_bytes() + 2 * FRAME_BYTES);
+    let mut file = Vec::with_capacity(size_of_val(&FILE_VERSION) + frames.sum::<usize>());
     file.put_u8(FILE_VERSION);
     let too_large = |_| {
         let message = format!("deletion vectors of attempt {attempt}: more than 2 GiB in one file");
@@ -396,11 +401,12 @@ pub async fn write_packed(
     let mut descriptors = Vec::with_capacity(vectors.len());
     for vector in vectors {
         let offset = i32::try_from(file.len()).map_err(too_large)?;
-        let data = format::encode(vector)?;
-        let size_in_bytes = i32::try_from(data.len()).map_err(too_large)?;
-        file.put_i32(size_in_bytes);
-        file.put_slice(&data);
-        file.put_u32(crc32fast::hash(&data));
+        file.put_bytes(0, FRAME_BYTES);
+        let start = file.len();
+        format::encode(vector, &mut file)?;
+        let size_in_bytes = i32::try_from(file.len() - start).map_err(too_large)?;
+        file[start - FRAME_BYTES..start].copy_from_slice(&size_in_bytes.to_be_bytes());
+        file.put_u32(crc32fast::hash(&file[start..]));
         descriptors.push(DeletionVectorDescriptor {
             storage_type: "u".into(),
             path_or_inline_dv: encoded.clone(),
@@ -409,7 +415,7 @@ pub async fn write_packed(
             cardinality: i64::try_from(vector.len()).unwrap_or(i64::MAX),
         });
     }
-    root.write(&file_name(uuid), file.freeze()).await?;
+    root.write(&file_name(uuid), file).await?;
     Ok(descriptors)
 }
 
