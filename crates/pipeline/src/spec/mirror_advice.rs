@@ -13,7 +13,7 @@ struct Advice {
 }
 
 /// The entries of a section are adjacent.
-const ADVICE: [Advice; 7] = [
+const ADVICE: [Advice; 8] = [
     Advice {
         section: "trigger",
         pointer: "/interval",
@@ -35,6 +35,11 @@ const ADVICE: [Advice; 7] = [
         line: "max_delete_fraction: 0.5  # a repair may delete at most half of a table",
     },
     Advice {
+        section: "verify",
+        pointer: "/max_bytes_per_day",
+        line: "max_bytes_per_day: 1GB  # limit the downloads; a table of 7 GB is then verified once a week",
+    },
+    Advice {
         section: "notify",
         pointer: "/url",
         line: "url: env:SLACK_WEBHOOK_URL  # post failures and lag to a webhook",
@@ -53,7 +58,7 @@ const ADVICE: [Advice; 7] = [
 
 /// The comment that follows the settings of the database. Removing the `# ` before a setting turns it on.
 pub(super) fn source_comment(file: &Value, dialect: Dialect) -> Option<String> {
-    let line = r#"#     numeric: {"*": "decimal(38,10)"}  # by default, a numeric without a precision sorts as text"#;
+    let line = r#"#     numeric: {"*": "decimal(38,10)"}  # rounds to 10 decimal places; the default is text, which sorts wrongly"#;
     (dialect == Dialect::Postgres && file["source"][dialect.word()].get("numeric").is_none())
         .then(|| line.to_owned())
 }
