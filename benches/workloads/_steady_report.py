@@ -85,7 +85,7 @@ def summary(run: Measurements) -> str:
             listed(divided(costs.written_bytes, changes)),
         ],
         ["The same in stored rows", total(costs.written_bytes, changes * run.row_bytes), ""],
-        ["Requests per 1,000 changes", total(costs.requests, thousands), listed(divided(costs.requests, thousands))],
+        ["Requests per 1,000 changes", total(costs.requests, thousands), ""],
         ["Requests per batch", total(costs.requests, last.batches), listed(divided(costs.requests, last.batches))],
         ["Log bytes per batch", divided(costs.written_bytes, last.batches).get("log", "not measured"), ""],
         ["Median elapsed seconds of a batch", median, f"p95 {shown(p95)}, maximum {shown(longest)}"],
