@@ -12,7 +12,8 @@ def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cl
     rig, templates = Rig(request), repo / "deploy/monitoring"
     landing = cli.write("landing/items/1.jsonl", [EVENT]).parents[1]
     nodes = rig.cluster(voters=3, workers=1, sources={"directories": [landing]})
-    start_pipeline(nodes[0], landing)
+    # Only a paced pipeline reports the interval that a rule reads.
+    start_pipeline(nodes[0], landing, trigger={"interval": "500ms", "max_interval": "1s"})
     expectations = [{"name": "first", "expect": "seq = 1"}]
     nodes[0].create(spec("orders", on_invalid="quarantine", expectations=expectations, iceberg=True))
     nodes[0].apply("orders", [EVENT])
