@@ -26,3 +26,9 @@ def db(postgres, cli):
     # The server has fewer slots than a process has tests. One that a node takes meanwhile goes after the next test.
     with contextlib.suppress(AssertionError):
         postgres.sql("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active")
+
+
+@pytest.fixture
+def icu(db):
+    if db.server.version < 15:
+        pytest.skip("conda-forge builds PostgreSQL 14 without ICU")

@@ -12,7 +12,7 @@ from support.mirror_comparisons import (
 
 KEY = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
 TABLE = f"""CREATE TABLE t (id int PRIMARY KEY, n numeric, c char(4), m mood, plain text COLLATE "C",
-        name text COLLATE "en-x-icu", u uuid, span interval, ip inet);
+        name text, u uuid, span interval, ip inet);
     INSERT INTO t VALUES (1, 9.10, 'ab', 'sad', 'a', 'a', '{KEY}', '1 day', '9.0.0.1'),
         (2, 100, 'abcd', 'happy', 'B', 'B', NULL, '24 hours', '10.0.0.1'),
         (3, 9.1, 'ab', 'sad', 'c', 'c', NULL, '1 hour', '9.0.0.1');"""
@@ -35,8 +35,8 @@ def test_a_view_warns_through_other_views_until_its_column_is_a_number(db, cli):
     assert db.warnings("shop.gold") == []
 
 
-def test_a_query_warns_exactly_if_it_differs_from_the_database(db):
-    db.sql(TABLE)
+def test_a_query_warns_exactly_if_it_differs_from_the_database(db, icu):
+    db.sql(f'{TABLE} ALTER TABLE t ALTER name TYPE text COLLATE "en-x-icu"')
     db.sync()
     columns = ["n", "c", "m", "plain", "name", "span", "ip"]
     queries = [
@@ -95,7 +95,7 @@ def test_a_numeric_compares_with_a_number_by_value(db):
     assert "DECIMAL" in db.read("t", "SELECT n * id FROM shop.t WHERE id = 2")
 
 
-def test_marks_follow_migrations_and_settings_without_a_copy(db):
+def test_marks_follow_migrations_and_settings_without_a_copy(db, icu):
     db.sql(TABLE)
     db.sync()
     declare_views(db, top="SELECT max(plain) AS top FROM t", open="SELECT id FROM t WHERE c = 'ab'")

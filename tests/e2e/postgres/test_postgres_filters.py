@@ -65,12 +65,6 @@ COLUMNS = [
 ]
 
 
-@pytest.fixture
-def icu(db):
-    if db.server.version < 15:
-        pytest.skip("conda-forge builds PostgreSQL 14 without ICU")
-
-
 def filtered(db, settings=None, **filters):
     entries = [{"match": "public.t", "name": f"shop.{name}", "filter": text} for name, text in filters.items()]
     db.pipeline(json.dumps([entry | (settings or {}) for entry in entries]))
