@@ -173,6 +173,8 @@ class LocalCluster(Target):
         stop(self.cluster.workers())
         stop([self.cluster.nodes[COORDINATOR]])
         self.cluster.nodes.clear()
+        # The new processes have the same names, and must not inherit the peaks of the load.
+        self.heap.peak_mib.clear()
         self.settings = settings
         self.start(COORDINATOR)
         self.cluster.start_workers(workers)
