@@ -220,6 +220,14 @@ impl Grid {
         });
     }
 
+    /// Adds a worker to the placement.
+    pub fn place(&self, node: NodeId, worker: PlacedWorker) {
+        self.placements.0.send_modify(|placement| {
+            placement.workers.insert(node, worker);
+            placement.epoch += 1;
+        });
+    }
+
     /// The placement.
     #[must_use]
     pub fn placement(&self) -> Placement {

@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 use tidegate_cluster::metadata::NodeId;
+use tidegate_cluster::placement::PlacedWorker;
 use tidegate_tests::embedded::InProcess;
 use tidegate_tests::grid::{COORDINATOR, Call, CallHook, Grid, GridOptions, Moment};
 use tidegate_tests::harness::{EventFile, FeedRequest, Harness, WithBuckets};
@@ -256,6 +257,86 @@ fn a_worker_that_pauses_past_its_epoch_is_replaced() -> Result<()> {
     drop(pauser.pausing.blocking_lock());
     ledger.batch(EVENTS)?;
     ledger.rejects_are_those_without_a_key()?;
+    Ok(())
+}
+
+const READER: NodeId = NodeId(1);
+const SUCCESSOR: NodeId = NodeId(2);
+
+/// Adds a worker after the second round of reading, and kills the reader once the new worker has merged a range.
+#[derive(Debug, Default)]
+struct Handover {
+    armed: OnceLock<(Weak<Grid>, PlacedWorker)>,
+    /// The tasks that have ended, and their workers.
+    ended: Mutex<Vec<(&'static str, NodeId)>>,
+}
+
+#[async_trait]
+impl CallHook for Handover {
+    async fn before(&self, call: Call) {
+        let is_merge = call.moment == Moment::Task("merge");
+        if self.armed.get().is_some() && is_merge && call.callee == READER {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    async fn after(&self, call: Call) {
+        let (Some((grid, successor)), Moment::Task(task)) = (self.armed.get(), call.moment) else {
+            return;
+        };
+        let (grid, mut ended) = (grid.upgrade().unwrap(), self.ended.lock().unwrap());
+        ended.push((task, call.callee));
+        match (task, ended.iter().filter(|(own, _)| *own == task).count()) {
+            ("read", 2) => grid.place(SUCCESSOR, successor.clone()),
+            ("merge", 1) => {
+                grid.kill(READER);
+                grid.displace(READER);
+            }
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn a_worker_keeps_its_change_rows_when_it_repeats_a_lost_read() -> Result<()> {
+    let handover = Arc::new(Handover::default());
+    let hook: Arc<dyn CallHook> = Arc::clone(&handover) as _;
+    let (ledger, grid) = Ledger::new(&hook, 2, MEMORY)?;
+    let successor = grid.placement().workers[&SUCCESSOR].clone();
+    grid.displace(SUCCESSOR);
+    let tidegate = &ledger.tidegate;
+    tidegate.create(
+        "name: u\nkeys: [id]\nsequence_by: seq\napply_as_deletes: op = 'D'\nchange_data_feed: true\n",
+    )?;
+    let apply = |batch: &str, fields: &str| {
+        let lines: Vec<String> = (0..200)
+            .map(|id| format!(r#"{{"id": {id}, {fields}}}"#))
+            .collect();
+        let file = EventFile::json_lines("events.jsonl", lines.iter().map(String::as_str));
+        tidegate.apply("u", batch, &[file])
+    };
+    apply("inserts", r#""seq": 1, "op": "U""#)?;
+
+    // The new column takes a second round of reading, and a merge of only deletes holds back its change rows.
+    let armed = (Arc::downgrade(&grid), successor);
+    handover.armed.set(armed).ok().context("set")?;
+    let result = apply("deletes", r#""seq": 2, "op": "D", "added": true"#);
+
+    let ended = handover.ended.lock().unwrap().clone();
+    result.with_context(|| format!("{ended:?}"))?;
+    let reads = ended.iter().filter(|(task, _)| *task == "read");
+    let readers: Vec<NodeId> = reads.map(|(_, worker)| *worker).collect();
+    assert_eq!(readers, [READER, READER, SUCCESSOR], "{ended:?}");
+    let mut from_feed = ended.iter().skip_while(|(task, _)| *task != "feed");
+    assert!(from_feed.next().is_some(), "{ended:?}");
+    assert!(from_feed.all(|(task, _)| *task != "merge"), "{ended:?}");
+    assert!(tidegate.read("u", None)?.is_empty());
+    let request = FeedRequest::Range {
+        from: Some(2),
+        to: Some(2),
+        allow_out_of_range: false,
+    };
+    assert_eq!(tidegate.changes("u", request)?.len(), 200);
     Ok(())
 }
 

@@ -262,11 +262,14 @@ impl Runner {
         Ok(Outcome::Read(part.summaries, HeldOutline::default()))
     }
 
+    /// Drops the events of earlier rounds. Merges stay: a worker may first see the last round when it repeats a lost read.
     fn begin_round(&self, round: u32) {
         let mut state = self.state();
         if round > state.round {
             state.round = round;
-            state.held.clear();
+            state
+                .held
+                .retain(|_, (held, _)| matches!(held, Held::Merge(_)));
         }
     }
 
