@@ -29,7 +29,9 @@ fn run_histories(
     let (counts, mut failures) = (Arc::new(FaultCounts::default()), Vec::new());
     let mut range_counts = Vec::new();
     let first = tier::first_seed().unwrap();
-    for (seed, family) in (first..first + seeds).zip(FAMILIES.iter().cycle()) {
+    for seed in first..first + seeds {
+        // The seed alone decides the history, so that `TIDEGATE_FIRST_SEED` repeats a failure.
+        let family = FAMILIES[usize::try_from(seed).unwrap() % FAMILIES.len()];
         let history = random_history(family.seeds(0).start + seed);
         let memory = seed.is_multiple_of(3).then_some(200_000);
         let driver = EmbeddedDriver::with_workers(&history, seed, memory, |data| {
