@@ -284,7 +284,8 @@ impl CallHook for Handover {
         let (Some((grid, successor)), Moment::Task(task)) = (self.armed.get(), call.moment) else {
             return;
         };
-        let (grid, mut ended) = (grid.upgrade().unwrap(), self.ended.lock().unwrap());
+        let grid = grid.upgrade().unwrap();
+        let mut ended = self.ended.lock().unwrap();
         ended.push((task, call.callee));
         match (task, ended.iter().filter(|(own, _)| *own == task).count()) {
             ("read", 2) => grid.place(SUCCESSOR, successor.clone()),
