@@ -72,6 +72,13 @@ class ModeledTable:
         for _ in range(2):
             self.commit(at, within=RESUME_SECONDS, **options)
 
+    def check_repeat(self, at: list[Pod]) -> None:
+        """A producer that has missed the result of the last job gets it by submitting the batch again."""
+        sources = [f"file:///landing/{path.name}" for path in sorted(self.cluster.landing.glob(f"{self.batches}-*"))]
+        done = self.cluster.run(at, "apply", "t", *sources, "--batch-id", f"b{self.batches}", timeout=PATIENCE_SECONDS)
+        assert done.returncode == 0, done.stderr
+        assert json.loads(done.stdout)["version"] == max(self.versions)
+
     def check_rows(self) -> None:
         """delta-rs finds each batch in its acknowledged version, and nothing else in the latest."""
         directory = self.cluster.local_copy(self.location)

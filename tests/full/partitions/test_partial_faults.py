@@ -101,6 +101,7 @@ def test_a_coordinator_is_cut_from_the_workers(cluster):
     leader, coordinator, _ = cluster.leader_first()
     cluster.cut(coordinator, cluster.workers)
     table.check_progress([coordinator], as_job=True)
+    table.check_repeat([coordinator])
     table.check_progress([leader])
     table.check_progress([coordinator, leader])
     table.check_rows()

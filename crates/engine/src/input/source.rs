@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
-use tidegate_apply::job::{self, HashInput};
+use tidegate_apply::job::{self, Activity, HashInput};
 use tidegate_apply::work::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
@@ -232,7 +232,7 @@ impl SourceSet {
     /// it if the files are large and they reach them all.
     ///
     /// # Errors
-    /// A failure to read a file.
+    /// A failure to read a file, or `UNAVAILABLE` in a job that reaches no worker.
     pub fn digest_with<'a>(
         &'a mut self,
         workers: &'a dyn Workers,
@@ -256,8 +256,16 @@ impl SourceSet {
                     }
                     None => Ok(None),
                 });
-                if let Some(digest) = hashed.await? {
-                    return Ok(digest);
+                // A job waits for workers or moves to another node. Any other caller may need no worker after this: it
+                // may be about to record a job, or to repeat the result of a committed batch.
+                let is_in_job = Activity::current().is_some_and(|activity| activity.is_of_job());
+                match hashed.await {
+                    Ok(Some(digest)) => return Ok(digest),
+                    Ok(None) => {}
+                    Err(error) if error.code() == Code::Unavailable && !is_in_job => {
+                        tracing::debug!(table, %error, "hashing the sources without workers");
+                    }
+                    Err(error) => return Err(error),
                 }
             }
             // Dropping the receiver stops the thread.
@@ -506,7 +514,43 @@ fn files_below(directory: &Path, prefix: &str, files: &mut Vec<(String, PathBuf)
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use async_trait::async_trait;
+    use tidegate_apply::job::Pool;
+
     use super::*;
+
+    #[derive(Debug)]
+    struct UnreachableWorkers;
+
+    #[async_trait]
+    impl Workers for UnreachableWorkers {
+        async fn pool(&self, _: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+            Err(Error::new(Code::Unavailable, "all workers are unreachable"))
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_job_needs_workers_to_hash_shared_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("events.jsonl");
+        fs::write(&path, "{}\n").unwrap();
+        let mut set = SourceSet::default();
+        set.push("events.jsonl".into(), path.clone(), None);
+        set.files[0].input = SourceInput::Shared(path);
+
+        let mut expected = InputDigest::default();
+        expected.begin("events.jsonl");
+        expected.update(b"{}\n");
+        expected.end();
+        let digest = set.digest_with(&UnreachableWorkers, "t").await;
+        assert_eq!(digest.unwrap(), expected.finish());
+
+        let job = Arc::new(Activity::of_job());
+        let in_job = job.scope(set.digest_with(&UnreachableWorkers, "t")).await;
+        assert_eq!(in_job.unwrap_err().code(), Code::Unavailable);
+    }
 
     #[tokio::test]
     async fn a_directory_is_read_in_name_order_and_named_from_its_top() {
