@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_capture::Problem;
+use tidegate_capture::{Address, Problem};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::Table;
@@ -53,12 +53,29 @@ fn read_grant(database: &str, account: &str) -> String {
     )
 }
 
+/// Whether MariaDB is applying the changes of another server.
+async fn is_replicating(connection: &mut Connection, address: &Address) -> Result<bool> {
+    let sql = "SHOW GLOBAL STATUS LIKE 'Slaves_running'";
+    if cell::<u32>(&connection.row(sql).await?, 1)? == 0 {
+        return Ok(false);
+    }
+    // The count is always 1 during a shutdown. A new connection fails then, with an error that is retried.
+    let mut second = Connection::open(address).await?;
+    let status = second.row(sql).await?;
+    second.close().await;
+    Ok(cell::<u32>(&status, 1)? > 0)
+}
+
 impl Preflight {
     /// Reads the settings. `database` is that of the URL, and may be empty.
     ///
     /// # Errors
     /// `UNSUPPORTED` before MySQL 8.0 and MariaDB 10.5, or an error of the connection.
-    pub async fn read(connection: &mut Connection, database: &str) -> Result<Self> {
+    pub async fn read(
+        connection: &mut Connection,
+        address: &Address,
+        database: &str,
+    ) -> Result<Self> {
         let names = NEEDED.iter().map(|own| own.0).chain(OTHERS.split(' '));
         let names: Vec<_> = names.map(literal).collect();
         let sql = format!(
@@ -101,14 +118,11 @@ impl Preflight {
         }
         // MariaDB does not log what it replicates by default.
         if server.is_mariadb
-            && ["read_only", "wsrep_on"]
+            && ["log_slave_updates", "read_only", "wsrep_on"]
                 .iter()
                 .all(|name| preflight.setting(name) != "ON")
         {
-            let status = connection
-                .row("SHOW GLOBAL STATUS LIKE 'Slaves_running'")
-                .await?;
-            preflight.may_replicate = cell::<u32>(&status, 1)? > 0;
+            preflight.may_replicate = is_replicating(connection, address).await?;
         }
         if preflight.has_grant(preflight.monitor_privilege(), " ON *.* ")
             && let Some(status) = connection.query(server.binlog_status()).await?.pop()

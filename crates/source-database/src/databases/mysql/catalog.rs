@@ -113,7 +113,7 @@ impl Catalog for Mysql {
         session: &'a mut MirrorSession,
     ) -> BoxFuture<'a, Result<Vec<Table>>> {
         Box::pin(async move {
-            let preflight = Preflight::read(&mut self.connection, "").await?;
+            let preflight = Preflight::read(&mut self.connection, &self.address, "").await?;
             check(&preflight, Some(self.stream.position), &[])?;
             // A statement is streamed just before the catalog shows it. If this wait is too short, its table is copied again.
             if self.spool.has_statements {

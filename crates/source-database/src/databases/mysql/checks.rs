@@ -124,7 +124,7 @@ pub(crate) async fn survey(
     checkpoint: &Checkpoint,
 ) -> Result<(Vec<Table>, Listing)> {
     let mut connection = Connection::open(address).await?;
-    let preflight = Preflight::read(&mut connection, address.database()).await?;
+    let preflight = Preflight::read(&mut connection, address, address.database()).await?;
     let (mut tables, mut listing) = select(&mut connection, &preflight, spec, &[]).await?;
     let withheld = withhold(
         spec,

@@ -147,7 +147,7 @@ impl Connector for Mysql {
         Box::pin(async move {
             let stop = session.options.stop.clone();
             let mut connection = stop.guard(Connection::open(&address)).await?;
-            let preflight = Preflight::read(&mut connection, address.database()).await?;
+            let preflight = Preflight::read(&mut connection, &address, address.database()).await?;
             match session.checkpoint.database().mysql.position {
                 None => begin(session, &mut connection, &preflight).await?,
                 reached => check(&preflight, reached, &[])?,
