@@ -149,7 +149,7 @@ impl<'a> Remote<'a> {
 
     /// Rows of a Flight ticket.
     async fn get(&self, ticket: Ticket) -> Answer<Vec<Value>> {
-        let mut rows = self.client()?.rows(&ticket).await?;
+        let mut rows = self.client()?.fetch_rows(&ticket).await?;
         let mut text = Vec::new();
         while let Some(batch) = rows.batches.try_next().await? {
             json::write_rows(&batch, &mut text)?;

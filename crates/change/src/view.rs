@@ -68,6 +68,8 @@ pub struct ViewFacts {
     /// When its schedule refreshes it even if no input changes.
     pub due_ms: Option<i64>,
     pub obstacles: Obstacles,
+    /// Whether an earlier release computed it with another plan, which may have had a fault.
+    pub has_outdated_plan: bool,
 }
 
 /// How much of an input a view has read.
@@ -141,6 +143,10 @@ impl ViewStatus {
         if let Some(due_ms) = view.due_ms.filter(|due_ms| *due_ms <= now_ms) {
             status.worsen(outdated, "its scheduled refresh is due".to_owned());
             status.add_lag(age(due_ms), 0.0);
+        }
+        if view.has_outdated_plan {
+            let reason = "an earlier release computed it with a plan that may have had a fault";
+            status.worsen(outdated, reason.to_owned());
         }
         for input in inputs {
             let reason = |text: &str| format!("its input {} {text}", input.name);

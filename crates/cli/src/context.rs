@@ -184,6 +184,7 @@ _ => error,
             stores: self.stores.clone(),
             range_reader: Some(tidegate_pipeline::read_range),
             checkpoint_reader: Some(tidegate_pipeline::table_inputs),
+            plan_check: Some(tidegate_sql::has_outdated_plan),
             mirror_probe: Some(tidegate_pipeline::probe_mirror),
             ..default
         }

@@ -32,12 +32,16 @@ mod token;
 mod verification;
 mod warnings;
 
+/// The version of Arrow whose types [`BatchStream`] has.
+pub use arrow;
 pub use batches::{BatchPage, SubmitOptions};
 pub use client::Client;
 pub use options::{ClientOptions, TlsOptions};
 pub use put::{SentFile, SentInput};
-pub use rows::RowStream;
-pub use sql::SqlResult;
+pub use rows::BatchStream;
+#[cfg(feature = "arrow-59")]
+pub use rows::arrow_59::{RowStream, SqlResult};
+pub use sql::SqlOutput;
 pub use tables::{TablePage, VersionPage};
 pub use tidegate_change::WarningCode;
 pub use tidegate_rpc::batch::{Snapshot, json_from, result_from, version_from};

@@ -224,6 +224,9 @@ impl<V: Serialize> StoredView<V> {
     }
 }
 
+/// Rises with each release whose planner corrects results, so that the views of earlier ones are planned again.
+pub const PLANNER_REVISION: u32 = 1;
+
 /// How a materialized view was last refreshed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -232,6 +235,8 @@ pub struct RefreshRecord {
     pub definition: String,
     /// A digest of the query plan.
     pub plan: String,
+    /// The [`PLANNER_REVISION`] that made the plan. It is 0 up to release 0.6.0.
+    pub planner: u32,
     /// The version of the view that the refresh committed.
     pub version: u64,
     /// Why the refresh was not incremental.
@@ -251,6 +256,14 @@ pub struct RefreshRecord {
     /// For the digest of each permanent view's definition, the id and version at which it was first read.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub view_origins: BTreeMap<String, String>,
+}
+
+impl RefreshRecord {
+    /// Whether no planner with later corrections could make another plan.
+    #[must_use]
+    pub fn is_planner_current(&self) -> bool {
+        self.planner >= PLANNER_REVISION
+    }
 }
 
 impl Lineage {

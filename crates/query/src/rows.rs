@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use futures::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
 use tidegate_change::temp_rows::TempRowsWriter;
@@ -63,6 +63,18 @@ impl Rows {
     #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<RecordBatch>> {
         self.stream
+    }
+
+    /// The rows as a stream whose batches have exactly this schema, including its metadata, as Flight requires.
+    #[must_use]
+    pub fn into_stream_as(self, schema: SchemaRef) -> BoxStream<'static, Result<RecordBatch>> {
+        let relabel = move |batch: Result<RecordBatch>| {
+            let (_, columns, count) = batch?.into_parts();
+            let options = RecordBatchOptions::new().with_row_count(Some(count));
+            RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)
+                .map_err(|e| Error::internal("a batch does not match its schema").with_source(e))
+        };
+        self.stream.map(relabel).boxed()
     }
 
     /// These rows and then others of the same schema.

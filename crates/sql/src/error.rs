@@ -3,13 +3,13 @@
 use std::error::Error as StdError;
 
 use arrow::error::ArrowError;
-use datafusion::common::{DataFusionError, SchemaError};
+use datafusion::common::{Column, DataFusionError, SchemaError};
 use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::{Code, Error, HIDDEN_PREFIX};
-use tidegate_expression::with_sql_types;
 use tidegate_rpc::status::{causes_of, error_from};
 
 use crate::names::{ANSI, RESCUED_DATA};
+use crate::planner_messages::{about_statement, repeated_column, sentence};
 use crate::wording::in_sql_terms;
 
 pub(crate) const MEMORY_HINT: &str =
@@ -57,11 +57,9 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
     let error = error.iter().next().unwrap_or(&error);
     let converted = match error.find_root() {
         DataFusionError::SchemaError(cause, _) => schema_error(cause),
-        DataFusionError::NotImplemented(text) if text.contains("<subquery>") => {
-            unsupported("a subquery in this position")
-                .with_hint("move it to a WHERE clause or a join")
+        DataFusionError::NotImplemented(text) => {
+            Error::new(Code::Unsupported, about_statement(text))
         }
-        DataFusionError::NotImplemented(text) => Error::new(Code::Unsupported, sentence(text)),
         DataFusionError::ResourcesExhausted(text) => Error::new(
             Code::ResourceExhausted,
             "the statement exceeded its memory limit",
@@ -87,7 +85,7 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
                 None => error,
             }
         }
-        cause => invalid(sentence(&cause.message())),
+        cause => invalid(about_statement(&cause.message())),
     };
     match error.diagnostic().and_then(|diagnostic| diagnostic.span) {
         Some(span) => at(Location::new(span.start.line, span.start.column), converted),
@@ -137,11 +135,20 @@ fn schema_error(error: &SchemaError) -> Error {
         } => {
             let names: Vec<_> = valid_fields
                 .iter()
-                .map(|column| column.flat_name())
+                .filter(|column| !column.name.contains(HIDDEN_PREFIX))
+                .map(visible_name)
                 .collect();
-            unknown_column(&field.flat_name(), &names)
+            unknown_column(&visible_name(field), &names)
         }
-        other => invalid(sentence(&other.to_string())),
+        SchemaError::AmbiguousReference { field } if field.relation.is_some() => {
+            repeated_column(&field.name)
+        }
+        SchemaError::DuplicateUnqualifiedField { name } => repeated_column(name),
+        SchemaError::DuplicateQualifiedField { qualifier, name } => {
+            repeated_column(&format!("{qualifier}.{name}"))
+                .with_hint("give each use of a table its own alias")
+        }
+        other => invalid(about_statement(&other.to_string())),
     }
 }
 
@@ -164,9 +171,10 @@ pub(crate) fn unknown_column(name: &str, known: &[String]) -> Error {
     }
 }
 
-/// The first line of a message, which may go on with a dump of the syntax tree.
-fn sentence(text: &str) -> String {
-    let line = text.lines().next().unwrap_or_default();
-    let start: String = line.trim_end_matches('.').chars().take(400).collect();
-    with_sql_types(&start)
+/// A column's name, with its qualifier unless a rewrite has made that up.
+fn visible_name(column: &Column) -> String {
+    match &column.relation {
+        Some(relation) if relation.table().starts_with("__") => column.name.clone(),
+        _ => column.flat_name(),
+    }
 }

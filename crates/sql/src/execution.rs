@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
+use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
@@ -16,8 +16,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::corrections::{NullableSubqueries, optimizer_rules};
+use crate::corrections::{DistinctPairs, SortedMapGroups, optimizer_rules};
 use crate::error::from_datafusion;
+use crate::subqueries::Decorrelation;
 
 /// Planning recurses over the statement. Only the touched part of a stack uses memory.
 const STACK_BYTES: usize = 128 << 20;
@@ -75,20 +76,26 @@ pub(crate) fn session_state(
         .options_mut()
         .sql_parser
         .enable_subquery_sort_elimination = false;
+    // No scan can use the keys of a join as a filter, and `spilling` runs a join more than once.
+    config
+        .options_mut()
+        .optimizer
+        .enable_join_dynamic_filter_pushdown = false;
     let execution = &mut config.options_mut().execution;
-    execution.time_zone = Some("UTC".to_owned());
+    execution.time_zone = Some("UTC".parse().map_err(from_datafusion)?);
+    // Rewrites make columns nullable after the operators above them were built.
+    execution.skip_physical_aggregate_schema_check = true;
     execution.sort_spill_reservation_bytes = execution.sort_spill_reservation_bytes.min(share);
     let runtime = runtime.build_arc().map_err(from_datafusion)?;
-    let mut state = SessionStateBuilder::new()
+    Ok(SessionStateBuilder::new()
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
+        .with_analyzer_rule(Arc::new(SortedMapGroups))
+        .with_analyzer_rule(Arc::new(DistinctPairs))
+        .with_analyzer_rule(Arc::new(Decorrelation))
         .with_optimizer_rules(optimizer_rules())
-        .build();
-    state
-        .register_function_rewrite(Arc::new(NullableSubqueries))
-        .map_err(from_datafusion)?;
-    Ok(state)
+        .build())
 }
 
 /// When a statement must end.

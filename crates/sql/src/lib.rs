@@ -2,11 +2,11 @@
 //!
 //! Each module imports only those before it:
 //!
-//! - `names`, `wording`, `error`, `warnings` and `outcome` are what statements report, and `syntax` parses them;
-//! - `corrections` keep DataFusion's planner from giving wrong results;
+//! - `names`, `wording`, `planner_messages`, `error`, `warnings` and `outcome` are what statements report, and `syntax` parses them;
+//! - `corrections` keep DataFusion's planner from giving wrong results, and `subqueries` become joins;
 //! - `settings`, a `session`, a `host` and the threads of `execution` make up a statement's `context`;
 //! - `catalog` finds and alters tables, and `sources` reads tables, feeds and files;
-//! - `functions` adds casts and parameters, and `repetition` keeps a running plan within the memory limit;
+//! - `functions` adds casts and parameters, and `spilling` and `repetition` keep a running plan within the memory limit;
 //! - `plan` turns queries into DataFusion plans with Spark's semantics, and `dml` computes row edits;
 //! - `versions` chooses what a refresh reads, `views` are stored in tables, and `privacy` takes part in erasures;
 //! - `flows` become pipelines, `ddl` manages tables, and `inspect` describes them;
@@ -36,12 +36,15 @@ mod inspect;
 mod names;
 mod outcome;
 mod plan;
+mod planner_messages;
 mod privacy;
 mod repetition;
 mod script;
 mod session;
 mod settings;
 mod sources;
+mod spilling;
+mod subqueries;
 mod syntax;
 mod triggers;
 mod versions;
@@ -57,4 +60,5 @@ pub use script::run::{ParsedScript, configure, in_directory, query_warnings, spl
 pub use script::{ScriptFile, ScriptPart, is_complete};
 pub use triggers::transformer;
 pub use versions::modification_warning;
+pub use views::has_outdated_plan;
 pub use warnings::StatementWarnings;

@@ -22,17 +22,14 @@ const SINGLE: [&str; 11] = [
 ];
 
 /// Second versions that the dependencies bring and that no choice of ours avoids, with the reason.
-const SEVERAL: [(&str, &str); 26] = [
+const SEVERAL: [(&str, &str); 28] = [
     ("block-buffer", "follows digest"),
     ("crypto-common", "follows digest"),
     ("digest", "follows md-5 and sha2"),
-    ("md-5", "object_store is on 0.10, datafusion on 0.11"),
+    ("md-5", "sqllogictest is on 0.10, datafusion on 0.11"),
     ("sha1", "mysql_common is on 0.10, datafusion on 0.11"),
     ("sha2", "datafusion is on 0.11, others on 0.10"),
-    (
-        "base64",
-        "object_store is on 0.22, parquet and arrow on 0.23",
-    ),
+    ("base64", "mysql_common is on 0.22, arrow on 0.23"),
     (
         "chrono-tz",
         "openraft's display-more is on 0.8, arrow on 0.10",
@@ -43,18 +40,23 @@ const SEVERAL: [(&str, &str); 26] = [
     ("hashbrown", "dashmap, lru and indexmap are on three majors"),
     ("heck", "the macros of apache-avro and clap differ"),
     ("itertools", "datafusion and delta_kernel differ"),
+    ("lock_api", "follows parking_lot"),
+    ("nix", "object_store and rustyline differ"),
+    ("parking_lot", "datafusion and prometheus-client differ"),
+    ("parking_lot_core", "follows parking_lot"),
     ("phf", "follows chrono-tz"),
     ("phf_shared", "follows phf"),
     ("prettyplease", "tonic-build and prost-build differ"),
-    ("num-bigint", "arrow and parquet differ"),
+    ("num-bigint", "arrow and apache-avro differ"),
     ("rand", "object_store and proptest differ"),
     ("rand_chacha", "follows rand"),
     ("rand_core", "follows rand"),
-    ("reqwest", "object_store and delta_kernel differ"),
+    (
+        "reqwest",
+        "object_store is on 0.13, our own clients on 0.12",
+    ),
     ("syn", "macros move one by one"),
     ("unicode-width", "protox's miette is on 0.1"),
-    ("zstd", "tonic is on 0.14, arrow and parquet on 0.13"),
-    ("zstd-safe", "follows zstd"),
 ];
 
 /// Licences that ask for no more than Apache-2.0 does.
@@ -91,12 +93,13 @@ fn text<'a>(package: &'a Value, field: &str) -> &'a str {
 
 #[test]
 fn no_second_version_comes_in_unnoticed() -> Result<()> {
+    // The default members are the binary and the tests' libraries. Only the Rust client's own users build Arrow 59.
+    let built = workspace::built_features(&["--edges=normal,build"])?;
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for package in packages()? {
-        versions
-            .entry(text(package, "name"))
-            .or_default()
-            .insert(text(package, "version"));
+    for package in &built {
+        let mut words = package.split(' ');
+        let (name, version) = words.next().zip(words.next()).context("no version")?;
+        versions.entry(name).or_default().insert(version);
     }
     for name in SINGLE {
         ensure!(
@@ -129,7 +132,7 @@ fn no_second_version_comes_in_unnoticed() -> Result<()> {
 
 #[test]
 fn the_tests_reuse_every_dependency_of_the_demo() -> Result<()> {
-    let demo = workspace::built_features(&["--workspace", "--edges=normal,build"])?;
+    let demo = workspace::built_features(&["--edges=normal,build"])?;
     let tests = workspace::built_features(&["--workspace", "--edges=normal,build,dev"])?;
     let rebuilt: Vec<_> = demo.difference(&tests).collect();
     ensure!(

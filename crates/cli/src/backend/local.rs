@@ -89,6 +89,7 @@ impl Backend for Local<'_> {
             let mut survey = tidegate_pipeline::derived::local_view_survey(
                 &self.context.local,
                 reader,
+                tidegate_sql::has_outdated_plan,
                 self.context.clock.now_ms(),
             );
             described.view = survey.status(table).await?;

@@ -8,7 +8,7 @@ use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tidegate_change::clock::SystemRandom;
 use tidegate_change::{Code, Error, Random, Result};
-use tidegate_client::{Client, SqlResult, SqlTicket};
+use tidegate_client::{Client, SqlOutput, SqlTicket};
 use tidegate_query::Rows;
 use tidegate_query::output::OutputFormat;
 use tidegate_sql::{
@@ -156,11 +156,11 @@ impl Runner<'_> {
         match self {
             Self::Local(engine) => engine.run(ticket).await,
             Self::Remote(client) => {
-                let SqlResult {
+                let SqlOutput {
                     rows,
                     message,
                     session,
-                } = client.sql(ticket).await?;
+                } = client.run_sql(ticket).await?;
                 Ok(Outcome {
                     rows: Rows::new(rows.schema, rows.batches),
                     warnings: query_warnings(session.as_deref())?,

@@ -288,7 +288,7 @@ impl Reader<'_> {
                     && let Some(field) = fields.get_mut(index)
                 {
                     let metadata = Arc::make_mut(field).metadata_mut();
-                    metadata.insert(HAS_UNAVAILABLE.into(), String::new());
+                    metadata.insert(HAS_UNAVAILABLE, String::new());
                 }
                 mask = Some(mask.map_or_else(|| available.clone(), |mask| &mask & &available));
             }

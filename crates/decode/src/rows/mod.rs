@@ -476,13 +476,11 @@ impl<'p> Rows<'p> {
                     .get(&index)
                     .is_some_and(|(directory, is_used)| *is_used && directory.is_in_name)
                 {
-                    field
-                        .metadata_mut()
-                        .insert(FROM_FILE_NAME.into(), String::new());
+                    field.metadata_mut().insert(FROM_FILE_NAME, String::new());
                 }
                 if authors.has_unavailable {
                     let metadata = field.metadata_mut();
-                    metadata.insert(HAS_UNAVAILABLE.into(), String::new());
+                    metadata.insert(HAS_UNAVAILABLE, String::new());
                 }
                 fields.push(field);
                 arrays.push(builder.finish()?);

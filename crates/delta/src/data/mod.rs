@@ -12,6 +12,7 @@
 //! table's schema do not see them.
 
 mod chunks;
+mod column_orders;
 mod compression;
 #[cfg(test)]
 mod data_test;
@@ -29,6 +30,7 @@ mod scan;
 mod stats;
 mod writer;
 
+pub use column_orders::declare_type_defined_orders;
 pub use compression::zstd_level;
 pub use floors::{FileFloors, Floors, later_floors, read_floors, write_floors};
 pub use metadata_cache::MetadataCache;

@@ -54,6 +54,7 @@ pub async fn write_rows(
         upload.take(writer.inner_mut()).await?;
     }
     writer.finish().map_err(failed)?;
+    super::declare_type_defined_orders(writer.inner_mut());
     upload.take(writer.inner_mut()).await?;
     upload.finish().await
 }

@@ -144,7 +144,8 @@ impl OpenFile {
 
     /// Whether the file tells where its pages are.
     pub(crate) fn has_pages(&self) -> bool {
-        self.metadata.metadata().offset_index().is_some()
+        let index = self.metadata.metadata().page_index();
+        index.is_some_and(|index| index.has_offset_indexes())
     }
 
     pub(crate) fn rows(&self) -> usize {

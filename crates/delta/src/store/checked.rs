@@ -80,6 +80,7 @@ impl ObjectStore for CheckedStore {
             meta,
             range,
             attributes,
+            extensions,
         } = result;
         let payload = match payload {
             GetResultPayload::Stream(body) => {
@@ -93,6 +94,7 @@ impl ObjectStore for CheckedStore {
             meta,
             range,
             attributes,
+            extensions,
         })
     }
 

@@ -73,6 +73,7 @@ impl Walk {
         Ok(ListResult {
             common_prefixes,
             objects,
+            extensions: Default::default(),
         })
     }
 

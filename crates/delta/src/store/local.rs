@@ -177,6 +177,7 @@ impl LocalStore {
         Ok(PutResult {
             e_tag: Some(e_tag(&metadata)),
             version: None,
+            extensions: Default::default(),
         })
     }
 
@@ -283,6 +284,7 @@ impl ObjectStore for LocalStore {
             meta,
             range,
             attributes: object_store::Attributes::default(),
+            extensions: Default::default(),
         })
     }
 
@@ -387,6 +389,7 @@ impl MultipartUpload for LocalUpload {
         Ok(PutResult {
             e_tag: Some(e_tag(&metadata)),
             version: None,
+            extensions: Default::default(),
         })
     }
 

@@ -89,6 +89,8 @@ pub struct OpenOptions {
     pub range_reader: Option<RangeReader>,
     /// How an erasure finds the tables that pipelines fill. Required to erase in a directory that has pipelines.
     pub checkpoint_reader: Option<CheckpointReader>,
+    /// Finds the views that an earlier release computed with another plan. Without it, they can be `current`.
+    pub plan_check: Option<crate::views::PlanCheck>,
     /// How an erasure reads the state of a table's mirror.
     pub mirror_probe: Option<checkpoints::MirrorProbe>,
     /// The locations in which an erasure looks for files that writers have staged.
@@ -120,6 +122,7 @@ impl OpenOptions {
             probe_lake: false,
             range_reader: None,
             checkpoint_reader: None,
+            plan_check: None,
             mirror_probe: None,
             sources: crate::config::Sources::default(),
             keys_per_range: None,
@@ -452,7 +455,12 @@ impl Embedded {
             let position = self.feed_position(pipeline, table)?;
             Ok(position.map(|position| (position.source, position.next_version)))
         };
-        let survey = ViewSurvey::new(self.reader(), Box::new(flows), self.options.clock.now_ms());
+        let survey = ViewSurvey::new(
+            self.reader(),
+            Box::new(flows),
+            self.options.plan_check,
+            self.options.clock.now_ms(),
+        );
         survey.on_node(self.cluster(), self.member.state(), Arc::clone(&self.views))
     }
 

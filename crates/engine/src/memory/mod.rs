@@ -18,7 +18,7 @@ use admission::Admission;
 pub use admission::{Demand, Grant};
 pub use buffers::ReadBuffer;
 use buffers::ReadBuffers;
-pub use plan::{CONCURRENT_BATCHES_DEFAULT, QUERY_BYTES_DEFAULT};
+pub use plan::CONCURRENT_BATCHES_DEFAULT;
 pub use plan::{MemoryPlan, MemorySettings, ProcessKind};
 
 /// Read buffer budget per source that is decoded concurrently.

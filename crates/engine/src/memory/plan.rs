@@ -9,8 +9,6 @@ use super::machine;
 const LIMIT_BYTES_MIN: u64 = 512 << 20;
 /// Batches that run concurrently, unless configured otherwise.
 pub const CONCURRENT_BATCHES_DEFAULT: usize = 8;
-/// The most that SQL statements use, unless configured otherwise.
-pub const QUERY_BYTES_DEFAULT: u64 = 1 << 30;
 /// Code, threads, the Raft log, table metadata and fragmentation. An eighth of the limit is added to it.
 const PROCESS_BYTES: u64 = 192 << 20;
 /// Assumed where the system does not report its memory.
@@ -152,8 +150,8 @@ impl MemorySettings {
             read_buffers: pipelines.map_or(buffers, |bytes| buffers.min(bytes / 4)),
             caches: choose(self.caches, batch / 2, caches),
             compaction: compaction.min(batch),
-            queries: choose(query_setting, QUERY_BYTES_DEFAULT, queries),
-            transforms: choose(query_setting, QUERY_BYTES_DEFAULT, transforms),
+            queries: choose(query_setting, queries, queries),
+            transforms: choose(query_setting, transforms, transforms),
             // A worker runs a task on each core, so its default grows with the machine.
             worker: choose(self.batch, batch.max(available / 4), worker),
             concurrent_batches: self

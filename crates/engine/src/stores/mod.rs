@@ -18,6 +18,7 @@ mod objects;
 mod quirks;
 mod remote;
 mod single_deletes;
+mod tls;
 
 pub use address::Address;
 pub(crate) use cache::CachedStore;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::azure::{AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::CheckedStore;
@@ -15,7 +15,7 @@ use super::address::{Address, Provider};
 use super::aws_profile::{is_enabled, is_true, with_profile};
 use super::quirks::Quirks;
 use super::single_deletes::{Bucket, SingleDeletes};
-use super::{endpoint, metered};
+use super::{endpoint, metered, tls};
 use crate::config::{Catalogs, ObjectCache, SecretPlace, Stores};
 
 /// Object stores that are open, by bucket. Clones are one and the same; the default is reached by the usual
@@ -166,6 +166,9 @@ impl RemoteStores {
         if let Some(token) = secret(options.session_token.as_ref())? {
             builder = builder.with_token(token);
         }
+        if let Some((key, value)) = tls::client_setting() {
+            builder = builder.with_config(AmazonS3ConfigKey::Client(key), value);
+        }
         with_profile(builder, options)
     }
 
@@ -179,6 +182,9 @@ impl RemoteStores {
         }
         if options.allow_http {
             builder = builder.with_client_options(ClientOptions::new().with_allow_http(true));
+        }
+        if let Some((key, value)) = tls::client_setting() {
+            builder = builder.with_config(GoogleConfigKey::Client(key), value);
         }
         if let Some(path) = &options.service_account {
             builder = builder.with_service_account_path(path.display().to_string());
@@ -219,6 +225,9 @@ impl RemoteStores {
         }
         if options.allow_http {
             builder = builder.with_allow_http(true);
+        }
+        if let Some((key, value)) = tls::client_setting() {
+            builder = builder.with_config(AzureConfigKey::Client(key), value);
         }
         if let Some(key) = secret(options.access_key.as_ref())? {
             // A bearer token in the environment would take precedence over a plain access key.

@@ -12,8 +12,8 @@ use object_store::client::{
 use object_store::path::Path;
 use object_store::signer::Signer;
 use object_store::{ClientConfigKey, ClientOptions, Error, Result};
-use reqwest::header::CONTENT_LENGTH;
-use reqwest::{Method, StatusCode, Url};
+use reqwest_13::header::CONTENT_LENGTH;
+use reqwest_13::{Method, StatusCode, Url};
 
 use crate::runtime::{pause, within};
 
@@ -23,7 +23,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// The time beyond the retry timeout for the last backoff and request.
 const LAST_ATTEMPT: Duration = Duration::from_secs(45);
 /// The settings that are taken from the store's own client.
-const CLIENT_SETTINGS: [ClientConfigKey; 7] = [
+const CLIENT_SETTINGS: [ClientConfigKey; 8] = [
+    ClientConfigKey::NoSystemCertificates,
     ClientConfigKey::AllowHttp,
     ClientConfigKey::AllowInvalidCertificates,
     ClientConfigKey::ConnectTimeout,
@@ -122,7 +123,7 @@ impl SingleDeletes {
                     .extend(path.parts());
                 *request.uri_mut() = url.as_str().parse().map_err(failed)?;
                 request.headers_mut().insert(CONTENT_LENGTH, 0.into());
-                AzureAuthorizer::new(&credential, account).authorize(&mut request);
+                AzureAuthorizer::new(&credential, account).try_authorize(&mut request)?;
             }
         }
         Ok(request)

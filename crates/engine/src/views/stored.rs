@@ -5,14 +5,18 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use arrow::datatypes::DataType;
+use futures::future::BoxFuture;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::view::{Obstacles, Progress, ViewFacts};
 use tidegate_change::{Code, Result, TableSpec, TableVersion};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
 use tidegate_delta::{Domain, TableSnapshot};
 
-use crate::lineage::{Lineage, VIEW_DEFINITION, VIEW_PREFIX, column_id, trigger};
+use crate::lineage::{Lineage, RefreshRecord, VIEW_DEFINITION, VIEW_PREFIX, column_id, trigger};
 use crate::reader::{Reader, resolved_spec};
+
+/// Tells whether a view would now be planned differently from the refresh that recorded a lineage.
+pub type PlanCheck = fn(Reader, String, Lineage) -> BoxFuture<'static, Result<bool>>;
 
 /// The property of a view with an active `SCHEDULE EVERY`: its period in seconds.
 pub const SCHEDULE: &str = "view.schedule";
@@ -98,6 +102,7 @@ impl StoredTable {
         reader: &Reader,
         name: &str,
         snapshot: &TableSnapshot,
+        plan_check: Option<PlanCheck>,
     ) -> Result<Self> {
         let resolved = resolved_spec(name, snapshot)?;
         let columns = columns_of(&resolved, snapshot);
@@ -124,13 +129,21 @@ impl StoredTable {
             }
             _ => 0,
         };
+        let has_outdated_plan = match plan_check.filter(|_| has_query && !is_logical) {
+            Some(check) => is_outdated(check, reader, name, &lineage).await?,
+            None => false,
+        };
         let view = match trigger(&spec) {
             _ if is_logical || !has_query => None,
-            None => Some(ViewFacts::default()),
+            None => Some(ViewFacts {
+                has_outdated_plan,
+                ..ViewFacts::default()
+            }),
             interval => Some(ViewFacts {
                 interval,
                 due_ms: period.map(|period| next_period_ms(time_ms, period)),
                 obstacles: obstacles(snapshot)?,
+                has_outdated_plan,
             }),
         };
         let pipelines = Vec::from_iter(pipelines_of(snapshot).into_iter().map(str::to_owned));
@@ -158,6 +171,28 @@ impl StoredTable {
             inputs: inputs.collect(),
             sources,
         })
+    }
+}
+
+/// Only a view of an earlier release is planned, and only once for each of its versions.
+async fn is_outdated(
+    check: PlanCheck,
+    reader: &Reader,
+    name: &str,
+    lineage: &Lineage,
+) -> Result<bool> {
+    let last = lineage.refresh.as_ref();
+    if last.is_none_or(RefreshRecord::is_planner_current) {
+        return Ok(false);
+    }
+    match check(reader.clone(), name.to_owned(), lineage.clone()).await {
+        Err(error) if error.code().is_io_failure() => Err(error),
+        // Its inputs are gone or are files, so nothing shows that its plan was sound. Its next refresh decides.
+        Err(error) => {
+            tracing::debug!(view = name, %error, "failed to plan a view of an earlier release");
+            Ok(true)
+        }
+        outdated => outdated,
     }
 }
 

@@ -12,7 +12,7 @@ use tidegate_cluster::coordinator::ClusterAccess;
 use tidegate_cluster::metadata::{State, TableId};
 
 use super::cache::ViewCache;
-use super::stored::{FollowedInput, StoredTable};
+use super::stored::{FollowedInput, PlanCheck, StoredTable};
 use crate::lineage::VIEW_PREFIX;
 use crate::reader::Reader;
 
@@ -33,6 +33,7 @@ pub type FlowPositions<'a> =
 pub struct ViewSurvey<'a> {
     reader: Reader,
     flows: FlowPositions<'a>,
+    plan_check: Option<PlanCheck>,
     node: Option<(&'a ClusterAccess, Arc<State>)>,
     cache: Arc<ViewCache>,
     /// A table has none while its inputs are visited, which ends a cycle.
@@ -49,10 +50,16 @@ impl fmt::Debug for ViewSurvey<'_> {
 impl<'a> ViewSurvey<'a> {
     /// Reads the logs of a data directory, and takes no lock.
     #[must_use]
-    pub fn new(reader: Reader, flows: FlowPositions<'a>, now_ms: i64) -> Self {
+    pub fn new(
+        reader: Reader,
+        flows: FlowPositions<'a>,
+        plan_check: Option<PlanCheck>,
+        now_ms: i64,
+    ) -> Self {
         Self {
             reader,
             flows,
+            plan_check,
             node: None,
             cache: Arc::default(),
             visited: BTreeMap::new(),
@@ -151,7 +158,8 @@ impl<'a> ViewSurvey<'a> {
                 Some((cluster, _)) => cluster.known_snapshot(name).await?,
                 None => Arc::new(self.reader.snapshot(name, None).await?),
             };
-            let table = Arc::new(StoredTable::read(&self.reader, name, &snapshot).await?);
+            let table =
+                Arc::new(StoredTable::read(&self.reader, name, &snapshot, self.plan_check).await?);
             self.cache.lock().tables.insert(id, Arc::clone(&table));
             Ok(table)
         })

@@ -104,7 +104,9 @@ impl Glue {
         ];
         let sent = async {
             let mut request = request("POST", &self.endpoint, body.to_string(), &headers)?;
-            AwsAuthorizer::new(&credential, "glue", &self.region).authorize(&mut request, None);
+            AwsAuthorizer::new(&credential, "glue", &self.region)
+                .try_authorize(&mut request, None)
+                .map_err(|e| Error::internal("failed to sign the request").with_source(e))?;
             send(&self.client, request).await
         };
         let reply = sent

@@ -11,7 +11,7 @@ use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineChange, PipelineEvent, PipelineEventKind};
 use tidegate_engine::Reader;
 use tidegate_engine::runtime::within;
-use tidegate_engine::views::{ViewList, ViewSurvey};
+use tidegate_engine::views::{PlanCheck, ViewList, ViewSurvey};
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::parts::of_table;
 use tidegate_stream::checkpoint::published::publish_history;
@@ -53,24 +53,30 @@ pub(crate) async fn add_views(host: &Host, pipeline: &mut v1::Pipeline) {
 
 /// Reads the status of views in a local data directory. Takes no lock.
 #[must_use]
-pub fn local_view_survey(data: &Path, reader: Reader, now_ms: i64) -> ViewSurvey<'_> {
+pub fn local_view_survey(
+    data: &Path,
+    reader: Reader,
+    plan_check: PlanCheck,
+    now_ms: i64,
+) -> ViewSurvey<'_> {
     let flows = move |pipeline: &str, table: &str| {
         let position = local_feed_position(data, pipeline, table)?;
         Ok(position.map(|position| (position.source, position.next_version)))
     };
-    ViewSurvey::new(reader, Box::new(flows), now_ms)
+    ViewSurvey::new(reader, Box::new(flows), Some(plan_check), now_ms)
 }
 
 /// Adds its views to the status of a pipeline in a local data directory. Takes no lock.
 pub async fn add_local_views(
     data: &Path,
     reader: Reader,
+    plan_check: PlanCheck,
     pipeline: &mut v1::Pipeline,
     now_ms: i64,
 ) {
     let targets = BTreeSet::from_iter(pipeline.tables.iter().map(|table| table.table.clone()));
     let is_target = |table: &str| targets.contains(table);
-    let list = local_view_survey(data, reader, now_ms)
+    let list = local_view_survey(data, reader, plan_check, now_ms)
         .list(Some(&is_target))
         .await;
     show(pipeline, list);

@@ -10,7 +10,7 @@ use parquet::basic::{Compression, Type, ZstdLevel};
 use parquet::errors::ParquetError;
 use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesBuilder};
 use tidegate_change::{Code, Error, Result};
-use tidegate_delta::data::ROW_GROUP_ROWS;
+use tidegate_delta::data::{ROW_GROUP_ROWS, declare_type_defined_orders};
 
 use super::{Output, RowWriter};
 
@@ -46,12 +46,15 @@ pub fn plain_parquet(schema: SchemaRef, batches: Vec<RecordBatch>) -> Result<Vec
     for batch in batches {
         writer.write(&batch).map_err(failed)?;
     }
-    writer.into_inner().map_err(failed)
+    let mut file = writer.into_inner().map_err(failed)?;
+    declare_type_defined_orders(&mut file);
+    Ok(file)
 }
 
 /// Writes row groups as they fill.
 pub(super) struct ParquetWriter {
-    writer: ArrowWriter<Output>,
+    writer: ArrowWriter<Vec<u8>>,
+    output: Output,
 }
 
 impl ParquetWriter {
@@ -60,15 +63,17 @@ impl ParquetWriter {
             .set_compression(Compression::ZSTD(ZstdLevel::try_new(1).map_err(refused)?))
             .set_max_row_group_bytes(Some(64 << 20))
             .build();
-        let writer =
-            ArrowWriter::try_new(output, Arc::clone(schema), Some(properties)).map_err(refused)?;
-        Ok(Self { writer })
+        let writer = ArrowWriter::try_new(Vec::new(), Arc::clone(schema), Some(properties))
+            .map_err(refused)?;
+        Ok(Self { writer, output })
     }
 }
 
 impl RowWriter for ParquetWriter {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        self.writer.write(batch).map_err(refused)
+        self.writer.write(batch).map_err(refused)?;
+        let encoded = std::mem::take(self.writer.inner_mut());
+        self.output.write_all(&encoded).map_err(super::failed)
     }
 
     /// Nothing: half a row group cannot be shown.
@@ -77,23 +82,17 @@ impl RowWriter for ParquetWriter {
     }
 
     fn finish(self: Box<Self>) -> Result<()> {
-        let mut output = self.writer.into_inner().map_err(refused)?;
+        let Self { writer, mut output } = *self;
+        let mut end = writer.into_inner().map_err(refused)?;
+        declare_type_defined_orders(&mut end);
+        output.write_all(&end).map_err(super::failed)?;
         output.flush().map_err(super::failed)
     }
 }
 
 fn refused(error: ParquetError) -> Error {
-    match error {
-        ParquetError::External(cause) => match cause.downcast::<std::io::Error>() {
-            Ok(error) => super::failed(*error),
-            Err(cause) => Error::new(Code::Io, "output: cannot be written").with_source(cause),
-        },
-        other => Error::new(
-            Code::Unsupported,
-            "output: rows cannot be written as Parquet",
-        )
-        .with_source(other),
-    }
+    let message = "output: rows cannot be written as Parquet";
+    Error::new(Code::Unsupported, message).with_source(error)
 }
 
 impl fmt::Debug for ParquetWriter {

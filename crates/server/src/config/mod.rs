@@ -13,9 +13,7 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
-use tidegate_engine::memory::{
-    CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind, QUERY_BYTES_DEFAULT,
-};
+use tidegate_engine::memory::{CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind};
 use tidegate_engine::stores::Address;
 
 pub use aliases::ALIASES;
@@ -163,8 +161,8 @@ pub struct Limits {
     pub batches: usize,
     /// Batches waiting; further uploads and submissions are rejected.
     pub batches_queued: usize,
-    /// Memory shared by all SQL statements, and the same again for pipeline transforms, within the memory limit.
-    pub query_memory: Bytes,
+    /// Memory shared by all SQL statements, and the same again for pipeline transforms. Defaults to their parts of the memory limit.
+    pub query_memory: Option<Bytes>,
     /// Deadline for SQL.
     pub query_timeout: Span,
 }
@@ -187,7 +185,7 @@ impl Default for Limits {
             columns: 10_000,
             batches: CONCURRENT_BATCHES_DEFAULT,
             batches_queued: 1024,
-            query_memory: Bytes(QUERY_BYTES_DEFAULT),
+            query_memory: None,
             query_timeout: Span::from_ms(600_000),
         }
     }
@@ -262,7 +260,10 @@ impl Config {
             ("limits.put_files", limits.put_files as u64),
             ("limits.columns", limits.columns as u64),
             ("limits.batches", limits.batches as u64),
-            ("limits.query_memory", limits.query_memory.0),
+            (
+                "limits.query_memory",
+                limits.query_memory.map_or(1, |bytes| bytes.0),
+            ),
             ("limits.query_timeout", limits.query_timeout.ms()),
             ("keep_alive.interval", self.keep_alive.interval.ms()),
             ("keep_alive.timeout", self.keep_alive.timeout.ms()),
@@ -307,7 +308,6 @@ impl Config {
     #[must_use]
     pub fn memory_settings(&self) -> MemorySettings {
         let works = self.is_clustered() && self.has_role(NodeRole::Worker);
-        let queries = self.limits.query_memory.0;
         MemorySettings {
             kind: match (self.has_role(NodeRole::Meta), works) {
                 (false, _) => ProcessKind::Worker,
@@ -317,7 +317,7 @@ impl Config {
             limit: self.memory_limit.map(|bytes| bytes.0),
             batch: self.memory.map(|bytes| bytes.0),
             caches: self.cache_memory.map(|bytes| bytes.0),
-            queries: (queries != QUERY_BYTES_DEFAULT).then_some(queries),
+            queries: self.limits.query_memory.map(|bytes| bytes.0),
             concurrent_batches: Some(self.limits.batches),
         }
     }

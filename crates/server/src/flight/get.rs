@@ -61,14 +61,15 @@ pub(super) async fn rows(
         };
         deadline::bounded(request.metadata(), work).await?
     };
-    let mut encoder = FlightDataEncoderBuilder::new().with_schema(Arc::clone(opened.rows.schema()));
+    let schema = Arc::clone(opened.rows.schema());
+    let mut encoder = FlightDataEncoderBuilder::new().with_schema(Arc::clone(&schema));
     if let Some(until) = opened.until {
         let end = StreamEnd {
             until: until.map(version_message),
         };
         encoder = encoder.with_metadata(to_json("the end of a stream", &end)?.into());
     }
-    let rows = opened.rows.into_stream();
+    let rows = opened.rows.into_stream_as(schema);
     let messages = encoder.build(rows.map_err(|error| FlightError::from(status_of(&error))));
     Ok(messages.map_err(Status::from).boxed())
 }

@@ -276,6 +276,7 @@ impl ToxicStore {
             meta,
             range,
             attributes,
+            extensions: Default::default(),
         })
     }
 

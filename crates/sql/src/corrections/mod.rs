@@ -3,10 +3,11 @@
 //! A view's state is named by the text of its optimized plan. A correction therefore changes only plans that have the
 //! fault: their views are recomputed once, and the others keep their state.
 
+mod distinct_pairs;
+mod map_groups;
 mod null_safe_joins;
 mod orderings;
-mod scalar_subqueries;
-mod subqueries;
+mod totals;
 mod uniqueness;
 
 use std::sync::Arc;
@@ -16,28 +17,42 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
+pub(crate) use distinct_pairs::DistinctPairs;
+pub(crate) use map_groups::SortedMapGroups;
 pub(crate) use null_safe_joins::has_mixed_joins;
-pub(crate) use orderings::{breaks_ties_of_groups, hide_false_orderings};
-pub(crate) use scalar_subqueries::NullableSubqueries;
-pub(crate) use uniqueness::CorrectedRelations;
+pub(crate) use orderings::{breaks_ties_of_groups, hide_false_orderings, sorts_after_offset};
+pub(crate) use totals::has_total;
+pub(crate) use uniqueness::correct as correct_dependencies;
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 type Correction = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
 
+/// Each correction runs before the rule of that name. It skips the rule for a node by returning `Jump`.
+const CORRECTIONS: [(&str, Correction); 6] = [
+    ("eliminate_join", uniqueness::correct),
+    ("optimize_projections", uniqueness::correct),
+    (
+        "replace_distinct_aggregate",
+        uniqueness::correct_distinct_or_sort,
+    ),
+    (
+        "eliminate_duplicated_expr",
+        uniqueness::correct_distinct_or_sort,
+    ),
+    (
+        "extract_equijoin_predicate",
+        null_safe_joins::move_keys_to_filter,
+    ),
+    ("push_down_filter", totals::keep_filter),
+];
+
 /// DataFusion's rules, each with the correction that its input needs.
 pub(crate) fn optimizer_rules() -> Vec<Rule> {
     let corrected = |rule: Rule| -> Rule {
-        let correction: Correction = match rule.name() {
-            "eliminate_join" | "optimize_projections" => uniqueness::correct,
-            "replace_distinct_aggregate" | "eliminate_duplicated_expr" => {
-                uniqueness::correct_distinct_or_sort
-            }
-            "decorrelate_predicate_subquery" => subqueries::correct,
-            "extract_equijoin_predicate" => null_safe_joins::move_keys_to_filter,
-            "eliminate_cross_join" => null_safe_joins::separate,
-            _ => return rule,
-        };
-        Arc::new(CorrectedRule { rule, correction })
+        match CORRECTIONS.iter().find(|(name, _)| *name == rule.name()) {
+            Some(&(_, correction)) => Arc::new(CorrectedRule { rule, correction }),
+            None => rule,
+        }
     };
     Optimizer::new().rules.into_iter().map(corrected).collect()
 }
@@ -62,12 +77,22 @@ impl OptimizerRule for CorrectedRule {
         plan: LogicalPlan,
         config: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
-        (self.correction)(plan)?.transform_data(|plan| self.rule.rewrite(plan, config))
+        let corrected = (self.correction)(plan)?;
+        if corrected.tnr == TreeNodeRecursion::Jump {
+            return Ok(Transformed::new_transformed(
+                corrected.data,
+                corrected.transformed,
+            ));
+        }
+        corrected.transform_data(|plan| self.rule.rewrite(plan, config))
     }
 }
 
 /// Whether any operator of a plan or of its subqueries passes a test.
-fn any_node(plan: &LogicalPlan, mut test: impl FnMut(&LogicalPlan) -> bool) -> Result<bool> {
+pub(crate) fn any_node(
+    plan: &LogicalPlan,
+    mut test: impl FnMut(&LogicalPlan) -> bool,
+) -> Result<bool> {
     let end = plan.apply_with_subqueries(|node| {
         Ok(if test(node) {
             TreeNodeRecursion::Stop
@@ -76,4 +101,17 @@ fn any_node(plan: &LogicalPlan, mut test: impl FnMut(&LogicalPlan) -> bool) -> R
         })
     })?;
     Ok(end == TreeNodeRecursion::Stop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_corrected_rule_exists() {
+        let rules = Optimizer::new().rules;
+        for (name, _) in CORRECTIONS {
+            assert!(rules.iter().any(|rule| rule.name() == name), "{name}");
+        }
+    }
 }

@@ -1,21 +1,19 @@
-//! In DataFusion, either all keys of a join match NULLs (`<=>`) or none does (`=`). Its rules ignore this when they
-//! add a key to a join, and when they reorder adjacent joins.
+//! In DataFusion, either all keys of a join match NULLs (`<=>`) or none does (`=`). It ignores this when it adds a key to
+//! a join, so that `=` matches NULLs here:
+//!
+//! ```sql
+//! SELECT count(*) FROM t l LEFT JOIN t r ON l.g <=> r.g WHERE l.n = r.n
+//! ```
 
-use std::sync::Arc;
-
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{NullEquality, Result};
 use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{JoinType, LogicalPlan, Operator, Projection, binary_expr};
+use datafusion::logical_expr::{LogicalPlan, Operator, binary_expr};
 
 use super::any_node;
 
 fn is_null_safe(node: &LogicalPlan) -> bool {
     matches!(node, LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull)
-}
-
-fn is_inner_join(node: &LogicalPlan) -> bool {
-    matches!(node, LogicalPlan::Join(join) if join.join_type == JoinType::Inner)
 }
 
 /// Lets DataFusion choose keys of one kind from the whole condition.
@@ -34,27 +32,8 @@ pub(super) fn move_keys_to_filter(node: LogicalPlan) -> Result<Transformed<Logic
     }
 }
 
-/// Puts a projection, which reordering does not cross, between conditions of different kinds. A later rule removes it.
-pub(super) fn separate(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    if !any_node(&plan, is_null_safe)? {
-        return Ok(Transformed::no(plan));
-    }
-    plan.transform_up_with_subqueries(|node| {
-        let has_keys = is_inner_join(&node) || matches!(node, LogicalPlan::Filter(_));
-        let matches_nulls = is_null_safe(&node);
-        node.map_children(|input| {
-            if !has_keys || !is_inner_join(&input) || is_null_safe(&input) == matches_nulls {
-                return Ok(Transformed::no(input));
-            }
-            let schema = Arc::clone(input.schema());
-            let projection = Projection::new_from_schema(Arc::new(input), schema);
-            Ok(Transformed::yes(LogicalPlan::Projection(projection)))
-        })
-    })
-}
-
-/// Whether an optimized plan has adjacent joins of different kinds. Its text does not show a join's kind, so it may be
-/// the same as without the correction.
+/// Whether an optimized plan has adjacent joins of different kinds. DataFusion 55 confused their kinds, which the text
+/// of a plan does not show.
 pub(crate) fn has_mixed_joins(plan: &LogicalPlan) -> Result<bool> {
     // An inner join may have become a semi join.
     let was_inner =

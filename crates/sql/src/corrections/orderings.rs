@@ -1,50 +1,32 @@
-//! DataFusion's physical planner skips a sort that is needed in two cases. It takes a column that is constant on one
-//! side of an outer join to be constant after it, although the join adds NULLs. And it takes the first columns above an
-//! aggregate to be unique even after a projection has put others there, so it does not break their ties.
+//! DataFusion's physical planner takes the first columns above an aggregate to be unique, even after a projection has
+//! put others there. It then skips the sort that breaks their ties:
+//!
+//! ```sql
+//! SELECT rank() OVER (ORDER BY n, k DESC) FROM (SELECT count(*) AS n, k FROM t GROUP BY k ORDER BY n LIMIT 100)
+//! ```
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, JoinType, LogicalPlan, Projection, ReturnFieldArgs, ScalarFunctionArgs,
-    ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+    ColumnarValue, Expr, LogicalPlan, Projection, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, SkipType, TypeSignature, Volatility,
 };
 
 use super::any_node;
 
-/// Hides what is known about those columns, in an optimized plan that depends on order.
+/// Hides what is known about those columns, in an optimized plan.
 pub(crate) fn hide_false_orderings(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let uses_order = any_node(&plan, |node| {
-        matches!(
-            node,
-            LogicalPlan::Sort(_) | LogicalPlan::Window(_) | LogicalPlan::Aggregate(_)
-        )
-    })?;
-    if uses_order {
-        Ok(plan.transform_up_with_subqueries(hide)?.data)
-    } else {
-        Ok(plan)
-    }
-}
-
-fn hide(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    if breaks_ties_of_groups(&node)? {
-        return node.map_children(|input| hide_columns(input, 0..usize::MAX));
-    }
-    let LogicalPlan::Join(join) = &node else {
-        return Ok(Transformed::no(node));
-    };
-    let left = join.left.schema().fields().len();
-    let padded = match join.join_type {
-        JoinType::Left => left..usize::MAX,
-        JoinType::Right => 0..left,
-        JoinType::Full => 0..usize::MAX,
-        _ => return Ok(Transformed::no(node)),
-    };
-    hide_columns(node, padded)
+    let hidden = plan.transform_up_with_subqueries(|node| {
+        if breaks_ties_of_groups(&node)? {
+            node.map_children(hide_columns)
+        } else {
+            Ok(Transformed::no(node))
+        }
+    });
+    Ok(hidden?.data)
 }
 
 /// Whether an operator sorts by several keys, and its input has groups that are already sorted.
@@ -74,24 +56,28 @@ pub(crate) fn breaks_ties_of_groups(node: &LogicalPlan) -> Result<bool> {
         && below.any(|node| matches!(node, LogicalPlan::Sort(_) | LogicalPlan::Window(_))))
 }
 
-fn hide_columns(node: LogicalPlan, positions: Range<usize>) -> Result<Transformed<LogicalPlan>> {
+/// Whether a plan sorts the rows after an `OFFSET` again. DataFusion 55 then returned too few, from the same plan text.
+pub(crate) fn sorts_after_offset(plan: &LogicalPlan) -> Result<bool> {
+    let has_offset = |node: &LogicalPlan| matches!(node, LogicalPlan::Limit(limit) if !matches!(limit.get_skip_type(), Ok(SkipType::Literal(0))));
+    any_node(plan, |node| {
+        matches!(
+            node,
+            LogicalPlan::Sort(_) | LogicalPlan::Window(_) | LogicalPlan::Aggregate(_)
+        ) && !matches!(any_node(node, has_offset), Ok(false))
+    })
+}
+
+fn hide_columns(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let arities = vec![TypeSignature::Nullary, TypeSignature::Any(2)];
     let opaque = ScalarUDF::new_from_impl(Opaque(Signature::one_of(arities, Volatility::Volatile)));
     let schema = Arc::clone(node.schema());
-    let columns = schema
-        .columns()
-        .into_iter()
-        .enumerate()
-        .map(|(index, column)| {
-            let value = Expr::Column(column.clone());
-            if !positions.contains(&index) {
-                return value;
-            }
-            // A function of only constants would count as constant, so it gets an argument without any.
-            opaque
-                .call(vec![value, opaque.call(Vec::new())])
-                .alias_qualified(column.relation, column.name)
-        });
+    let columns = schema.columns().into_iter().map(|column| {
+        let value = Expr::Column(column.clone());
+        // A function of only constants would count as constant, so it gets an argument without any.
+        opaque
+            .call(vec![value, opaque.call(Vec::new())])
+            .alias_qualified(column.relation, column.name)
+    });
     let projection = Projection::try_new_with_schema(columns.collect(), Arc::new(node), schema)?;
     Ok(Transformed::yes(LogicalPlan::Projection(projection)))
 }

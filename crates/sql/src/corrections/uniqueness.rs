@@ -1,46 +1,23 @@
-//! DataFusion takes a group's key to be unique after a generator has repeated it, and after a join has repeated it
-//! and an aggregate has grouped by it and by other columns. It would then drop a `DISTINCT`, a join, or a key of
-//! `GROUP BY` or `ORDER BY`, and ignore ties in a window.
+//! DataFusion takes a group's key to be unique after a join or a generator has repeated it, and an aggregate has grouped
+//! by it and by other columns. It would then drop a `DISTINCT`, a join, or a key of `GROUP BY` or `ORDER BY`, and ignore
+//! ties in a window:
+//!
+//! ```sql
+//! SELECT DISTINCT g FROM (SELECT l.g, n FROM (SELECT g FROM t GROUP BY g) l JOIN t r ON l.g = r.g GROUP BY l.g, n)
+//! ```
 //!
 //! It derives these functional dependencies whenever it rebuilds an operator, so they are corrected before each use.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Dependency, FunctionalDependence, FunctionalDependencies, Result};
-use datafusion::logical_expr::planner::{
-    PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
-};
-use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Unnest};
-use datafusion::sql::sqlparser::ast::TableFactor;
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
 
 use super::any_node;
 
 /// The input position of a column that is not a copy of an input column.
 const COMPUTED: usize = usize::MAX;
-
-/// Corrects each relation in `FROM`, whose dependencies decide implicit group keys and default window frames. It
-/// must be the first relation planner.
-#[derive(Debug, Default)]
-pub(crate) struct CorrectedRelations {
-    /// Whether the next call is for the relation that this planner is passing to the others.
-    is_delegating: AtomicBool,
-}
-
-impl RelationPlanner for CorrectedRelations {
-    fn plan_relation(
-        &self,
-        relation: TableFactor,
-        context: &mut dyn RelationPlannerContext,
-    ) -> Result<RelationPlanning> {
-        if self.is_delegating.fetch_not(Ordering::Relaxed) {
-            return Ok(RelationPlanning::Original(Box::new(relation)));
-        }
-        let planned = PlannedRelation::new(correct(context.plan(relation)?)?.data, None);
-        Ok(RelationPlanning::Planned(Box::new(planned)))
-    }
-}
 
 pub(super) fn correct_distinct_or_sort(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match node {
@@ -49,7 +26,7 @@ pub(super) fn correct_distinct_or_sort(node: LogicalPlan) -> Result<Transformed<
     }
 }
 
-pub(super) fn correct(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn correct(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if any_node(&plan, repeats_keys)? {
         plan.transform_up_with_subqueries(derive)
     } else {
@@ -63,7 +40,6 @@ fn dependencies(plan: &LogicalPlan) -> &FunctionalDependencies {
 
 fn repeats_keys(node: &LogicalPlan) -> bool {
     match node {
-        LogicalPlan::Unnest(node) => !dependencies(&node.input).is_empty(),
         // An aggregate with grouping sets has no dependencies.
         LogicalPlan::Aggregate(aggregate) if !dependencies(node).is_empty() => {
             let mut keys = dependencies(&aggregate.input).iter();
@@ -76,7 +52,6 @@ fn repeats_keys(node: &LogicalPlan) -> bool {
 /// Replaces an operator's dependencies, and reports no change, because the optimizer would then derive them again.
 fn derive(mut node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut derived = match &node {
-        LogicalPlan::Unnest(unnest) => after_generator(unnest),
         LogicalPlan::Aggregate(aggregate) if repeats_keys(&node) => after_aggregate(aggregate),
         _ => dependencies(&node.clone().recompute_schema()?).clone(),
     };
@@ -97,24 +72,6 @@ fn derive(mut node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         *schema = Arc::new((**schema).clone().with_functional_dependencies(derived)?);
     }
     Ok(Transformed::no(node))
-}
-
-/// A key is no longer unique, but still determines the columns that were not generated.
-fn after_generator(node: &Unnest) -> FunctionalDependencies {
-    let mut positions = node.dependency_indices.clone();
-    for position in &mut positions {
-        let is_list = node
-            .list_type_columns
-            .iter()
-            .any(|list| list.0 == *position);
-        if is_list || node.struct_type_columns.contains(position) {
-            *position = COMPUTED;
-        }
-    }
-    dependencies(&node.input)
-        .clone()
-        .with_dependency(Dependency::Multi)
-        .project_functional_dependencies(&positions, positions.len())
 }
 
 /// A key of the input is unique only if it determines all the groups.

@@ -266,7 +266,7 @@ fn encoded(schema: &Schema) -> Result<SchemaResult> {
 
 fn messages(schema: SchemaRef, rows: Rows) -> FlightMessages {
     let batches = rows
-        .into_stream()
+        .into_stream_as(Arc::clone(&schema))
         .map_err(|error| FlightError::from(status_of(&error)));
     FlightDataEncoderBuilder::new()
         .with_schema(schema)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::catalog::TableProvider;
 use datafusion::common::{
-    DFSchema, Result as PlanResult, ScalarValue, TableReference, plan_datafusion_err,
+    DFSchema, DFSchemaRef, Result as PlanResult, ScalarValue, TableReference, plan_datafusion_err,
 };
 use datafusion::config::ConfigOptions;
 use datafusion::datasource::provider_as_source;
@@ -24,8 +24,8 @@ use tidegate_expression::spark::syntax::lower;
 use tidegate_expression::spark::{AnsiMode, Resolver, carrier, function_names};
 
 use super::comparisons::NumericText;
+use super::from_items::FromItems;
 use super::operators::SparkOperators;
-use crate::corrections::CorrectedRelations;
 use crate::error::from_datafusion;
 use crate::functions::Function;
 use crate::syntax::types::arrow_type;
@@ -55,7 +55,7 @@ impl<'a> Catalog<'a> {
             parameters,
             planners,
             operators: [
-                Arc::new(CorrectedRelations::default()),
+                Arc::new(FromItems::default()),
                 Arc::new(SparkOperators(ansi)),
             ],
             ansi,
@@ -71,7 +71,20 @@ impl<'a> Catalog<'a> {
         SqlToRel::new_with_options(self, options)
     }
 
-    pub(super) fn subquery(&self, mut tree: ast::Expr) -> Result<LogicalPlan> {
+    pub(super) fn subquery(&self, tree: ast::Expr) -> Result<LogicalPlan> {
+        self.correlated_subquery(tree, &[])
+    }
+
+    /// Plans a query that may use the columns of these rows, of which the last is the nearest.
+    pub(super) fn correlated_subquery(
+        &self,
+        mut tree: ast::Expr,
+        outer: &[DFSchemaRef],
+    ) -> Result<LogicalPlan> {
+        let mut context = PlannerContext::new();
+        for rows in outer {
+            context.append_outer_query_schema(Arc::clone(rows));
+        }
         lower(&mut tree)?;
         let ast::Expr::Subquery(query) = tree else {
             return Err(Error::internal("expected a query"));
@@ -79,7 +92,7 @@ impl<'a> Catalog<'a> {
         let statement = ast::Statement::Query(query);
         let plan = self
             .planner()
-            .sql_statement_to_plan(statement.clone())
+            .sql_statement_to_plan_with_context(statement.clone(), &mut context.clone())
             .map_err(from_datafusion)?;
         let Some(numbers) = NumericText::of(&plan, self.ansi)? else {
             return Ok(plan);
@@ -89,7 +102,7 @@ impl<'a> Catalog<'a> {
         // `HAVING coalesce(n, 0) > 1` cannot read `n` if the query groups by that call. The first plan then warns.
         Ok(catalog
             .planner()
-            .sql_statement_to_plan(statement)
+            .sql_statement_to_plan_with_context(statement, &mut context)
             .unwrap_or(plan))
     }
 

@@ -13,6 +13,7 @@ mod deduplication;
 pub(crate) mod definitions;
 mod expectations;
 mod external;
+mod from_items;
 mod incremental;
 mod information_schema;
 pub(crate) mod lineage;

@@ -4,10 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Distinct, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_plan::displayable;
 use datafusion::sql::sqlparser::ast;
@@ -56,32 +55,15 @@ impl Executor {
     /// Runs a result of [`Self::optimize`], in which operators may have been replaced by ones with nullable columns.
     pub(crate) fn execute_optimized(&self, plan: LogicalPlan) -> BoxFuture<'_, Result<Rows>> {
         Box::pin(async move {
-            let state = self.tolerant_state();
             let plan = hide_false_orderings(plan).map_err(from_datafusion)?;
-            repetition::execute(state, plan, self.is_restartable).await
+            repetition::execute(self.state.clone(), plan, self.is_restartable).await
         })
-    }
-
-    /// A state for plans whose columns became nullable after the operators above them were built.
-    fn tolerant_state(&self) -> Box<SessionState> {
-        let mut state = self.state.clone();
-        let execution = &mut state.config_mut().options_mut().execution;
-        execution.skip_physical_aggregate_schema_check = true;
-        state
     }
 
     /// As [`Planner::execute`].
     pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<Rows> {
         let rewritten = optimized(&self.state, plan)?;
-        // The optimizer replaces `DISTINCT ON` with `first_value`, which is nullable even for a constant.
-        let has_distinct_on = plan
-            .exists(|node| Ok(matches!(node, LogicalPlan::Distinct(Distinct::On(_)))))
-            .map_err(from_datafusion)?;
-        let state = if has_distinct_on {
-            self.tolerant_state()
-        } else {
-            self.state.clone()
-        };
+        let state = self.state.clone();
         Box::pin(repetition::execute(state, rewritten, self.is_restartable)).await
     }
 }

@@ -1,5 +1,9 @@
 //! A physical lambda finds its parameters by their position after the columns of its input. DataFusion does not update
-//! those positions when it moves the lambda to a wider input, so a plan with a lambda is not optimized in that way.
+//! those positions when it moves the lambda to a wider input, so a plan with a lambda is not optimized in that way:
+//!
+//! ```sql
+//! SELECT transform(l, x -> x + 1) FROM VALUES (1, array(1)), (2, array(2)) t (n, l)
+//! ```
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
@@ -33,4 +37,22 @@ pub(super) fn planning_state(
     let builder =
         SessionStateBuilder::new_from_existing(state.clone()).with_physical_optimizer_rules(rules);
     Ok(Some(Box::new(builder.build())))
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+
+    use super::*;
+
+    #[test]
+    fn every_moving_rule_exists() {
+        let rules = PhysicalOptimizer::new().rules;
+        for name in MOVING_RULES {
+            assert!(
+                rules.iter().any(|rule| rule.name().starts_with(name)),
+                "{name}"
+            );
+        }
+    }
 }

@@ -36,6 +36,7 @@ use tidegate_change::Result;
 use tidegate_query::Rows;
 
 use crate::error::from_datafusion;
+use crate::spilling::spilling_join;
 use budget::{Budget, Growth};
 use constants::Constants;
 use joins::Join;
@@ -107,12 +108,15 @@ impl Run {
 
 /// An operator with the checks that it needs.
 fn watched(node: Plan, budget: &Arc<Budget>) -> PlanResult<Plan> {
+    let shared = Arc::clone(budget);
+    if let Some(join) = spilling_join(&node, move |join| watched_join(join, &shared))? {
+        return Ok(join);
+    }
+    if Join::of(&node).is_some() {
+        return watched_join(node, budget);
+    }
     let constants = Constants::of(node.as_ref())?;
     let mut inputs: Vec<_> = node.children().into_iter().cloned().collect();
-    if let Some(join) = Join::of(&node) {
-        let inputs = join.watched(constants, budget);
-        return replace_children_if_necessary(node, inputs);
-    }
     let Some(input) = inputs.first_mut() else {
         let columns = sizes::variable_columns(&node.schema());
         return Ok(metered(node, columns, Growth::Stored, budget));
@@ -132,4 +136,13 @@ fn watched(node: Plan, budget: &Arc<Budget>) -> PlanResult<Plan> {
     let computed = computed.map(sizes::computed_columns).unwrap_or_default();
     let node = replace_children_if_necessary(node, inputs)?;
     Ok(metered(node, computed, growth, budget))
+}
+
+/// A join with the checks that it needs. Any other operator stays as it is.
+fn watched_join(node: Plan, budget: &Arc<Budget>) -> PlanResult<Plan> {
+    let Some(join) = Join::of(&node) else {
+        return Ok(node);
+    };
+    let inputs = join.watched(Constants::of(node.as_ref())?, budget);
+    replace_children_if_necessary(node, inputs)
 }

@@ -11,6 +11,7 @@ use super::budget::Budget;
 use super::constants::Constants;
 use super::sizes;
 use super::watch::{Plan, watch, whole};
+use crate::spilling::sliced_window;
 
 /// The rows that have entered the operator and not left it, in all partitions.
 #[derive(Default)]
@@ -45,7 +46,7 @@ pub(super) fn watched(
         }
     });
     let shared = (held, Arc::clone(budget));
-    let node = replace_children_if_necessary(node, vec![input])?;
+    let node = sliced_window(replace_children_if_necessary(node, vec![input])?);
     Ok(watch(node, move |_| {
         let (held, budget) = shared.clone();
         move |batch: RecordBatch| {

@@ -109,7 +109,7 @@ impl TableProvider for StreamedRows {
     fn scan<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
         &'a self,
         state: &'b dyn Session,
-        projection: Option<&'c Vec<usize>>,
+        projection: Option<&'c [usize]>,
         _: &'d [Expr],
         _: Option<usize>,
     ) -> BoxFuture<'f, PlanResult<Arc<dyn ExecutionPlan>>> {
@@ -121,11 +121,11 @@ impl StreamedRows {
     fn plan<'a>(
         &'a self,
         state: &'a dyn Session,
-        projection: Option<&'a Vec<usize>>,
+        projection: Option<&'a [usize]>,
     ) -> BoxFuture<'a, PlanResult<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
             let kept = projection
-                .cloned()
+                .map(<[usize]>::to_vec)
                 .unwrap_or_else(|| (0..self.columns.fields().len()).collect());
             let partitions = Partitions {
                 description: self.description.clone(),

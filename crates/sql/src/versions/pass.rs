@@ -333,11 +333,9 @@ impl Pass {
         let has_expired = period.is_some_and(|period| self.is_due(&view, period));
         let last = self.attempts.get(&input.id);
         // A view of an earlier release is planned once, because this release may compute it differently.
-        let is_planned = recorded.has_other_inputs
-            || recorded
-                .refresh
-                .as_ref()
-                .is_some_and(|last| last.fingerprint.is_some());
+        let is_planned = recorded.refresh.as_ref().is_some_and(|last| {
+            last.is_planner_current() && (recorded.has_other_inputs || last.fingerprint.is_some())
+        });
         let has_read = (read == choice.versions && is_planned)
             || last.is_some_and(|last| last.given == choice.versions && last.recorded == read);
         if has_read && !is_modified && !has_expired {

@@ -9,7 +9,7 @@ use serde_json::json;
 use tidegate_change::{Digest, Result};
 use tidegate_engine::Reader;
 use tidegate_engine::access::Permission;
-use tidegate_engine::lineage::{Lineage, LineageInput, VIEW_PREFIX};
+use tidegate_engine::lineage::{Lineage, LineageInput, PLANNER_REVISION, VIEW_PREFIX};
 
 use super::query::{STATE_FORMAT, ViewQuery};
 use crate::catalog::spec::declared_columns;
@@ -30,7 +30,10 @@ pub(super) fn fingerprint(
         return Ok(None);
     }
     let mut parts = vec![
-        format!("{} {STATE_FORMAT}", env!("CARGO_PKG_VERSION")),
+        format!(
+            "{} {STATE_FORMAT} {PLANNER_REVISION}",
+            env!("CARGO_PKG_VERSION")
+        ),
         json!(view.spec.properties).to_string(),
     ];
     for column in declared_columns(&view.spec)?.fields() {

@@ -17,6 +17,7 @@ mod incremental;
 mod inexact;
 mod materialized;
 mod operations;
+mod outdated;
 pub(crate) mod query;
 pub(crate) mod refresh;
 mod rewrites;
@@ -40,6 +41,7 @@ use crate::syntax::statement::{Name, ViewDefinition};
 pub(crate) use explain::explain;
 pub(crate) use materialized::{Materialization, create as materialize};
 pub(crate) use operations::MaterializedViews;
+pub use outdated::has_outdated_plan;
 pub(crate) use refresh::refresh;
 pub(crate) use timed_rules::move_timed_rules;
 

@@ -9,7 +9,7 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, TableVersion};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_engine::lineage::{
-    Lineage, LineageInput, RefreshRecord, VIEW_DEFINITION, VIEW_PREFIX, trigger,
+    Lineage, LineageInput, PLANNER_REVISION, RefreshRecord, VIEW_DEFINITION, VIEW_PREFIX, trigger,
 };
 use tidegate_engine::statements::ViewCounts;
 use tidegate_engine::views::schedule;
@@ -22,7 +22,7 @@ use super::rewrites::StreamShape;
 use crate::catalog::StoredView;
 use crate::catalog::spec::declared_columns;
 use crate::context::Context;
-use crate::corrections::has_mixed_joins;
+use crate::corrections::{has_mixed_joins, sorts_after_offset};
 use crate::error::{from_datafusion, invalid, unsupported};
 use crate::plan::{Executor, Planner};
 use crate::sources::TableRows;
@@ -59,6 +59,15 @@ pub(crate) struct Planned {
 }
 
 impl Planned {
+    /// Identifies each unchanged permanent view as an earlier refresh did, so that declaring it again changes no digest.
+    pub(super) fn keep_view_origins(&mut self, last: &RefreshRecord) {
+        for (definition, origin) in &mut self.view_origins {
+            if let Some(earlier) = last.view_origins.get(definition) {
+                origin.clone_from(earlier);
+            }
+        }
+    }
+
     /// Why every refresh runs the whole query.
     pub(super) fn obstacle(&self) -> Option<String> {
         self.strategy
@@ -223,7 +232,11 @@ impl ViewQuery {
         if Strategy::sorts_recomputed_groups(plan) {
             parts.push("sorted groups".to_owned());
         }
+        if sorts_after_offset(plan).map_err(from_datafusion)? {
+            parts.push("sorted after an offset".to_owned());
+        }
         Ok(RefreshRecord {
+            planner: PLANNER_REVISION,
             definition: definition_digest(&self.spec),
             plan: Digest::of(parts.join("\n").as_bytes()).to_hex()[..24].to_owned(),
             ..RefreshRecord::default()

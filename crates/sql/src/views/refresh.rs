@@ -276,11 +276,7 @@ impl Prepared {
             .as_ref()
             .and_then(|lineage| lineage.refresh.as_ref())
         {
-            for (definition, origin) in &mut self.planned.view_origins {
-                if let Some(earlier) = last.view_origins.get(definition) {
-                    origin.clone_from(earlier);
-                }
-            }
+            self.planned.keep_view_origins(last);
         }
         let mut record = self
             .view

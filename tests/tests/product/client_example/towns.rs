@@ -1,8 +1,8 @@
 use std::error::Error;
 use std::io::Cursor;
 
-use arrow::array::RecordBatch;
 use futures::TryStreamExt;
+use tidegate_client::arrow::array::RecordBatch;
 use tidegate_client::flight::{ReadTicket, Ticket};
 use tidegate_client::{Client, ClientOptions, SentFile, SentInput, SubmitOptions};
 
@@ -33,6 +33,6 @@ pub(crate) async fn load_and_read(endpoint: &str) -> Result<Vec<RecordBatch>, Bo
         table,
         ..ReadTicket::default()
     });
-    let rows = client.rows(&ticket).await?;
+    let rows = client.fetch_rows(&ticket).await?;
     Ok(rows.batches.try_collect().await?)
 }

@@ -8,7 +8,7 @@ mod release_0_3;
 mod release_0_4;
 
 use anyhow::{Result, ensure};
-use arrow::array::{AsArray, RecordBatch};
+use arrow_59::array::{AsArray, RecordBatch};
 use serde_json::json;
 use tidegate_client::flight::{PutRequest, to_json};
 use tidegate_client::{Client, ClientOptions, Snapshot, v1};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 
 use anyhow::{Result, ensure};
-use arrow::array::RecordBatch;
+use arrow_59::array::RecordBatch;
 use futures::TryStreamExt;
 use tidegate_client::flight::{PutRequest, ReadTicket, Ticket, to_json};
 use tidegate_client::{Client, ClientOptions, SentFile, SentInput, SubmitOptions};

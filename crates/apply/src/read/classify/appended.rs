@@ -1,12 +1,11 @@
 //! The keys of an append table's rows, and what a repeated snapshot does to them (R-K7).
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch, RecordBatchOptions};
 use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::{Field, Schema};
+use arrow::datatypes::{Field, Metadata, Schema};
 use serde_json::Value;
 use tidegate_change::position::position_keys;
 use tidegate_change::sequence::SequenceEncoder;
@@ -108,7 +107,7 @@ impl Classifier {
             }
             // A stored row does not show which of its values came from the file's name.
             let metadata = if is_stored {
-                HashMap::new()
+                Metadata::default()
             } else {
                 field.metadata().clone()
             };

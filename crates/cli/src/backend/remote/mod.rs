@@ -164,7 +164,7 @@ impl Backend for Remote<'_> {
 
     fn rows(&self, ticket: Ticket) -> BoxFuture<'_, Result<StreamedChanges>> {
         Box::pin(async move {
-            let stream = self.client.rows(&ticket).await?;
+            let stream = self.client.fetch_rows(&ticket).await?;
             Ok(StreamedChanges {
                 rows: Rows::new(stream.schema, stream.batches),
                 until: stream.until,
@@ -173,7 +173,7 @@ impl Backend for Remote<'_> {
     }
 
     async fn export(&self, request: ExportRequest) -> Result<Rows> {
-        let stream = self.client.export(request).await?;
+        let stream = self.client.fetch_export(request).await?;
         Ok(Rows::new(stream.schema, stream.batches))
     }
 

@@ -241,6 +241,7 @@ async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
     tidegate_pipeline::derived::add_local_views(
         &context.local,
         reader,
+        tidegate_sql::has_outdated_plan,
         &mut pipeline,
         context.clock.now_ms(),
     )

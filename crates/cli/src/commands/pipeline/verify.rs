@@ -56,7 +56,7 @@ impl Mirrored for Pipeline<'_> {
                 .await
                 .map(Some);
         };
-        match client.erased_keys(table).await {
+        match client.fetch_erased_keys(table).await {
             Ok(stream) => Ok(Some(Rows::new(stream.schema, stream.batches))),
             // A node of an earlier release does not know the ticket, so erased keys are reported as missing.
             Err(error) if error.code() == Code::InvalidArgument => Ok(None),

@@ -34,7 +34,7 @@ impl GeneralColumn {
         let schema = Arc::new(Schema::new(vec![Arc::clone(field)]));
         Ok(Self {
             field: Arc::clone(field),
-            leaves: ArrowRowGroupWriterFactory::new(&file, schema).create_column_writers(0)?,
+            leaves: ArrowRowGroupWriterFactory::try_new(&file, schema)?.create_column_writers(0)?,
             has_nan: false,
         })
     }

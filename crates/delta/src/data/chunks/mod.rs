@@ -185,7 +185,9 @@ impl FileWriter {
         for note in notes {
             self.file.append_key_value_metadata(note);
         }
-        self.file.into_inner()
+        let mut end = self.file.into_inner()?;
+        super::declare_type_defined_orders(&mut end);
+        Ok(end)
     }
 
     /// The bytes of ended row groups.

@@ -233,7 +233,7 @@ fn chunk_of(
     leaf: usize,
 ) -> Option<(&ColumnChunkMetaData, &[PageLocation])> {
     let chunk = metadata.row_groups().get(group)?.columns().get(leaf)?;
-    let index = metadata.offset_index()?.get(group)?.get(leaf)?;
+    let index = metadata.page_index()?.offset_index(group, leaf)?;
     Some((chunk, index.page_locations()))
 }
 

@@ -227,6 +227,7 @@ fn answer(entry: Entry, location: Path, options: &GetOptions) -> io::Result<GetR
         meta,
         range,
         attributes: Default::default(),
+        extensions: Default::default(),
     })
 }
 

@@ -161,6 +161,12 @@ pub(super) const FUNCTIONS: &[Definition] = &[
             .filter_map(|item| if item.is_null() { a.get(2) } else { Some(item) });
         join(items.collect(), a[1].text())
     }),
+    strict("__joined_bytes(array<binary>, binary) binary", |a| {
+        let parts = Vec::from_iter(present(&a[0]).map(Value::bytes));
+        let separator = a[1].bytes();
+        check_bytes(parts.iter().map(|part| part.len() + separator.len()).sum())?;
+        Ok(parts.join(separator).into())
+    }),
     strict("map_keys(map<K,V>) array<K>", |a| {
         Ok(a[0].entries().iter().map(|(key, _)| key.clone()).collect())
     }),

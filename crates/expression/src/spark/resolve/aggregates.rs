@@ -9,8 +9,9 @@ use datafusion_expr::{
     AggregateUDF, Expr, ExprSchemable, WindowFunctionDefinition, cast, lit, try_cast, when,
 };
 use datafusion_functions_aggregate::{
-    array_agg, average, bool_and_or, count, first_last, min_max, sum,
+    array_agg, average, bool_and_or, count, first_last, min_max, regr, sum,
 };
+use tidegate_change::types::list_of;
 
 use super::nested::member;
 use super::numeric::number;
@@ -21,10 +22,11 @@ use crate::spark::kernel::Body;
 use crate::spark::types::{bounded_decimal, digits};
 use crate::spark::value::build;
 
-const NAMES: [&str; 24] = [
+const NAMES: [&str; 26] = [
     "sum",
     "try_sum",
     "avg",
+    "try_avg",
     "mean",
     "count_if",
     "max_by",
@@ -37,6 +39,7 @@ const NAMES: [&str; 24] = [
     "median",
     "mode",
     "percentile",
+    "percentile_disc",
     "percentile_approx",
     "approx_percentile",
     "bool_and",
@@ -130,16 +133,19 @@ impl Clauses<'_> {
         })
     }
 
-    fn average(&self, value: &Typed) -> Result<Typed> {
+    fn average(&self, value: &Typed, mode: CastMode) -> Result<Typed> {
         let DataType::Decimal128(precision, scale) = value.data_type else {
             return self.apply(average::avg_udaf(), &value.implicitly(&DataType::Float64)?);
         };
         let parts = [
-            self.sum(value, CastMode::Strict)?,
+            self.sum(value, mode)?,
             self.apply(count::count_udaf(), value)?,
         ];
         let result = bounded_decimal(i32::from(precision) + 4, i32::from(scale) + 4);
-        Ok(Typed::kernel("mean", Body::Strict(divide), &parts, result))
+        Ok(match mode {
+            CastMode::Try => Typed::kernel("try_mean", Body::Try(divide), &parts, result),
+            _ => Typed::kernel("mean", Body::Strict(divide), &parts, result),
+        })
     }
 
     /// `max_by` and `min_by`, which ignore rows whose key is NULL.
@@ -179,6 +185,35 @@ impl Clauses<'_> {
         )
     }
 
+    /// `listagg`, which joins bytes as bytes, and everything else as text.
+    fn join(&mut self, value: &Typed, separator: &[Typed]) -> Result<Typed> {
+        let is_distinct = self.aggregate().is_some_and(|call| call.params.distinct);
+        let joined = if value.data_type == DataType::Binary {
+            let empty = Typed::literal(ScalarValue::Binary(Some(Vec::new())));
+            let separator = call("coalesce", &[separator, &[empty]].concat())?;
+            ("__joined_bytes", self.collect(value)?, separator)
+        } else {
+            let text = value.implicitly(&DataType::Utf8)?;
+            // With `DISTINCT`, DataFusion sorts only by the very value that it collects.
+            let parts = if is_distinct {
+                self.collect(value)?.to(&list_of(DataType::Utf8))?
+            } else {
+                self.collect(&text)?
+            };
+            let separator = call("coalesce", &[separator, &[Typed::literal("")]].concat())?;
+            ("array_join", parts, separator)
+        };
+
+        let (function, parts, separator) = joined;
+        let count = call("size", std::slice::from_ref(&parts))?;
+        let has_parts = call(">", &[count, Typed::literal(0)])?;
+        let joined = call(function, &[parts, separator])?;
+        call(
+            "if",
+            &[has_parts, joined, Typed::literal(ScalarValue::Null)],
+        )
+    }
+
     /// Counts the rows in which no value is NULL.
     fn count_rows(&self, values: &[Typed]) -> Result<Typed> {
         let fields = values
@@ -211,7 +246,8 @@ pub(super) fn resolve(name: &str, whole: &Expr, schema: &DFSchema, ansi: AnsiMod
     let resolved = match (name, arguments.as_slice()) {
         ("sum", [value]) => clauses.sum(value, CastMode::Strict),
         ("try_sum", [value]) => clauses.sum(value, CastMode::Try),
-        ("avg" | "mean", [value]) => clauses.average(value),
+        ("avg" | "mean", [value]) => clauses.average(value, CastMode::Strict),
+        ("try_avg", [value]) => clauses.average(value, CastMode::Try),
         ("min", [value]) => clauses.apply(min_max::min_udaf(), value),
         ("max", [value]) => clauses.apply(min_max::max_udaf(), value),
         ("count", [_, _, ..]) => clauses.count_rows(&arguments),
@@ -246,23 +282,7 @@ fn from_collected(name: &str, arguments: &[Typed], mut clauses: Clauses<'_>) -> 
             call("array_distinct", &[clauses.collect(value)?])
         }
         ("listagg" | "string_agg", [value, separator @ ..]) if separator.len() < 2 => {
-            let separator = call("coalesce", &[separator, &[Typed::literal("")]].concat())?;
-            let parts = clauses.collect(&value.implicitly(&DataType::Utf8)?)?;
-            let has_parts = call(
-                ">",
-                &[
-                    call("size", std::slice::from_ref(&parts))?,
-                    Typed::literal(0),
-                ],
-            )?;
-            call(
-                "if",
-                &[
-                    has_parts,
-                    call("array_join", &[parts, separator])?,
-                    Typed::literal(ScalarValue::Null),
-                ],
-            )
+            clauses.join(value, separator)
         }
         ("mode", [value] | [value, _]) => {
             call("__mode", &[clauses.collect(value)?, Typed::literal(true)])
@@ -284,6 +304,18 @@ fn from_collected(name: &str, arguments: &[Typed], mut clauses: Clauses<'_>) -> 
                 rank.clone(),
             ],
         ),
+        ("percentile_disc", [rank, value, is_ascending]) => {
+            // In descending order, it is the negated percentile of the negated values.
+            let is_ascending = is_ascending.constant()?.is_true();
+            let oriented = |value: Typed| {
+                if is_ascending {
+                    return Ok(value);
+                }
+                call("negative", &[value])
+            };
+            let values = clauses.collect(&oriented(value.implicitly(&DataType::Float64)?)?)?;
+            oriented(call("__discrete_percentile", &[values, rank.clone()])?)
+        }
         ("percentile_approx" | "approx_percentile", [value, rank] | [value, rank, _]) => {
             let value = if value.data_type == DataType::Utf8 {
                 number(value)?
@@ -331,5 +363,24 @@ fn adapt(name: &str, mut whole: Expr, arguments: &[Typed]) -> Result<Expr> {
         }
         _ => {}
     }
+    if name == "regr_r2" {
+        return perfect_fit(whole);
+    }
     Ok(whole)
+}
+
+/// A line fits perfectly if only y is constant, where DataFusion's `regr_r2` is NULL.
+fn perfect_fit(r2: Expr) -> Result<Expr> {
+    let with = |function: Arc<AggregateUDF>| {
+        let mut call = r2.clone();
+        match &mut call {
+            Expr::AggregateFunction(call) => call.func = function,
+            Expr::WindowFunction(call) => call.fun = function.into(),
+            _ => {}
+        }
+        call
+    };
+    let varies_x = with(regr::regr_sxx_udaf()).gt(lit(0.0));
+    let is_constant_y = with(regr::regr_syy_udaf()).eq(lit(0.0));
+    when(varies_x.and(is_constant_y), lit(1.0)).otherwise(r2)
 }

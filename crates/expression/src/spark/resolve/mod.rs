@@ -19,9 +19,10 @@ use datafusion_common::{
     Column, DFSchema, DataFusionError, Result, TableReference, plan_datafusion_err, plan_err,
 };
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion_expr::utils::find_aggregate_exprs;
 use datafusion_expr::{
     ColumnarValue, Expr, Operator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    Volatility,
+    Volatility, when,
 };
 use datafusion_sql::sqlparser::ast::BinaryOperator;
 use tidegate_change::variant::{UNORDERED, has_variant};
@@ -124,7 +125,7 @@ impl ExprPlanner for Resolver {
             Err(error) if matches!(error.find_root(), DataFusionError::SchemaError(..)) => {
                 return operands.unresolved().map(PlannerResult::Planned);
             }
-            other => other?,
+            other => operands.keep_aggregate(other?)?,
         };
         expanded_size(&resolved)?;
         Ok(PlannerResult::Planned(self.0.finish(resolved)?))
@@ -166,6 +167,20 @@ impl Operands {
                 conditionals::coerce(whole, schema, ansi)
             }
             Self::Whole(whole) => native::bounded(whole, schema),
+        }
+    }
+
+    /// Keeps an aggregate in a result that no longer needs it, such as `typeof(max(id))`, so that the query still groups.
+    fn keep_aggregate(&self, resolved: Expr) -> Result<Expr> {
+        let Self::List(arguments) = self else {
+            return Ok(resolved);
+        };
+        if resolved.any_column_refs() || !find_aggregate_exprs([&resolved]).is_empty() {
+            return Ok(resolved);
+        }
+        match find_aggregate_exprs(arguments).pop() {
+            Some(call) => when(call.is_null(), resolved.clone()).otherwise(resolved),
+            None => Ok(resolved),
         }
     }
 

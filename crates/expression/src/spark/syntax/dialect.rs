@@ -25,6 +25,7 @@ impl Dialect for Databricks {
         supports_comma_separated_trim,
         supports_filter_during_aggregation,
         supports_group_by_expr,
+        supports_group_by_with_modifier,
         supports_lambda_functions,
         supports_long_type_as_bigint,
         supports_map_literal_with_angle_brackets,
@@ -70,6 +71,10 @@ impl Dialect for Databricks {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        if is_at_column_from(parser) {
+            let column = parser.parse_identifier().map(Expr::Identifier);
+            return Some(column.map(|column| Expr::Nested(Box::new(column))));
+        }
         let (Token::Word(word), Token::LParen) = (
             &parser.peek_token_ref().token,
             &parser.peek_nth_token_ref(1).token,
@@ -118,6 +123,14 @@ impl Dialect for Databricks {
                 .map(|right| combine(Box::new(left.clone()), Box::new(right))),
         )
     }
+}
+
+/// Whether the name `from` comes next, and was quoted. sqlparser rejects it as a selected column by its text alone.
+fn is_at_column_from(parser: &Parser) -> bool {
+    let next = &parser.peek_nth_token_ref(1).token;
+    matches!(&parser.peek_token_ref().token, Token::Word(word)
+        if word.keyword == Keyword::NoKeyword && word.quote_style.is_none() && word.value.eq_ignore_ascii_case("from"))
+        && !matches!(next, Token::Period | Token::LParen | Token::Arrow)
 }
 
 /// `struct(a, b AS name, t.*)`

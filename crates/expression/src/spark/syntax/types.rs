@@ -20,7 +20,9 @@ pub fn arrow_type(sql: &SqlType) -> Result<DataType> {
         SqlType::Array(ArrayElemTypeDef::AngleBracket(item)) => {
             return Ok(types::list_of(arrow_type(item)?));
         }
-        SqlType::Map(key, value) => return Ok(types::map_of(arrow_type(key)?, arrow_type(value)?)),
+        SqlType::Map(key, value, _) => {
+            return Ok(types::map_of(arrow_type(key)?, arrow_type(value)?));
+        }
         SqlType::Struct(members, _) => {
             let mut fields = Vec::new();
             for member in members {

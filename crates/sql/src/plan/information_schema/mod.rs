@@ -163,7 +163,7 @@ impl InformationSchema {
     fn plan<'a>(
         &'a self,
         state: &'a dyn Session,
-        projection: Option<&'a Vec<usize>>,
+        projection: Option<&'a [usize]>,
         filters: &'a [Expr],
     ) -> BoxFuture<'a, PlanResult<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
@@ -225,7 +225,7 @@ impl TableProvider for InformationSchema {
     fn scan<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
         &'a self,
         state: &'b dyn Session,
-        projection: Option<&'c Vec<usize>>,
+        projection: Option<&'c [usize]>,
         filters: &'d [Expr],
         _: Option<usize>,
     ) -> BoxFuture<'f, PlanResult<Arc<dyn ExecutionPlan>>> {

@@ -1,13 +1,15 @@
 //! Generators such as `explode`, in the select list, in `FROM` and in `LATERAL VIEW`.
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, Join, JoinConstraint, JoinOperator, ObjectName,
-    Select, SelectItem, TableAlias, TableAliasColumnDef, TableFactor, TableWithJoins, Value,
+    ExceptSelectItem, Expr, FunctionArg, FunctionArgExpr, GroupByExpr, Ident, Join, JoinConstraint,
+    JoinOperator, ObjectName, Select, SelectItem, TableAlias, TableAliasColumnDef, TableFactor,
+    TableWithJoins, Value,
 };
 use tidegate_change::Result;
-use tidegate_expression::spark::syntax::{as_call, call};
+use tidegate_expression::spark::syntax::{as_call, call, is_aggregate, visit_own};
 
-use super::select::{Definitions, Probe, define};
+use super::alias_of;
+use super::select::{Definitions, Probe, define, value_of};
 use crate::error::{invalid, unsupported};
 
 const NAMES: [&str; 4] = ["explode", "posexplode", "inline", "json_tuple"];
@@ -209,35 +211,126 @@ fn keeps_all(operator: &JoinOperator) -> bool {
     }
 }
 
+/// The generator that an item selects, and the names of its columns.
+fn selected(
+    item: &SelectItem,
+    from: &[TableWithJoins],
+    probe: &Probe<'_>,
+) -> Result<Option<(Generator, Vec<String>)>> {
+    let (value, aliases) = match item {
+        SelectItem::UnnamedExpr(expr) => (expr, &[][..]),
+        SelectItem::ExprWithAlias { expr, alias } => (expr, std::slice::from_ref(alias)),
+        SelectItem::ExprWithAliases { expr, aliases } => (expr, aliases.as_slice()),
+        _ => return Ok(None),
+    };
+    let Some(generator) = Generator::of(value) else {
+        return Ok(None);
+    };
+    let names = if aliases.is_empty() {
+        let fields = probe.fields(from, &generator.rows, true)?;
+        fields.iter().map(|field| field.name().clone()).collect()
+    } else {
+        aliases.iter().map(|alias| alias.value.clone()).collect()
+    };
+    Ok(Some((generator, names)))
+}
+
+/// Whether the other items of a select list must see the rows of its generators, which DataFusion computes last.
+///
+/// That holds for a window function, another generator, or a use of a generated column. With aggregates, Spark also
+/// computes a generator last.
+pub(super) fn needs_lateral_views(select: &mut Select) -> bool {
+    let mut values = select.projection.iter_mut().filter_map(value_of);
+    if !values.any(|value| is_generator(value)) {
+        return false;
+    }
+
+    let (mut generators, mut aliases) = (0, Vec::new());
+    let (mut is_needed, mut aggregates) = (false, select.having.is_some());
+    for item in &mut select.projection {
+        if let Some(value) = value_of(item) {
+            generators += usize::from(is_generator(value));
+            visit_own(value, &mut |part, _| match part {
+                Expr::Function(call) if call.over.is_some() => is_needed = true,
+                Expr::Function(call) => {
+                    aggregates |= is_aggregate(&call.name.to_string().to_ascii_lowercase());
+                }
+                Expr::Identifier(name) => {
+                    is_needed |= aliases.contains(&name.value.to_ascii_lowercase())
+                }
+                _ => {}
+            });
+        }
+        if let SelectItem::ExprWithAliases { aliases: names, .. } = item {
+            aliases.extend(names.iter().map(|name| name.value.to_ascii_lowercase()));
+        }
+    }
+    let has_groups = select.group_by != GroupByExpr::Expressions(Vec::new(), Vec::new());
+    (is_needed || generators > 1) && !aggregates && !has_groups
+}
+
+/// Turns the generators of a select list into lateral views, and returns the names of their columns.
+pub(super) fn move_to_lateral_views(select: &mut Select, probe: &Probe<'_>) -> Result<Vec<String>> {
+    let (mut names, mut hidden) = (Vec::new(), Vec::new());
+    // A later generator may use the columns of an earlier one, unless `FROM` has such a column.
+    let mut generated = Definitions::new();
+    let inputs = probe.columns(&select.from).unwrap_or_default();
+    for mut item in std::mem::take(&mut select.projection) {
+        if let Some(value) = value_of(&mut item).filter(|value| is_generator(value)) {
+            define(value, &generated, &select.from);
+        }
+        let Some((generator, aliases)) = selected(&item, &select.from, probe)? else {
+            select.projection.push(item);
+            continue;
+        };
+
+        let mut relation = alias_of(Ident::new(format!("__tidegate_generator_{}", hidden.len())));
+        for alias in aliases {
+            let column = Ident::new(format!("__tidegate_generated_{}", hidden.len()));
+            let (value, name) = (Expr::Identifier(column.clone()), alias.to_ascii_lowercase());
+            if !inputs.iter().any(|input| input.name == name) {
+                generated.insert(name, value.clone());
+            }
+            select
+                .projection
+                .push(super::select::item(value, &alias, &[]));
+            relation
+                .columns
+                .push(TableAliasColumnDef::from_name(&column.value));
+            hidden.push(column);
+            names.push(alias);
+        }
+        let relation = generator.relation(Some(relation), &Definitions::new());
+        select.from = vec![after(std::mem::take(&mut select.from), relation)];
+    }
+
+    for item in &mut select.projection {
+        if let (SelectItem::Wildcard(options), [first, others @ ..]) = (item, hidden.as_slice()) {
+            let earlier = options.opt_except.take().into_iter();
+            let earlier =
+                earlier.flat_map(|except| [vec![except.first_element], except.additional_elements]);
+            options.opt_except = Some(ExceptSelectItem {
+                first_element: first.clone(),
+                additional_elements: others.iter().cloned().chain(earlier.flatten()).collect(),
+            });
+        }
+    }
+    Ok(names)
+}
+
 /// Replaces a generator in the select list by its columns, and returns their names.
 pub(super) fn expand_selected(select: &mut Select, probe: &Probe<'_>) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for item in std::mem::take(&mut select.projection) {
-        let (generator, mut aliases) = match &item {
-            SelectItem::UnnamedExpr(expr) => (Generator::of(expr), Vec::new()),
-            SelectItem::ExprWithAlias { expr, alias } => {
-                (Generator::of(expr), vec![alias.value.clone()])
-            }
-            SelectItem::ExprWithAliases { expr, aliases } => (
-                Generator::of(expr),
-                aliases.iter().map(|alias| alias.value.clone()).collect(),
-            ),
-            _ => (None, Vec::new()),
-        };
-        let Some(generator) = generator else {
+        let Some((generator, aliases)) = selected(&item, &select.from, probe)? else {
             select.projection.push(item);
             continue;
         };
         if !names.is_empty() {
-            return Err(unsupported("more than one generator in a select list")
-                .with_hint("use LATERAL VIEW"));
-        }
-        if aliases.is_empty() {
-            aliases = probe
-                .fields(&select.from, &generator.rows, true)?
-                .iter()
-                .map(|field| field.name().clone())
-                .collect();
+            return Err(
+                unsupported("more than one generator in a select list with aggregates")
+                    .with_hint("use LATERAL VIEW"),
+            );
         }
         let number = |number: usize| Expr::value(Value::Number(number.to_string(), false));
         for (index, alias) in aliases.iter().enumerate() {

@@ -2,14 +2,17 @@
 
 use datafusion::common::{Column, get_target_functional_dependencies};
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, GroupByWithModifier, NamedWindowExpr, Select, SelectItem, Value, WindowSpec,
-    WindowType,
+    Expr, GroupByExpr, GroupByWithModifier, Ident, NamedWindowExpr, Select, SelectItem, Value,
+    WindowSpec, WindowType,
 };
 use tidegate_change::Result;
-use tidegate_expression::spark::syntax::visit_own;
+use tidegate_expression::spark::syntax::{as_call, call, visit_own};
 
-use super::select::{Probe, reference, value_of};
+use super::select::{self, Definitions, Probe, define, reference, value_of};
 use crate::error::{invalid, unsupported};
+
+/// Hive's name for `grouping_id()`.
+const GROUPING_ID: &str = "grouping__id";
 
 pub(super) fn has_grouping_sets(select: &Select) -> bool {
     let is_set =
@@ -22,10 +25,27 @@ pub(super) fn has_grouping_sets(select: &Select) -> bool {
     }
 }
 
-pub(super) fn correct(select: &mut Select, probe: &Probe<'_>) -> Result<()> {
+/// Returns the definition of `grouping__id`, which `ORDER BY` may use too.
+pub(super) fn correct(select: &mut Select, probe: &Probe<'_>) -> Result<Definitions> {
     if !has_grouping_sets(select) {
-        return Ok(());
+        return Ok(Definitions::new());
     }
+    let definitions = Definitions::from([(
+        GROUPING_ID.to_owned(),
+        grouping_id(all_keys(select, probe)?),
+    )]);
+    let values = select.projection.iter_mut().filter_map(value_of);
+    for value in values.chain(&mut select.having).chain(&mut select.qualify) {
+        lower_grouping_ids(value);
+        define(value, &definitions, &[]);
+    }
+    // The name of a selected column is lost when it is replaced.
+    for item in &mut select.projection {
+        if matches!(item, SelectItem::UnnamedExpr(value) if *value == definitions[GROUPING_ID]) {
+            *item = select::item(definitions[GROUPING_ID].clone(), GROUPING_ID, &[]);
+        }
+    }
+
     select.group_by = GroupByExpr::Expressions(explicit_sets(select, probe)?, Vec::new());
     let values = select.projection.iter_mut().filter_map(value_of);
     values
@@ -36,7 +56,62 @@ pub(super) fn correct(select: &mut Select, probe: &Probe<'_>) -> Result<()> {
             set_default_frame(spec);
         }
     }
-    Ok(())
+    Ok(definitions)
+}
+
+/// A `BIGINT` with a bit for each key that a row's set leaves out. The first key has the highest.
+fn grouping_id(keys: Vec<Expr>) -> Expr {
+    call("bigint", vec![call("grouping", keys)])
+}
+
+/// Writes `grouping_id()` as `grouping__id`, and `grouping_id(keys)` with DataFusion's function.
+pub(super) fn lower_grouping_ids(value: &mut Expr) {
+    visit_own(value, &mut |part, _| match as_call(part) {
+        Some((name, keys)) if name == "grouping_id" && keys.is_empty() => {
+            *part = Expr::Identifier(Ident::new(GROUPING_ID));
+        }
+        Some((name, keys)) if name == "grouping_id" => {
+            *part = grouping_id(keys.into_iter().cloned().collect());
+        }
+        _ => {}
+    });
+}
+
+/// The distinct keys of all sets, in the order of their first use.
+fn all_keys(select: &Select, probe: &Probe<'_>) -> Result<Vec<Expr>> {
+    let mut keys = Vec::new();
+    if let GroupByExpr::Expressions(items, _) = &select.group_by {
+        for item in items {
+            let members = match item {
+                Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) => sets.concat(),
+                plain => vec![plain.clone()],
+            };
+            for member in &members {
+                let key = resolve_position(member, select, probe)?;
+                if !keys.contains(&key) {
+                    keys.push(key);
+                }
+            }
+        }
+    }
+    Ok(keys)
+}
+
+/// Lists the sets of a `ROLLUP` or `CUBE` with an element of several keys, which DataFusion rejects.
+fn list_sets(key: &mut Expr) {
+    let sets = match key {
+        Expr::Rollup(elements) if elements.iter().any(|keys| keys.len() > 1) => {
+            Vec::from_iter((0..=elements.len()).map(|count| elements[..count].concat()))
+        }
+        Expr::Cube(elements) if elements.iter().any(|keys| keys.len() > 1) => {
+            elements.iter().fold(vec![Vec::new()], |without, element| {
+                let with = without.iter().map(|set| [set.as_slice(), element].concat());
+                [without.clone(), with.collect()].concat()
+            })
+        }
+        _ => return,
+    };
+    *key = Expr::GroupingSets(sets);
 }
 
 /// Turns each plain key into a set. DataFusion would add the columns that plain keys determine to every set, even
@@ -45,12 +120,16 @@ fn explicit_sets(select: &Select, probe: &Probe<'_>) -> Result<Vec<Expr>> {
     let GroupByExpr::Expressions(keys, modifiers) = &select.group_by else {
         return Err(unsupported("GROUP BY ALL with grouping sets"));
     };
+    let elements = || keys.iter().map(|key| vec![key.clone()]).collect();
     let mut keys = match modifiers.as_slice() {
         [] => keys.clone(),
         // DataFusion ignores the sets of `GROUP BY a, b GROUPING SETS (…)`.
         [GroupByWithModifier::GroupingSets(sets)] => vec![sets.clone()],
+        [GroupByWithModifier::Rollup] => vec![Expr::Rollup(elements())],
+        [GroupByWithModifier::Cube] => vec![Expr::Cube(elements())],
         [other, ..] => return Err(unsupported(&other.to_string())),
     };
+    keys.iter_mut().for_each(list_sets);
     let set_of = |key: Expr| Expr::GroupingSets(vec![vec![key]]);
     let (mut plain, mut members) = (Vec::new(), Vec::new());
     for key in &mut keys {
@@ -106,10 +185,15 @@ fn resolve_position(key: &Expr, select: &Select, probe: &Probe<'_>) -> Result<Ex
 /// The columns that may be selected without being grouped. Relations that cannot be planned alone have none.
 fn determined_columns(keys: &[Expr], select: &Select, probe: &Probe<'_>) -> Vec<Column> {
     let columns = keys.iter().filter_map(|key| column_of(key, select, probe));
-    let names = Vec::from_iter(columns.map(|column| column.flat_name()));
-    if !names.is_empty()
+    let columns = Vec::from_iter(columns);
+    if !columns.is_empty()
         && let Ok(schema) = probe.schema(&select.from, None)
-        && let Some(positions) = get_target_functional_dependencies(&schema, &names)
+        && let keys = Vec::from_iter(
+            columns
+                .iter()
+                .map(|column| schema.maybe_index_of_column(column)),
+        )
+        && let Some(positions) = get_target_functional_dependencies(&schema, &keys)
     {
         let column = |position| Column::from(schema.qualified_field(position));
         return positions.into_iter().map(column).collect();

@@ -2,12 +2,12 @@
 
 use datafusion::common::Column;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Ident, JoinConstraint, JoinOperator, TableAlias, TableFactor,
-    TableWithJoins, Value,
+    BinaryOperator, Expr, Ident, JoinConstraint, JoinOperator, TableFactor, TableWithJoins, Value,
 };
 use tidegate_change::Result;
 use tidegate_expression::spark::syntax::{as_call, call};
 
+use super::alias_of;
 use super::select::{Definitions, Probe, binary, define, reference};
 use crate::error::{invalid, unknown_column};
 
@@ -72,6 +72,36 @@ fn merges_inside(relation: &mut TableFactor) -> bool {
     }
 }
 
+/// Gives the joined subqueries without an alias one, unless DataFusion can plan them as they are.
+///
+/// It rejects a join of a column `c.id` with an `id` that has no qualifier.
+pub(super) fn name_subqueries(from: &mut [TableWithJoins], probe: &Probe<'_>) {
+    if matches!(from, [only] if only.joins.is_empty()) {
+        return;
+    }
+
+    let mut named = from.to_vec();
+    let relations = named.iter_mut().flat_map(|table| {
+        let joined = table.joins.iter_mut().map(|join| &mut join.relation);
+        joined.chain([&mut table.relation])
+    });
+    let (mut count, mut has_unnamed) = (0, false);
+    for relation in relations {
+        count += 1;
+        if let TableFactor::Derived {
+            alias: alias @ None,
+            ..
+        } = relation
+        {
+            *alias = Some(alias_of(Ident::new(format!("__unnamed_{count}"))));
+            has_unnamed = true;
+        }
+    }
+    if has_unnamed && !from.iter_mut().any(merges) && probe.columns(from).is_err() {
+        from.clone_from_slice(&named);
+    }
+}
+
 pub(super) fn expand_using(from: &mut [TableWithJoins], probe: &Probe<'_>) -> Result<Vec<Merged>> {
     let (mut merged, mut unnamed) = (Vec::new(), 0);
     for table in from {
@@ -100,12 +130,7 @@ fn side(relation: &mut TableFactor, probe: &Probe<'_>, unnamed: &mut usize) -> R
             ..
         } => {
             *unnamed += 1;
-            *alias = Some(TableAlias {
-                explicit: true,
-                name: Ident::new(format!("__side_{unnamed}")),
-                columns: Vec::new(),
-                at: None,
-            });
+            *alias = Some(alias_of(Ident::new(format!("__side_{unnamed}"))));
         }
         _ => {}
     }

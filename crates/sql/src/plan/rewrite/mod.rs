@@ -4,6 +4,7 @@
 mod generators;
 mod grouping_sets;
 mod joins;
+mod order;
 mod pivots;
 mod select;
 mod subqueries;
@@ -14,7 +15,7 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, Ident, ObjectName, Query, Select, Spanned, Statement, TableAlias,
-    TableFactor, TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut, With,
+    TableFactor, TableVersion, TableWithJoins, Value, ValueWithSpan, VisitMut, VisitorMut, With,
 };
 use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::{Error, Result};
@@ -63,6 +64,8 @@ enum Walk<'a> {
 /// The CTEs of a query, and how many of them have been visited and are in scope.
 struct Scope {
     with: Option<With>,
+    /// Their names in the statement. One that hides an outer CTE has another name in `with`.
+    names: Vec<String>,
     visited: usize,
     /// What the names in its `ORDER BY` may stand for.
     definitions: Definitions,
@@ -71,6 +74,8 @@ struct Scope {
 pub(super) struct Rewriter<'a> {
     walk: Walk<'a>,
     scopes: Vec<Scope>,
+    /// The `FROM` clause of each open `SELECT`, while they are reshaped.
+    from_clauses: Vec<Vec<TableWithJoins>>,
     found: Found,
     /// Whether the statement calls a column of `VALUES` `column1`, as DataFusion does, instead of `col1`.
     has_long_names: bool,
@@ -93,10 +98,10 @@ impl<'a> Rewriter<'a> {
     fn run(tree: &mut Expr, walk: Walk<'a>) -> Result<Found> {
         let has_long_names = matches!(walk, Walk::Reshape { .. })
             && columns::has_long_value_names(&tree.to_string());
-        subqueries::expand_tuples(tree, false)?;
         let mut rewriter = Self {
             walk,
             scopes: Vec::new(),
+            from_clauses: Vec::new(),
             found: Found::default(),
             has_long_names,
         };
@@ -123,15 +128,37 @@ impl<'a> Rewriter<'a> {
         })
     }
 
-    fn is_cte(&self, name: &[String]) -> bool {
-        let mut ctes = self.scopes.iter().flat_map(|scope| {
-            scope
-                .with
-                .iter()
-                .flat_map(|with| &with.cte_tables)
-                .take(scope.visited)
+    /// The name under which DataFusion knows the innermost CTE with a name.
+    fn cte(&self, name: &[String]) -> Option<&Ident> {
+        let [name] = name else {
+            return None;
+        };
+        self.scopes.iter().rev().find_map(|scope| {
+            let ctes = scope.names.iter().zip(&scope.with.as_ref()?.cte_tables);
+            let mut visible = ctes.take(scope.visited);
+            let (_, cte) = visible.find(|(written, _)| written.eq_ignore_ascii_case(name))?;
+            Some(&cte.alias.name)
+        })
+    }
+
+    /// Opens the scope of a query. DataFusion rejects a CTE that hides an outer one, so such a CTE is renamed.
+    fn enter(&mut self, query: &mut Query) {
+        let mut names = Vec::new();
+        for cte in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
+            let name = cte.alias.name.value.clone();
+            if self.cte(std::slice::from_ref(&name)).is_some() {
+                cte.alias.name.value = format!("{name} ({})", self.scopes.len());
+            }
+            names.push(name);
+        }
+
+        self.found.size.enter(query);
+        self.scopes.push(Scope {
+            with: query.with.clone(),
+            names,
+            visited: 0,
+            definitions: Definitions::new(),
         });
-        matches!(name, [name] if ctes.any(|cte| cte.alias.name.value.eq_ignore_ascii_case(name)))
     }
 
     fn note_column_aliases(&mut self, factor: &TableFactor) {
@@ -175,8 +202,12 @@ impl<'a> Rewriter<'a> {
         let is_stream = parts.len() > 1 && parts[0] == STREAM;
         parts.drain(..usize::from(is_stream));
         let is_plain = !is_stream && args.is_none() && version.is_none() && with_hints.is_empty();
-        if args.is_none() && self.is_cte(&parts) {
-            self.found.size.cte(&parts.concat());
+        if let Some(cte) = self.cte(&parts).filter(|_| args.is_none()).cloned() {
+            self.found.size.cte(&cte.value);
+            if !cte.value.eq_ignore_ascii_case(&parts[0]) {
+                alias.get_or_insert_with(|| alias_of(Ident::new(&parts[0])));
+                *name = ObjectName::from(vec![cte]);
+            }
             return if is_plain {
                 Ok(())
             } else {
@@ -190,12 +221,7 @@ impl<'a> Rewriter<'a> {
         let is_qualified = matches!(parts.len(), 2 | 3) && external::location(&parts).is_none();
         if !(is_plain && alias.is_none() && is_qualified) {
             let own = Ident::new(parts.last().cloned().unwrap_or_default());
-            alias.get_or_insert_with(|| TableAlias {
-                explicit: true,
-                name: own,
-                columns: Vec::new(),
-                at: None,
-            });
+            alias.get_or_insert_with(|| alias_of(own));
             *name = ObjectName::from(vec![Ident::new(format!(
                 "__relation_{}",
                 self.found.relations.len()
@@ -267,6 +293,15 @@ impl<'a> Rewriter<'a> {
     }
 }
 
+fn alias_of(name: Ident) -> TableAlias {
+    TableAlias {
+        explicit: true,
+        name,
+        columns: Vec::new(),
+        at: None,
+    }
+}
+
 type Step = ControlFlow<Box<Error>>;
 
 fn step(result: Result<()>) -> Step {
@@ -285,19 +320,26 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> Step {
-        self.found.size.enter(query);
-        self.scopes.push(Scope {
-            with: query.with.clone(),
-            visited: 0,
-            definitions: Definitions::new(),
-        });
+        self.enter(query);
         step(clauses::check_query(query))
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> Step {
         self.found.size.leave();
+        if let Walk::Reshape { catalog, spellings } = self.walk {
+            let probe = Probe {
+                catalog,
+                with: &|| self.visible_ctes(),
+                spellings,
+                outer: &self.from_clauses,
+            };
+            order::order_by_column_all(query, &probe);
+        }
         if let Some(scope) = self.scopes.pop() {
             select::define_order(query, scope.definitions);
+        }
+        if !self.collects() {
+            step(order::select_hidden_keys(query))?;
         }
         step(self.delegate(query))?;
         // The CTEs are the first subqueries of their query.
@@ -318,11 +360,14 @@ impl VisitorMut for Rewriter<'_> {
         self.found.size.select();
         if self.collects() {
             self.found.aliases.extend(columns::name_items(select));
+        } else {
+            self.from_clauses.push(select.from.clone());
         }
         step(clauses::check_select(select))
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> Step {
+        self.from_clauses.pop();
         let Walk::Reshape { catalog, spellings } = self.walk else {
             return step(Ok(()));
         };
@@ -332,6 +377,7 @@ impl VisitorMut for Rewriter<'_> {
                 catalog,
                 with: &|| self.visible_ctes(),
                 spellings,
+                outer: &self.from_clauses,
             },
         );
         step(reshaped.map(|(names, definitions)| {
@@ -360,16 +406,25 @@ impl VisitorMut for Rewriter<'_> {
                 catalog,
                 with: &|| self.visible_ctes(),
                 spellings,
+                outer: &self.from_clauses,
             },
         );
         step(names.map(|names| self.found.aliases.extend(names)))
     }
 
     fn pre_visit_expr(&mut self, expression: &mut Expr) -> Step {
-        step(clauses::check_expression(expression))
+        step(clauses::check_expression(expression))?;
+        if self.collects() {
+            return step(Ok(()));
+        }
+        step(subqueries::expand_tuples(expression, false))
     }
 
     fn post_visit_expr(&mut self, expression: &mut Expr) -> Step {
+        if let Walk::Reshape { spellings, .. } = self.walk {
+            let is_column = |name: &str| spellings.contains_key(name);
+            subqueries::separate_fields(expression, &self.from_clauses, is_column);
+        }
         step(self.bind(expression))
     }
 }

@@ -13,7 +13,7 @@ use tidegate_change::Result;
 use tidegate_expression::spark::syntax::{as_call, own_name, substitute, visit_own};
 
 use super::grouping_sets::{self, has_grouping_sets, set_default_frames};
-use super::{generators, joins, wildcards};
+use super::{generators, joins, order, wildcards};
 use crate::error::{invalid, unsupported};
 use crate::plan::catalog::Catalog;
 use crate::plan::columns::{is_relation, unique};
@@ -32,6 +32,8 @@ pub(super) struct Probe<'a> {
     pub(super) with: &'a dyn Fn() -> Option<With>,
     /// The original spelling of columns, by lowercase name.
     pub(super) spellings: &'a HashMap<String, String>,
+    /// The `FROM` clauses of the queries around it, the nearest last. They are not reshaped yet.
+    pub(super) outer: &'a [Vec<TableWithJoins>],
 }
 
 impl Probe<'_> {
@@ -41,6 +43,39 @@ impl Probe<'_> {
         from: &[TableWithJoins],
         item: Option<SelectItem>,
     ) -> Result<DFSchemaRef> {
+        // The outer relations are planned only if the query needs them.
+        self.schema_within(from, item.clone(), &[])
+            .or_else(|error| {
+                let outer = self.outer_schemas();
+                if outer.is_empty() {
+                    return Err(error);
+                }
+                self.schema_within(from, item, &outer)
+            })
+    }
+
+    /// The columns of each outer relation that can be planned. The one that contains this query may not be.
+    pub(super) fn outer_schemas(&self) -> Vec<DFSchemaRef> {
+        let mut schemas = Vec::new();
+        for table in self.outer.iter().flatten() {
+            let joined = table.joins.iter().map(|join| &join.relation);
+            for relation in [&table.relation].into_iter().chain(joined) {
+                let alone = TableWithJoins {
+                    relation: relation.clone(),
+                    joins: Vec::new(),
+                };
+                schemas.extend(self.schema_within(&[alone], None, &schemas).ok());
+            }
+        }
+        schemas
+    }
+
+    fn schema_within(
+        &self,
+        from: &[TableWithJoins],
+        item: Option<SelectItem>,
+        outer: &[DFSchemaRef],
+    ) -> Result<DFSchemaRef> {
         let mut probe = Fragment::of("SELECT *")?.query()?;
         probe.with = (self.with)();
         if let SetExpr::Select(own) = probe.body.as_mut() {
@@ -48,7 +83,9 @@ impl Probe<'_> {
             own.projection.splice(..usize::from(item.is_some()), item);
         }
         Ok(Arc::clone(
-            self.catalog.subquery(Expr::Subquery(probe))?.schema(),
+            self.catalog
+                .correlated_subquery(Expr::Subquery(probe), outer)?
+                .schema(),
         ))
     }
 
@@ -109,7 +146,7 @@ pub(super) fn value_of(item: &mut SelectItem) -> Option<&mut Expr> {
     }
 }
 
-fn name_of(item: &SelectItem) -> Option<&str> {
+pub(super) fn name_of(item: &SelectItem) -> Option<&str> {
     match item {
         SelectItem::UnnamedExpr(expr) => own_name(expr),
         SelectItem::ExprWithAlias { alias, .. } => Some(&alias.value),
@@ -172,7 +209,8 @@ pub(super) fn reshape(
     select: &mut Select,
     probe: &Probe<'_>,
 ) -> Result<(Vec<String>, Definitions)> {
-    super::subqueries::expand(select)?;
+    joins::name_subqueries(&mut select.from, probe);
+    order::group_by_column_all(select, probe);
     let merged = joins::expand_using(&mut select.from, probe)?;
     let mut definitions: Definitions = merged.iter().flat_map(|join| join.keys.clone()).collect();
     generators::join_laterals(select, &definitions)?;
@@ -195,12 +233,17 @@ pub(super) fn reshape(
         .for_each(|clause| define(clause, &definitions, &from));
     let mut names = wildcards::expand(select, &merged, &definitions, probe)?;
     replace_column(select, probe)?;
-    expand_aliases(select, probe)?;
-    grouping_sets::correct(select, probe)?;
+    if generators::needs_lateral_views(select) {
+        expand_aliases(select, probe, generators::is_generator)?;
+        names.extend(generators::move_to_lateral_views(select, probe)?);
+    }
+    expand_aliases(select, probe, |_| false)?;
+    let grouping_id = grouping_sets::correct(select, probe)?;
     names.extend(generators::expand_selected(select, probe)?);
     if !definitions.is_empty() {
         rename_repeated(&mut select.projection);
     }
+    definitions.extend(grouping_id);
     Ok((names, definitions))
 }
 
@@ -270,10 +313,11 @@ pub(super) fn define_order(query: &mut Query, mut definitions: Definitions) {
             }
         }
         for key in keys {
-            define(&mut key.expr, &definitions, &select.from);
             if has_grouping_sets(select) {
                 set_default_frames(&mut key.expr);
+                grouping_sets::lower_grouping_ids(&mut key.expr);
             }
+            define(&mut key.expr, &definitions, &select.from);
         }
     }
 }
@@ -312,7 +356,11 @@ fn time_window(select: &mut Select) -> Result<Option<(String, Expr)>> {
 }
 
 /// Replaces references to an earlier alias of the select list. A column of the same name wins.
-fn expand_aliases(select: &mut Select, probe: &Probe<'_>) -> Result<()> {
+fn expand_aliases(
+    select: &mut Select,
+    probe: &Probe<'_>,
+    is_skipped: fn(&Expr) -> bool,
+) -> Result<()> {
     let (mut aliases, mut columns, mut terms) =
         (HashMap::<String, (Expr, usize, bool)>::new(), None, 0);
     let (from, mut repeats_random) = (&select.from, false);
@@ -344,7 +392,9 @@ fn expand_aliases(select: &mut Select, probe: &Probe<'_>) -> Result<()> {
             )
             .with_hint("compute it in a subquery"));
         }
-        if let SelectItem::ExprWithAlias { expr, alias } = item {
+        if let SelectItem::ExprWithAlias { expr, alias } = item
+            && !is_skipped(expr)
+        {
             let (mut size, mut is_random) = (0, false);
             visit_own(expr, &mut |part, _| {
                 size += if matches!(

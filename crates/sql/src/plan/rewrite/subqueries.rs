@@ -1,12 +1,13 @@
-//! The uses of `IN (subquery)` that DataFusion lacks: with several columns, and in a select list.
+//! The parts of subqueries that DataFusion cannot plan: `IN` with several columns, and the fields of outer columns.
 
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Query, Select, SetExpr, TableFactor, UnaryOperator,
+    AccessExpr, BinaryOperator, Expr, Ident, Query, Select, SetExpr, TableFactor, TableWithJoins,
+    UnaryOperator,
 };
 use tidegate_change::{Error, Result};
-use tidegate_expression::spark::syntax::{substitute, visit_own};
 
-use super::select::{binary, value_of};
+use super::select::binary;
+use crate::plan::columns::is_relation;
 use crate::syntax::Fragment;
 
 pub(super) fn select_of(query: &mut Query) -> Result<&mut Select> {
@@ -85,81 +86,38 @@ pub(super) fn expand_tuples(condition: &mut Expr, is_negated: bool) -> Result<()
     }
 }
 
-/// `value IN (source)` by counting rows. In a select list, Spark returns false where the standard has NULL.
-fn counted(value: &Expr, source: &Query, is_negated: bool) -> Result<Expr> {
-    let (found, absent) = (!is_negated, is_negated);
-    let template = format!(
-        "CASE WHEN equal > 0 THEN {found} WHEN total = 0 OR (nulls = 0 AND known) THEN {absent} ELSE false END"
-    );
-    let count = |condition| {
-        derived(
-            "count(*)",
-            Box::new(source.clone()),
-            "__in(__c0)",
-            condition,
-        )
-        .map(Expr::Subquery)
-    };
-    let value = Expr::Nested(Box::new(value.clone()));
-    let parts = [
-        (
-            "equal",
-            count(Some(binary(column(0)?, BinaryOperator::Eq, value.clone())))?,
-        ),
-        ("total", count(None)?),
-        ("nulls", count(Some(Expr::IsNull(Box::new(column(0)?))))?),
-        ("known", Expr::IsNotNull(Box::new(value))),
-    ];
-    let mut whole = Fragment::of(&template)?.expression()?;
-    substitute(&mut whole, &mut |name, _| {
-        parts
-            .iter()
-            .find(|own| own.0 == name)
-            .map(|own| own.1.clone())
-    });
-    Ok(whole)
-}
-
-/// Writes `NOT (value IN (source))` as `NOT IN`.
-fn move_negation(part: &mut Expr) {
-    let Expr::UnaryOp {
-        op: UnaryOperator::Not,
-        expr,
-    } = part
-    else {
+/// Writes `c.address.town` as `(c.address).town` in a subquery, where DataFusion finds an outer column only by itself.
+///
+/// `scopes` has the `FROM` clause of each enclosing `SELECT`, the innermost last.
+pub(super) fn separate_fields(
+    value: &mut Expr,
+    scopes: &[Vec<TableWithJoins>],
+    is_column: impl Fn(&str) -> bool,
+) {
+    let (Expr::CompoundIdentifier(names), [outer @ .., own]) = (&*value, scopes) else {
         return;
     };
-    let mut inner = expr.as_mut();
-    while let Expr::Nested(own) = inner {
-        inner = own;
+    let qualifiers = &names[..names.len() - 1];
+    if outer.is_empty() || qualifiers.iter().any(|name| is_relation(own, Some(name))) {
+        return;
     }
-    if let Expr::InSubquery { negated, .. } = inner {
-        *negated = !*negated;
-        *part = inner.clone();
-    }
-}
 
-pub(super) fn expand(select: &mut Select) -> Result<()> {
-    select
-        .selection
-        .iter_mut()
-        .try_for_each(|condition| expand_tuples(condition, false))?;
-    let mut outcome = Ok(());
-    for item in select.projection.iter_mut().filter_map(value_of) {
-        visit_own(item, &mut |part, _| move_negation(part));
-        visit_own(item, &mut |part, _| {
-            if let Expr::InSubquery {
-                expr,
-                subquery,
-                negated,
-            } = part
-            {
-                match counted(expr, subquery, *negated) {
-                    Ok(rewritten) => *part = rewritten,
-                    Err(error) => outcome = Err(error),
-                }
-            }
-        });
+    let is_outer = |name: &Ident| outer.iter().any(|from| is_relation(from, Some(name)));
+    let (root, fields) = match qualifiers.iter().position(is_outer) {
+        Some(relation) => {
+            let (column, fields) = names.split_at(relation + 2);
+            (Expr::CompoundIdentifier(column.to_vec()), fields)
+        }
+        None if is_column(&names[0].value.to_ascii_lowercase()) => {
+            (Expr::Identifier(names[0].clone()), &names[1..])
+        }
+        None => return,
+    };
+    if !fields.is_empty() {
+        let fields = fields.iter().cloned().map(Expr::Identifier);
+        *value = Expr::CompoundFieldAccess {
+            root: Box::new(Expr::Nested(Box::new(root))),
+            access_chain: fields.map(AccessExpr::Dot).collect(),
+        };
     }
-    outcome
 }

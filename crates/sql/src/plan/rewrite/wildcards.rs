@@ -1,5 +1,6 @@
 //! The wildcards that DataFusion cannot expand: `struct.*`, `*` over merged join keys, and `*` as an argument.
 
+use datafusion::common::Column;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Select,
     SelectItem, SelectItemQualifiedWildcardKind, TableWithJoins, WildcardAdditionalOptions,
@@ -9,7 +10,7 @@ use tidegate_expression::spark::syntax::visit_own;
 
 use super::joins::Merged;
 use super::select::{Definitions, Probe, define, item, reference, value_of};
-use crate::error::unknown_column;
+use crate::error::{unknown_column, unsupported};
 use crate::plan::columns::is_relation;
 
 struct Wildcards<'a> {
@@ -50,6 +51,15 @@ fn without(mut columns: Vec<(String, Expr)>, excepted: &[String]) -> Result<Vec<
         .iter()
         .find(|own| !columns.iter().any(|column| is_named(own, column)))
     {
+        let mut parents = unknown.split('.').rev().skip(1);
+        if parents.any(|parent| {
+            columns
+                .iter()
+                .any(|(name, _)| name.eq_ignore_ascii_case(parent))
+        }) {
+            return Err(unsupported("a field of a struct in * EXCEPT")
+                .with_hint("leave out the struct, and select its other fields"));
+        }
         let known: Vec<_> = columns.into_iter().map(|(name, _)| name).collect();
         return Err(unknown_column(unknown, &known));
     }
@@ -105,6 +115,9 @@ impl Wildcards<'_> {
     /// The names and values that `path.*` stands for.
     fn columns(&self, path: &[Ident]) -> Result<Vec<(String, Expr)>> {
         if !path.is_empty() && !is_relation(self.from, path.last()) {
+            if let Some(columns) = self.outer_columns(path) {
+                return Ok(columns);
+            }
             let mut parent = match path {
                 [name] => Expr::Identifier(name.clone()),
                 _ => Expr::CompoundIdentifier(path.to_vec()),
@@ -139,6 +152,26 @@ impl Wildcards<'_> {
             }
         }
         Ok(columns)
+    }
+
+    /// The columns of the nearest outer relation with this name.
+    fn outer_columns(&self, path: &[Ident]) -> Option<Vec<(String, Expr)>> {
+        let [name] = path else {
+            return None;
+        };
+        let mut outer = self.probe.outer.iter();
+        if !outer.any(|from| is_relation(from, Some(name))) {
+            return None;
+        }
+        let is_named = |column: &Column| {
+            let relation = column.relation.as_ref();
+            relation.is_some_and(|relation| relation.table().eq_ignore_ascii_case(&name.value))
+        };
+        let mut relations = self.probe.outer_schemas().into_iter().rev();
+        let columns = relations
+            .find_map(|rows| Some(rows.columns()).filter(|all| all.iter().all(is_named)))?;
+        let named = |column: &Column| (column.name.clone(), reference(column));
+        Some(columns.iter().map(named).collect())
     }
 
     /// `struct(*)`, `hash(t.*)` and the like. `count(*)` counts rows.

@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanArray, new_null_array};
-use arrow::datatypes::{DataType, FieldRef, SchemaRef};
+use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::SessionState;
@@ -104,7 +104,7 @@ fn measure_of(value: &Expr, aggregate: &Aggregate, state: &SessionState) -> Opti
     let mut call = call.filter(|call| call.func.name() == "array_agg")?.clone();
     let field = Arc::clone(&aggregate.schema.fields()[position]);
     let no_values = new_null_array(field.data_type(), 1);
-    let schema = DFSchema::from_unqualified_fields(vec![field].into(), Default::default()).ok()?;
+    let schema = DFSchema::try_from(Schema::new(vec![field])).ok()?;
     let formula = Formula(
         state.create_physical_expr(value.clone(), &schema).ok()?,
         nullable(&schema),

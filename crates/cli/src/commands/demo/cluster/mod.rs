@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tidegate_change::clock::SystemRandom;
 use tidegate_change::{Code, Error, Result};
-use tidegate_client::{Client, ClientOptions, RowStream, SqlTicket};
+use tidegate_client::{BatchStream, Client, ClientOptions, SqlTicket};
 
 use self::nodes::{Cluster, METADATA_NODES, WORKERS};
 use self::source::Source;
@@ -184,12 +184,12 @@ fn new_directory(parent: &Path) -> std::io::Result<PathBuf> {
     directory.canonicalize()
 }
 
-async fn sql(client: &Client, statement: &str) -> Result<RowStream> {
+async fn sql(client: &Client, statement: &str) -> Result<BatchStream> {
     let ticket = SqlTicket {
         sql: statement.to_owned(),
         ..SqlTicket::default()
     };
-    Ok(Box::pin(client.sql(&ticket)).await?.rows)
+    Ok(Box::pin(client.run_sql(&ticket)).await?.rows)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the pace of the demo")]

@@ -2,7 +2,7 @@
 
 use datafusion_sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
-    LambdaFunction, NullTreatment, ObjectName, Spanned, Value, ValueWithSpan,
+    LambdaFunction, NullTreatment, ObjectName, OrderBySort, Spanned, Value, ValueWithSpan,
 };
 use tidegate_change::{Code, Error, Result};
 
@@ -11,7 +11,7 @@ use crate::spark::resolve::{self, CARRIER};
 use crate::spark::syntax::{as_call, call, own_name, text};
 
 /// Functions that DataFusion has under another name.
-const RENAMED: [(&str, &str); 12] = [
+const RENAMED: [(&str, &str); 13] = [
     ("any_value", "first_value"),
     ("approx_count_distinct", "approx_distinct"),
     ("curdate", "current_date"),
@@ -24,6 +24,7 @@ const RENAMED: [(&str, &str); 12] = [
     ("rand", "random"),
     ("reduce", "aggregate"),
     ("transform", "array_transform"),
+    ("variance", "var_samp"),
 ];
 
 /// Rewrites the calls whose arguments are not plain values.
@@ -146,11 +147,18 @@ pub(super) fn rename(function: &mut Function) -> Result<String> {
             .within_group
             .pop_if(|_| name == "mode" && count == 0)
         {
-            let flags = [true, order.options.asc != Some(false)]
+            let flags = [true, order.options.sort != Some(OrderBySort::Desc)]
                 .map(|flag| Expr::value(Value::Boolean(flag)));
             let arguments = [order.expr].into_iter().chain(flags);
             list.args
                 .extend(arguments.map(|own| FunctionArg::Unnamed(FunctionArgExpr::Expr(own))));
+        }
+        // `percentile_disc(rank) WITHIN GROUP (ORDER BY value DESC)` means `percentile_disc(rank, value, false)`.
+        if let Some(order) = function.within_group.pop_if(|_| name == "percentile_disc") {
+            let is_ascending = order.options.sort != Some(OrderBySort::Desc);
+            let arguments = [order.expr, Expr::value(Value::Boolean(is_ascending))];
+            list.args
+                .extend(arguments.map(|value| FunctionArg::Unnamed(FunctionArgExpr::Expr(value))));
         }
         if matches!(name.as_str(), "listagg" | "string_agg") && !function.within_group.is_empty() {
             list.clauses

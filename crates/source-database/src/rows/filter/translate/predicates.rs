@@ -117,8 +117,11 @@ impl Translator<'_> {
             self.needs_database |=
                 ignores_case || self.scope.syntax.is_mysql || family != TypeFamily::Text;
         }
-        let escape = match escape_char {
-            Some(character) => format!(" ESCAPE {}", self.literal(&character.value)?.sql),
+        let escape = match escape_char.as_deref() {
+            Some(Expr::Value(character)) => {
+                format!(" ESCAPE {}", self.literal(&character.value)?.sql)
+            }
+            Some(_) => return None,
             None => String::new(),
         };
         let text = &terms[0].sql;

@@ -1,0 +1,19 @@
+//! Prepares TLS for the HTTP clients that `object_store` builds.
+
+use std::sync::LazyLock;
+
+use object_store::ClientConfigKey;
+
+/// Whether the system has no certificate authority, as in a minimal container.
+static LACKS_AUTHORITIES: LazyLock<bool> = LazyLock::new(|| {
+    // The clients use the provider of the process. This only fails if the program has already chosen one.
+    let _chosen = rustls::crypto::ring::default_provider().install_default();
+    rustls_native_certs::load_native_certs().certs.is_empty()
+});
+
+/// Selects `ring`, and returns the setting that every client needs on this system, if any.
+///
+/// A client that looks for the system's authorities cannot be built without one, even for an `http://` endpoint.
+pub(super) fn client_setting() -> Option<(ClientConfigKey, &'static str)> {
+    LACKS_AUTHORITIES.then_some((ClientConfigKey::NoSystemCertificates, "true"))
+}

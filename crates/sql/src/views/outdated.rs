@@ -1,0 +1,77 @@
+//! Finds the views whose rows an earlier release may have computed wrongly.
+//!
+//! A correction of the planner changes the plans that had the fault, and with them the digest that a refresh records.
+//! Such a view is not current until it is recomputed, even if it has read all changes of its inputs.
+
+use std::sync::Arc;
+
+use datafusion::common::Result as PlanResult;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tidegate_change::Result;
+use tidegate_engine::Reader;
+use tidegate_engine::access::Caller;
+use tidegate_engine::lineage::Lineage;
+use tidegate_query::QueryMemory;
+
+use super::operations::MaterializedViews;
+use super::query::ViewQuery;
+use crate::context::Engine;
+use crate::corrections::{any_node, has_total, sorts_after_offset};
+use crate::error::from_datafusion;
+use crate::execution::{session_state, spawn};
+use crate::subqueries::{is_shared_cte, is_subquery};
+
+/// Whether this release plans a view differently from the refresh that recorded this lineage. It reads no rows.
+#[must_use]
+pub fn has_outdated_plan(
+    reader: Reader,
+    view: String,
+    recorded: Lineage,
+) -> BoxFuture<'static, Result<bool>> {
+    spawn(compare_plans(reader, view, recorded).boxed())
+}
+
+async fn compare_plans(reader: Reader, view: String, recorded: Lineage) -> Result<bool> {
+    let Some(last) = &recorded.refresh else {
+        return Ok(false);
+    };
+    let engine = Engine {
+        host: Arc::new(reader),
+        state: Arc::new(session_state(QueryMemory::default(), None)?),
+        views: &MaterializedViews,
+    };
+    let view = ViewQuery::open(&engine.context(Caller::unrestricted()), &view).await?;
+    let mut planned = view.plan(&recorded.inputs).await?;
+
+    // The text of such a plan has the time of its refresh, so the digests always differ.
+    if recorded.has_other_inputs {
+        return has_corrected_form(&planned.query).map_err(from_datafusion);
+    }
+    planned.keep_view_origins(last);
+    Ok(view.record(&planned.strategy.plan, &planned)?.plan != last.plan)
+}
+
+/// Whether a plan has one of the forms whose results have been corrected. Not every such plan was wrong.
+fn has_corrected_form(plan: &LogicalPlan) -> PlanResult<bool> {
+    let is_total =
+        |node: &LogicalPlan| matches!(node, LogicalPlan::Aggregate(total) if has_total(total));
+    let mut lists = 0;
+    let mut has_form = sorts_after_offset(plan)?;
+    plan.apply_with_subqueries(|node| {
+        has_form |= match node {
+            LogicalPlan::Window(_) => true,
+            LogicalPlan::Filter(_) | LogicalPlan::Join(_) => any_node(node, is_total)?,
+            _ => is_subquery(node) || is_shared_cte(node),
+        };
+        node.apply_expressions(|value| {
+            value.apply(|term| {
+                lists += usize::from(matches!(term, Expr::InList(_)));
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    })?;
+    Ok(has_form || lists > 1)
+}
