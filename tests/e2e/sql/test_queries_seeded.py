@@ -8,6 +8,7 @@ from collections import Counter
 import duckdb
 import pytest
 import tidegate
+from scoped_queries import Statements
 from support.sample_seed import SEED
 from view_queries import ALL_OPERATORS, COLUMNS, DUCKDB_SETTINGS, for_duckdb, literals, nested_query, query, row
 
@@ -61,9 +62,9 @@ CONDITIONS = [
 def open_tables(serve):
     """Fills the tables from a seed, and returns a function that compares a query's results."""
 
-    def fill(seed):
+    def fill(seed, settings=DUCKDB_SETTINGS):
         rng = random.Random(seed)
-        sql, reference = tidegate.connect(serve().endpoint).sql, duckdb.connect().execute(DUCKDB_SETTINGS)
+        sql, reference = tidegate.connect(serve().endpoint).sql, duckdb.connect().execute(settings)
         columns = ", ".join(f"{name} {kind}" for name, kind in COLUMNS.items())
         script = ""
         for table, size in SIZES.items():
@@ -75,8 +76,8 @@ def open_tables(serve):
 
         def compare(text, duckdb_text=None):
             print(text)
-            rows = Counter(tuple(values.values()) for values in sql(text).to_pylist())
-            assert rows == Counter(reference.execute(duckdb_text or for_duckdb(text)).fetchall()), text
+            expected = Counter(reference.execute(duckdb_text or for_duckdb(text)).fetchall())
+            assert Counter(tuple(values.values()) for values in sql(text).to_pylist()) == expected, text
 
         return compare
 
@@ -139,3 +140,26 @@ def test_random_queries_equal_duckdb(open_tables, number):
         for below in ("exploded groups", "joined groups", rng.choice(ALL_OPERATORS)):
             inputs = [f"({query(rng, below, 'a', 'b')})", rng.choice(tables)]
             compare(query(rng, operator, *(inputs if rng.random() < 0.7 else reversed(inputs))))
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("number", range(100 if IS_FULL_TIER else 1))
+def test_random_scoped_statements_equal_duckdb(open_tables, number):
+    """DuckDB's optimizer has such faults too, so it is off. It is right for the default tier's fixed seed."""
+    seed, count = (f"{SEED} {number}", 200) if IS_FULL_TIER else (1, 100)
+    compare = open_tables(seed, "SET threads = 1; PRAGMA disable_optimizer")
+    statements = Statements(random.Random(seed), ["a", "b", "b", "few", "few", "emptied"])
+    refused = 0
+    for position in range(count):
+        text = statements.select()
+        if position % 10 == 0:
+            change = statements.change("changed").replace("FROM b ", "FROM changed ", 1)
+            text = f"CREATE OR REPLACE TABLE changed AS SELECT * FROM b; {change}; SELECT * FROM changed"
+        try:
+            compare(text)
+        except (duckdb.NotImplementedException, duckdb.BinderException):
+            refused += 1
+        except tidegate.TidegateError as error:
+            assert "Spark ignores that order" in str(error), text
+            refused += 1
+    assert refused < count / 10
