@@ -129,3 +129,9 @@ def test_old_rows_are_fetched_concurrently_until_their_file_is_cached(cli, serve
         assert last == []
         expected = [key + offset for key in keys for offset in range(4)]
         assert [row["amount"] for row in node.rows("t", "--where", "seq = 1")] == expected
+
+
+def test_a_system_without_certificate_authorities_uses_an_http_endpoint(store, cli, tmp_path):
+    (tmp_path / "authorities").mkdir()
+    cli.env |= {"SSL_CERT_FILE": "/dev/null", "SSL_CERT_DIR": str(tmp_path / "authorities")}
+    assert len(cli.json("read", "t")) == 100

@@ -9,8 +9,8 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    CopyMode, CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
 use super::single_deletes::SingleDeletes;
@@ -19,8 +19,6 @@ const CONCURRENT_DELETES: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Quirks {
-    /// The Google client of `object_store` 0.13.2 sends the condition with an overwriting copy, and none with the other.
-    pub(super) swaps_copy_modes: bool,
     /// An S3 directory bucket lists in no order, and rejects `start-after`.
     pub(super) is_unordered: bool,
     /// Set for a store without batch deletes.
@@ -113,13 +111,7 @@ impl ObjectStore for AdaptedStore {
         self.inner.list_with_delimiter(prefix).await
     }
 
-    async fn copy_opts(&self, from: &Path, to: &Path, mut options: CopyOptions) -> Result<()> {
-        if self.quirks.swaps_copy_modes {
-            options.mode = match options.mode {
-                CopyMode::Overwrite => CopyMode::Create,
-                CopyMode::Create => CopyMode::Overwrite,
-            };
-        }
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
         self.inner.copy_opts(from, to, options).await
     }
 }

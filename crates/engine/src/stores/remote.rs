@@ -136,7 +136,6 @@ impl RemoteStores {
         let quirks = Quirks {
             is_unordered: is_directory,
             single_deletes: single.transpose().map_err(|e| unusable(address, e))?,
-            ..Quirks::default()
         };
         Ok(quirks.wrap(store))
     }
@@ -189,11 +188,7 @@ impl RemoteStores {
         if let Some(path) = &options.service_account {
             builder = builder.with_service_account_path(path.display().to_string());
         }
-        let quirks = Quirks {
-            swaps_copy_modes: true,
-            ..Quirks::default()
-        };
-        Ok(quirks.wrap(builder.build().map_err(|e| unusable(address, e))?))
+        Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
     }
 
     fn azure(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
