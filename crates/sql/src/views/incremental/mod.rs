@@ -22,6 +22,7 @@ mod obstacles;
 mod percentiles;
 mod rewrite;
 mod rows;
+mod stable_text;
 mod state;
 mod strategy;
 mod subqueries;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanArray, new_null_array};
 use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -68,8 +68,22 @@ fn move_down(
             .extend(named.map(|(position, measure)| measure.alias(name(position))));
         LogicalPlan::Aggregate(extended)
     } else {
-        let names = NamePreserver::new(&node);
-        let replaced = node.map_expressions(|value| {
+        // An operator can use a measure only once its input has it.
+        node.apply_expressions(|value| {
+            value.apply(|part| {
+                let measure = measure_of(part, aggregate, state);
+                Ok(
+                    match measure.map(|measure| position_in(measures, measure)) {
+                        Some(_) => TreeNodeRecursion::Jump,
+                        None => TreeNodeRecursion::Continue,
+                    },
+                )
+            })
+        })?;
+        let node = node.map_children(|input| move_down(input, aggregate, measures, state))?;
+
+        let names = NamePreserver::new(&node.data);
+        let replaced = node.data.map_expressions(|value| {
             let saved = names.save(&value);
             let value = value.transform_down(|part| {
                 Ok(match measure_of(&part, aggregate, state) {
@@ -79,10 +93,7 @@ fn move_down(
             });
             Ok(value?.update_data(|value| saved.restore(value)))
         });
-        replaced?
-            .data
-            .map_children(|input| move_down(input, aggregate, measures, state))?
-            .data
+        replaced?.data
     };
     if measures.is_empty() {
         return Ok(Transformed::no(node));
