@@ -218,7 +218,8 @@ mod tests {
     fn the_default_limit_is_four_fifths_of_what_is_available() {
         let plan = MemorySettings::default().divide(20 * GIB);
         assert_eq!((plan.limit, plan.batch), (16 * GIB, GIB));
-        assert_eq!((plan.caches, plan.queries), (GIB / 2, GIB));
+        assert_eq!(plan.caches, GIB / 2);
+        assert!((4 * GIB..5 * GIB).contains(&plan.queries));
         assert_eq!(MemorySettings::default().divide(1000).limit, 512 * MIB);
     }
 

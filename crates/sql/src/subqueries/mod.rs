@@ -15,19 +15,19 @@
 //!
 //! - `references` finds the outer columns that a plan uses, and `membership` gives `NOT IN` a form without NULLs.
 //! - `keyed` computes a subquery for each key, with `aggregates`. `outer` joins the result to the outer rows.
-//! - `shared` evaluates a plan once if two evaluations could differ.
+//! - `materialized` evaluates a plan once if two evaluations could differ.
 //!
 //! An operator is rewritten after its inputs, and before the subqueries that are nested in its own. It therefore never
 //! refers to a query around it.
 
 mod aggregates;
 mod keyed;
+mod materialized;
 mod membership;
 mod native;
 mod operators;
 mod outer;
 mod references;
-mod shared;
 
 use std::sync::Arc;
 
@@ -40,12 +40,12 @@ use datafusion::optimizer::rewrite_set_comparison::RewriteSetComparison;
 use datafusion::optimizer::{AnalyzerRule, OptimizerContext, OptimizerRule};
 
 use crate::corrections::any_node;
+pub(crate) use materialized::{SharedCtes, is_shared_cte};
 use native::Position;
 use operators::{columns_of, filter, project};
 use outer::OuterRows;
 use references::{free_references, has_term, is_correlated, map_expressions, subquery_of};
 pub(crate) use references::{is_subquery, with_outer_names};
-pub(crate) use shared::{SharedCtes, is_shared_cte};
 
 /// The last rule of the analyzer, so all types are final.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl AnalyzerRule for Decorrelation {
     }
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        let plan = shared::materialize_ctes(plan)?;
+        let plan = materialized::materialize_ctes(plan)?;
         if !any_node(&plan, is_subquery)? {
             return Ok(plan);
         }

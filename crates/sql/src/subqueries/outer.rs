@@ -15,12 +15,12 @@ use datafusion::logical_expr::{
 };
 
 use super::keyed::{Domain, Keyed, all_named};
+use super::materialized::{SharedRows, can_be_copied};
 use super::native::{self, Position, needs_join};
 use super::operators::{aggregate, columns_of, filter, join, project, values_of};
 use super::references::{
     free_references, has_column, has_term, is_correlated, replace_free_references, subquery_of,
 };
-use super::shared::{SharedRows, can_be_copied};
 use super::{Decorrelator, membership};
 
 /// The input of an operator, and the subqueries that are joined to it so far.

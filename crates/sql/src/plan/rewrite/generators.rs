@@ -256,7 +256,7 @@ pub(super) fn needs_lateral_views(select: &mut Select) -> bool {
                     aggregates |= is_aggregate(&call.name.to_string().to_ascii_lowercase());
                 }
                 Expr::Identifier(name) => {
-                    is_needed |= aliases.contains(&name.value.to_ascii_lowercase())
+                    is_needed |= aliases.contains(&name.value.to_ascii_lowercase());
                 }
                 _ => {}
             });

@@ -52,6 +52,16 @@ fn merges(table: &mut TableWithJoins) -> bool {
             JoinOperator::Anti(own) => join.join_operator = JoinOperator::LeftAnti(own.clone()),
             _ => {}
         }
+        // Spark allows every kind of join without a condition, but DataFusion only an inner one.
+        let is_inner = matches!(
+            join.join_operator,
+            JoinOperator::Join(_) | JoinOperator::Inner(_) | JoinOperator::CrossJoin(_)
+        );
+        if !is_inner
+            && let Some((_, missing @ JoinConstraint::None)) = parts(&mut join.join_operator)
+        {
+            *missing = JoinConstraint::On(Expr::value(Value::Boolean(true)));
+        }
         found |= matches!(
             parts(&mut join.join_operator),
             Some((_, JoinConstraint::Using(_) | JoinConstraint::Natural))
