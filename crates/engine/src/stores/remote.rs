@@ -175,6 +175,8 @@ impl RemoteStores {
         let options = &self.options.gcs;
         let mut builder = GoogleCloudStorageBuilder::from_env()
             .with_bucket_name(&address.bucket)
+            // Batch deletes need the JSON API, which some endpoints lack.
+            .with_disable_bulk_delete(true)
             .with_retry(self.retry());
         if let Some(endpoint) = &options.endpoint {
             builder = builder.with_base_url(endpoint);
