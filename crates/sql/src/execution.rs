@@ -58,6 +58,9 @@ pub(crate) fn spawn<T: Send + 'static>(
     })
 }
 
+/// An operator that spills still needs room for a few batches, so a pool below 256 MiB gets smaller ones.
+const POOL_BYTES_PER_BATCH_ROW: usize = 32 << 10;
+
 /// DataFusion's functions and rules, with one memory pool for all statements that use the result.
 pub(crate) fn session_state(
     memory: impl Into<QueryMemory>,
@@ -69,7 +72,8 @@ pub(crate) fn session_state(
         std::fs::create_dir_all(&spill).map_err(|e| Error::io(spill.display(), e))?;
         runtime = runtime.with_temp_file_path(spill);
     }
-    let mut config = SessionConfig::new();
+    let batch_rows = (memory.bytes() / POOL_BYTES_PER_BATCH_ROW).clamp(256, 8192);
+    let mut config = SessionConfig::new().with_batch_size(batch_rows);
     let share = memory.bytes() / 8 / config.target_partitions().max(1);
     // Spark keeps a subquery's order under a projection, a filter or a limit.
     config

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DataFusionError, Result, resources_err};
+use datafusion::common::{DataFusionError, JoinType, Result, resources_err};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{
     MemoryConsumer, MemoryLimit, MemoryReservation, UnboundedMemoryPool,
@@ -195,15 +195,20 @@ impl Spilled {
         let pairs = async move {
             let planned = &self.join.planned;
             let (left_keys, right_keys) = planned.on().iter().cloned().unzip();
+            // DataFusion builds the smaller side, which may be the subquery of `NOT IN`.
+            let keeps_right = matches!(
+                planned.join_type(),
+                JoinType::RightAnti | JoinType::RightMark
+            );
             let left = Side {
                 schema: planned.left().schema(),
                 keys: left_keys,
-                is_excluded: false,
+                is_excluded: planned.null_aware && keeps_right,
             };
             let right = Side {
                 schema: planned.right().schema(),
                 keys: right_keys,
-                is_excluded: planned.null_aware,
+                is_excluded: planned.null_aware && !keeps_right,
             };
             let left = left.split(build, depth, &self.context).await?;
             let right = right.split(probe, depth, &self.context).await?;
