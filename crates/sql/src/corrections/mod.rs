@@ -4,6 +4,7 @@
 //! fault: their views are recomputed once, and the others keep their state.
 
 mod distinct_pairs;
+mod floats;
 mod map_groups;
 mod null_safe_joins;
 mod orderings;
@@ -18,9 +19,9 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
 pub(crate) use distinct_pairs::DistinctPairs;
-pub(crate) use map_groups::SortedMapGroups;
+pub(crate) use map_groups::{SortedMapGroups, may_group_maps};
 pub(crate) use null_safe_joins::has_mixed_joins;
-pub(crate) use orderings::{breaks_ties_of_groups, hide_false_orderings, sorts_after_offset};
+pub(crate) use orderings::{breaks_ties_of_groups, sorts_after_offset};
 pub(crate) use totals::has_total;
 pub(crate) use uniqueness::correct as correct_dependencies;
 
@@ -55,6 +56,14 @@ pub(crate) fn optimizer_rules() -> Vec<Rule> {
         }
     };
     Optimizer::new().rules.into_iter().map(corrected).collect()
+}
+
+/// Corrects an optimized plan for the faults of the physical planner and of its operators.
+pub(crate) fn correct_optimized(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let corrected = plan.transform_up_with_subqueries(|node| {
+        floats::compare_by_value(node)?.transform_data(orderings::hide_false_orderings)
+    });
+    Ok(corrected?.data)
 }
 
 #[derive(Debug)]

@@ -17,16 +17,13 @@ use datafusion::logical_expr::{
 
 use super::any_node;
 
-/// Hides what is known about those columns, in an optimized plan.
-pub(crate) fn hide_false_orderings(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let hidden = plan.transform_up_with_subqueries(|node| {
-        if breaks_ties_of_groups(&node)? {
-            node.map_children(hide_columns)
-        } else {
-            Ok(Transformed::no(node))
-        }
-    });
-    Ok(hidden?.data)
+/// Hides what is known about those columns from an operator of an optimized plan.
+pub(super) fn hide_false_orderings(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if breaks_ties_of_groups(&node)? {
+        node.map_children(hide_columns)
+    } else {
+        Ok(Transformed::no(node))
+    }
 }
 
 /// Whether an operator sorts by several keys, and its input has groups that are already sorted.

@@ -22,7 +22,7 @@ use super::columns::unique;
 use super::comparisons::RowOrder;
 use super::size;
 use super::streams::outside_of_flow;
-use crate::corrections::hide_false_orderings;
+use crate::corrections::correct_optimized;
 use crate::error::{from_arrow, from_datafusion};
 use crate::functions::{convert, sql_type};
 use crate::outcome::rows_of;
@@ -55,7 +55,7 @@ impl Executor {
     /// Runs a result of [`Self::optimize`], in which operators may have been replaced by ones with nullable columns.
     pub(crate) fn execute_optimized(&self, plan: LogicalPlan) -> BoxFuture<'_, Result<Rows>> {
         Box::pin(async move {
-            let plan = hide_false_orderings(plan).map_err(from_datafusion)?;
+            let plan = correct_optimized(plan).map_err(from_datafusion)?;
             repetition::execute(self.state.clone(), plan, self.is_restartable).await
         })
     }
@@ -173,6 +173,6 @@ impl Planner<'_> {
 
 pub(super) fn optimized(state: &SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
     size::check(plan)?;
-    let optimized = state.optimize(plan).and_then(hide_false_orderings);
+    let optimized = state.optimize(plan).and_then(correct_optimized);
     optimized.map_err(from_datafusion)
 }

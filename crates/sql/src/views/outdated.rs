@@ -19,7 +19,7 @@ use tidegate_query::QueryMemory;
 use super::operations::MaterializedViews;
 use super::query::ViewQuery;
 use crate::context::Engine;
-use crate::corrections::{any_node, has_total, sorts_after_offset};
+use crate::corrections::{any_node, has_total, may_group_maps};
 use crate::error::from_datafusion;
 use crate::execution::{session_state, spawn};
 use crate::subqueries::{is_shared_cte, is_subquery};
@@ -54,21 +54,31 @@ async fn compare_plans(reader: Reader, view: String, recorded: Lineage) -> Resul
     Ok(view.record(&planned.strategy.plan, &planned)?.plan != last.plan)
 }
 
+/// The aggregate functions whose results have been corrected.
+const CORRECTED_FUNCTIONS: [&str; 2] = ["regr_r2", "__joined_bytes"];
+
 /// Whether a plan has one of the forms whose results have been corrected. Not every such plan was wrong.
 fn has_corrected_form(plan: &LogicalPlan) -> PlanResult<bool> {
     let is_total =
         |node: &LogicalPlan| matches!(node, LogicalPlan::Aggregate(total) if has_total(total));
-    let mut lists = 0;
-    let mut has_form = sorts_after_offset(plan)?;
+    let (mut has_form, mut lists) = (false, 0);
     plan.apply_with_subqueries(|node| {
         has_form |= match node {
-            LogicalPlan::Window(_) => true,
+            LogicalPlan::Window(_) | LogicalPlan::Limit(_) => true,
             LogicalPlan::Filter(_) | LogicalPlan::Join(_) => any_node(node, is_total)?,
-            _ => is_subquery(node) || is_shared_cte(node),
+            _ => is_subquery(node) || is_shared_cte(node) || may_group_maps(node),
         };
         node.apply_expressions(|value| {
             value.apply(|term| {
                 lists += usize::from(matches!(term, Expr::InList(_)));
+                has_form |= match term {
+                    Expr::AggregateFunction(call) => {
+                        CORRECTED_FUNCTIONS.contains(&call.func.name())
+                    }
+                    Expr::ScalarFunction(call) => CORRECTED_FUNCTIONS.contains(&call.name()),
+                    Expr::Column(column) => column.name.eq_ignore_ascii_case("all"),
+                    _ => false,
+                };
                 Ok(TreeNodeRecursion::Continue)
             })
         })
