@@ -56,7 +56,8 @@ const NOTATIONS: [(&str, &str); 7] = [
         r"\b__(?:tidegate|relation|side|unnamed|rows|in|left|right)\w*\.",
         "",
     ),
-    (r"\b__(?:tidegate_|lambda_)?(\w)", "$1"),
+    // Other names may be the user's, such as `__START_AT`.
+    (r"\b__(?:tidegate_|lambda_|(\w+\())", "$1"),
     (r"\b(\w+) \(\d+\)\.", "$1."),
 ];
 
@@ -120,6 +121,7 @@ mod tests {
                 "Unsupported node: Tuple(Ident { value: \"a\" })",
                 "Unsupported node",
             ),
+            ("bad: t.__start_at", "bad: t.__start_at"),
             ("cannot cast Int64", "cannot cast bigint"),
         ] {
             assert_eq!(about_statement(found), expected);

@@ -9,7 +9,8 @@ TABLES = """
     CREATE TABLE a AS SELECT id, CASE WHEN id % 1000 > 0 THEN id % 40000 END AS k, repeat('a', 400) || id AS s
     FROM range(60000) r(id);
     CREATE TABLE b AS SELECT id, CASE WHEN id % 1500 > 0 THEN 20000 + id % 50000 END AS k, repeat('b', 400) || id AS s
-    FROM range(60000) r(id)"""
+    FROM range(60000) r(id);
+    CREATE TABLE fewer AS SELECT s FROM a WHERE id % 4 > 0 UNION ALL SELECT NULL"""
 BOTH = "count(*), count(a.id), count(b.id), sum(a.id * b.id % 1009), sum(length(a.s || b.s)), max(a.s), max(b.s)"
 ONE = "count(*), sum(id), max(s)"
 TEXT_KEY = "repeat('k', 400) || k"
@@ -27,6 +28,10 @@ QUERIES = {
     "not in": f"SELECT {ONE} FROM a WHERE {TEXT_KEY} NOT IN (SELECT {TEXT_KEY} FROM b WHERE k > 0)",
     "not in with null": f"SELECT {ONE} FROM a WHERE {TEXT_KEY} NOT IN (SELECT {TEXT_KEY} FROM b)",
     "not in nothing": f"SELECT {ONE} FROM a WHERE {TEXT_KEY} NOT IN (SELECT {TEXT_KEY} FROM b WHERE id % 2 = 2)",
+    "not in fewer": f"SELECT {ONE} FROM a WHERE s NOT IN (SELECT s FROM fewer WHERE s IS NOT NULL)",
+    "not in fewer with null": f"SELECT {ONE} FROM a WHERE s NOT IN (SELECT s FROM fewer)",
+    "all": f"SELECT {ONE} FROM a WHERE id >= ALL (SELECT id - 5 FROM b) OR k > ANY (SELECT k FROM b)",
+    "any": f"SELECT {ONE} FROM a WHERE s = ANY (SELECT s FROM fewer) AND id <> ALL (SELECT k FROM b WHERE k > 0)",
     "first rows": "SELECT a.id, b.id AS other, right(a.s, 9), right(b.s, 9) FROM a JOIN b ON a.k = b.k ORDER BY a.id, other LIMIT 5",
     "two joins": f"SELECT {BOTH}, max(c.s) FROM a JOIN b ON a.k = b.k JOIN a c ON c.id = b.id",
     "whole partitions": """SELECT sum(id * total % 1009), max(s), max(last) FROM (

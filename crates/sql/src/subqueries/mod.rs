@@ -14,6 +14,7 @@
 //! ```
 //!
 //! - `references` finds the outer columns that a plan uses, and `membership` gives `NOT IN` a form without NULLs.
+//! - `quantifiers` reduces the subqueries of `ANY` and `ALL`.
 //! - `keyed` computes a subquery for each key, with `aggregates`. `outer` joins the result to the outer rows.
 //! - `materialized` evaluates a plan once if two evaluations could differ.
 //!
@@ -27,6 +28,7 @@ mod membership;
 mod native;
 mod operators;
 mod outer;
+mod quantifiers;
 mod references;
 
 use std::sync::Arc;
@@ -42,10 +44,13 @@ use datafusion::optimizer::{AnalyzerRule, OptimizerContext, OptimizerRule};
 use crate::corrections::any_node;
 pub(crate) use materialized::{SharedCtes, is_shared_cte};
 use native::Position;
-use operators::{columns_of, filter, project};
+use operators::{COPIED_OPERATORS_MAX, columns_of, filter, project, size_of, too_large};
 use outer::OuterRows;
 use references::{free_references, has_term, is_correlated, map_expressions, subquery_of};
 pub(crate) use references::{is_subquery, with_outer_names};
+
+/// An operator is visited again for each subquery around it.
+const STEPS_PER_OPERATOR: usize = 20;
 
 /// The last rule of the analyzer, so all types are final.
 #[derive(Debug)]
@@ -63,16 +68,23 @@ impl AnalyzerRule for Decorrelation {
         }
 
         // `ANY` and `ALL` become correlated uses of `EXISTS`.
-        let plan = RewriteSetComparison::new().rewrite(plan, &OptimizerContext::new())?;
-        Ok(Decorrelator::default().rewrite(plan.data)?.data)
+        let plan = plan.transform_up_with_subqueries(quantifiers::reduce)?;
+        let plan = RewriteSetComparison::new().rewrite(plan.data, &OptimizerContext::new())?;
+
+        let mut decorrelator = Decorrelator {
+            names: 0,
+            remaining_steps: COPIED_OPERATORS_MAX + STEPS_PER_OPERATOR * size_of(&plan.data)?,
+        };
+        Ok(decorrelator.rewrite(plan.data)?.data)
     }
 }
 
 /// The state of one statement's rewrite.
-#[derive(Default)]
 struct Decorrelator {
     /// The names depend only on the plan, because a view's state is named by the plan's text.
     names: usize,
+    /// Each level of nested `NOT IN` triples the operators below it, so the work has a limit.
+    remaining_steps: usize,
 }
 
 impl Decorrelator {
@@ -84,6 +96,8 @@ impl Decorrelator {
 
     /// Rewrites a plan that refers to no query around it.
     fn rewrite(&mut self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        let remaining = self.remaining_steps.checked_sub(1);
+        self.remaining_steps = remaining.ok_or_else(too_large)?;
         match plan {
             // This marks a lateral relation, whose references are gone by now.
             LogicalPlan::Subquery(lateral) => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::common::{Column, NullEquality, Result, plan_err};
+use datafusion::common::{Column, DataFusionError, NullEquality, Result};
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
     Aggregate, Expr, Filter, Join, JoinConstraint, JoinType, LogicalPlan, Operator, Projection,
@@ -11,7 +11,7 @@ use datafusion::logical_expr::{
 };
 
 /// The most operators in a plan that is copied. Each level of nested subqueries may triple them.
-const COPIED_OPERATORS_MAX: usize = 5_000;
+pub(super) const COPIED_OPERATORS_MAX: usize = 5_000;
 
 pub(super) fn columns_of(plan: &LogicalPlan) -> Vec<Column> {
     plan.schema().columns()
@@ -122,9 +122,13 @@ pub(super) fn size_of(plan: &LogicalPlan) -> Result<usize> {
 /// Another use of a plan.
 pub(super) fn copy(plan: &LogicalPlan) -> Result<LogicalPlan> {
     if size_of(plan)? > COPIED_OPERATORS_MAX {
-        return plan_err!(
-            "the statement is too large: its nested subqueries expand to more than the limit of {COPIED_OPERATORS_MAX} operators"
-        );
+        return Err(too_large());
     }
     Ok(plan.clone())
+}
+
+pub(super) fn too_large() -> DataFusionError {
+    DataFusionError::Plan(format!(
+        "the statement is too large: its nested subqueries expand to more than the limit of {COPIED_OPERATORS_MAX} operators"
+    ))
 }
