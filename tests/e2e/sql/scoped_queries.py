@@ -11,8 +11,8 @@ import random
 from view_queries import COLUMNS, JOINS, SET_OPERATORS, select
 
 COMPARISONS = ["=", "=", "=", "<", ">=", "<>", "IS NOT DISTINCT FROM"]
-# DuckDB loses a repeated empty set in a correlated subquery, so no set of these repeats it.
-GROUPINGS = ["g", "g", "g, s", "ROLLUP (g)", "CUBE (g, s)", "GROUPING SETS ((g), (g), ())", "s, ROLLUP (g)"]
+# DuckDB loses rows in a correlated subquery if a grouping set is repeated.
+GROUPINGS = ["g", "g", "g, s", "ROLLUP (g)", "CUBE (g, s)", "GROUPING SETS ((g), ())", "s, ROLLUP (g)"]
 
 
 class Statements:

@@ -5,6 +5,7 @@
 
 mod distinct_pairs;
 mod floats;
+mod laterals;
 mod map_groups;
 mod null_safe_joins;
 mod orderings;
@@ -21,7 +22,7 @@ use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRul
 pub(crate) use distinct_pairs::DistinctPairs;
 pub(crate) use map_groups::{SortedMapGroups, may_group_maps};
 pub(crate) use null_safe_joins::has_mixed_joins;
-pub(crate) use orderings::{breaks_ties_of_groups, sorts_after_offset};
+pub(crate) use orderings::{breaks_ties_of_groups, physical_plan, sorts_after_offset};
 pub(crate) use totals::has_total;
 pub(crate) use uniqueness::correct as correct_dependencies;
 
@@ -29,7 +30,7 @@ type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 type Correction = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
 
 /// Each correction runs before the rule of that name. It skips the rule for a node by returning `Jump`.
-const CORRECTIONS: [(&str, Correction); 6] = [
+const CORRECTIONS: [(&str, Correction); 7] = [
     ("eliminate_join", uniqueness::correct),
     ("optimize_projections", uniqueness::correct),
     (
@@ -44,6 +45,7 @@ const CORRECTIONS: [(&str, Correction); 6] = [
         "extract_equijoin_predicate",
         null_safe_joins::move_keys_to_filter,
     ),
+    ("decorrelate_lateral_join", laterals::unmark),
     ("push_down_filter", totals::keep_filter),
 ];
 

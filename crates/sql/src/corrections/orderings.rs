@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{DataFusionError, Result, ScalarValue};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, Projection, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
     ScalarUDFImpl, Signature, SkipType, TypeSignature, Volatility,
 };
+use datafusion::physical_plan::ExecutionPlan;
 
 use super::any_node;
 
@@ -24,6 +26,34 @@ pub(super) fn hide_false_orderings(node: LogicalPlan) -> Result<Transformed<Logi
     } else {
         Ok(Transformed::no(node))
     }
+}
+
+/// Plans again with hidden columns if DataFusion rejects its own plan.
+///
+/// It shortens a sort by what it knows about one branch of a union, and then misses the order above the union:
+///
+/// ```sql
+/// SELECT * FROM (SELECT g AS a, g AS b, n FROM t UNION ALL SELECT n, g, 1 FROM t) ORDER BY abs(n), a, b
+/// ```
+pub(crate) async fn physical_plan(
+    state: &SessionState,
+    plan: &LogicalPlan,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let planner = state.query_planner();
+    match planner.create_physical_plan(plan, state).await {
+        Err(DataFusionError::Context(rule, _)) if rule.contains("SanityCheckPlan") => {}
+        planned => return planned,
+    }
+
+    let hidden = plan
+        .clone()
+        .transform_up_with_subqueries(|node| match node {
+            LogicalPlan::Sort(_) | LogicalPlan::Window(_) | LogicalPlan::Aggregate(_) => {
+                node.map_children(hide_columns)
+            }
+            other => Ok(Transformed::no(other)),
+        });
+    planner.create_physical_plan(&hidden?.data, state).await
 }
 
 /// Whether an operator sorts by several keys, and its input has groups that are already sorted.

@@ -22,7 +22,7 @@ use super::columns::unique;
 use super::comparisons::RowOrder;
 use super::size;
 use super::streams::outside_of_flow;
-use crate::corrections::correct_optimized;
+use crate::corrections::{correct_optimized, physical_plan};
 use crate::error::{from_arrow, from_datafusion};
 use crate::functions::{convert, sql_type};
 use crate::outcome::rows_of;
@@ -138,8 +138,8 @@ impl Planner<'_> {
     }
 
     pub(crate) async fn explain(&self, plan: &LogicalPlan) -> Result<Rows> {
-        let (plan, planner) = (optimized(&self.state, plan)?, self.state.query_planner());
-        let physical = planner.create_physical_plan(&plan, &*self.state).await;
+        let plan = optimized(&self.state, plan)?;
+        let physical = physical_plan(&self.state, &plan).await;
         let text = displayable(physical.map_err(from_datafusion)?.as_ref())
             .indent(false)
             .to_string();

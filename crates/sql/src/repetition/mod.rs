@@ -35,8 +35,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::Result;
 use tidegate_query::Rows;
 
+use crate::corrections::physical_plan;
 use crate::error::from_datafusion;
-use crate::spilling::spilling_join;
+use crate::spilling::{spilling_join, with_declared_schema};
 use budget::{Budget, Growth};
 use constants::Constants;
 use joins::Join;
@@ -72,10 +73,9 @@ impl Run {
         Box::pin(async move {
             let budget = Arc::new(Budget::of(&state, is_restartable));
             let counted = window_functions::counted(plan.clone(), &budget)?;
-            let planner = state.query_planner();
             let restricted = lambdas::planning_state(&state, &counted)?;
             let planning: &SessionState = restricted.as_ref().unwrap_or(&state);
-            let physical = planner.create_physical_plan(&counted, planning).await?;
+            let physical = physical_plan(planning, &counted).await?;
             let physical =
                 physical.transform_up(|node| watched(node, &budget).map(Transformed::yes))?;
             Ok(Self {
@@ -119,7 +119,12 @@ fn watched(node: Plan, budget: &Arc<Budget>) -> PlanResult<Plan> {
     let mut inputs: Vec<_> = node.children().into_iter().cloned().collect();
     let Some(input) = inputs.first_mut() else {
         let columns = sizes::variable_columns(&node.schema());
-        return Ok(metered(node, columns, Growth::Stored, budget));
+        return Ok(metered(
+            with_declared_schema(node),
+            columns,
+            Growth::Stored,
+            budget,
+        ));
     };
     if node.is::<WindowAggExec>() || node.is::<BoundedWindowAggExec>() {
         return windows::watched(node, Arc::clone(input), constants, budget);

@@ -16,12 +16,15 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::materialized_cte::MaterializedCteScanExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PhysicalExpr, PlanProperties,
     SendableRecordBatchStream,
 };
+use futures::StreamExt;
 use futures::stream::BoxStream;
+use tidegate_change::variant::relabel_all;
 
 pub(crate) use joins::spilling_join;
 pub(crate) use windows::sliced_window;
@@ -44,6 +47,24 @@ fn in_place_of(
     Arc::new(Leaf {
         properties: Arc::clone(node.properties()),
         open: Box::new(open),
+    })
+}
+
+/// Makes the scan of a shared CTE return the schema that it declares, which a join requires.
+///
+/// It replays the batches of the CTE's body, in which the optimizer may have found a column to have no NULLs.
+pub(crate) fn with_declared_schema(node: Plan) -> Plan {
+    if !node.is::<MaterializedCteScanExec>() {
+        return node;
+    }
+    let scan = Arc::clone(&node);
+    in_place_of(&node, move |number, context| {
+        let schema = scan.schema();
+        let declare = move |batch: Result<RecordBatch>| {
+            let batch = batch?;
+            Ok(relabel_all(&schema, batch.columns(), batch.num_rows())?)
+        };
+        Ok(scan.execute(number, context)?.map(declare).boxed())
     })
 }
 
