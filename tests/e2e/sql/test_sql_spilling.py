@@ -32,7 +32,8 @@ QUERIES = {
     "not in fewer with null": f"SELECT {ONE} FROM a WHERE s NOT IN (SELECT s FROM fewer)",
     "all": f"SELECT {ONE} FROM a WHERE id >= ALL (SELECT id - 5 FROM b) OR k > ANY (SELECT k FROM b)",
     "any": f"SELECT {ONE} FROM a WHERE s = ANY (SELECT s FROM fewer) AND id <> ALL (SELECT k FROM b WHERE k > 0)",
-    "first rows": "SELECT a.id, b.id AS other, right(a.s, 9), right(b.s, 9) FROM a JOIN b ON a.k = b.k ORDER BY a.id, other LIMIT 5",
+    "first rows": """SELECT a.id, b.id AS other, right(a.s, 9), right(b.s, 9) FROM a JOIN b ON a.k = b.k
+        ORDER BY a.id, other LIMIT 5""",
     "two joins": f"SELECT {BOTH}, max(c.s) FROM a JOIN b ON a.k = b.k JOIN a c ON c.id = b.id",
     "whole partitions": """SELECT sum(id * total % 1009), max(s), max(last) FROM (
         SELECT id, s, sum(id) OVER (PARTITION BY k) AS total, max(s) OVER (PARTITION BY k) AS last FROM a)""",

@@ -10,7 +10,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::logical_expr::LogicalPlan;
 
-use crate::subqueries::is_correlated;
+use super::any_node;
 
 /// Makes such a relation an ordinary side of its join.
 pub(super) fn unmark(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -23,7 +23,9 @@ pub(super) fn unmark(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 fn unmark_side(side: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match side {
         LogicalPlan::SubqueryAlias(_) => side.map_children(unmark_side),
-        LogicalPlan::Subquery(lateral) if !is_correlated(&lateral.subquery)? => {
+        LogicalPlan::Subquery(lateral)
+            if !any_node(&lateral.subquery, LogicalPlan::contains_outer_reference)? =>
+        {
             Ok(Transformed::yes(Arc::unwrap_or_clone(lateral.subquery)))
         }
         other => Ok(Transformed::no(other)),

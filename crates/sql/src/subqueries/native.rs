@@ -10,14 +10,16 @@
 
 use std::collections::HashMap;
 
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::utils::{can_hash, split_conjunction};
 use datafusion::logical_expr::{
-    Distinct, Expr, ExprSchemable, FetchType, Filter, Join, JoinType, LogicalPlan, Operator,
-    Projection, lit,
+    Aggregate, Distinct, Expr, ExprSchemable, FetchType, Filter, Join, JoinType, LogicalPlan,
+    Operator, Projection, lit,
 };
 
 use super::references::{has_term, is_correlated, subquery_of};
+use crate::corrections::has_total;
 
 /// Where a subquery is in its operator.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,6 +69,7 @@ pub(super) fn is_not_in(conjunct: &Expr, schema: &DFSchema) -> bool {
     };
     test.negated
         && is_closed(&test.subquery.subquery)
+        && !groups_a_total(&test.subquery.subquery)
         && test.expr.any_column_refs()
         && !has_term(&test.expr, |term| subquery_of(term).is_some())
         && test.expr.get_type(schema).is_ok_and(|key| can_hash(&key))
@@ -81,7 +84,9 @@ pub(super) fn is_native(term: &Expr, position: Position) -> bool {
             let rows = significant_for_exists(&test.subquery.subquery);
             is_closed(rows) || is_selection(rows)
         }
-        (Expr::InSubquery(test), Position::Condition) => {
+        (Expr::InSubquery(test), Position::Condition)
+            if !groups_a_total(&test.subquery.subquery) =>
+        {
             let rows = match test.subquery.subquery.as_ref() {
                 LogicalPlan::Distinct(Distinct::All(input)) => input,
                 other => other,
@@ -90,6 +95,18 @@ pub(super) fn is_native(term: &Expr, position: Position) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether a plan groups rows that come from a total. DataFusion refuses `IN` over it, even if it is uncorrelated.
+fn groups_a_total(plan: &LogicalPlan) -> bool {
+    let is_total =
+        |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::Aggregate(total) if has_total(total)));
+    let found = plan.exists(|node| match node {
+        LogicalPlan::Aggregate(Aggregate { input, .. })
+        | LogicalPlan::Distinct(Distinct::All(input)) => input.exists(is_total),
+        _ => Ok(false),
+    });
+    !matches!(found, Ok(false))
 }
 
 pub(super) fn is_lateral(join: &Join) -> bool {

@@ -111,7 +111,7 @@ pub(super) fn free_references(plan: &LogicalPlan) -> Result<Vec<Column>> {
     Ok(columns)
 }
 
-pub(crate) fn is_correlated(plan: &LogicalPlan) -> Result<bool> {
+pub(super) fn is_correlated(plan: &LogicalPlan) -> Result<bool> {
     Ok(!free_references(plan)?.is_empty())
 }
 
