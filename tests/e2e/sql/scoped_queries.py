@@ -129,24 +129,15 @@ class Statements:
         names = self.rng.sample(list(COLUMNS), len(COLUMNS))
         return ", ".join(f"{alias}.{name} {self.pick('ASC', 'DESC')} NULLS LAST" for name in names)
 
-    def query(self, rows, depth):
+    def query(self, rows, depth, *, is_branch=False):
         """A query with the columns of a table."""
         inner = self.alias()
         scope = [*rows, inner]
         source = f"FROM {self.source(rows, depth)} {inner} {self.where(rows, inner, depth)}"
-        kinds = [
-            "values",
-            "values",
-            "distinct",
-            "limit",
-            "window",
-            "total",
-            "group",
-            "report",
-            "set",
-            "join",
-            "lateral",
-        ]
+        kinds = ["values", "values", "distinct", "limit", "window", "group", "set", "join", "lateral"]
+        # In a branch of a union, DuckDB loses the row of a correlated total that has no input.
+        if not (is_branch and rows):
+            kinds += ["total", "report"]
         match self.pick(*kinds):
             case "values":
                 text = self.pick(f"{inner}.s", "'a'")
@@ -164,11 +155,11 @@ class Statements:
             case "group":
                 return self.groups(rows, inner, source, depth)
             case "report":
-                total = self.total_row(rows, inner, source)
-                return f"({self.query(rows, max(depth - 1, 0))}) UNION ALL ({total})"
+                total = self.total_row([], inner, f"FROM {self.source([], depth)} {inner} {self.where([], inner, 0)}")
+                return f"({self.query(rows, max(depth - 1, 0), is_branch=True)}) UNION ALL ({total})"
             case "set":
                 operator = self.pick("UNION ALL", *SET_OPERATORS)
-                return f"(SELECT * {source}) {operator} ({self.query(rows, max(depth - 1, 0))})"
+                return f"(SELECT * {source}) {operator} ({self.query(rows, max(depth - 1, 0), is_branch=True)})"
             case "join":
                 return self.join(rows, depth)
         return self.lateral(rows, depth)
