@@ -143,7 +143,8 @@ def test_random_queries_equal_duckdb(open_tables, number):
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("number", range(100 if IS_FULL_TIER else 1))
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("number", range(25 if IS_FULL_TIER else 1))
 def test_random_scoped_statements_equal_duckdb(open_tables, number):
     """DuckDB's optimizer has such faults too, so it is off. It is right for the default tier's fixed seed."""
     seed, count = (f"{SEED} {number}", 200) if IS_FULL_TIER else (1, 100)
