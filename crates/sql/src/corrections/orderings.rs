@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DataFusionError, Result, ScalarValue};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, Projection, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, SkipType, TypeSignature, Volatility,
+    ScalarUDFImpl, Signature, SkipType, Volatility,
 };
 use datafusion::physical_plan::ExecutionPlan;
 
@@ -95,21 +95,19 @@ pub(crate) fn sorts_after_offset(plan: &LogicalPlan) -> Result<bool> {
 }
 
 fn hide_columns(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let arities = vec![TypeSignature::Nullary, TypeSignature::Any(2)];
-    let opaque = ScalarUDF::new_from_impl(Opaque(Signature::one_of(arities, Volatility::Volatile)));
+    let opaque = ScalarUDF::new_from_impl(Opaque(Signature::any(1, Volatility::Volatile)));
     let schema = Arc::clone(node.schema());
     let columns = schema.columns().into_iter().map(|column| {
         let value = Expr::Column(column.clone());
-        // A function of only constants would count as constant, so it gets an argument without any.
         opaque
-            .call(vec![value, opaque.call(Vec::new())])
+            .call(vec![value])
             .alias_qualified(column.relation, column.name)
     });
     let projection = Projection::try_new_with_schema(columns.collect(), Arc::new(node), schema)?;
     Ok(Transformed::yes(LogicalPlan::Projection(projection)))
 }
 
-/// Returns its first argument, or NULL.
+/// Returns its argument. It is declared volatile, so the planner assumes nothing about its result.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Opaque(Signature);
 
@@ -123,19 +121,14 @@ impl ScalarUDFImpl for Opaque {
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        Ok(arguments.first().cloned().unwrap_or(DataType::Null))
+        Ok(arguments[0].clone())
     }
 
     fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
-        let null = || Arc::new(Field::new(self.name(), DataType::Null, true));
-        Ok(call.arg_fields.first().map_or_else(null, Arc::clone))
+        Ok(Arc::clone(&call.arg_fields[0]))
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Ok(call
-            .args
-            .into_iter()
-            .next()
-            .unwrap_or(ColumnarValue::Scalar(ScalarValue::Null)))
+        Ok(call.args[0].clone())
     }
 }

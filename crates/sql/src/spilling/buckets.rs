@@ -102,7 +102,8 @@ impl Side {
             if let Some(witness) = &witness {
                 file.append_batch(witness)?;
             }
-            let (files, file) = (files.clone(), file.finish()?);
+            let files = files.clone();
+            let file = file.finish()?;
             buckets.push(Bucket { files, file, bytes });
         }
         Ok(buckets)

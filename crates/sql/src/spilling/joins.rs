@@ -1,8 +1,8 @@
 //! A hash join that spills to disk if its build side does not fit in memory.
 //!
 //! The build side is read first. If it fits, DataFusion's join runs as planned. Otherwise both sides are split into
-//! buckets by their keys, and the same join runs on each pair. Equal keys share a bucket, so this is right for every
-//! kind of join. A pair that is still too large is split again.
+//! buckets by their keys, and the same join runs on each pair. Equal keys share a bucket, so the result is correct for
+//! all kinds of joins. A pair that is still too large is split again.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -110,13 +110,15 @@ impl Join {
         partition: Option<usize>,
         context: Arc<TaskContext>,
     ) -> Result<Plan> {
-        let (left, right) = (self.planned.left(), self.planned.right());
+        let left = self.planned.left();
+        let right = self.planned.right();
         let mut build = left.execute(partition.unwrap_or(0), Arc::clone(&context))?;
         // The probe side reserves its memory in the statement's pool, whichever context the join has.
         let probe = match partition {
             Some(number) => part_of(right, right.execute(number, Arc::clone(&context))?.boxed()),
             None => {
-                let (input, context) = (Arc::clone(right), Arc::clone(&context));
+                let input = Arc::clone(right);
+                let context = Arc::clone(&context);
                 in_place_of(right, move |number, _| {
                     Ok(input.execute(number, Arc::clone(&context))?.boxed())
                 })
@@ -124,7 +126,9 @@ impl Join {
         };
 
         let memory = Memory::new(&context, partition.map_or(1, |_| self.partitions()));
-        let (mut held, mut bytes, mut fits) = (Vec::new(), 0, true);
+        let mut held = Vec::new();
+        let mut bytes = 0;
+        let mut fits = true;
         while fits && let Some(batch) = build.try_next().await? {
             bytes += held_bytes(&batch)?;
             fits = memory.reserve(bytes);
@@ -134,7 +138,8 @@ impl Join {
         if fits {
             let join = self.with_inputs(part_of(left, stream::iter(held).boxed()), probe)?;
             let join = (self.prepare)(Arc::new(join))?;
-            let (running, context) = (Arc::clone(&join), unlimited(&context));
+            let running = Arc::clone(&join);
+            let context = unlimited(&context);
             return Ok(in_place_of(&join, move |number, _| {
                 let _reserved = &memory;
                 Ok(running.execute(number, Arc::clone(&context))?.boxed())

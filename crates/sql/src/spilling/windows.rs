@@ -33,7 +33,8 @@ pub(crate) fn sliced_window(node: Plan) -> Plan {
             keys: keys.clone(),
             unfinished: Vec::new(),
         };
-        let (input, whole) = (Arc::clone(&input), Arc::clone(&whole));
+        let input = Arc::clone(&input);
+        let whole = Arc::clone(&whole);
         let results = stream::try_unfold(slices, Slices::next).map(move |slice| {
             let slice = slice?;
             let rows = move |_, _| Ok(stream::iter(slice.clone()).map(Ok).boxed());

@@ -1,4 +1,4 @@
-//! Computes the aggregate of a correlated subquery for every key.
+//! Computes the aggregate of a correlated subquery for each key.
 //!
 //! Grouping by the keys returns nothing for a key without input rows. But a total has a row even then, as does the empty
 //! set of `ROLLUP`. That row is added at once, so that `HAVING` and the select list see it.

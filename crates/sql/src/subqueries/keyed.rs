@@ -1,6 +1,6 @@
 //! Computes a correlated subquery for all keys at once. A key is a distinct value of the outer columns that it uses.
 //!
-//! Each operator is replaced by one that returns its rows for every key, together with that key. The keys are joined
+//! Each operator is replaced by one that returns its rows for each key, together with that key. The keys are joined
 //! in at the lowest operators that use them. Operators that combine rows then keep the keys apart: an aggregate groups by
 //! them, a window is partitioned by them, and a limit counts the rows of each.
 //!
@@ -28,7 +28,7 @@ use super::references::{
 };
 use crate::corrections::any_node;
 
-/// The rows of an operator for every key. The plan has the operator's columns under their names, and further ones.
+/// The rows of an operator for each key. The plan has the operator's columns under their names, and further ones.
 pub(super) struct Keyed {
     pub(super) plan: LogicalPlan,
     pub(super) keys: Vec<Column>,
@@ -134,7 +134,7 @@ impl<'a> Domain<'a> {
         Ok(bound?.data)
     }
 
-    /// The rows of a plan for every key.
+    /// The rows of a plan for each key.
     pub(super) fn compute(&mut self, node: &LogicalPlan) -> Result<Keyed> {
         if !self.is_used_by(node)? {
             return self.repeat(node);
@@ -405,7 +405,8 @@ impl<'a> Domain<'a> {
         };
         let left = side(&join.left, keys_left)?;
         let right = side(&join.right, keys_right)?;
-        let (left_keys, right_keys) = (left.keys, right.keys);
+        let left_keys = left.keys;
+        let right_keys = right.keys;
         let kept = if keeps_right || !keys_left {
             right_keys.clone()
         } else {
@@ -439,7 +440,7 @@ impl<'a> Domain<'a> {
         Ok(Keyed::unordered(plan, keys))
     }
 
-    /// The rows of several branches, each of which has a value for every column of `node`.
+    /// The rows of several branches, each of which has a value for each column of `node`.
     pub(super) fn concatenate(
         &mut self,
         node: &LogicalPlan,

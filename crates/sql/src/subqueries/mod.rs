@@ -292,7 +292,8 @@ fn take_subquery_conditions(join: &mut Join) -> Option<Expr> {
 ///
 /// DataFusion orders such joins by the filter above them, unless the join of a subquery comes between the two.
 fn has_joins_to_order(plan: &LogicalPlan) -> bool {
-    let (mut joins, mut has_cross_join) = (0, false);
+    let mut joins = 0;
+    let mut has_cross_join = false;
     let mut pending = vec![plan];
     while let Some(node) = pending.pop() {
         if let LogicalPlan::Join(join) = node

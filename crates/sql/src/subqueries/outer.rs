@@ -245,7 +245,8 @@ impl<'a> OuterRows<'a> {
     fn results(&mut self, subquery: &LogicalPlan) -> Result<Results> {
         // The references get unique names, which no nested query can capture.
         let schema = Arc::clone(self.input.schema());
-        let (mut outer, mut keys) = (Vec::new(), Vec::new());
+        let mut outer = Vec::new();
+        let mut keys = Vec::new();
         let subquery = replace_free_references(subquery.clone(), &mut |field, column| {
             if !has_column(&schema, column) {
                 return plan_err!(

@@ -61,7 +61,8 @@ const CORRECTED_FUNCTIONS: [&str; 2] = ["regr_r2", "__joined_bytes"];
 fn has_corrected_form(plan: &LogicalPlan) -> PlanResult<bool> {
     let is_total =
         |node: &LogicalPlan| matches!(node, LogicalPlan::Aggregate(total) if has_total(total));
-    let (mut has_form, mut lists) = (false, 0);
+    let mut has_form = false;
+    let mut lists = 0;
     plan.apply_with_subqueries(|node| {
         has_form |= match node {
             LogicalPlan::Window(_) | LogicalPlan::Limit(_) => true,

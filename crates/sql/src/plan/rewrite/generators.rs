@@ -245,8 +245,10 @@ pub(super) fn needs_lateral_views(select: &mut Select) -> bool {
         return false;
     }
 
-    let (mut generators, mut aliases) = (0, Vec::new());
-    let (mut is_needed, mut aggregates) = (false, select.having.is_some());
+    let mut generators = 0;
+    let mut aliases = Vec::new();
+    let mut is_needed = false;
+    let mut aggregates = select.having.is_some();
     for item in &mut select.projection {
         if let Some(value) = value_of(item) {
             generators += usize::from(is_generator(value));
@@ -271,7 +273,8 @@ pub(super) fn needs_lateral_views(select: &mut Select) -> bool {
 
 /// Turns the generators of a select list into lateral views, and returns the names of their columns.
 pub(super) fn move_to_lateral_views(select: &mut Select, probe: &Probe<'_>) -> Result<Vec<String>> {
-    let (mut names, mut hidden) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut hidden = Vec::new();
     // A later generator may use the columns of an earlier one, unless `FROM` has such a column.
     let mut generated = Definitions::new();
     let inputs = probe.columns(&select.from).unwrap_or_default();
@@ -287,7 +290,8 @@ pub(super) fn move_to_lateral_views(select: &mut Select, probe: &Probe<'_>) -> R
         let mut relation = alias_of(Ident::new(format!("__tidegate_generator_{}", hidden.len())));
         for alias in aliases {
             let column = Ident::new(format!("__tidegate_generated_{}", hidden.len()));
-            let (value, name) = (Expr::Identifier(column.clone()), alias.to_ascii_lowercase());
+            let value = Expr::Identifier(column.clone());
+            let name = alias.to_ascii_lowercase();
             if !inputs.iter().any(|input| input.name == name) {
                 generated.insert(name, value.clone());
             }

@@ -95,7 +95,8 @@ pub(super) fn name_subqueries(from: &mut [TableWithJoins], probe: &Probe<'_>) {
         let joined = table.joins.iter_mut().map(|join| &mut join.relation);
         joined.chain([&mut table.relation])
     });
-    let (mut count, mut has_unnamed) = (0, false);
+    let mut count = 0;
+    let mut has_unnamed = false;
     for relation in relations {
         count += 1;
         if let TableFactor::Derived {
