@@ -262,10 +262,11 @@ fn members_change() -> Error {
         .with_hint("try again when that change is done")
 }
 
-fn refused_change<E, N>(error: ChangeMembershipError<E, N>) -> Error
+fn refused_change<E, N, S>(error: ChangeMembershipError<E, N, S>) -> Error
 where
     E: openraft::vote::RaftCommittedLeaderId,
     N: openraft::NodeId,
+    S: openraft::errors::ErrorSource,
 {
     match error {
         ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {

@@ -6,16 +6,18 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use serde::Serialize;
 use tidegate_change::{Code, Error, Random, Result};
 
 use super::snapshot_stream::{SnapshotHeader, SnapshotReceiver};
+use super::wire::{AppendResponse, VoteMessage};
 use super::{Address, Refused, Request, Response, from_bytes, to_bytes};
 use crate::metadata::replicated::leadership::Leadership;
 use crate::metadata::replicated::store::{Identity, Store};
-use crate::metadata::replicated::types::{Raft, Snapshot};
+use crate::metadata::replicated::types::{Raft, Snapshot, Types};
 use crate::metadata::{ClusterId, Entry, State};
 
 /// Takes messages for a member.
@@ -65,16 +67,18 @@ impl Inbox {
             match request {
                 Request::AppendEntries(payload) => {
                     let rpc: AppendEntriesRequest<_> = from_bytes("log entries", &payload)?;
-                    reply(self.raft.append_entries(rpc).await)
+                    let last = rpc.last_log_id();
+                    let result = self.raft.append_entries(rpc).await;
+                    reply(result.map(|result| AppendResponse::new(result, last)))
                 }
                 Request::Vote(payload) => {
                     self.refuse_removed(address)?;
-                    let rpc: VoteRequest<_> = from_bytes("a vote", &payload)?;
+                    let rpc = self.vote_request("a vote", &payload)?;
                     reply(self.raft.vote(rpc).await)
                 }
                 Request::PreVote(payload) => {
                     self.refuse_removed(address)?;
-                    let rpc: VoteRequest<_> = from_bytes("a pre-vote", &payload)?;
+                    let rpc = self.vote_request("a pre-vote", &payload)?;
                     reply(self.raft.pre_vote(rpc).await)
                 }
                 Request::TransferLeader(payload) => {
@@ -98,6 +102,12 @@ impl Inbox {
                 }
             }
         })
+    }
+
+    fn vote_request(&self, what: &str, payload: &[u8]) -> Result<VoteRequest<Types>> {
+        let message: VoteMessage = from_bytes(what, payload)?;
+        let current = self.raft.metrics().borrow_watched().vote;
+        Ok(message.into_request(current))
     }
 
     /// Takes a snapshot in; nothing of it counts before all of it has come.

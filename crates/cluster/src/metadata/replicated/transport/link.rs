@@ -10,7 +10,7 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::TypeConfigExt;
@@ -20,14 +20,14 @@ use serde::de::DeserializeOwned;
 use tidegate_change::Error;
 
 use super::snapshot_stream::{SnapshotHeader, chunks_of};
+use super::wire::{AppendResponse, VoteMessage};
 use super::{Address, CallError, Request, Response, Transport, from_bytes, to_bytes};
 use crate::metadata::replicated::store::AppliedState;
 use crate::metadata::replicated::store::Published;
 use crate::metadata::replicated::types::{Peer, Snapshot, Types, Vote};
 use crate::metadata::{ClusterId, NodeId};
 
-/// How long a message with entries may take, its sync on the other side included. Heartbeats are bounded
-/// by openraft itself, below the election timeout.
+/// How long a message with entries may take, its sync on the other side included.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes links to members.
@@ -86,6 +86,14 @@ impl RaftNetworkFactory<Types> for Links {
             links: self.clone(),
             target,
             peer: node.clone(),
+            is_for_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Peer) -> Link {
+        Link {
+            is_for_heartbeats: true,
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -96,6 +104,8 @@ pub(crate) struct Link {
     links: Links,
     target: NodeId,
     peer: Peer,
+    /// openraft sends a heartbeat only after the previous one has returned, so a lost one must time out before an election.
+    is_for_heartbeats: bool,
 }
 
 impl Link {
@@ -189,10 +199,22 @@ impl RaftNetworkV2<Types> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.exchange("log entries", &rpc, Request::AppendEntries, CALL_TIMEOUT)
-            .await
+        option: RPCOption,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let limit = if self.is_for_heartbeats {
+            option.hard_ttl()
+        } else {
+            CALL_TIMEOUT
+        };
+        let response: AppendResponse = self
+            .exchange("log entries", &rpc, Request::AppendEntries, limit)
+            .await?;
+        response
+            .into_result(rpc.prev_log_id, rpc.last_log_id())
+            .ok_or_else(|| {
+                let message = format!("node {} rejected the start of the log", self.target);
+                RPCError::Network(NetworkError::from_string(message))
+            })
     }
 
     async fn vote(
@@ -201,7 +223,8 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let limit = option.soft_ttl();
-        self.exchange("a vote", &rpc, Request::Vote, limit).await
+        self.exchange("a vote", &VoteMessage::new(&rpc), Request::Vote, limit)
+            .await
     }
 
     async fn pre_vote(
@@ -210,8 +233,13 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let limit = option.soft_ttl();
-        self.exchange("a pre-vote", &rpc, Request::PreVote, limit)
-            .await
+        self.exchange(
+            "a pre-vote",
+            &VoteMessage::new(&rpc),
+            Request::PreVote,
+            limit,
+        )
+        .await
     }
 
     async fn full_snapshot(
