@@ -249,13 +249,19 @@ pub struct CommitOverhead {
     pub bytes: u64,
     /// The objects that it wrote.
     pub objects: u64,
+    /// An estimate of the bytes that it downloaded to read the rows that it replaced.
+    pub downloaded_bytes: u64,
 }
 
 impl CommitOverhead {
     /// The overhead of a commit with these measurements.
     #[must_use]
     pub fn new(bytes: u64, objects: u64) -> Self {
-        Self { bytes, objects }
+        Self {
+            bytes,
+            objects,
+            downloaded_bytes: 0,
+        }
     }
 }
 

@@ -10,6 +10,9 @@ pub trait DiskCache: std::fmt::Debug + Send + Sync {
     /// Names the runs of a table's current index, which data must not evict. Its other runs lose that protection.
     fn set_live_runs(&self, table: &str, locations: Vec<String>);
 
+    /// The most bytes that it holds.
+    fn capacity(&self) -> u64;
+
     /// Whether it holds an object.
     fn contains(&self, location: &str) -> bool;
 

@@ -11,7 +11,7 @@ use tidegate_delta::{Domain, TableSnapshot};
 ///
 /// A cluster has one active protocol, in its Raft state. A new entry, field of an entry, task or stored format needs a new
 /// protocol and a [`Feature`], because an older member would silently drop what it does not know.
-pub const PROTOCOL: u32 = 10;
+pub const PROTOCOL: u32 = 11;
 /// The oldest protocol that this build can run. It is also the active one of a directory that records none.
 pub const PROTOCOL_MIN: u32 = 5;
 /// The latest table format that this build writes to. Tables without [`TABLE_DOMAIN`] have format 1, and
@@ -348,6 +348,12 @@ impl Feature {
         protocol: 10,
     };
 
+    /// An older node cannot read a spec with this field, and an older worker would not cut files by it.
+    pub const CLUSTER_BY: Self = Self {
+        name: "tables with cluster_by",
+        protocol: 11,
+    };
+
     /// Checks that a cluster with this active protocol has all features that a spec uses.
     ///
     /// # Errors
@@ -373,6 +379,9 @@ impl Feature {
         }
         if !spec.mask.is_empty() || spec.mask_secret.is_some() {
             Self::ERASURES.require(active)?;
+        }
+        if !spec.cluster_by.is_empty() {
+            Self::CLUSTER_BY.require(active)?;
         }
         Ok(())
     }

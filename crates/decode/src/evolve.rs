@@ -136,6 +136,7 @@ fn spelling<'a>(resolved: &'a ResolvedSpec, name: &'a str) -> &'a str {
     ];
     let mut mentioned = ordering_columns(resolved)
         .chain(&spec.partition_by)
+        .chain(&spec.cluster_by)
         .chain(lists.into_iter().flatten().flatten())
         .chain(&spec.columns_to_update)
         .chain(&spec.event_time)

@@ -167,6 +167,7 @@ impl TableDefinition {
             assigned.forget_widening();
         }
         let partition_columns = partition_columns(spec, &assigned.columns)?;
+        check_cluster_column(spec, &arrow)?;
         let clustering = clustering(spec, &assigned.columns, &partition_columns);
         let mut configuration = configuration(spec, &assigned, mapping.is_some(), from);
         statistics::declare(spec, &arrow, &mut configuration);
@@ -332,6 +333,28 @@ fn partition_columns(spec: &ResolvedSpec, columns: &[Column]) -> Result<Vec<Stri
     Ok(wanted.clone())
 }
 
+fn check_cluster_column(spec: &ResolvedSpec, schema: &Schema) -> Result<()> {
+    let Some(name) = spec.spec.cluster_by.first() else {
+        return Ok(());
+    };
+    let table = &spec.spec.name;
+    match schema.field_with_name(name) {
+        Ok(field) if has_bounds(field.data_type()) => Ok(()),
+        Ok(_) => {
+            let message = format!(
+                "table {table}: cannot cluster by column {name}: expected a date, timestamp, number or string"
+            );
+            Err(Error::new(Code::InvalidSpec, message))
+        }
+        Err(_) if schema.fields().is_empty() => Ok(()),
+        Err(_) => {
+            let message = format!("table {table}: the cluster_by column {name} is not stored");
+            let known = schema.fields().iter().map(|field| field.name().as_str());
+            Err(Error::new(Code::UnknownColumn, message).suggesting(name, known))
+        }
+    }
+}
+
 fn clustering(
     spec: &ResolvedSpec,
     columns: &[Column],
@@ -340,9 +363,11 @@ fn clustering(
     if !partition_columns.is_empty() || !spec.spec.partition_by.is_empty() {
         return None;
     }
-    let names: Vec<Vec<&str>> = spec
-        .spec
-        .keys
+    let clustered = match spec.spec.cluster_by.as_slice() {
+        [] => &spec.spec.keys,
+        columns => columns,
+    };
+    let names: Vec<Vec<&str>> = clustered
         .iter()
         .filter_map(|key| columns.iter().find(|column| column.name == *key))
         .filter(|column| has_bounds(&column.data_type.arrow(false)))

@@ -74,6 +74,11 @@ impl TableSpec {
             }
             rename_in(list.iter_mut(), from, to);
         }
+        // The layout of files is no reason to stop a mirror whose source drops the column.
+        if to.is_none_or(|to| to.contains(RETIRED)) {
+            self.cluster_by.retain(|name| name != from);
+        }
+        rename_in(self.cluster_by.iter_mut(), from, to);
         if self.ignore_null_updates == IgnoreNull::Columns(Vec::new()) {
             self.ignore_null_updates = IgnoreNull::Switch(false);
         }

@@ -251,6 +251,10 @@ pub struct TableSpec {
     /// Delta partition columns.
     #[serde(default)]
     pub partition_by: Vec<String>,
+    /// One column by whose values compaction divides the files of a table with keys, so that readers skip them without
+    /// partitions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cluster_by: Vec<String>,
     /// The most parts into which one process divides a small batch; a power of two. Workers divide a batch by its
     /// size instead.
     #[serde(default)]
@@ -310,6 +314,16 @@ impl TableSpec {
     #[must_use]
     pub fn inferred_property(column: &str) -> String {
         format!("sequence.{column}.inferred")
+    }
+
+    /// Whether a change reads the whole row that it replaces.
+    #[must_use]
+    pub fn reads_replaced_rows(&self) -> bool {
+        self.change_data_feed == FeedMode::True
+            || !self.ignore_null_updates.is_off()
+            || self.columns_to_update.is_some()
+            || self.is_soft_delete()
+            || self.keeps_history()
     }
 
     /// Whether the spec authors whole rows, so that ties compare whole payloads (R-T2, R-T3).

@@ -48,6 +48,7 @@ impl TableSpec {
         self.check_expectations()?;
         self.check_masks()?;
         self.check_iceberg()?;
+        self.check_cluster_by()?;
         self.check_physical()
     }
 
@@ -340,6 +341,27 @@ impl TableSpec {
         Ok(())
     }
 
+    /// The column itself is checked once the table's columns are known.
+    fn check_cluster_by(&self) -> Result<()> {
+        let (problem, hint) = match self.cluster_by.as_slice() {
+            [] => return Ok(()),
+            [_, _, ..] => (
+                "expected one column in cluster_by",
+                "keep the column that most queries filter on; each file is also sorted by key",
+            ),
+            _ if !self.partition_by.is_empty() => (
+                "cluster_by cannot be used with partition_by",
+                "remove one of them; an existing table cannot lose its partitions",
+            ),
+            _ if self.keys.is_empty() => (
+                "cluster_by needs a table with keys",
+                "sort a table without keys with `ALTER TABLE … CLUSTER BY` in SQL",
+            ),
+            _ => return Ok(()),
+        };
+        Err(self.invalid(problem).with_hint(hint))
+    }
+
     fn check_physical(&self) -> Result<()> {
         if !self.column_mapping.is_off() && !self.partition_by.is_empty() {
             return Err(self
@@ -475,6 +497,13 @@ mod tests {
 
     #[test]
     fn only_types_with_a_text_partition() {
+        assert_eq!(code_of("cluster_by: [tag]"), None);
+        for fields in [
+            "cluster_by: [tag, raw]",
+            "cluster_by: [tag]\npartition_by: [tag]",
+        ] {
+            assert_eq!(code_of(fields), Some(Code::InvalidSpec), "{fields}");
+        }
         assert_eq!(code_of("partition_by: [tag]"), None);
         assert_eq!(code_of("partition_by: [raw]"), Some(Code::InvalidSpec));
         assert_eq!(code_of("partition_by: [tags]"), Some(Code::InvalidSpec));

@@ -125,6 +125,9 @@ crate::codes::documented_codes! {
     /// With Spark's file rules, a header, record or value did not fit the columns, so values are NULL, dropped or in
     /// another column. Correct the schema or the options, or add `rescuedDataColumn`.
     MalformedRecords = "MALFORMED_RECORDS";
+    /// A commit wrote small files to many partitions. A table with `cluster_by` instead lets readers skip files without
+    /// that cost. Each table gets this warning only once.
+    ManyPartitions = "MANY_PARTITIONS";
     /// `mask` names a column that the table does not have. Check its spelling.
     MaskUnused = "MASK_UNUSED";
     /// A Maxwell or Canal change arrived after a later-dated change of its key. Use binlog positions or
@@ -205,6 +208,9 @@ crate::codes::documented_codes! {
     /// A mirror was copied again from another database, and did not drop its replication slot in the first one. The slot
     /// retains WAL until you run the SQL in the message.
     SlotLeftBehind = "SLOT_LEFT_BEHIND";
+    /// Batches download the rows that they replace, because the table does not fit in the disk caches. Raise
+    /// `stores.cache.size`, add workers, or commit less often.
+    SmallCache = "SMALL_CACHE";
     /// PostgreSQL events lack `source.sequence`, so a transaction that was open during a snapshot can be lost. For
     /// flattened events, add it to `add.fields`.
     SnapshotOrder = "SNAPSHOT_ORDER";

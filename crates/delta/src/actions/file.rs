@@ -148,6 +148,8 @@ pub mod tags {
     pub const MAX_SEQUENCE: &str = "tidegate.max_seq";
     /// First and last key of a file that is sorted by key.
     pub const KEY_RANGE: &str = "tidegate.key_range";
+    /// On a file that holds one interval of the `cluster_by` column, that column's physical name. It is only in the log.
+    pub const CLUSTERED_BY: &str = "tidegate.clustered_by";
     /// Whether some row has a floor, leaf sequences or deletes of its own.
     pub const SPARSE: &str = "tidegate.sparse";
     /// `false` on a file that was written without a Parquet column index. It is only in the log.
@@ -238,6 +240,12 @@ impl AddFile {
     #[must_use]
     pub fn key_range(&self) -> Option<(&str, &str)> {
         self.tag(tags::KEY_RANGE)?.split_once('-')
+    }
+
+    /// The physical name of the column of which the file holds one interval, if compaction has cut it so.
+    #[must_use]
+    pub fn clustered_by(&self) -> Option<&str> {
+        self.tag(tags::CLUSTERED_BY)
     }
 
     /// Whether some row has hidden state besides its sequence; true where the file does not say.

@@ -1,7 +1,8 @@
 //! Which columns have statistics in the log. Pure.
 //!
-//! Every deletion vector repeats its file's statistics, so by default only keys, dates and timestamps have them. Readers
-//! ignore the statistics of columns that `delta.dataSkippingStatsColumns` omits, so that property follows the choice.
+//! Every deletion vector repeats its file's statistics, so by default only keys, dates, timestamps and the
+//! `cluster_by` column have them. Readers ignore the statistics of columns that `delta.dataSkippingStatsColumns` omits, so
+//! that property follows the choice.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +65,9 @@ pub fn statistics_columns(
     fields
         .filter(|field| has_bounds(field.data_type()))
         .map(|field| field.name())
-        .filter(|name| spec.keys.contains(name) || selected.contains(name))
+        .filter(|name| {
+            spec.keys.contains(name) || spec.cluster_by.contains(name) || selected.contains(name)
+        })
         .cloned()
         .collect()
 }
@@ -74,9 +77,18 @@ pub(super) fn declare(resolved: &ResolvedSpec, schema: &Schema, stored: &mut Pro
     let keys = &resolved.spec.keys;
     let columns = match selection(resolved, schema, stored) {
         Selection::Foreign(list) => {
-            let current: Vec<_> = entries(list)
+            let mut current: Vec<_> = entries(list)
                 .filter_map(|entry| renamed(resolved, schema, entry))
                 .collect();
+            // Spark requires statistics for a clustering column.
+            for name in &resolved.spec.cluster_by {
+                let is_listed = |entry: &String| {
+                    find(resolved, schema, entry).is_some_and(|field| field.name() == name)
+                };
+                if !current.iter().any(is_listed) {
+                    current.push(quoted(name));
+                }
+            }
             if !entries(list).eq(current.iter().map(String::as_str)) {
                 stored.insert(STATS_COLUMNS.to_owned(), current.join(","));
             }

@@ -87,6 +87,11 @@ fn check_protocol(spec: &StreamSpec, protocol: u32) -> Result<()> {
     if file.get("views").is_some() {
         Feature::TRIGGERED_VIEWS.require(protocol)?;
     }
+    let mut settings = file["tables"].as_array().into_iter().flatten();
+    let is_clustered = |fields: &Value| fields.get("cluster_by").is_some();
+    if is_clustered(&file["defaults"]) || settings.any(is_clustered) {
+        Feature::CLUSTER_BY.require(protocol)?;
+    }
     Ok(())
 }
 

@@ -204,6 +204,20 @@ fn with_ordered_keys(spec: TableSpec) -> Result<TableSpec> {
     Ok(spec)
 }
 
+/// The columns in a property's value: a JSON list, or names with commas between them. An empty value names none.
+fn property_columns(spec: &TableSpec, value: &str) -> Vec<String> {
+    let names: Vec<String> = serde_json::from_str(value).unwrap_or_else(|_| {
+        let names = value.trim().trim_matches(['[', ']']).split(',');
+        let names = names.map(|name| name.trim().trim_matches('`').to_owned());
+        names.filter(|name| !name.is_empty()).collect()
+    });
+    let declared = spec.schema.iter().flatten();
+    let known: Vec<String> = declared.map(|column| column.name.clone()).collect();
+    // A table may have more columns than it declares, so an unknown name is left to its definition.
+    let found = |name: String| find_name(&known, &name).unwrap_or(name);
+    names.into_iter().map(found).collect()
+}
+
 fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpec> {
     let (name, word) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
     let interval = || json!(word.trim_start_matches("interval").trim());
@@ -238,6 +252,7 @@ fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpe
             }
             return Ok(spec);
         }
+        "tidegate.cluster_by" => ("cluster_by", json!(property_columns(&spec, value))),
         name if is_always_on(name, value) => return Ok(spec),
         "delta.appendonly"
             if word == "false"

@@ -9,6 +9,7 @@ use super::rules::Fields;
 
 /// The settings that hold a name or other literal text. `*` is any item of a list, or any field of a mapping.
 const TEXT_SETTINGS: &[&str] = &[
+    "cluster_by.*",
     "column_list.*",
     "columns_to_update",
     "dropped_columns.*",

@@ -149,6 +149,8 @@ impl Target {
             }
         }
         spec.renamed_columns = requested;
+        spec.cluster_by
+            .retain(|name| !existing.is_dropped(name) && !existing.spec.was_excluded(name));
         keep_hidden(&mut spec, existing);
         self.complete(spec, source_keys, is_merged(&existing.spec))
     }

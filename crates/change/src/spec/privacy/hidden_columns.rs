@@ -113,6 +113,7 @@ impl TableSpec {
             return;
         }
         self.set_guard(name, EXCLUDED);
+        self.cluster_by.retain(|own| folded(own) != folded(name));
         if let Some(selected) = &mut self.column_list {
             selected.retain(|listed| folded(listed) != folded(name));
         } else if !self.excludes(name) {
