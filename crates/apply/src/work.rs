@@ -232,6 +232,8 @@ pub struct Manifest {
     pub expectations: tidegate_change::ExpectationReport,
     /// Store keys of all files written, for clean-up of an aborted attempt.
     pub written: Vec<String>,
+    /// An estimate of the bytes that it downloaded to read the rows that it replaces.
+    pub downloaded_bytes: u64,
     /// The spec with the columns that this batch added.
     pub resolved: Option<ResolvedSpec>,
     /// Conditions that did not fail the batch.

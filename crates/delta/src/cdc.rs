@@ -12,6 +12,7 @@ use crate::names;
 use crate::path;
 use crate::schema::{TableSchema, split_by_partition};
 use crate::table::TableRoot;
+use crate::upload::write_concurrently;
 
 /// The column that says what happened to a row.
 pub const CHANGE_TYPE: &str = "_change_type";
@@ -53,8 +54,8 @@ pub async fn write_changes(
                 .push(schema.to_physical(&rows)?);
         }
     }
-    let mut files = Vec::with_capacity(partitions.len());
-    for (partition, rows) in partitions {
+    let mut writes = Vec::with_capacity(partitions.len());
+    for (partition, rows) in &partitions {
         let name = names::change_file(attempt, next_number());
         let relative = format!(
             "{}/{}{name}",
@@ -62,14 +63,16 @@ pub async fn write_changes(
             partition.directory()
         );
         let Some(first) = rows.first() else { continue };
-        let size = data::write_for_scans(root, &relative, first.schema(), &rows).await?;
-        files.push(CdcFile {
-            path: path::encode(&relative),
-            partition_values: partition.values().clone(),
-            size: i64::try_from(size).unwrap_or(i64::MAX),
-            data_change: false,
-            tags: None,
+        writes.push(async move {
+            let size = data::write_for_scans(root, &relative, first.schema(), rows).await?;
+            Ok(CdcFile {
+                path: path::encode(&relative),
+                partition_values: partition.values().clone(),
+                size: i64::try_from(size).unwrap_or(i64::MAX),
+                data_change: false,
+                tags: None,
+            })
         });
     }
-    Ok(files)
+    write_concurrently(writes).await
 }

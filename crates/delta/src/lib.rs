@@ -39,4 +39,4 @@ pub use schema::{PartitionValues, TableSchema, split_by_partition};
 pub use stored::{Domain, SidePath};
 pub use table::TableRoot;
 pub use tidegate_change::{Error, Result};
-pub use upload::Upload;
+pub use upload::{CONCURRENT_WRITES, Upload, write_concurrently};

@@ -52,6 +52,12 @@ impl TableRoot {
         self.disk_cache.as_deref()
     }
 
+    /// The capacity of that cache.
+    #[must_use]
+    pub fn cache_bytes(&self) -> Option<u64> {
+        self.disk_cache().map(<dyn DiskCache>::capacity)
+    }
+
     /// What is known of the store's files.
     pub(crate) fn metadata(&self) -> &MetadataCache {
         &self.metadata

@@ -3,9 +3,11 @@
 //! `object_store`'s own writers do not abort an upload that is dropped or whose last part fails.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
+use futures::{StreamExt, future, stream};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, PutPayloadMut};
 use tidegate_change::{Error, Result};
@@ -20,6 +22,24 @@ const PART_BYTES_MAX: u64 = 5 << 30;
 const PARTS_MAX: u64 = 10_000;
 /// The size of the buffers that [`Upload::write`] copies to.
 const BLOCK_BYTES: usize = 1 << 20;
+/// The objects that [`write_concurrently`] writes at once.
+pub const CONCURRENT_WRITES: usize = 32;
+
+/// Runs writes concurrently, and returns their results in order.
+///
+/// # Errors
+/// That of the first write that failed. No further write starts after a failure, and the running ones end before it is
+/// returned, so that cleanup finds their objects.
+pub async fn write_concurrently<T>(writes: Vec<impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
+    let has_failed = AtomicBool::new(false);
+    let results = stream::iter(writes)
+        .take_while(|_| future::ready(!has_failed.load(Ordering::Relaxed)))
+        .buffered(CONCURRENT_WRITES)
+        .inspect(|result| {
+            has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
+        });
+    results.collect::<Vec<_>>().await.into_iter().collect()
+}
 
 /// An object that is being written. All parts but the last have the same size, which Cloudflare R2 requires.
 ///
@@ -236,6 +256,30 @@ mod tests {
     use super::*;
 
     const PART_BYTES: usize = 8 << 20;
+
+    #[tokio::test]
+    async fn a_failed_write_stops_later_ones_and_waits_for_running_ones() {
+        let started = AtomicU64::new(0);
+        let ended = AtomicU64::new(0);
+        let write = async |number: usize| {
+            started.fetch_add(1, Ordering::Relaxed);
+            for _ in 0..=number {
+                tokio::task::yield_now().await;
+            }
+            ended.fetch_add(1, Ordering::Relaxed);
+            if number == 100 {
+                return Err(Error::internal("refused"));
+            }
+            Ok(number)
+        };
+        let results = write_concurrently((0..100).rev().map(&write).collect()).await;
+        assert_eq!(results.unwrap(), Vec::from_iter((0..100).rev()));
+
+        let failed = write_concurrently((100..200).map(&write).collect()).await;
+        assert!(failed.is_err());
+        assert_eq!(started.load(Ordering::Relaxed), 132);
+        assert_eq!(ended.load(Ordering::Relaxed), 132);
+    }
 
     /// Takes one part of each upload and refuses the next.
     #[derive(Debug, Default)]

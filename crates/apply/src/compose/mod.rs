@@ -154,7 +154,9 @@ impl Composer {
             self.numbers
                 .store_source_truncates(&table, self.means.rules.mode())?,
         );
-        let progress = self.next_progress()?;
+        let partition_warning = warnings::many_partitions(&table, &actions);
+        let mut progress = self.next_progress()?;
+        progress.has_warned_of_partitions |= partition_warning.is_some();
         if progress != table.progress {
             actions.push(Action::Domain(DomainMetadata::of(
                 progress::PROGRESS,
@@ -183,6 +185,7 @@ impl Composer {
         let timing = &settled.counts.timing;
         timing.report(&table.resolved.spec, counters, &mut warnings);
         warnings.extend(history::unknown_tracked_columns(&table));
+        warnings.extend(partition_warning);
         Ok(Manifest {
             actions,
             counters: *counters,
@@ -191,6 +194,7 @@ impl Composer {
             other: settled.counts.other,
             expectations: settled.counts.expectations,
             written: std::mem::take(&mut output.written),
+            downloaded_bytes: table.downloaded_bytes(),
             resolved: settled.evolved.then_some(settled.resolved),
             warnings,
             ..Manifest::default()
@@ -268,6 +272,7 @@ impl Composer {
             horizon: sequence_to_json(encoder, numbers.horizon.as_ref())?,
             times: numbers.times.clone(),
             purged_before_ms: table.purged_before_ms,
+            has_warned_of_partitions: table.progress.has_warned_of_partitions,
         })
     }
 }

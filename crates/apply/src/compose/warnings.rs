@@ -1,10 +1,50 @@
 //! Warnings that follow from the outcome of a whole batch.
 
+use std::collections::BTreeSet;
+
 use tidegate_change::spec::TableLayout;
 use tidegate_change::spec::layout::SequenceSource;
 use tidegate_change::{Counters, Warning, WarningCode};
+use tidegate_delta::actions::Action;
 
 use crate::read::spec::ReadCounts;
+use crate::table::TableView;
+
+/// The partitions with a new small file from which a commit's files cost more than its rows.
+const MANY_PARTITIONS: usize = 50;
+const SMALL_FILE_BYTES: i64 = 1 << 20;
+/// The price of a million objects on S3: a PUT and a HEAD to commit each, and a GET to compact it.
+const DOLLARS_PER_MILLION_FILES: f64 = 5.8;
+
+/// The warning for the first commit after a table's load that writes small files to many partitions.
+pub(super) fn many_partitions(table: &TableView, actions: &[Action]) -> Option<Warning> {
+    let spec = &table.resolved.spec;
+    let column = spec.partition_by.first()?;
+    if table.progress.has_warned_of_partitions || table.snapshot.files.is_empty() {
+        return None;
+    }
+    let partitions: BTreeSet<_> = actions
+        .iter()
+        .filter_map(|action| match action {
+            Action::Add(file) => Some(file),
+            _ => None,
+        })
+        .filter(|file| file.size < SMALL_FILE_BYTES && !table.snapshot.files.contains(&file.path))
+        .map(|file| &file.partition_values)
+        .collect();
+    let count = partitions.len();
+    let dollars = count as f64 * DOLLARS_PER_MILLION_FILES / 1_000.0;
+    let alternative = if spec.keys.is_empty() {
+        format!("`CLUSTER BY ({column})`")
+    } else {
+        format!("`cluster_by: [{column}]`")
+    };
+    let message = format!(
+        "a commit wrote small files to {count} partitions; 1,000 such commits cost ${dollars:.2} in S3 requests, and several \
+         times the CPU time; commit less often, or use a table with {alternative} instead of partition_by"
+    );
+    (count >= MANY_PARTITIONS).then(|| Warning::new(WarningCode::ManyPartitions, message))
+}
 
 /// The warnings of the read phase, with those for ties (R-T5) and for batches that had no effect.
 pub(super) fn of_batch(

@@ -199,7 +199,7 @@ impl Pass<'_> {
     async fn finish(mut self) -> Result<Manifest> {
         let table = self.table;
         let mut last = Output::default();
-        last.take_files(self.files.finish().await?)?;
+        last.take_files(self.files.finish(table).await?)?;
         self.output.take(last).await?;
         let decision = decide_feed(&[FeedOutline {
             is_wanted: self.writes_feed(),

@@ -13,6 +13,7 @@ use tidegate_index::KeySpan;
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use crate::events::event_part::{EventPart, EventSchema};
+use crate::events::partition_spans::{self, PartitionSpans};
 use crate::events::ranges::arrival::ArrivalOrder;
 use crate::events::ranges::key::Key;
 use crate::events::ranges::piece::{Piece, cut_run, cut_sorted_run, spill_run};
@@ -53,6 +54,11 @@ pub(crate) struct Backlog {
     piece_bytes_max: usize,
     /// Set if other tasks fetch the events: the ranges of each run, however small it is.
     shuffle_ranges: Option<usize>,
+    /// The table's partition columns, if the events are sampled by them.
+    partition_by: Vec<String>,
+    partitions: PartitionSpans,
+    /// The size of all events that it has taken.
+    total_bytes: u64,
     /// Which payload columns some part carries (R-N5).
     carried: Vec<bool>,
     events: u64,
@@ -156,6 +162,9 @@ impl Backlog {
             arrivals: 0,
             piece_bytes_max: limits.slice_bytes(limits.at_once()) / 4,
             shuffle_ranges: None,
+            partition_by: Vec::new(),
+            partitions: PartitionSpans::default(),
+            total_bytes: 0,
             carried: vec![false; layout.payload_columns().count()],
             events: 0,
             has_key_changes: false,
@@ -174,6 +183,25 @@ impl Backlog {
             splitters,
             ..self
         }
+    }
+
+    /// The same backlog for a table with these partition columns, if it has yet to be divided among tasks.
+    pub(crate) fn sampling_partitions(self, partition_by: &[String]) -> Self {
+        Self {
+            partition_by: partition_by.to_vec(),
+            ..self
+        }
+    }
+
+    /// The keys of a sample of its partitions.
+    pub(crate) fn partitions(&self) -> &PartitionSpans {
+        &self.partitions
+    }
+
+    /// How many of so many threads should write files of their own.
+    pub(crate) fn writers(&self, threads: usize) -> usize {
+        let scattered = self.partitions.scattered();
+        partition_spans::tasks_max(self.total_bytes, scattered, threads).min(threads)
     }
 
     /// Number of events.
@@ -209,7 +237,11 @@ impl Backlog {
         }
         self.order.add(&part)?;
         self.events += part.len() as u64;
-        self.bytes = self.bytes.saturating_add(part.bytes());
+        let bytes = part.bytes();
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.total_bytes += bytes as u64;
+        self.partitions
+            .add(&part, &self.layout, &self.partition_by)?;
         for (carried, column) in self.carried.iter_mut().zip(&part.payload) {
             *carried |= column.values.is_some();
         }

@@ -15,6 +15,7 @@ use tidegate_merge::key_rows;
 use super::backlog::{Backlog, EventReader};
 use super::event_part::EventPart;
 use super::partition::{Picked, Regrouped};
+use super::partition_spans::PartitionSpans;
 use super::ranges::block::SortedBlock;
 use super::ranges::key::{Key, KeyRange};
 use super::ranges::piece::Piece;
@@ -36,6 +37,7 @@ pub(crate) struct HeldEvents {
     reader: Arc<EventReader>,
     layout: TableLayout,
     deletes: u64,
+    partitions: PartitionSpans,
 }
 
 /// Some events of a read task.
@@ -70,6 +72,9 @@ pub(crate) struct HeldOutline {
     /// Their least and greatest key; None if that is unknown.
     #[serde(default)]
     pub span: Option<(Key, Key)>,
+    /// The keys of some of their partitions. It only sizes tasks, so an older node may omit or ignore it.
+    #[serde(default, skip_serializing_if = "PartitionSpans::is_empty")]
+    pub partitions: PartitionSpans,
 }
 
 impl HeldEvents {
@@ -84,6 +89,7 @@ impl HeldEvents {
     ) -> Result<Self> {
         let (reader, layout) = (backlog.reader(), backlog.layout().clone());
         let deletes = backlog.deletes();
+        let partitions = backlog.partitions().clone();
         let (mut pieces, parts) = backlog.into_runs(keeps)?;
         pieces.sort_by_key(|piece| piece.arrival);
         // Most rows of a snapshot are unchanged, and only their digests are fetched.
@@ -94,6 +100,7 @@ impl HeldEvents {
             reader,
             layout,
             deletes,
+            partitions,
         })
     }
 
@@ -134,6 +141,7 @@ impl HeldEvents {
             deletes: self.deletes,
             keys: KeySample::of(keys, count),
             span: self.span()?,
+            partitions: self.partitions.clone(),
         })
     }
 

@@ -5,6 +5,7 @@ mod clues;
 pub(crate) mod event_part;
 pub(crate) mod held;
 pub(crate) mod partition;
+pub(crate) mod partition_spans;
 pub(crate) mod ranges;
 pub(crate) mod regrouping;
 pub(crate) mod reject;

@@ -54,6 +54,7 @@ mod tests {
             slots: 16,
             task_bytes: 0,
             bytes_per_worker: 8 << 20,
+            scattered_partitions: 0,
         };
         let tasks = |total: u64| total.div_ceil(task_bytes(total, Some(width)));
         assert_eq!(

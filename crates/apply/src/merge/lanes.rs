@@ -20,9 +20,12 @@ use crate::merge::writing::open_files::OpenFiles;
 use crate::merge::writing::slice_output::Output;
 use crate::resources::observer::{Progressing, WHOLE_SHARE};
 use crate::resources::threads::{died, start};
+use crate::table::TableView;
 
 /// The slice size for new keys. Without lookups to share, larger slices would only miss the CPU's cache.
 const LOAD_SLICE_BYTES: usize = 4 << 20;
+/// The same in a partitioned table, where a slice's rows are copied apart for each partition.
+const PARTITIONED_LOAD_SLICE_BYTES: usize = 64 << 20;
 /// The slice size where lookups are cheap. With its stored rows and change feed, a slice takes up to eight times as much.
 const LOCAL_SLICE_BYTES: usize = 16 << 20;
 
@@ -69,7 +72,7 @@ impl Lane {
         let before = self.queue.rows;
         let Some(output) = self.merge_and_write().await? else {
             let mut output = Output::default();
-            output.take_files(self.means.files.finish().await?)?;
+            output.take_files(self.means.files.finish(&self.means.table).await?)?;
             return Ok(Step::Ended(Box::new(output)));
         };
         Ok(Step::Merged {
@@ -100,7 +103,7 @@ impl Lane {
         // Only a lookup shows whether the index is local.
         let is_remote = !self.is_first_slice && table.index.asks_for_ranges();
         if self.is_load {
-            LOAD_SLICE_BYTES
+            load_slice_bytes(table)
         } else if is_remote || !table.resolved.spec.partition_by.is_empty() {
             // Each slice downloads most of the index, or visits every partition.
             self.slice_bytes
@@ -137,17 +140,26 @@ impl Lane {
     }
 }
 
-/// Merges a queue in as many lanes as there are threads.
+fn load_slice_bytes(table: &TableView) -> usize {
+    if table.resolved.spec.partition_by.is_empty() {
+        LOAD_SLICE_BYTES
+    } else {
+        PARTITIONED_LOAD_SLICE_BYTES
+    }
+}
+
+/// Merges a queue in at most so many lanes.
 pub(super) async fn run(
     means: &SliceMeans,
     queue: SliceQueue,
+    lanes: usize,
     merged: &mut Merged,
     progressing: &Progressing,
 ) -> Result<()> {
     let (limits, rows) = (&means.limits, queue.rows);
     // The last run of events stays in memory, and has the rest of the share.
     let slice_bytes = limits.slice_bytes(limits.at_once()) / 4 * 3;
-    let queues = queue.into_lanes(limits.at_once(), slice_bytes)?;
+    let queues = queue.into_lanes(lanes, slice_bytes)?;
     let (mut tasks, count) = (JoinSet::new(), queues.len());
     for queue in queues {
         let means = SliceMeans {
@@ -172,7 +184,7 @@ pub(super) async fn run_range(
     let slice_bytes = means.limits.slice_bytes(means.limits.at_once());
     let (reader, layout) = (backlog.reader(), backlog.layout().clone());
     let whole_bytes_max = if is_load {
-        LOAD_SLICE_BYTES.min(slice_bytes)
+        load_slice_bytes(&means.table).min(slice_bytes)
     } else {
         slice_bytes
     };

@@ -242,7 +242,7 @@ impl Merger {
 
     async fn close_files(&mut self) -> Result<()> {
         let mut rest = Output::default();
-        rest.take_files(self.files.finish().await?)?;
+        rest.take_files(self.files.finish(&self.table.view).await?)?;
         self.merged.output.take(rest).await
     }
 

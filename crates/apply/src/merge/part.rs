@@ -54,6 +54,9 @@ pub(crate) struct PartialManifest {
     /// What became of key changes.
     #[serde(default)]
     pub key_changes: KeyChanges,
+    /// [`TableView::downloaded_bytes`](crate::table::TableView::downloaded_bytes) of its task.
+    #[serde(default)]
+    pub downloaded_bytes: u64,
 }
 
 impl MergePart {
@@ -92,6 +95,7 @@ impl MergePart {
             tie_example: merged.tie_example.take(),
             unresolved: merged.unresolved,
             key_changes: std::mem::take(&mut merged.key_changes),
+            downloaded_bytes: self.table.view.downloaded_bytes(),
         })
     }
 }
@@ -146,6 +150,7 @@ impl Merged {
         self.tie_example = self.tie_example.take().or(manifest.tie_example);
         self.unresolved += manifest.unresolved;
         self.key_changes.add(manifest.key_changes);
+        table.view.count_download(manifest.downloaded_bytes);
         self.output.take_files(manifest.files);
         Ok(())
     }

@@ -33,21 +33,24 @@ pub(super) struct Merging<'a> {
 impl Merging<'_> {
     pub(super) async fn run(self, backlog: Backlog, count: u64, merged: &mut Merged) -> Result<()> {
         let threads = self.limits.at_once();
+        let writers = backlog.writers(threads);
         match backlog.finish()? {
             Waiting::Held(parts) => {
-                let slices = self.cut(parts, count, threads)?;
-                match count < FILE_EVENTS_MIN && slices.len() > 1 && self.means.writes_separately()
-                {
-                    true => self.run_together(slices, merged).await?,
-                    false => self.run_slices(slices, merged).await?,
+                let can_join = self.means.writes_separately();
+                let slices = self.cut(parts, count, if can_join { threads } else { writers })?;
+                let has_small_files = count < FILE_EVENTS_MIN || slices.len() > writers;
+                if can_join && has_small_files && slices.len() > 1 {
+                    self.run_together(slices, merged).await?;
+                } else {
+                    self.run_slices(slices, merged).await?;
                 }
             }
             Waiting::Ranges(queue) => {
-                lanes::run(&self.means, queue, merged, self.progressing).await?;
+                lanes::run(&self.means, queue, writers, merged, self.progressing).await?;
             }
         }
         let mut rest = Output::default();
-        rest.take_files(self.means.files.finish().await?)?;
+        rest.take_files(self.means.files.finish(&self.means.table).await?)?;
         merged.output.take(rest).await?;
         self.progressing.merged(WHOLE_SHARE);
         Ok(())

@@ -122,7 +122,8 @@ impl<'a> Round<'a> {
         let directory = SpillDirectory::new(&means.limits, attempt);
         let (plan, classifying) = chunks::prepare(spec, sources, &directory)?;
         let kept = classifying.map(|classifying| {
-            let backlog = Backlog::new(&classifying.layout, &means.limits, &directory);
+            let backlog = Backlog::new(&classifying.layout, &means.limits, &directory)
+                .sampling_partitions(&spec.resolved.spec.partition_by);
             Kept {
                 classifying,
                 backlog: match partitioning {

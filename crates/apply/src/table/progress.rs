@@ -43,6 +43,9 @@ pub struct Progress {
     /// What is known about the source's log (R-T6).
     #[serde(skip_serializing_if = "SourceState::is_empty")]
     pub source: SourceState,
+    /// Whether a batch has had the warning `MANY_PARTITIONS`. Partitions cannot be removed, so it is not repeated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_warned_of_partitions: bool,
 }
 
 /// The hidden state files of a version.

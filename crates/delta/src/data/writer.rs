@@ -49,6 +49,8 @@ pub struct WriterOptions {
     pub has_ntz_bounds: bool,
     /// Whether the table is clustered.
     pub is_clustered: bool,
+    /// The physical name of the column of which the file holds one interval.
+    pub clustered_by: Option<String>,
     /// Whether rows are written in key order. The file then records its key range.
     pub is_sorted: bool,
     /// Whether rows change with the file; false for compaction.
@@ -87,6 +89,7 @@ impl WriterOptions {
             bounded: Vec::new(),
             has_ntz_bounds: true,
             is_clustered: false,
+            clustered_by: None,
             is_sorted: false,
             data_change: true,
             modified_ms,
@@ -415,6 +418,9 @@ impl Encoder {
         let notes = notes.collect();
         tags.insert(tags::COLUMN_INDEX.to_owned(), Some(false.to_string()));
         tags.insert(tags::ORDINARY.to_owned(), Some(true.to_string()));
+        if let Some(column) = self.options.clustered_by {
+            tags.insert(tags::CLUSTERED_BY.to_owned(), Some(column));
+        }
         if self.schema.has_field_ids() {
             tags.insert(tags::FIELD_IDS.to_owned(), Some(true.to_string()));
             if let Some(bounds) = self.stats.exact_timestamps()? {

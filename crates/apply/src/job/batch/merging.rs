@@ -102,7 +102,8 @@ impl<'a> Merging<'a> {
             is_for_feed: false,
             local: matches.map(|matches| (self.table.clone(), matches)),
         };
-        let mut tasks = match self.job.width()?.filter(|_| self.reads.only().is_none()) {
+        let width = self.reads.merge_width(self.job)?;
+        let mut tasks = match width.filter(|_| self.reads.only().is_none()) {
             Some(width) => Box::pin(self.range_tasks(&whole, width, owners)).await?,
             None => vec![whole],
         };

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use super::splitting::TASKS_PER_SLOT;
 use crate::events::backlog::RUN_RANGES;
+use crate::events::partition_spans;
 use crate::job::scheduler::Width;
 use crate::resources::limits::Limits;
 
@@ -15,6 +16,8 @@ use crate::resources::limits::Limits;
 const RANGES_MAX: usize = 960;
 /// Bytes of a range at which merging it is fastest: larger ones touch more new memory, and smaller ones need more calls.
 const RANGE_BYTES: u64 = 4 << 20;
+/// The same for each partition that a range is scattered over, because its rows are copied apart column by column.
+const RANGE_BYTES_PER_PARTITION: u64 = 128 << 10;
 /// The same for the owner of a key range, for which each one costs a state file and a pass over its index.
 const OWNED_RANGE_BYTES: u64 = 16 << 20;
 /// How much larger events are in memory than in a source, as a guess before any is read.
@@ -56,13 +59,20 @@ fn merge_tasks(bytes: u64, width: Width) -> usize {
     count(bytes, width.bytes_per_worker)
         .min(width.slots * TASKS_PER_SLOT)
         .max(count(bytes, large_bytes).min(width.slots * large_per_slot))
+        .min(partition_spans::tasks_max(
+            bytes,
+            width.scattered_partitions,
+            width.slots,
+        ))
         .max(count(bytes, TASK_BYTES_MAX))
         .clamp(1, width.slots.clamp(TASKS_MAX, SLOTS_MAX))
 }
 
 /// The merge tasks and the ranges for events of this size in memory.
 pub(super) fn merge_counts(bytes: u64, width: Width) -> (usize, usize) {
-    counts(bytes, width, count(bytes, RANGE_BYTES).min(RUN_RANGES))
+    let scattered_bytes = RANGE_BYTES_PER_PARTITION.saturating_mul(width.scattered_partitions);
+    let ranges = count(bytes, RANGE_BYTES.max(scattered_bytes));
+    counts(bytes, width, ranges.min(RUN_RANGES))
 }
 
 /// The same for a snapshot that is compared by digests. Few of its events are fetched, so small ranges only add calls.
@@ -120,6 +130,7 @@ mod tests {
                 slots: 2 * workers,
                 task_bytes: 256 << 20,
                 bytes_per_worker: 8 << 20,
+                scattered_partitions: 0,
             };
             merge_counts(bytes, width)
         };
@@ -139,11 +150,25 @@ mod tests {
             slots,
             task_bytes: 256 << 20,
             bytes_per_worker: 8 << 20,
+            scattered_partitions: 0,
         };
         let parts = |slots| parts_per_task(400 << 20, width(slots), 4);
         assert_eq!([2, 4, 6, 16].map(parts), [1, 1, 3, 8]);
         assert_eq!(slots_to_divide(400 << 20, width(2), 4), Some(5));
         assert_eq!(slots_to_divide(24 << 20, width(2), 3), None);
+    }
+
+    #[test]
+    fn small_partitions_are_not_divided_even_if_workers_join() {
+        let width = Width {
+            slots: 8,
+            task_bytes: 1 << 30,
+            bytes_per_worker: 8 << 20,
+            scattered_partitions: 400,
+        };
+        assert_eq!(merge_counts(500 << 20, width), (1, 10));
+        assert_eq!(slots_to_divide(500 << 20, width, 1), None);
+        assert_eq!(merge_counts(25 << 30, width).0, 16);
     }
 
     #[test]

@@ -9,11 +9,12 @@ use tidegate_privacy::guard::VersionSample;
 use super::aligned::Extent;
 use super::ranges;
 use super::splitting::{self, Splits};
+use crate::events::partition_spans::PartitionSpans;
 use crate::events::ranges::key::KeyRange;
 use crate::events::ranges::sample::KeySample;
 use crate::events::ranges::splitters::Splitters;
 use crate::job::pool::Peer;
-use crate::job::scheduler::{Job, unexpected};
+use crate::job::scheduler::{Job, Width, unexpected};
 use crate::job::task::{Holder, Outcome, ReadTask, Task, TaskSource};
 use crate::read::Partitioning;
 use crate::read::settle::{Settled, Settlement, settle};
@@ -40,6 +41,7 @@ pub(super) struct Reads {
     pub bytes: u64,
     pub deletes: u64,
     pub keys: KeySample,
+    partitions: PartitionSpans,
     /// Empty unless the table has hidden columns.
     pub versions: VersionSample,
     /// By task.
@@ -165,12 +167,24 @@ impl Reads {
             self.bytes += outline.bytes;
             self.deletes += outline.deletes;
             self.keys.merge(outline.keys);
+            self.partitions.merge(&outline.partitions);
             if summaries.len() == sampled_tasks {
                 self.share_bounds(&mut phase.tasks);
             }
         }
         self.tasks = std::mem::take(&mut phase.tasks);
         Ok(summaries.into_values().flatten().collect())
+    }
+
+    /// The width of the job for merging these events; None without workers.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if all workers are lost.
+    pub(super) fn merge_width(&self, job: &Job) -> Result<Option<Width>> {
+        Ok(job.width()?.map(|width| Width {
+            scattered_partitions: self.partitions.scattered(),
+            ..width
+        }))
     }
 
     /// Gives all later tasks the same bounds, so that a merge task fetches whole pieces of their files.

@@ -106,7 +106,7 @@ impl<'a> Rounds<'a> {
         }
         tasks.sort_by(|a, b| first_key(a).cmp(&first_key(b)));
         let mut cancel_slots = None;
-        if let Some(width) = job.width()? {
+        if let Some(width) = reads.merge_width(job)? {
             let bytes = reads.bytes;
             tasks = tasks
                 .into_iter()

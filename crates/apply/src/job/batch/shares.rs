@@ -106,6 +106,7 @@ mod tests {
             slots: 8,
             task_bytes: 512 << 20,
             bytes_per_worker: 8 << 20,
+            scattered_partitions: 0,
         };
         tasks(&shares, &[Extent { bytes, span }], &sample, width, 4)
     }

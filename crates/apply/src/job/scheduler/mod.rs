@@ -92,6 +92,8 @@ pub(super) struct Width {
     pub task_bytes: u64,
     /// Bytes of input that are worth a worker.
     pub bytes_per_worker: u64,
+    /// The partitions to which each merge task would write a file. It is known once a batch is read.
+    pub scattered_partitions: u64,
 }
 
 impl Job {
@@ -249,6 +251,7 @@ impl Job {
                 .min()
                 .unwrap_or_default(),
             bytes_per_worker: pool.bytes_per_worker().max(1),
+            scattered_partitions: 0,
         }))
     }
 

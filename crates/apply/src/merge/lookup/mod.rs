@@ -24,7 +24,9 @@ use crate::merge::lookup::heads::{Heads, head_columns};
 use crate::merge::lookup::holder::Holder;
 use crate::merge::lookup::known_keys::KnownKeys;
 use crate::merge::lookup::need::{Need, Positions, set};
-use crate::merge::lookup::stored_rows::{Asked, READS_AT_ONCE, check_count, read_together};
+use crate::merge::lookup::stored_rows::{
+    Asked, READS_AT_ONCE, check_count, download_bytes, read_together,
+};
 use crate::resources::limits;
 use crate::table::state_files::arrivals;
 use crate::table::{TableView, state_files};
@@ -320,6 +322,9 @@ async fn read_live(
     known: &KnownKeys,
     refs: &mut [StoredRef],
 ) -> Result<RecordBatch> {
+    for (path, rows) in &wanted {
+        table.count_download(download_bytes(table, path, rows.len())?);
+    }
     let mut parts = Vec::with_capacity(wanted.len());
     let wanted = wanted.into_iter();
     let wanted = wanted.map(|(path, rows)| (path, rows, Arc::clone(&known.projection)));

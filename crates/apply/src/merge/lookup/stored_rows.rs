@@ -18,6 +18,8 @@ use crate::table::TableView;
 pub(crate) const READS_AT_ONCE: usize = 16;
 /// Rows of a file that are worth a task of their own.
 const PIECE_ROWS_MIN: usize = 512;
+/// What one whole row costs to download. It has a page in each column, and a store reads through the gaps between them.
+const ROW_DOWNLOAD_BYTES: u64 = 4 << 20;
 
 /// Rows of a file, with the key that has each, and the columns to read of them.
 pub(crate) type Asked = (Arc<str>, Vec<(u32, usize)>, SchemaRef);
@@ -66,6 +68,22 @@ pub(crate) async fn read_together(
         }
     }
     Ok(by_file)
+}
+
+/// Estimates the bytes that reading so many whole rows of a file downloads. Only a store with a disk cache counts.
+///
+/// # Errors
+/// `CORRUPT` if the file is not live.
+pub(crate) fn download_bytes(table: &TableView, path: &str, rows: usize) -> Result<u64> {
+    let Some(cache) = table.root.disk_cache() else {
+        return Ok(0);
+    };
+    let file = table.file(path)?;
+    if cache.contains(table.root.location(&file.relative_path()?)?.as_ref()) {
+        return Ok(0);
+    }
+    let bytes = ROW_DOWNLOAD_BYTES.saturating_mul(rows as u64);
+    Ok(bytes.min(file.size.unsigned_abs()))
 }
 
 /// These columns of rows of a file, in order.

@@ -1,26 +1,27 @@
 //! Data files that take the rows of several slices, one after the other: a batch of many slices would leave as many
 //! small files, and every commit after it as many deletion vectors.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arrow::array::RecordBatch;
 use tidegate_change::{Error, Result};
-use tidegate_delta::PartitionValues;
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{
     DataFileWriter, WriterOptions, encode_file, has_sparse_rows, zstd_level,
 };
-use tidegate_delta::names::{self, FileLevel};
+use tidegate_delta::{PartitionValues, write_concurrently};
 
+use super::pending_files::{PendingFile, PendingFiles};
 use crate::resources::limits::{FILE_BYTES, FILE_ROWS, Limits};
+use crate::resources::spill::{SpillDirectory, batched};
 use crate::table::{TableView, state_files};
 
 /// Rows that are encoded at once.
 const PIECE_ROWS: usize = 64 << 10;
 /// Bytes in memory of rows that are encoded at once, whatever their number: larger files go to the store in parts.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
-/// Files of a batch in memory that are uploaded concurrently.
-const CONCURRENT_WRITES: usize = 16;
+/// A partition gets an open writer if it has at least one of this many rows of a slice. The rows of the others are pending.
+const OPEN_ONE_IN: usize = 8;
 
 /// The data files of an attempt that more rows may go to.
 #[derive(Debug, Default)]
@@ -31,7 +32,10 @@ pub(crate) struct OpenFiles {
     is_sorted: bool,
     /// Whether threads are left to encode the columns of a file in parallel.
     is_parallel: bool,
+    limits: Limits,
+    directory: OnceLock<Arc<SpillDirectory>>,
     waiting: Mutex<Vec<OpenFile>>,
+    pending: Mutex<PendingFiles>,
 }
 
 #[derive(Debug)]
@@ -42,13 +46,11 @@ struct OpenFile {
     is_sparse: bool,
 }
 
-/// Where rows went.
-#[derive(Debug)]
-pub(crate) struct RowsPlace {
-    /// Path of their file, as the index names it.
-    pub path: Arc<str>,
-    /// The position of the first.
-    pub first: u32,
+/// Where the rows of a slice went.
+#[derive(Debug, Default)]
+pub(crate) struct WrittenRows {
+    /// For each partition: the path of its file as the index names it, and the position of its first row.
+    pub places: Vec<(Arc<str>, u32)>,
     /// Files that took their last rows.
     pub ended: Vec<AddFile>,
 }
@@ -58,6 +60,7 @@ impl OpenFiles {
     pub(crate) fn within(limits: &Limits) -> Self {
         Self {
             held_bytes_max: Some(limits.open_files_bytes()),
+            limits: limits.clone(),
             ..Self::default()
         }
     }
@@ -69,7 +72,7 @@ impl OpenFiles {
             is_sorted: true,
             // A load has one more thread that decodes.
             is_parallel: limits.at_once() > 2 * lanes,
-            ..Self::default()
+            ..Self::within(limits)
         }
     }
 
@@ -81,120 +84,138 @@ impl OpenFiles {
         }
     }
 
-    /// How many partitions may be written concurrently. Files that stay open share a memory budget instead.
-    pub(crate) fn concurrent_writes(&self) -> usize {
-        self.held_bytes_max.map_or(CONCURRENT_WRITES, |_| 1)
-    }
-
-    /// Writes rows of one partition in file schema, one batch behind the other.
+    /// Writes the rows of a slice in file schema, given by partition.
     ///
     /// # Errors
-    /// Failures of storage.
+    /// Failures of storage or of the temporary disk.
     pub(crate) async fn write(
         &self,
         table: &TableView,
-        partition: &PartitionValues,
-        rows: &[RecordBatch],
-    ) -> Result<RowsPlace> {
-        if self.held_bytes_max.is_none() && is_small(rows) {
-            return self.write_whole(table, partition, rows).await;
-        }
-        let mut ended = Vec::new();
-        let mut file = match self.take_waiting(partition, rows.iter().any(has_sparse_rows)) {
-            Some(file) => file,
-            None => {
-                // A file without the sparse columns takes no later rows, or its key range would span the new file's.
-                if self.is_sorted
-                    && let Some(dense) = self.take_waiting(partition, false)
-                {
-                    ended.push(dense.end().await?);
-                }
-                self.open(table, partition, rows)?
-            }
-        };
-        let first = u32::try_from(file.writer.rows());
-        let first = first.map_err(|_| Error::internal("a file has more than 2^32 rows"))?;
-        // Encoding in pieces lets the writer send what fills a part.
-        for batch in rows {
-            for start in (0..batch.num_rows()).step_by(PIECE_ROWS) {
-                let piece = batch.slice(start, PIECE_ROWS.min(batch.num_rows() - start));
-                file.writer.write(&piece).await?;
-            }
-        }
-        let path = Arc::clone(&file.path);
-        ended.append(&mut self.put_back(file).await?);
-        Ok(RowsPlace { path, first, ended })
-    }
+        partitions: Vec<(PartitionValues, Vec<RecordBatch>)>,
+    ) -> Result<WrittenRows> {
+        let directory = self
+            .directory
+            .get_or_init(|| SpillDirectory::new(&self.limits, table.attempt));
+        let total: usize = partitions.iter().map(|(_, rows)| count(rows)).sum();
+        let mut written = WrittenRows::default();
+        let mut ending = Vec::new();
 
-    /// Writes a small file that takes no more rows.
-    async fn write_whole(
-        &self,
-        table: &TableView,
-        partition: &PartitionValues,
-        rows: &[RecordBatch],
-    ) -> Result<RowsPlace> {
-        let name = names::data_file(FileLevel::Fresh, table.attempt, table.next_file());
-        let options = self.options(table, rows);
-        let file = encode_file(&table.schema, partition, &name, &options, rows)?;
-        let file = file.ok_or_else(no_rows)?;
-        file.put(&table.root).await?;
-        Ok(RowsPlace {
-            path: file.add.path.as_str().into(),
-            first: 0,
-            ended: vec![file.add],
-        })
+        for (partition, rows) in partitions {
+            let is_sparse = rows.iter().any(has_sparse_rows);
+            if let Some(mut file) = self.take_waiting(&partition, is_sparse) {
+                let first = file.write(rows.into_iter().map(Ok)).await?;
+                written.places.push((Arc::clone(&file.path), first));
+                written.ended.append(&mut self.put_back(file).await?);
+                continue;
+            }
+            // A file without the sparse columns takes no later rows, or its key range would span the new file's.
+            if self.is_sorted
+                && let Some(dense) = self.take_waiting(&partition, false)
+            {
+                written.ended.push(dense.end().await?);
+            }
+
+            let is_large = count(&rows) * OPEN_ONE_IN >= total;
+            let earlier = locked(&self.pending).take(&partition);
+            let mut file = earlier.unwrap_or_else(|| PendingFile::new(table, partition, directory));
+            let first = file.append(rows)?;
+            written.places.push((Arc::clone(&file.path), first));
+            if self.held_bytes_max.is_none() {
+                ending.push(file);
+            } else if is_large {
+                let file = self.open(table, file).await?;
+                written.ended.append(&mut self.put_back(file).await?);
+            } else {
+                // A concurrent slice may have begun another file in this partition.
+                ending.extend(locked(&self.pending).put(file));
+            }
+        }
+
+        if let Some(held_bytes_max) = self.held_bytes_max {
+            let free = held_bytes_max.saturating_sub(held_bytes(&locked(&self.waiting)));
+            let limit = free.max(held_bytes_max / 4);
+            ending.extend(locked(&self.pending).end_slice(limit, directory)?);
+        }
+        written.ended.extend(self.end_pending(table, ending).await?);
+        Ok(written)
     }
 
     /// Ends all files.
     ///
     /// # Errors
     /// Failures of storage.
-    pub(crate) async fn finish(&self) -> Result<Vec<AddFile>> {
-        let files = std::mem::take(&mut *self.waiting());
+    pub(crate) async fn finish(&self, table: &TableView) -> Result<Vec<AddFile>> {
+        let open = std::mem::take(&mut *locked(&self.waiting));
+        let mut ended = write_concurrently(open.into_iter().map(OpenFile::end).collect()).await?;
+        let pending = locked(&self.pending).take_all();
+        ended.extend(self.end_pending(table, pending).await?);
+        Ok(ended)
+    }
+
+    /// Writes as many files concurrently as fit in memory.
+    async fn end_pending(
+        &self,
+        table: &TableView,
+        files: Vec<PendingFile>,
+    ) -> Result<Vec<AddFile>> {
         let mut ended = Vec::with_capacity(files.len());
-        for file in files {
-            ended.push(file.end().await?);
+        let bytes_max = self.held_bytes_max.unwrap_or(usize::MAX);
+        for files in batched(files, |file| file.bytes, bytes_max) {
+            let writes = files.into_iter().map(|file| self.write_whole(table, file));
+            ended.extend(write_concurrently(writes.collect()).await?);
         }
         Ok(ended)
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Vec<OpenFile>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    async fn write_whole(&self, table: &TableView, mut file: PendingFile) -> Result<AddFile> {
+        if file.rows.rows() > PIECE_ROWS as u64 || file.bytes > WHOLE_BYTES_MAX {
+            return self.open(table, file).await?.end().await;
+        }
+        let options = self.options(table, &file);
+        let rows = file.rows.take_joined().collect::<Result<Vec<_>>>()?;
+        let encoded = encode_file(&table.schema, &file.partition, &file.name, &options, &rows)?;
+        let encoded = encoded.ok_or_else(no_rows)?;
+        drop(rows);
+        encoded.put(&table.root).await?;
+        Ok(encoded.add)
     }
 
     fn take_waiting(&self, partition: &PartitionValues, is_sparse: bool) -> Option<OpenFile> {
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         let fits = |file: &OpenFile| file.partition == *partition && (file.is_sparse || !is_sparse);
         let found = waiting.iter().position(fits)?;
         Some(waiting.swap_remove(found))
     }
 
-    fn open(
-        &self,
-        table: &TableView,
-        partition: &PartitionValues,
-        rows: &[RecordBatch],
-    ) -> Result<OpenFile> {
-        let name = names::data_file(FileLevel::Fresh, table.attempt, table.next_file());
-        let options = self.options(table, rows);
-        let is_sparse = options.is_sparse;
-        let writer = DataFileWriter::new(&table.root, &table.schema, partition, &name, options)?;
-        Ok(OpenFile {
-            path: writer.path().into(),
-            writer,
-            partition: partition.clone(),
+    /// Gives a pending file a writer, and encodes the rows that it has so far.
+    async fn open(&self, table: &TableView, mut pending: PendingFile) -> Result<OpenFile> {
+        let options = self.options(table, &pending);
+        let rows = pending.rows.take_joined();
+        let PendingFile {
+            partition,
+            name,
+            path,
             is_sparse,
-        })
+            ..
+        } = pending;
+        let mut file = OpenFile {
+            writer: DataFileWriter::new(&table.root, &table.schema, &partition, &name, options)?,
+            path,
+            partition,
+            is_sparse,
+        };
+        file.write(rows).await?;
+        Ok(file)
     }
 
-    /// How a file is written that is opened for these rows.
-    fn options(&self, table: &TableView, rows: &[RecordBatch]) -> WriterOptions {
+    /// How a file is written that begins with these rows.
+    fn options(&self, table: &TableView, file: &PendingFile) -> WriterOptions {
         let rows_expected = match self.held_bytes_max {
             Some(_) => usize::MAX,
-            None => rows.iter().map(RecordBatch::num_rows).sum(),
+            None => usize::try_from(file.rows.rows()).unwrap_or(usize::MAX),
         };
         WriterOptions {
-            is_sparse: rows.iter().any(has_sparse_rows),
+            is_sparse: file.is_sparse,
             // An append table's rows arrive by position, not by its clustering columns.
             is_sorted: self.is_sorted && !table.resolved.spec.keys.is_empty(),
             is_parallel: self.is_parallel,
@@ -210,14 +231,14 @@ impl OpenFiles {
         let Some(held_bytes_max) = self.held_bytes_max.filter(|_| !is_full) else {
             return Ok(vec![file.end().await?]);
         };
-        self.waiting().push(file);
+        locked(&self.waiting).push(file);
         let mut ended = Vec::new();
         while let Some(mut file) = self.take_largest_beyond(held_bytes_max) {
             let held = file.writer.held_bytes();
             // What is sent is not held, except for a part that is not full.
             file.writer.end_row_group().await?;
             match file.writer.held_bytes() <= held / 2 {
-                true => self.waiting().push(file),
+                true => locked(&self.waiting).push(file),
                 false => ended.push(file.end().await?),
             }
         }
@@ -225,9 +246,8 @@ impl OpenFiles {
     }
 
     fn take_largest_beyond(&self, held_bytes_max: usize) -> Option<OpenFile> {
-        let mut waiting = self.waiting();
-        let held = waiting.iter().map(|file| file.writer.held_bytes());
-        if held.sum::<usize>() <= held_bytes_max {
+        let mut waiting = locked(&self.waiting);
+        if held_bytes(&waiting) <= held_bytes_max {
             return None;
         }
         let sizes = waiting.iter().enumerate();
@@ -238,17 +258,37 @@ impl OpenFiles {
 }
 
 impl OpenFile {
+    /// Appends rows, and returns the position of the first.
+    async fn write(&mut self, rows: impl Iterator<Item = Result<RecordBatch>>) -> Result<u32> {
+        let first = u32::try_from(self.writer.rows());
+        let first = first.map_err(|_| Error::internal("a file has more than 2^32 rows"))?;
+        // Encoding in pieces lets the writer send what fills a part.
+        for batch in rows {
+            let batch = batch?;
+            for start in (0..batch.num_rows()).step_by(PIECE_ROWS) {
+                let piece = batch.slice(start, PIECE_ROWS.min(batch.num_rows() - start));
+                self.writer.write(&piece).await?;
+            }
+        }
+        Ok(first)
+    }
+
     async fn end(self) -> Result<AddFile> {
         let ended = self.writer.finish().await?;
         ended.ok_or_else(no_rows)
     }
 }
 
-/// Whether rows are few enough to be encoded at once.
-fn is_small(rows: &[RecordBatch]) -> bool {
-    let bytes = rows.iter().map(RecordBatch::get_array_memory_size);
-    rows.iter().map(RecordBatch::num_rows).sum::<usize>() <= PIECE_ROWS
-        && bytes.sum::<usize>() <= WHOLE_BYTES_MAX
+fn count(rows: &[RecordBatch]) -> usize {
+    rows.iter().map(RecordBatch::num_rows).sum()
+}
+
+fn held_bytes(files: &[OpenFile]) -> usize {
+    files.iter().map(|file| file.writer.held_bytes()).sum()
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn no_rows() -> Error {

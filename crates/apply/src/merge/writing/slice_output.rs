@@ -123,31 +123,21 @@ impl Output {
                 parts.push(part);
             }
         }
-        let mut partitions = partitions.into_iter().peekable();
-        while partitions.peek().is_some() {
-            let some: Vec<_> = partitions
-                .by_ref()
-                .take(files.concurrent_writes())
-                .collect();
-            let writes: Vec<_> = some
-                .iter()
-                .map(|(partition, (rows, _))| files.write(table, partition, rows))
-                .collect();
-            // All writes finish before a failure is returned, so that cleanup finds their files.
-            let places = futures::future::join_all(writes).await;
-            for (place, (_, (_, parts))) in places.into_iter().zip(some) {
-                let place = place?;
-                let mut next = place.first as usize;
-                for keys in parts {
-                    let first = u32::try_from(next).map_err(|_| too_many())?;
-                    next += keys.len();
-                    let path = Arc::clone(&place.path);
-                    self.placed_rows.push(PlacedRows { path, first, keys });
-                }
-                self.take_files(place.ended)?;
+        let (rows, keys): (Vec<_>, Vec<_>) = partitions
+            .into_iter()
+            .map(|(partition, (rows, keys))| ((partition, rows), keys))
+            .unzip();
+        let written = Box::pin(files.write(table, rows)).await?;
+        for ((path, first), parts) in written.places.into_iter().zip(keys) {
+            let mut next = first as usize;
+            for keys in parts {
+                let first = u32::try_from(next).map_err(|_| too_many())?;
+                next += keys.len();
+                let path = Arc::clone(&path);
+                self.placed_rows.push(PlacedRows { path, first, keys });
             }
         }
-        Ok(())
+        self.take_files(written.ended)
     }
 
     /// Writes the change rows now if this slice alone makes the commit need change files (R-C8), so that they do not wait

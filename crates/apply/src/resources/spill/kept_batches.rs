@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use tidegate_change::Result;
+use arrow::compute::concat_batches;
+use tidegate_change::{Error, Result};
 
 use crate::resources::allocated::allocated_bytes;
-use crate::resources::spill::{SpillDirectory, SpilledBatch, batched};
+use crate::resources::spill::{SpillDirectory, SpillFile, SpilledBatch, batched};
+
+/// The size up to which small batches are joined.
+const JOINED_BYTES: usize = 2 << 20;
 
 /// Record batches of one schema, in order.
 #[derive(Debug)]
@@ -79,6 +83,23 @@ impl KeptBatches {
         Ok(())
     }
 
+    /// Moves the batches in memory to a file that other lists use too, and joins the small ones.
+    ///
+    /// # Errors
+    /// As [`Self::push`].
+    pub(crate) fn spill_joined(&mut self, file: &Arc<SpillFile>) -> Result<()> {
+        self.bytes = 0;
+        for batch in joined(std::mem::take(&mut self.held).into_iter().map(Ok)) {
+            self.spilled.push(SpilledBatch::write(file, &batch?)?);
+        }
+        Ok(())
+    }
+
+    /// Takes all rows in order, with small batches joined.
+    pub(crate) fn take_joined(&mut self) -> impl Iterator<Item = Result<RecordBatch>> + use<> {
+        joined(self.take_each())
+    }
+
     /// All batches, one by one, in order.
     pub(crate) fn each(&self) -> impl Iterator<Item = Result<RecordBatch>> + '_ {
         let held = self.held.iter().map(|batch| Ok(batch.clone()));
@@ -118,6 +139,29 @@ impl KeptBatches {
         }
         groups
     }
+}
+
+/// Concatenates consecutive batches until they have [`JOINED_BYTES`], because each costs its reader time for each column.
+fn joined(
+    mut batches: impl Iterator<Item = Result<RecordBatch>>,
+) -> impl Iterator<Item = Result<RecordBatch>> {
+    let mut next = move || {
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        while bytes < JOINED_BYTES
+            && let Some(batch) = batches.next().transpose()?
+        {
+            bytes += allocated_bytes(batch.columns());
+            parts.push(batch);
+        }
+        let [first, _, ..] = parts.as_slice() else {
+            return Ok(parts.pop());
+        };
+        concat_batches(first.schema_ref(), &parts)
+            .map(Some)
+            .map_err(|e| Error::internal("failed to concatenate rows").with_source(e))
+    };
+    std::iter::from_fn(move || next().transpose())
 }
 
 /// Batches that fit into memory together.

@@ -36,7 +36,7 @@ const PUT_TRIES: u32 = 4;
 /// It is short because an erasure deletes commits without a retention period.
 const SIGHT_NS_MAX: u64 = 500_000_000;
 /// Files of a prepared commit that are looked up at one time.
-const LOOKS_AT_ONCE: usize = 16;
+const LOOKS_AT_ONCE: usize = 64;
 /// Steps of one resolution: each ends a prepared commit or moves it by a version.
 const STEPS_MAX: u32 = 64;
 

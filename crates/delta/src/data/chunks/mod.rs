@@ -40,8 +40,9 @@ use strings::StringColumn;
 
 /// Rows between two checks of a row group's size, unless they are large.
 const STEP_ROWS: usize = 32 << 10;
-/// Fewer rows are not worth waking other threads.
+/// Fewer rows, or bytes of a whole row group, are not worth waking other threads.
 const PARALLEL_ROWS_MIN: usize = 4 << 10;
+const PARALLEL_BYTES_MIN: usize = 256 << 10;
 /// Rows of a page for scans, which pay for each page. Larger ones gain little, and a point read verifies a whole page.
 const SCAN_PAGE_ROWS: usize = 16 << 10;
 const SCAN_PAGE_ROWS_MIN: usize = 2 << 10;
@@ -154,17 +155,22 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Writes batches as a row group of their own, encoding its columns in parallel.
+    /// Writes batches as a row group of their own. The columns of a large one are encoded in parallel.
     pub(super) fn write_row_group(&mut self, batches: &[RecordBatch]) -> Result<()> {
         self.end_row_group()?;
-        // One text can take as long as all other columns together.
-        let columns = self.new_columns()?.into_par_iter().with_max_len(1);
-        let closed = columns.enumerate().map(|(number, mut column)| {
+        let encode = |(number, mut column): (usize, Column)| {
             let mut values = batches.iter().map(|batch| batch.column(number));
             values.try_for_each(|values| column.write(values))?;
             column.close()
-        });
-        let closed: Vec<_> = closed.collect();
+        };
+        let columns = self.new_columns()?;
+        let bytes = batches.iter().map(RecordBatch::get_array_memory_size);
+        if bytes.sum::<usize>() < PARALLEL_BYTES_MIN {
+            return self.append(columns.into_iter().enumerate().map(encode));
+        }
+        // One text can take as long as all other columns together.
+        let columns = columns.into_par_iter().with_max_len(1);
+        let closed: Vec<_> = columns.enumerate().map(encode).collect();
         self.append(closed)
     }
 
