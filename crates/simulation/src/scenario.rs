@@ -242,6 +242,9 @@ pub struct ScenarioSpec {
     /// Delta partition columns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub partition_by: Vec<String>,
+    /// The column by which compaction cuts files.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cluster_by: Vec<String>,
 }
 
 impl ScenarioSpec {
@@ -309,6 +312,7 @@ impl Scenario {
             "ignore_null_updates": spec.ignore_null_updates,
             "change_data_feed": feed_json(spec.feed.as_deref()),
             "partition_by": spec.partition_by,
+            "cluster_by": spec.cluster_by,
             "delete_mode": if spec.soft_delete { "soft" } else { "hard" },
             "mode": spec.mode(),
             "snapshot_version_type": spec.types.get("(version)"),

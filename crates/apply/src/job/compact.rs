@@ -13,6 +13,7 @@ use super::index;
 use super::pool::{Peer, Pool};
 use super::scheduler::{Job, Width, log_phase, unexpected};
 use super::task::{Outcome, Task};
+use crate::events::ranges::key::KeyRange;
 use crate::maintenance::compaction::homes::{FileHomes, middle};
 use crate::maintenance::compaction::rewrite::{RewriteGroup, RewriteTask};
 use crate::maintenance::compaction::{CompactionPlan, FileGroup, Rewritten};
@@ -28,6 +29,8 @@ use crate::work::PhaseMeans;
 const OVERLAPPING_TASKS_MAX: u64 = 8;
 /// Tasks of a job at most.
 const TASKS_MAX: u64 = 256;
+/// Opening a file takes as long as merging this many bytes.
+const OPEN_FILE_BYTES: u64 = 16 << 10;
 
 /// A plan, and the attempt that carries it out.
 #[derive(Clone, Debug)]
@@ -57,7 +60,7 @@ impl CompactionWork {
         Some(Arc::new(mark))
     }
 
-    /// The bytes that it reads, about.
+    /// The bytes that it reads, with an allowance for opening each data file.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let files = self.plan.groups.iter().flat_map(|group| &group.files);
@@ -70,7 +73,8 @@ impl CompactionWork {
             .sum();
         let index = index_of(&self.table.snapshot);
         let runs = self.plan.index.as_ref().map_or(0, |job| job.bytes(&index));
-        files.map(|file| file.size.unsigned_abs()).sum::<u64>() + states + runs
+        let cost = |file: &Arc<AddFile>| file.size.unsigned_abs() + OPEN_FILE_BYTES;
+        files.map(cost).sum::<u64>() + states + runs
     }
 }
 
@@ -143,13 +147,17 @@ async fn owned_tasks(
     let owner_of = |range: usize| owners.as_ref().map(|owners| owners.of(range));
     let homes = FileHomes::new(&view.ranges)?;
     let mut shares: BTreeMap<Option<Peer>, Vec<&FileGroup>> = BTreeMap::new();
-    for group in &work.plan.groups {
+    let mut tasks = Vec::new();
+    for (task, range) in interval_tasks(job, work, view, &homes).await? {
+        tasks.push((task, owner_of(range)));
+    }
+    let groups = work.plan.groups.iter();
+    for group in groups.filter(|group| group.interval_bytes.is_none()) {
         // The groups of a full rewrite span all shares.
         let file = group.files.first().filter(|_| !work.prefers_speed);
         let owner = file.and_then(|file| owner_of(homes.home(file)));
         shares.entry(owner).or_default().push(group);
     }
-    let mut tasks = Vec::new();
     for (owner, groups) in shares {
         for task in file_tasks(job, work, &groups).await? {
             tasks.push((task, owner.clone()));
@@ -172,6 +180,48 @@ async fn owned_tasks(
         };
         tasks.push((task, owner_of(range)));
     }
+    Ok(tasks)
+}
+
+/// The tasks of the groups that are cut into intervals, each with its key range. Intervals must not span ranges, and a
+/// range is not divided further, because the intervals of its parts would overlap.
+async fn interval_tasks(
+    job: &Job,
+    work: &CompactionWork,
+    view: &TableView,
+    homes: &FileHomes,
+) -> Result<Vec<(RewriteTask, usize)>> {
+    let empty = RewriteTask {
+        target_bytes: work.target_bytes,
+        is_shard: job.width()?.is_some(),
+        ..RewriteTask::default()
+    };
+    let mut whole_groups: BTreeMap<usize, RewriteTask> = BTreeMap::new();
+    let mut tasks = Vec::new();
+    let groups = work.plan.groups.iter();
+    for group in groups.filter(|group| group.interval_bytes.is_some()) {
+        let touched = homes.touched_by_any(&group.files);
+        if touched.len() == 1 {
+            let task = whole_groups.entry(touched.start);
+            let task = task.or_insert_with(|| empty.clone());
+            task.groups.push(whole(group)?);
+            continue;
+        }
+        let map = index::key_map(job, &group.files, touched.len()).await?;
+        let ranges = view.ranges.key_ranges()?;
+        let starts = ranges[touched.start + 1..touched.end].iter();
+        let bounds: Vec<_> = starts.map(|range| range.start.clone()).collect();
+        for (range, keys) in touched.zip(KeyRange::between(&bounds)) {
+            let groups = vec![part(group, map.rows_in(&keys))];
+            let task = RewriteTask {
+                groups,
+                keys,
+                ..empty.clone()
+            };
+            tasks.push((task, range));
+        }
+    }
+    tasks.extend(whole_groups.into_iter().map(|(range, task)| (task, range)));
     Ok(tasks)
 }
 
@@ -228,20 +278,19 @@ async fn file_tasks(
         }
         let map = index::key_map(job, &group.files, count).await?;
         tasks.extend(map.ranges(count).into_iter().map(|keys| RewriteTask {
-            groups: vec![RewriteGroup {
-                inputs: map.rows_in(&keys),
-                level: group.level,
-            }],
+            groups: vec![part(group, map.rows_in(&keys))],
             keys,
             is_shard: has_keys,
             ..empty.clone()
         }));
     }
     let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+    let cost = |group: &FileGroup| bytes(group) + OPEN_FILE_BYTES * group.files.len() as u64;
+    let total_cost: u64 = groups.iter().copied().map(cost).sum();
     let packed_bytes = width
         .bytes_per_worker
-        .max(total.div_ceil(OVERLAPPING_TASKS_MAX));
-    for groups in batched(small, |group| size(bytes(group)), size(packed_bytes)) {
+        .max(total_cost.div_ceil(OVERLAPPING_TASKS_MAX));
+    for groups in batched(small, |group| size(cost(group)), size(packed_bytes)) {
         tasks.push(RewriteTask {
             groups: groups.into_iter().map(whole).collect::<Result<_>>()?,
             is_shard: has_keys,
@@ -276,12 +325,14 @@ fn live_bytes(file: &Arc<AddFile>) -> u64 {
 }
 
 fn whole(group: &FileGroup) -> Result<RewriteGroup> {
-    Ok(RewriteGroup {
-        inputs: group
-            .files
-            .iter()
-            .map(FileRows::whole)
-            .collect::<Result<_>>()?,
+    let inputs = group.files.iter().map(FileRows::whole);
+    Ok(part(group, inputs.collect::<Result<_>>()?))
+}
+
+fn part(group: &FileGroup, inputs: Vec<FileRows>) -> RewriteGroup {
+    RewriteGroup {
+        inputs,
         level: group.level,
-    })
+        interval_bytes: group.interval_bytes,
+    }
 }

@@ -7,7 +7,7 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
 use tidegate_change::TableSpec;
 use tidegate_change::by_name::columns_by_name;
-use tidegate_change::spec::{FeedMode, TableLayout};
+use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, Result, hidden, history, types};
 use tidegate_delta::PartitionValues;
 use tidegate_delta::TableRoot;
@@ -54,12 +54,7 @@ pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
         is_clustered: table.schema.partition_columns().is_empty() && !spec.keys.is_empty(),
         ..WriterOptions::new(keys, now_ms)
     };
-    let reads_replaced_rows = spec.change_data_feed == FeedMode::True
-        || !spec.ignore_null_updates.is_off()
-        || spec.columns_to_update.is_some()
-        || spec.is_soft_delete()
-        || spec.keeps_history();
-    match reads_replaced_rows {
+    match spec.reads_replaced_rows() {
         true => options.for_single_rows(),
         false => options,
     }
@@ -94,6 +89,14 @@ pub(crate) fn clustering_columns(spec: &TableSpec, schema: &TableSchema) -> Vec<
     };
     let names = names.flat_map(|names| names.split(','));
     names.filter(is_ordered).map(str::to_owned).collect()
+}
+
+/// The column of `cluster_by`, once the table has it.
+pub(crate) fn cluster_column<'a>(spec: &TableSpec, schema: &'a TableSchema) -> Option<&'a Field> {
+    schema
+        .arrow()
+        .field_with_name(spec.cluster_by.first()?)
+        .ok()
 }
 
 /// Columns of a state file: the key, the delete's sequence, the deletes of soft delete, the arrival.

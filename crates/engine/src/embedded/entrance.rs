@@ -211,7 +211,7 @@ impl Embedded {
         })
     }
 
-    /// Waits for the tables, then for a turn and a share of memory.
+    /// Waits for the tables and their compaction, then for a turn and a share of memory.
     async fn admit(
         &self,
         requests: &[BatchRequest],
@@ -229,6 +229,7 @@ impl Embedded {
             if self.coordinator.context().run().is_some() {
                 tables.clear();
             }
+            Box::pin(self.wait_for_compaction(requests)).await;
             share.acquire().await?;
             Ok(tables)
         });

@@ -368,6 +368,7 @@ impl Embedded {
             self.entry_files.check_entry_location(&spec)?;
             let version = self.coordinator.definitions.alter(name, spec).await?;
             self.after_commit(name).await;
+            self.compact_after_alter(name);
             Ok(version)
         })
     }
@@ -416,6 +417,7 @@ impl Embedded {
                 .alter_with(name, &checked)
                 .await?;
             self.after_commit(name).await;
+            self.compact_after_alter(name);
             Ok(version)
         })
     }

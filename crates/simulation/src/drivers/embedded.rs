@@ -331,13 +331,19 @@ impl EmbeddedDriver {
             true if self.dice.percent(50) => CompactionScope::Asked,
             true => CompactionScope::All { since: None },
         };
+        let usual = CompactionBounds::of_memory(self.memory_bytes.unwrap_or(1 << 30));
         let bounds = CompactionBounds {
             files_due: 2,
+            // So few rows fill several intervals only if those are tiny.
+            target_bytes: match self.history.spec.cluster_by.as_slice() {
+                [] => usual.target_bytes,
+                _ => 64 << 10,
+            },
             // A larger target joins ranges.
             keys_per_range: self
                 .keys_per_range
                 .map(|keys| keys * *self.dice.pick(&[1_u64, 1, 1, 4])),
-            ..CompactionBounds::of_memory(self.memory_bytes.unwrap_or(1 << 30))
+            ..usual
         };
         let begun = self.embedded()?.begin_compaction(TABLE, scope, bounds);
         let begun = runtime().block_on(begun);

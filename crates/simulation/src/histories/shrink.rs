@@ -82,6 +82,7 @@ fn candidates(scenario: &Scenario) -> Vec<Scenario> {
 fn simpler_spec(keep: &mut impl FnMut(&dyn Fn(&mut Scenario) -> bool)) {
     keep(&|s| s.spec.buckets.replace(1) != Some(1));
     keep(&|s| !std::mem::take(&mut s.spec.partition_by).is_empty());
+    keep(&|s| !std::mem::take(&mut s.spec.cluster_by).is_empty());
     keep(&|s| s.spec.feed.take().is_some());
     keep(&|s| s.spec.on_invalid.take().is_some());
     keep(&|s| s.spec.tombstone_retention_s.take().is_some());
@@ -97,6 +98,7 @@ fn drop_column(scenario: &mut Scenario, name: &str) -> bool {
     let in_lists = named(&spec.columns)
         || named(&spec.except)
         || spec.partition_by.iter().any(|n| n == name)
+        || spec.cluster_by.iter().any(|n| n == name)
         || serde_json::to_string(&spec.ignore_null_updates).is_ok_and(|text| text.contains(name));
     if in_lists || spec.columns_to_update.is_some() || spec.types.remove(name).is_none() {
         return false;

@@ -308,6 +308,12 @@ fn add_physical(dice: &Dice, table: &mut Table) {
         .collect();
     if dice.percent(20) {
         spec.partition_by = dice.some_of(&candidates, 60);
+    } else if spec.buckets == Some(4) && !spec.keys.is_empty() {
+        // Another draw would change the history of each seed.
+        let mut columns = table.payload.iter();
+        let column = columns
+            .find(|column| candidates.contains(&column.name) && column.type_name != "boolean");
+        spec.cluster_by.extend(column.map(|own| own.name.clone()));
     }
     if let Some(text) = table
         .payload

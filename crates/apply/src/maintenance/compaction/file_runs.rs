@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use tidegate_change::Result;
+use tidegate_delta::TableRoot;
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileStream, ReadOptions, read_rest};
 use tidegate_delta::dv::DeletionVector;
@@ -23,6 +24,8 @@ const BATCH_BYTES_MIN: usize = 256 << 10;
 /// The share of a file that a task reads: the live rows of a key range, which are among some positions.
 #[derive(Clone, Debug)]
 pub(super) struct InputFile {
+    /// The table, or a copy of this file in memory.
+    pub(super) root: TableRoot,
     pub(super) file: Arc<AddFile>,
     pub(super) dead: Arc<DeletionVector>,
     pub(super) rows: Range<u32>,
@@ -44,7 +47,7 @@ impl InputFile {
             rows: selection(&self.file, rows)?,
             ..options.clone()
         };
-        read_rest(&table.root, &table.schema, &self.file, &options, &self.dead).await
+        read_rest(&self.root, &table.schema, &self.file, &options, &self.dead).await
     }
 
     /// The number of live rows before a position.

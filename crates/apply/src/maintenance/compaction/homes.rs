@@ -3,6 +3,7 @@
 //! A file belongs to the middle one of the ranges that it touches. A wrong assignment costs time, never rows.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_delta::actions::AddFile;
@@ -30,6 +31,13 @@ impl FileHomes {
             Some((first, last)) if first <= last => range_of(&first)..range_of(&last) + 1,
             _ => 0..self.0.len() + 1,
         }
+    }
+
+    /// The ranges from the first to the last that some files touch.
+    pub(crate) fn touched_by_any(&self, files: &[Arc<AddFile>]) -> Range<usize> {
+        let touched = files.iter().map(|file| self.touched(file));
+        let all = touched.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
+        all.unwrap_or(0..1)
     }
 
     /// The range that a file belongs to.

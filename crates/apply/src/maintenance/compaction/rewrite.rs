@@ -9,14 +9,15 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{DataFileWriter, SPARSE_COLUMNS, WriterOptions};
 use tidegate_delta::names::{self, FileLevel};
-use tidegate_delta::{PartitionValues, dv};
+use tidegate_delta::{CONCURRENT_WRITES, PartitionValues, write_concurrently};
 use tidegate_index::{IndexEdit, KeyRank, KeySpan, RunDescriptor};
 
 use super::file_runs::InputFile;
+use super::intervals::Intervals;
 use super::merged_rows::{MergedRows, RowMerger};
 use super::moves::moves_schema;
 use super::plan::PIECE_BYTES;
-use super::{sorted, tombstones};
+use super::{inputs, sorted, tombstones};
 use crate::events::ranges::key::KeyRange;
 use crate::maintenance::key_map::FileRows;
 use crate::merge::writing::attempt_output::AttemptOutput;
@@ -53,6 +54,9 @@ pub struct RewriteTask {
 pub struct RewriteGroup {
     pub inputs: Vec<FileRows>,
     pub level: FileLevel,
+    /// The size of an interval of the `cluster_by` column, if the rows are cut into those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interval_bytes: Option<u64>,
 }
 
 /// What a task wrote. Its rows tell where each row and tombstone came from.
@@ -101,12 +105,21 @@ pub(crate) async fn rewrite(
         directory: &directory,
         stage,
         inputs: 0,
+        ending: Vec::new(),
         written: Vec::new(),
         rows: 0,
     };
-    for group in &task.groups {
-        rewriting.merge(group).await?;
+    let keys = Arc::new(task.keys.clone());
+    for wave in inputs::waves(&task.groups, limits) {
+        let mut files = inputs::fetch(table, &wave, &keys, limits)
+            .await?
+            .into_iter();
+        for group in wave {
+            let files = files.by_ref().take(group.inputs.len()).collect();
+            Box::pin(rewriting.merge(group, files)).await?;
+        }
     }
+    rewriting.end_files().await?;
     let (mut output, files, mut states) = (rewriting.output, rewriting.written, None);
     if !task.states.is_empty() {
         let merged = tombstones::merge(table, &task.states, &mut output).await?;
@@ -145,9 +158,20 @@ struct Rewriting<'a> {
     stage: &'a mut Stage,
     /// Inputs opened so far.
     inputs: usize,
+    /// Files that have all their rows, and are uploaded together.
+    ending: Vec<OpenFile>,
     written: Vec<Written>,
     /// Rows written so far.
     rows: u32,
+}
+
+/// Consecutive files that take rows in key order.
+struct FileSeries {
+    level: FileLevel,
+    options: WriterOptions,
+    /// The rows from which a file ends at the next boundary of a key range.
+    piece_rows: u64,
+    open: Option<OpenFile>,
 }
 
 /// A file that is being written.
@@ -160,6 +184,17 @@ struct OpenFile {
 }
 
 impl OpenFile {
+    async fn end(self) -> Result<Written> {
+        let rows = u32::try_from(self.writer.rows()).map_err(|_| too_many())?;
+        let add = self.writer.finish().await?;
+        let add = add.filter(|add| *add.path == *self.path);
+        Ok(Written {
+            file: add.ok_or_else(|| Error::internal("a file has another name than its rows"))?,
+            first: self.first,
+            rows,
+        })
+    }
+
     /// The position of the first of these rows that lies beyond a boundary, after the file has `piece_rows`.
     fn find_cut(
         &mut self,
@@ -204,32 +239,69 @@ impl RewriteGroup {
 }
 
 impl Rewriting<'_> {
-    async fn merge(&mut self, group: &RewriteGroup) -> Result<()> {
+    async fn merge(&mut self, group: &RewriteGroup, files: Vec<InputFile>) -> Result<()> {
+        let table = self.table;
+        let means = (self.limits, self.directory);
+        let cluster_column = state_files::cluster_column(&table.resolved.spec, &table.schema);
+        let cut = cluster_column.zip(group.interval_bytes);
+        let intervals = match cut {
+            Some((column, bytes)) => Intervals::choose(table, column, &files, bytes, means).await?,
+            None => None,
+        };
+
         let is_sparse = group.inputs.iter().any(|input| input.file.is_sparse());
-        let columns = projection(&self.table.file_schema, is_sparse);
-        let options = sorted::read_options(columns, self.limits, group.inputs.len());
-        let (mut cursors, keys) = (Vec::new(), Arc::new(self.task.keys.clone()));
-        for FileRows { file, rows } in &group.inputs {
-            let file = InputFile {
-                dead: Arc::new(dv::of_file(&self.table.root, file).await?),
-                file: Arc::clone(file),
-                rows: rows.clone(),
-                keys: Arc::clone(&keys),
-            };
-            let means = (self.limits, self.directory);
-            cursors.extend(sorted::open(self.table, (self.inputs, &file), &options, means).await?);
+        let columns = projection(&table.file_schema, is_sparse);
+        let options = sorted::read_options(columns, self.limits, files.len());
+        let mut cursors = Vec::new();
+        for file in files {
+            cursors.extend(sorted::open(table, (self.inputs, &file), &options, means).await?);
             self.inputs += 1;
         }
         let mut rows = RowMerger::new(cursors);
-        let mut open: Option<OpenFile> = None;
-        let piece_rows = group.piece_rows()?;
-        let mut next = rows.next(self.table).await?;
+
+        let physical_name =
+            |(column, _): (&Field, u64)| table.schema.physical_name(column.name()).to_owned();
+        let mut series = FileSeries {
+            level: group.level,
+            options: WriterOptions {
+                data_change: false,
+                is_sparse,
+                is_sorted: true,
+                has_dictionaries: true,
+                clustered_by: cut.map(physical_name),
+                ..state_files::writer_options(table, table.now_ms)
+            },
+            piece_rows: group.piece_rows()?,
+            open: None,
+        };
+        let Some(mut intervals) = intervals else {
+            while let Some(merged) = rows.next(table).await? {
+                self.write(&mut series, merged).await?;
+            }
+            return self.close(&mut series).await;
+        };
+
+        while let Some(merged) = rows.next(table).await? {
+            intervals.push(&merged)?;
+        }
+        for interval in intervals.into_rows(table) {
+            for merged in interval {
+                self.write(&mut series, merged?).await?;
+            }
+            self.close(&mut series).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends rows to a series, and closes each file that is full.
+    async fn write(&mut self, series: &mut FileSeries, merged: MergedRows) -> Result<()> {
+        let mut next = Some(merged);
         while let Some(mut merged) = next {
-            let file = match &mut open {
+            let file = match &mut series.open {
                 Some(file) => file,
-                slot => slot.insert(self.open(group.level, is_sparse, &merged)?),
+                slot => slot.insert(self.open(series.level, &series.options, &merged)?),
             };
-            let cut = file.find_cut(self.table, &merged.rows, piece_rows)?;
+            let cut = file.find_cut(self.table, &merged.rows, series.piece_rows)?;
             next = cut.map(|position| merged.split_off(position));
             if cut != Some(0) {
                 let stored = crate::table::digests::with_digests(self.table, &merged.rows)?;
@@ -240,30 +312,23 @@ impl Rewriting<'_> {
             let is_full = cut.is_some()
                 || file.writer.bytes() as u64 >= self.task.target_bytes
                 || file.writer.rows() >= FILE_ROWS;
-            if is_full && let Some(file) = open.take() {
-                self.close(file).await?;
-            }
-            if next.is_none() {
-                next = rows.next(self.table).await?;
+            if is_full {
+                self.close(series).await?;
             }
         }
-        match open {
-            Some(file) => self.close(file).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 
-    fn open(&self, level: FileLevel, is_sparse: bool, merged: &MergedRows) -> Result<OpenFile> {
+    fn open(
+        &self,
+        level: FileLevel,
+        options: &WriterOptions,
+        merged: &MergedRows,
+    ) -> Result<OpenFile> {
         let table = self.table;
         let partition = PartitionValues::of_row(&table.schema, &merged.rows, 0)?;
         let name = names::data_file(level, table.attempt, table.next_file());
-        let options = WriterOptions {
-            data_change: false,
-            is_sparse,
-            is_sorted: true,
-            has_dictionaries: true,
-            ..state_files::writer_options(table, table.now_ms)
-        };
+        let options = options.clone();
         let writer = DataFileWriter::new(&table.root, &table.schema, &partition, &name, options)?;
         Ok(OpenFile {
             path: writer.path().into(),
@@ -308,21 +373,20 @@ impl Rewriting<'_> {
             .await
     }
 
-    async fn close(&mut self, file: OpenFile) -> Result<()> {
-        let OpenFile {
-            writer,
-            path,
-            first,
-            ..
-        } = file;
-        let rows = self.rows - first;
-        let add = writer.finish().await?;
-        let add = add.filter(|add| *add.path == *path);
-        self.written.push(Written {
-            file: add.ok_or_else(|| Error::internal("a file has another name than its rows"))?,
-            first,
-            rows,
-        });
+    /// Ends the open file of a series. A small one waits for others, so that their uploads are concurrent.
+    async fn close(&mut self, series: &mut FileSeries) -> Result<()> {
+        self.ending.extend(series.open.take());
+        let held = self.ending.iter().map(|file| file.writer.held_bytes());
+        if self.ending.len() >= CONCURRENT_WRITES || held.sum::<usize>() > self.limits.list_bytes()
+        {
+            self.end_files().await?;
+        }
+        Ok(())
+    }
+
+    async fn end_files(&mut self) -> Result<()> {
+        let ends = self.ending.drain(..).map(OpenFile::end).collect();
+        self.written.extend(write_concurrently(ends).await?);
         Ok(())
     }
 }

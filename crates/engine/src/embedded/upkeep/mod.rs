@@ -2,11 +2,13 @@
 //!
 //! - [`Embedded::keep_up`]: after a batch, whatever is due: `checkpoint` by the size of the log, vacuum by
 //!   `schedule`.
+//! - `optimize` compacts, and `back_pressure` delays batches while that is behind.
 //! - [`Embedded::publish`]: Iceberg metadata and `catalogs`, after every commit; `publishing` coalesces it on a node.
 //! - [`Embedded::vacuum`], [`Reader::verify`]: by hand.
 //!
 //! Nothing here changes rows, and a batch never fails because of it.
 
+mod back_pressure;
 mod catalogs;
 mod checkpoint;
 mod entry_files;

@@ -222,7 +222,7 @@ impl Embedded {
         })
     }
 
-    fn compaction_bounds(&self) -> CompactionBounds {
+    pub(super) fn compaction_bounds(&self) -> CompactionBounds {
         CompactionBounds {
             keys_per_range: self.options.keys_per_range,
             ..CompactionBounds::of_memory(self.memory().plan().compaction)
@@ -248,6 +248,13 @@ impl Embedded {
         }
     }
 
+    /// Schedules the compaction that a new spec may have made due, if this process has background maintenance.
+    pub(crate) fn compact_after_alter(&self, table: &str) {
+        if let Some(background) = self.scheduling.background().upgrade() {
+            background.look_at(table);
+        }
+    }
+
     /// Runs one job that is due, a small one, at the end of a batch that nobody else does it for.
     ///
     /// The batch is in, whatever becomes of it.
@@ -269,9 +276,16 @@ impl Embedded {
             // Else files would wait for as long as large batches bring runs.
             self.note_compaction(table, compacted().await);
         }
+        let young = CompactionScope::Young;
+        while self.is_behind(table).await {
+            let merged = self.coordinator.compactor.compact(table, young, bounds);
+            if !self.note_compaction(table, merged.await) {
+                break;
+            }
+        }
     }
 
-    async fn merges_by_itself(&self, table: &str) -> Result<bool> {
+    pub(super) async fn merges_by_itself(&self, table: &str) -> Result<bool> {
         let snapshot = self.cluster().known_snapshot(table).await?;
         Ok(resolved_spec(table, &snapshot)?.spec.maintenance == MaintenanceMode::Auto)
     }
@@ -435,6 +449,13 @@ impl BackgroundUpkeep {
                 return;
             }
         }
+    }
+
+    /// Whether a short job runs on a table, or waits for its turn.
+    pub(super) fn has_short_job(&self, table: &str) -> bool {
+        let [_, short] = &self.lanes;
+        let waiting = short.waiting();
+        waiting.busy.contains(table) || waiting.tables.contains(table)
     }
 
     fn first_jobs(&self) -> MutexGuard<'_, BTreeMap<String, u32>> {

@@ -58,6 +58,8 @@ pub(super) struct SharePlanner {
     pub owners: Vec<usize>,
     pub scope: CompactionScope,
     pub bounds: CompactionBounds,
+    /// Whether files are rewritten because their key ranges overlap.
+    pub by_key: bool,
 }
 
 impl SharePlanner {
@@ -76,7 +78,7 @@ impl SharePlanner {
                 candidates.extend(self.candidates(files, &fractions)?);
             }
         }
-        if self.scope != CompactionScope::Young {
+        if self.by_key {
             self.add_overlapping(partitions, &mut candidates)?;
         }
         Ok(self.admit(candidates))

@@ -188,28 +188,27 @@ pub(super) fn overlapping<'a>(
             bytes: size.bytes,
         })
         .collect();
+    Ok(overlapping_spans(&sizes, &spans, scope, bounds))
+}
+
+/// The files of the next job that makes their spans disjoint.
+pub(super) fn overlapping_spans<'a>(
+    sizes: &[Size<'a>],
+    spans: &[Span<'_>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Vec<Size<'a>> {
     let fit = |job: &[usize]| {
-        let (mut rows, mut held) = (0, 0);
-        let fitting = job.iter().take_while(|file| {
-            rows += sizes[**file].rows;
-            held += sizes[**file].held_bytes();
-            rows <= bounds.rows_max && held <= bounds.held_bytes_max
-        });
+        let fitting = Budget::of(bounds).holds(job.iter().map(|file| &sizes[*file]));
         // A requested job always makes progress.
-        fitting
-            .count()
-            .max(if scope == CompactionScope::Due { 0 } else { 2 })
+        fitting.max(if scope == CompactionScope::Due { 0 } else { 2 })
     };
-    let goal = if is_full {
-        Goal::Disjoint
-    } else {
-        Goal::Bounded
+    let goal = match scope {
+        CompactionScope::All { .. } => Goal::Disjoint,
+        _ => Goal::Bounded,
     };
-    let chosen: Vec<_> = clustering::choose(&spans, goal, fit)
-        .into_iter()
-        .map(|file| sizes[file])
-        .collect();
-    Ok(chosen)
+    let chosen = clustering::choose(spans, goal, fit).into_iter();
+    chosen.map(|file| sizes[file]).collect()
 }
 
 /// What is left of what a job may take.
@@ -222,6 +221,26 @@ pub(super) struct Budget {
 }
 
 impl Budget {
+    pub(super) fn of(bounds: CompactionBounds) -> Self {
+        Self {
+            rows: bounds.rows_max,
+            held_bytes: bounds.held_bytes_max,
+            is_whole: true,
+        }
+    }
+
+    /// How many of some files fit, from the first.
+    pub(super) fn holds<'s, 'a: 's>(self, files: impl Iterator<Item = &'s Size<'a>>) -> usize {
+        let mut rows = 0;
+        let mut held = 0;
+        let fitting = files.take_while(|size| {
+            rows += size.rows;
+            held += size.held_bytes();
+            rows <= self.rows && held <= self.held_bytes
+        });
+        fitting.count()
+    }
+
     /// As many of the files as fit, and none where that would leave as many as there were. One fits always: it would
     /// keep its dead rows for ever.
     pub(super) fn cut<'a>(
@@ -275,5 +294,9 @@ pub(super) fn group(
         _ => FileLevel::Merged,
     };
     let files = chosen.iter().map(|size| Arc::clone(size.file)).collect();
-    Some(FileGroup { files, level })
+    Some(FileGroup {
+        files,
+        level,
+        interval_bytes: None,
+    })
 }

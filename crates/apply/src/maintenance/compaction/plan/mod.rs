@@ -2,10 +2,14 @@
 //!
 //! Files of one partition are merged when many are of one size, as in any log-structured tree, so that a row
 //! is rewritten a few times in its life. `dead_rows` decides when a file is rewritten for its dead rows.
+//!
+//! Two rules choose their files first: `small_files` in a partitioned table, and `by_column` in one with `cluster_by`.
 
+mod by_column;
 mod by_share;
 mod data_files;
 mod size_classes;
+mod small_files;
 mod state_files;
 
 use std::collections::BTreeSet;
@@ -19,6 +23,7 @@ use tidegate_delta::names::{self, FileLevel};
 use tidegate_index::{IndexJob, IndexManifest, RUNS_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::by_column::{ClusterColumn, ColumnPlanner};
 use self::by_share::SharePlanner;
 use self::data_files::{Budget, Size, choose, group, overlapping};
 use self::state_files::crowded_states;
@@ -58,6 +63,14 @@ pub enum CompactionScope {
         /// The attempt.
         since: Option<AttemptId>,
     },
+}
+
+impl CompactionScope {
+    /// Whether maintenance runs such jobs by itself.
+    #[must_use]
+    pub fn is_automatic(self) -> bool {
+        matches!(self, Self::Due | Self::Young)
+    }
 }
 
 /// How much one job takes, and how large its files become.
@@ -125,6 +138,8 @@ pub struct FileGroup {
     pub files: Vec<Arc<AddFile>>,
     /// The level of the files that take their place.
     pub level: FileLevel,
+    /// The size of an interval of the `cluster_by` column, if the rows are cut into those.
+    pub interval_bytes: Option<u64>,
 }
 
 impl CompactionPlan {
@@ -181,7 +196,17 @@ pub fn plan(
     if excludes_files {
         return Ok(plan);
     }
-    let partitions = free_files(snapshot, bounds, taken);
+    let mut partitions = free_files(snapshot, bounds, taken);
+    let column = ClusterColumn::of(snapshot)?;
+    plan.groups = match &column {
+        Some(column) => take_intervals(snapshot, &ranges, column, &mut partitions, scope, bounds)?,
+        None if is_partitioned(snapshot) && scope.is_automatic() => {
+            small_files::take_groups(&mut partitions, bounds)?
+        }
+        None => Vec::new(),
+    };
+    let by_key = column.is_none() && scope != CompactionScope::Young;
+
     let mut states = StateManifest::default();
     if scope != CompactionScope::Young {
         states = snapshot.domain(progress::STATE)?;
@@ -194,12 +219,19 @@ pub fn plan(
             owners: ranges.owners(bounds.workers),
             scope,
             bounds,
+            by_key,
         };
-        plan.groups = planner.groups(&partitions, stored_index(snapshot).as_ref())?;
+        let groups = planner.groups(&partitions, stored_index(snapshot).as_ref())?;
+        plan.groups.extend(groups);
         plan.states = planner.states(states, ranges.boundaries());
         plan.may_merge_runs = is_alone;
     } else {
-        plan.groups = partition_groups(snapshot, &partitions, scope, bounds)?;
+        let groups = partition_groups(snapshot, &partitions, scope, bounds)?;
+        plan.groups.extend(groups);
+        if plan.groups.is_empty() && by_key {
+            plan.groups
+                .extend(overlapping_group(snapshot, &partitions, scope, bounds)?);
+        }
         let crowded = crowded_states(&states, scope, bounds.files_due);
         plan.states.extend((!crowded.is_empty()).then_some(crowded));
     }
@@ -208,6 +240,54 @@ pub fn plan(
         plan.index = None;
     }
     Ok(plan)
+}
+
+/// Plans the groups that are cut by the `cluster_by` column. It leaves only loose files to the other rules, and none if it
+/// has filled the job.
+fn take_intervals(
+    snapshot: &TableSnapshot,
+    ranges: &TableRanges,
+    column: &ClusterColumn,
+    partitions: &mut Vec<Vec<&Arc<AddFile>>>,
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Result<Vec<FileGroup>> {
+    let Some(files) = partitions.first_mut() else {
+        return Ok(Vec::new());
+    };
+    if scope != CompactionScope::Young {
+        let planner = ColumnPlanner {
+            column,
+            homes: FileHomes::new(ranges)?,
+            is_divided: ranges.is_divided(),
+            scope,
+            bounds,
+            dead_fraction: cheapest_fraction(snapshot)?,
+        };
+        let groups = planner.groups(files)?;
+        if !groups.is_empty() {
+            partitions.clear();
+            return Ok(groups);
+        }
+    }
+    files.retain(|file| !column.has_cut(file));
+    Ok(Vec::new())
+}
+
+/// Whether the small files of a partitioned table grow faster than compaction merges them.
+#[must_use]
+pub fn has_small_file_backlog(snapshot: &TableSnapshot, bounds: CompactionBounds) -> bool {
+    is_partitioned(snapshot)
+        && small_files::has_backlog(&mut free_files(snapshot, bounds, &BTreeSet::new()), bounds)
+}
+
+fn is_partitioned(snapshot: &TableSnapshot) -> bool {
+    !snapshot.metadata.partition_columns.is_empty()
+}
+
+fn cheapest_fraction(snapshot: &TableSnapshot) -> Result<f64> {
+    let files = snapshot.files.iter().map(|file| (file, 1.0));
+    dead_rows::cheapest_fraction(files, stored_index(snapshot).as_ref())
 }
 
 /// The work that precedes a split. Ranges of uniform keys outgrow their target together, and splitting them one after
@@ -240,17 +320,10 @@ fn partition_groups(
         .iter()
         .filter(|files| may_be_due(files, scope, bounds.files_due));
     let candidates: Vec<_> = candidates.collect();
-    let mut budget = Budget {
-        rows: bounds.rows_max,
-        held_bytes: bounds.held_bytes_max,
-        is_whole: true,
-    };
+    let mut budget = Budget::of(bounds);
     let fraction = match candidates.is_empty() {
         true => dead_rows::FRACTION_MAX,
-        false => dead_rows::cheapest_fraction(
-            snapshot.files.iter().map(|file| (file, 1.0)),
-            stored_index(snapshot).as_ref(),
-        )?,
+        false => cheapest_fraction(snapshot)?,
     };
     let mut groups = Vec::new();
     for files in candidates {
@@ -264,14 +337,22 @@ fn partition_groups(
         let chosen = budget.cut(chosen, scope);
         groups.extend(group(&chosen, scope, bounds));
     }
-    if groups.is_empty() && scope != CompactionScope::Young {
-        for files in partitions {
-            if let Some(job) = group(&overlapping(files, scope, bounds)?, scope, bounds) {
-                return Ok(Vec::from_iter(has_order(snapshot)?.then_some(job)));
-            }
+    Ok(groups)
+}
+
+/// The files of the first partition whose key ranges overlap too much.
+fn overlapping_group(
+    snapshot: &TableSnapshot,
+    partitions: &[Vec<&Arc<AddFile>>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Result<Option<FileGroup>> {
+    for files in partitions {
+        if let Some(job) = group(&overlapping(files, scope, bounds)?, scope, bounds) {
+            return Ok(has_order(snapshot)?.then_some(job));
         }
     }
-    Ok(groups)
+    Ok(None)
 }
 
 /// The files that a job may take, by partition.

@@ -351,6 +351,44 @@ fn a_short_job_merges_the_smallest_files_that_no_other_job_rewrites() {
     assert!(plan(CompactionScope::Young, &taken(25)).is_empty());
 }
 
+/// A table with files of these sizes in each of 100 partitions.
+fn partitioned(sizes: &[u64]) -> TableSnapshot {
+    let of_day = |day: u64| {
+        let numbered = (day * 100..).zip(sizes);
+        numbered.map(move |(attempt, bytes)| AddFile {
+            partition_values: BTreeMap::from([("day".to_owned(), Some(day.to_string()))]),
+            ..file(attempt, FileLevel::Fresh, (*bytes, 10, 0))
+        })
+    };
+    let head = br#"{"protocol":{"minReaderVersion":1,"minWriterVersion":2}}
+{"metaData":{"id":"t","partitionColumns":["day"],"schemaString":"{\"type\":\"struct\",\"fields\":[{\"name\":\"day\",\"type\":\"long\",\"nullable\":true,\"metadata\":{}}]}"}}"#;
+    let mut actions = parse_commit("0", head).unwrap();
+    actions.extend((0..100).flat_map(of_day).map(Action::Add));
+    TableSnapshot::first(&actions).unwrap()
+}
+
+#[test]
+fn small_files_are_merged_in_all_partitions_without_the_large_ones() {
+    let bounds = CompactionBounds::of_memory(1 << 30);
+    let groups = |sizes: &[u64]| {
+        let scope = CompactionScope::Young;
+        let plan = plan(&partitioned(sizes), scope, bounds, &BTreeSet::new()).unwrap();
+        Vec::from_iter(plan.groups.iter().map(|group| group.files.len()))
+    };
+    assert!(groups(&[5_000, 5_000, 5_000, 5_000, 5_000, 20 * MIB]).is_empty());
+    let due = [5_000, 5_000, 5_000, 5_000, 5_000, 5_000, 20 * MIB];
+    assert_eq!(groups(&due), [6; 100]);
+}
+
+#[test]
+fn only_files_that_a_job_would_merge_are_a_backlog() {
+    let bounds = CompactionBounds::of_memory(1 << 30);
+    let has_backlog = |sizes: &[u64]| has_small_file_backlog(&partitioned(sizes), bounds);
+    assert!(has_backlog(&[5_000; 10]));
+    assert!(!has_backlog(&[5_000; 5]));
+    assert!(!has_backlog(&[2 * MIB; 10]));
+}
+
 #[test]
 fn a_large_table_is_examined_after_a_share_of_its_files_has_changed() {
     assert!(is_worth_planning(1_000, 0));
