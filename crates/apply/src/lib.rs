@@ -54,6 +54,7 @@ pub use remote_object::{ObjectVersion, RemoteObject};
 pub use resources::limits::Limits;
 pub use resources::observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use resources::{limits, observer};
+pub use table::cache_fit::CacheFit;
 pub use table::context::JobTable;
 pub use table::ranges::{DOMAIN as RANGES_DOMAIN, RangeSize, RangeTarget, TableRanges};
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};

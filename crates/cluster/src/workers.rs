@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tidegate_apply::job::{Peer, Pool, Routing, ScanPools};
-use tidegate_apply::{BatchRole, ForeignWork, Integration, Manifest, TableRanges, Work};
+use tidegate_apply::{BatchRole, CacheFit, ForeignWork, Integration, Manifest, TableRanges, Work};
 use tidegate_change::Result;
 use tidegate_delta::{Domain, TableRoot};
 
@@ -39,6 +39,8 @@ pub struct RangedBatch {
     pub bytes: u64,
     /// The size of the table's key index.
     pub index_bytes: u64,
+    /// The size of the rows that the batch may read, if the owners can cache them share by share.
+    pub row_bytes: u64,
     /// Whether the table has partition columns.
     pub is_partitioned: bool,
 }
@@ -122,7 +124,7 @@ pub trait Workers: Debug + Send + Sync {
     /// # Errors
     /// When the batch is refused or storage fails; what was written is collected by the caller.
     async fn execute(&self, work: Work) -> Result<Manifest> {
-        let routing = routing_of(self, &work);
+        let routing = routing_of(self, &work)?;
         let is_routed = routing == Routing::ToOwners;
         // Workers must fetch the whole snapshot of a branch, which pays off only for their cached ranges.
         if matches!(work.role, BatchRole::Replay { .. }) && !is_routed {
@@ -151,22 +153,23 @@ pub trait Workers: Debug + Send + Sync {
     }
 }
 
-fn routing_of(workers: &(impl Workers + ?Sized), work: &Work) -> Routing {
+fn routing_of(workers: &(impl Workers + ?Sized), work: &Work) -> Result<Routing> {
     let spec = &work.resolved.spec;
-    if !work.snapshot.domains.contains_key(Domain::Ranges)
-        || workers.range_workers(&spec.name).is_empty()
-    {
-        return Routing::BySize;
+    if !work.snapshot.domains.contains_key(Domain::Ranges) {
+        return Ok(Routing::BySize);
     }
+    let owners = workers.range_workers(&spec.name).len();
     let ranges = TableRanges::from_snapshot(&work.snapshot);
-    if !ranges.is_divided() {
-        return Routing::BySize;
+    if owners == 0 || !ranges.is_divided() {
+        return Ok(Routing::BySize);
     }
-    workers.routing(RangedBatch {
+    let fit = CacheFit::of(&work.snapshot, spec, work.root.cache_bytes());
+    Ok(workers.routing(RangedBatch {
         bytes: work.source_bytes(),
         index_bytes: ranges.sizes().iter().map(|size| size.bytes).sum(),
+        row_bytes: fit.map_or(Ok(0), |fit| fit.divisible_bytes(&ranges, owners))?,
         is_partitioned: !spec.partition_by.is_empty(),
-    })
+    }))
 }
 
 /// The workers for the sweep of a batch.

@@ -1,5 +1,6 @@
 //! The table as one batch sees it: layout, rules' numbers, index and the files that rows are read from.
 
+pub(crate) mod cache_fit;
 pub(crate) mod context;
 pub(crate) mod digests;
 pub(crate) mod key_span;
@@ -12,7 +13,7 @@ pub(crate) mod state_files;
 pub(crate) mod timing;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
@@ -75,6 +76,8 @@ pub(crate) struct TableView {
     pub sources: Vec<Arc<str>>,
     /// Floors that may still go beside their data files.
     floors_left: AtomicU32,
+    /// An estimate of the bytes that were downloaded to read whole rows.
+    downloaded_bytes: AtomicU64,
 }
 
 /// What the attempt is, beside the table.
@@ -145,6 +148,7 @@ impl TableView {
             now_ms,
             sources: attempt.sources,
             floors_left: AtomicU32::new(LATER_FLOORS_MAX),
+            downloaded_bytes: AtomicU64::new(0),
         })
     }
 
@@ -250,6 +254,16 @@ impl TableView {
     pub(crate) fn share_floors(&self, shares: u32) {
         let share = LATER_FLOORS_MAX / shares.max(1);
         self.floors_left.store(share, Ordering::Relaxed);
+    }
+
+    /// Adds to [`Self::downloaded_bytes`].
+    pub(crate) fn count_download(&self, bytes: u64) {
+        self.downloaded_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// An estimate of the bytes that the attempt has downloaded because the disk cache lacked the rows that it replaces.
+    pub(crate) fn downloaded_bytes(&self) -> u64 {
+        self.downloaded_bytes.load(Ordering::Relaxed)
     }
 
     /// Key columns of stored rows, as events have them.

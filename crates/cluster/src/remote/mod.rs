@@ -32,8 +32,8 @@ pub const BYTES_PER_WORKER_DEFAULT: u64 = 8 << 20;
 pub const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30 * 60);
 /// The part of those bytes below which a batch costs less than the calls to a worker.
 const TINY_PART: u64 = 16;
-/// The part of its cache that every node can spare for the whole index of one table.
-const INDEX_PART: u64 = 8;
+/// The part of its cache that each node can spare for all that the batches of one table read.
+const TABLE_PART: u64 = 8;
 /// How long a batch waits for a first worker, because those of a starting cluster register a moment later.
 const WORKER_WAIT: Duration = Duration::from_secs(10);
 
@@ -131,9 +131,10 @@ async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> 
     tokio::time::timeout(limit, work).await.ok()
 }
 
-/// While every node can cache the index, owners are not worth their calls for a tiny batch, or a file in each partition.
+/// While each node can cache all that a batch reads, owners are not worth their calls for a tiny batch, or a file in each
+/// partition.
 fn choose_routing(batch: RangedBatch, cache_bytes: u64, bytes_per_worker: u64) -> Routing {
-    let is_cached = batch.index_bytes <= cache_bytes / INDEX_PART;
+    let is_cached = batch.index_bytes + batch.row_bytes <= cache_bytes / TABLE_PART;
     if is_cached && (batch.is_partitioned || batch.bytes < bytes_per_worker / TINY_PART) {
         Routing::BySize
     } else {
@@ -212,17 +213,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_batch_goes_to_owners_once_the_index_exceeds_an_eighth_of_the_cache() {
-        for (bytes, index_bytes, is_partitioned, expected) in [
-            (511 << 10, 100, false, Routing::BySize),
-            (512 << 10, 100, false, Routing::ToOwners),
-            (1 << 30, 100, true, Routing::BySize),
-            (1, 101, false, Routing::ToOwners),
-            (1, 101, true, Routing::ToOwners),
+    fn every_batch_goes_to_owners_once_what_it_reads_exceeds_an_eighth_of_the_cache() {
+        for (bytes, index_bytes, row_bytes, is_partitioned, expected) in [
+            (511 << 10, 100, 0, false, Routing::BySize),
+            (512 << 10, 100, 0, false, Routing::ToOwners),
+            (1 << 30, 100, 0, true, Routing::BySize),
+            (1, 101, 0, false, Routing::ToOwners),
+            (1, 101, 0, true, Routing::ToOwners),
+            (1, 10, 90, false, Routing::BySize),
+            (1, 10, 91, false, Routing::ToOwners),
         ] {
             let batch = RangedBatch {
                 bytes,
                 index_bytes,
+                row_bytes,
                 is_partitioned,
             };
             let routing = choose_routing(batch, 800, BYTES_PER_WORKER_DEFAULT);

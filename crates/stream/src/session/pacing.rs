@@ -20,6 +20,8 @@ use crate::spec::Trigger;
 const BYTES_PER_MS: u64 = 4_000;
 /// A PUT costs as much as retaining this many bytes.
 const BYTES_PER_OBJECT: u64 = 1_000_000;
+/// Downloads are not retained, so they cost only their requests and bandwidth.
+const DOWNLOADED_BYTES_PER_MS: u64 = 40_000;
 /// The warning needs a wait of more than this many intervals, so that pacing saves most of the cost.
 const WARNING_INTERVALS: u32 = 5;
 /// A measurement spans at least this time and this many commits, so that a burst is not extrapolated to a day.
@@ -29,7 +31,10 @@ const WINDOW_COMMITS_MIN: u32 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 fn wait_for(overhead: CommitOverhead) -> Duration {
-    Duration::from_millis((overhead.bytes + overhead.objects * BYTES_PER_OBJECT) / BYTES_PER_MS)
+    let written = overhead.bytes + overhead.objects * BYTES_PER_OBJECT;
+    Duration::from_millis(
+        written / BYTES_PER_MS + overhead.downloaded_bytes / DOWNLOADED_BYTES_PER_MS,
+    )
 }
 
 /// The recent costs of a pipeline's tables.
@@ -284,6 +289,13 @@ mod tests {
         let mut pacer = Pacer::default();
         let mut times = (0..=600_000).step_by(period_ms).map(Duration::from_millis);
         times.find_map(|now| pacer.measure("orders", overhead, trigger, now))
+    }
+
+    #[test]
+    fn downloads_lengthen_the_wait() {
+        let mut overhead = CommitOverhead::new(0, 4);
+        overhead.downloaded_bytes = 200 * MB;
+        assert_eq!(wait_for(overhead), Duration::from_secs(6));
     }
 
     #[test]

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tidegate_apply::{BatchPhase, BatchProgress, BatchRole, Manifest, Work};
+use tidegate_apply::{BatchPhase, BatchProgress, BatchRole, CacheFit, Manifest, TableRanges, Work};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::outcome::CommitOverhead;
-use tidegate_change::{BatchResult, Code, Error, ExpectationCounts, Result};
+use tidegate_change::{BatchResult, Code, Error, ExpectationCounts, Result, Warning};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
@@ -215,6 +215,8 @@ impl Coordinator {
         watermark::check(&table.name, &snapshot, &manifest.actions)?;
         let elapsed = seconds(self.cluster.clock.monotonic_ns().saturating_sub(started_ns));
         manifest.warnings.extend(request.view_counts.warnings());
+        let small_cache = self.cache_warning(open, &snapshot, manifest.downloaded_bytes)?;
+        manifest.warnings.extend(small_cache);
         let mut result = batch.result(table, &manifest, elapsed);
         if request.dry_run {
             return Ok(Executed::Ended(Try::Answered(Box::new(result))));
@@ -248,6 +250,7 @@ impl Coordinator {
         }
         .build()?;
         result.overhead = commit_overhead(&draft, manifest.written.len());
+        result.overhead.downloaded_bytes = manifest.downloaded_bytes;
         let progress = Progress {
             offsets: ranges(&offsets, &request.offsets),
             watermark: watermark(&manifest.watermark),
@@ -265,6 +268,30 @@ impl Coordinator {
             part,
             result,
         })))
+    }
+
+    /// The warning for a batch that downloaded so many bytes of stored rows, if larger caches would have spared that.
+    fn cache_warning(
+        &self,
+        open: &OpenTry<'_>,
+        snapshot: &TableSnapshot,
+        downloaded_bytes: u64,
+    ) -> Result<Option<Warning>> {
+        if downloaded_bytes == 0 {
+            return Ok(None);
+        }
+        let name = &open.table.name;
+        let spec = resolved_spec(name, snapshot)?.spec;
+        let Some(fit) = CacheFit::of(snapshot, &spec, open.log.root().cache_bytes()) else {
+            return Ok(None);
+        };
+        let ranges = TableRanges::from_snapshot(snapshot);
+        let owners = self.cluster.workers.range_workers(name).len();
+        let nodes = match fit.divisible_bytes(&ranges, owners)? {
+            0 => 1,
+            _ => owners.min(ranges.count()),
+        };
+        Ok(fit.warning(downloaded_bytes, nodes))
     }
 
     /// Publishes a batch if it was prepared after `seen_ns`, and closes its attempt otherwise.

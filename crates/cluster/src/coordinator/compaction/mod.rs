@@ -16,7 +16,7 @@ use tidegate_apply::compaction::{
 };
 use tidegate_apply::erasure::Erasures;
 use tidegate_apply::job::{self, CompactionWork};
-use tidegate_apply::{JobTable, RangeTarget, TableRanges, is_index_damage};
+use tidegate_apply::{CacheFit, JobTable, RangeTarget, TableRanges, is_index_damage};
 use tidegate_change::spec::MaintenanceMode;
 use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
@@ -98,14 +98,8 @@ impl Compactor {
         actions: &[Action],
     ) -> Result<Option<Action>> {
         let name = &open.table.name;
-        let target = RangeTarget {
-            workers: self.cluster.workers.range_workers(name).len(),
-            keys_per_range: self
-                .cluster
-                .options
-                .keys_per_range
-                .unwrap_or(RangeTarget::KEYS_PER_RANGE),
-        };
+        let target =
+            self.range_target(open.table, snapshot, self.cluster.options.keys_per_range)?;
         let Some(action) = TableRanges::free_boundaries(snapshot, actions, target)? else {
             return Ok(None);
         };
@@ -114,6 +108,25 @@ impl Compactor {
             self.has_passed_job(open.id) || (has_job && self.writers.context.run().is_none());
         let mode = resolved_spec(name, snapshot)?.spec.maintenance;
         Ok((mode == MaintenanceMode::Auto && !is_frozen).then_some(action))
+    }
+
+    /// The ranges that a version should have, given the setting for their keys.
+    fn range_target(
+        &self,
+        table: &TableState,
+        snapshot: &TableSnapshot,
+        keys_per_range: Option<u64>,
+    ) -> Result<RangeTarget> {
+        let target = RangeTarget {
+            workers: self.cluster.workers.range_workers(&table.name).len(),
+            keys_per_range: keys_per_range.unwrap_or(RangeTarget::KEYS_PER_RANGE),
+        };
+        if target.workers < 2 {
+            return Ok(target);
+        }
+        let cache_bytes = self.cluster.log(table)?.root().cache_bytes();
+        let spec = resolved_spec(&table.name, snapshot)?.spec;
+        Ok(CacheFit::of(snapshot, &spec, cache_bytes).map_or(target, |fit| fit.limit(target)))
     }
 
     /// Runs one job on a table, if there is anything to do; None where there is not, or where what was
@@ -146,12 +159,14 @@ impl Compactor {
         bounds: CompactionBounds,
     ) -> BoxFuture<'a, Result<Option<CompactionJob>>> {
         Box::pin(async move {
-            let (id, _) = self.cluster.table_named(table).await?;
+            let (id, state) = self.cluster.table_named(table).await?;
             let turns = self.writers.background.turns(&id);
             // Most calls find nothing to do: they cost a look at what is known.
             let snapshot = self.cluster.snapshot(table).await?;
+            let target = self.range_target(&state, &snapshot, bounds.keys_per_range)?;
             let bounds = CompactionBounds {
-                workers: self.cluster.workers.range_workers(table).len().max(1),
+                workers: target.workers.max(1),
+                keys_per_range: Some(target.keys_per_range),
                 keeps_boundaries: self.has_passed_job(&id),
                 ..bounds
             };
@@ -272,7 +287,7 @@ impl Compactor {
         let log = self.cluster.log(&table)?;
         let snapshot = self.cluster.head_snapshot(id, &table).await?;
         let branch = self.cluster.known_state().open_branch(id);
-        let branch = branch.filter(|_| is_automatic(scope));
+        let branch = branch.filter(|_| scope.is_automatic());
         let plan = turn.plan(&snapshot, scope, bounds, branch)?;
         if plan.is_empty() {
             return Ok(None);
@@ -473,8 +488,4 @@ impl Compactor {
             tracing::warn!(table = %id, %error, "failed to abort a compaction");
         }
     }
-}
-
-fn is_automatic(scope: CompactionScope) -> bool {
-    matches!(scope, CompactionScope::Due | CompactionScope::Young)
 }

@@ -53,7 +53,7 @@ impl ObjectKind {
 #[derive(Debug)]
 pub(super) struct Disk {
     directory: PathBuf,
-    capacity: u64,
+    pub(super) capacity: u64,
     /// What may be written before the directory is listed again.
     room: Mutex<Room>,
     /// By index directory, the keys of the current runs and of those cached since.

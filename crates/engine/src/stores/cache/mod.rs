@@ -165,6 +165,10 @@ impl DiskCache for CachedStore {
         self.disk.set_live_runs(directory, keys.collect());
     }
 
+    fn capacity(&self) -> u64 {
+        self.disk.capacity
+    }
+
     fn contains(&self, location: &str) -> bool {
         self.disk.contains(&self.key(location))
     }
