@@ -15,15 +15,18 @@ import pyarrow
 # By SCD type: the columns to compare, and the rows that the table `events` must give.
 ORACLES = {
     1: (
-        "id, v",
-        "SELECT id, v FROM events WHERE seq >= {snapshot}"
+        "id, v, day",
+        "SELECT id, v, day FROM events WHERE seq >= {snapshot}"
         " QUALIFY row_number() OVER (PARTITION BY id ORDER BY seq DESC) = 1 AND op <> 'D'",
     ),
     2: (
-        "id, v, __START_AT, __END_AT",
-        "SELECT id, v, seq, lead(seq) OVER (PARTITION BY id ORDER BY seq) FROM events QUALIFY op <> 'D'",
+        "id, v, day, __START_AT, __END_AT",
+        "SELECT id, v, day, seq, lead(seq) OVER (PARTITION BY id ORDER BY seq) FROM events QUALIFY op <> 'D'",
     ),
 }
+# Each event has a random day, so most updates move their row to another one.
+DAYS = [f"2026-01-{day:02}" for day in range(1, 21)]
+LAYOUTS = {"plain": {}, "partitioned": {"partition_by": ["day"]}, "clustered": {"cluster_by": ["day"]}}
 
 
 def count_differences(reader: duckdb.DuckDBPyConnection, expected: str, found: str) -> tuple[int, int, int]:
@@ -48,8 +51,9 @@ class EventTable:
         self.snapshot_position = 0
         self.erased: set[int] = set()
 
-    def spec(self) -> dict[str, object]:
-        columns = {"id": "long", "seq": "long", "op": "string", "v": "string"}
+    def spec(self, layout: str) -> dict[str, object]:
+        columns = {"id": "long", "seq": "long", "op": "string", "v": "string", "day": "date"}
+        has_feed = layout != "plain" and self.scd_type == 1
         return {
             "name": self.name,
             "schema": [{"name": name, "type": kind} for name, kind in columns.items()],
@@ -58,6 +62,8 @@ class EventTable:
             "apply_as_deletes": "op = 'D'",
             "except_column_list": ["op"],
             "stored_as_scd_type": self.scd_type,
+            "change_data_feed": has_feed or "inferred",
+            **LAYOUTS[layout],
         }
 
     def write(self, dice: random.Random, count: int, delete_share: float) -> tuple[int, Path]:
@@ -68,7 +74,8 @@ class EventTable:
         with path.open("w") as file:
             for key in dice.sample(range(self.keys), count):
                 op = "D" if dice.random() < delete_share else "U"
-                print(json.dumps({"id": key, "seq": seq, "op": op, "v": f"{dice.getrandbits(128):x}"}), file=file)
+                event = {"id": key, "seq": seq, "op": op, "v": f"{dice.getrandbits(128):x}", "day": dice.choice(DAYS)}
+                print(json.dumps(event), file=file)
         return seq, path
 
     def differences(self, reader: duckdb.DuckDBPyConnection, lake: str) -> tuple[int, int, int]:
@@ -78,6 +85,17 @@ class EventTable:
         columns, oracle = ORACLES[self.scd_type]
         found = f"SELECT {columns} FROM delta_scan('{lake}/{self.name}')"
         return count_differences(reader, oracle.format(snapshot=self.snapshot_position), found)
+
+    def feed_differences(
+        self, reader: duckdb.DuckDBPyConnection, lake: str, version: int, changes: list[dict[str, Any]]
+    ) -> tuple[int, int, int]:
+        """Compares the feed of one commit with the difference between the versions before and after it."""
+        rows = "SELECT id, v, day::text AS day FROM delta_scan('{}/{}', version => {})"
+        before, after = (rows.format(lake, self.name, own) for own in (version - 1, version))
+        expected = f"SELECT *, false FROM ({before} EXCEPT {after}) UNION ALL SELECT *, true FROM ({after} EXCEPT {before})"
+        reader.register("changes", pyarrow.Table.from_pylist(changes))
+        found = "SELECT id, v, day, _change_type IN ('insert', 'update_postimage') FROM changes"
+        return count_differences(reader, expected, found)
 
 
 class Session:

@@ -69,6 +69,11 @@ def progress(sample: Sample, events: int) -> str:
     return f"{line}; per change so far: CPU µs {cpu}, bytes {total(sample.costs.written_bytes, changes)}"
 
 
+def most_files(run: Measurements) -> list[int]:
+    quarters = np.array_split([sample.files for sample in run.samples[1:]], 4)
+    return [int(files.max()) for files in quarters if len(files)]
+
+
 def summary(run: Measurements) -> str:
     shape = run.shape
     last = run.samples[-1]
@@ -92,6 +97,7 @@ def summary(run: Measurements) -> str:
         ["Changes a second", changes / last.seconds, ""],
         ["Peak MiB of a process", max(costs.peak_mib.values(), default="not measured"), listed(costs.peak_mib)],
         ["Live files at the end", last.files, f"{last.dead_fraction:.1%} dead rows"],
+        ["Most live files in each quarter of the stream", ", ".join(f"{most:,}" for most in most_files(run)), ""],
         ["Key ranges at the end", last.ranges, ""],
         ["Peak index bytes per loaded row", max(sample.index_bytes for sample in run.samples) / shape.rows, ""],
     ]
@@ -103,6 +109,8 @@ def summary(run: Measurements) -> str:
         rows.append(["Loaded files that were rewritten", f"{last.rewritten:.0%}", ""])
         rows.append(["Peak GB in the lake", max(sample.lake_bytes or 0 for sample in run.samples) / 1e9, ""])
     skew = f"{shape.recent:.0%} of them in the latest 1% of the keys" if shape.recent else "spread uniformly"
+    if shape.facts:
+        skew = f"mostly of recent days, on a {shape.facts} fact table"
     heading = (
         f"{shape.rows:,} rows of {shown(run.row_bytes)} stored bytes with `{shape.key}` keys. "
         f"{last.batches:,} batches of {shape.events:,} changes, {skew}."
@@ -165,6 +173,7 @@ def plot(run: Measurements) -> str:
         "Elapsed seconds of a batch": latencies,
         "Peak memory (MiB)": {sample.batches: sample.costs.peak_mib for sample in run.samples},
         "Share of the table (%)": state,
+        "Live files": {sample.batches: {"files": float(sample.files)} for sample in run.samples},
     }
     size = f'width="{2 * PANEL_WIDTH}" height="{math.ceil(len(panels) / 2) * PANEL_HEIGHT}"'
     parts = [f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="12">']

@@ -8,14 +8,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import _steady_facts as facts
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
+from _steady_facts import Integers, scramble
 from numpy.typing import NDArray
 
-Integers = NDArray[np.int64]
 KEY_COLUMNS = {"int": {"id": "long"}, "uuid": {"id": "string"}, "composite": {"tenant": "long", "id": "long"}}
 TENANTS = 1000
+# The spec's fields for each layout of a fact table.
+LAYOUTS = {"plain": {}, "partitioned": {"partition_by": ["day"]}, "clustered": {"cluster_by": ["day"]}}
 # Both are prime. A digest fits in two bytes, and zero stands for a missing row.
 DIGEST_MODULUS, WEIGHT_MODULUS = 65_521, 10_007
 # A generated file of the load has 2.5 million narrow rows, or fewer wide ones.
@@ -34,21 +37,30 @@ class Shape:
     width: int
     recent: float
     seed: int
+    # The layout, if it is a fact table.
+    facts: str | None = None
 
     @property
     def inserts(self) -> int:
-        return self.events // 20
+        return self.events // (2 if self.facts else 20)
+
+    @property
+    def deletes(self) -> int:
+        return self.events // (50 if self.facts else 20)
+
+    def columns(self) -> dict[str, str]:
+        """The type of each stored column."""
+        columns = KEY_COLUMNS[self.key] | {"seq": "long", "amount": "long", "customer": "long"}
+        return columns | ({"payload": "string"} if self.width else {}) | (facts.COLUMNS if self.facts else {})
 
     def spec(self) -> dict[str, object]:
-        columns = KEY_COLUMNS[self.key] | {"seq": "long", "amount": "long", "customer": "long", "op": "string"}
-        if self.width:
-            columns["payload"] = "string"
         return {
-            "schema": [{"name": name, "type": kind} for name, kind in columns.items()],
+            "schema": [{"name": name, "type": kind} for name, kind in (self.columns() | {"op": "string"}).items()],
             "keys": list(KEY_COLUMNS[self.key]),
             "sequence_by": "seq",
             "apply_as_deletes": "op = 'D'",
             "except_column_list": ["op"],
+            **LAYOUTS[self.facts or "plain"],
         }
 
 
@@ -74,15 +86,6 @@ class Batch:
             column_encoding=dict.fromkeys(integers, "DELTA_BINARY_PACKED"),
             write_statistics=["tenant", "id"],
         )
-
-
-def scramble(numbers: Integers) -> NDArray[np.uint64]:
-    """A bijection whose results look random."""
-    bits = numbers.astype(np.uint64)
-    for _ in range(3):
-        bits *= np.uint64(0x9E3779B97F4A7C15)
-        bits ^= bits >> np.uint64(32)
-    return bits
 
 
 def text_column(characters: NDArray[np.uint8]) -> pa.Array:
@@ -116,6 +119,8 @@ def checksum_query(shape: Shape, relation: str) -> str:
     """`checksum` in DuckDB's SQL."""
     number = {"int": "id", "uuid": "('0x' || id[1:8])::BIGINT", "composite": f"(id * {TENANTS} + tenant)"}[shape.key]
     payload = "ascii(payload) * 128 + ascii(payload[-1]) + strlen(payload)" if shape.width else "0"
+    if shape.facts:
+        payload += f" + {facts.CHECKED_VALUES}"
     digest = f"((seq * 257 + amount * 31 + customer + {payload}) % {DIGEST_MODULUS} + 1)"
     return f"SELECT count(*), sum({digest}), sum({digest} * ({number} % {WEIGHT_MODULUS})) FROM {relation}"
 
@@ -128,22 +133,28 @@ class Stream:
         self.sequence = 0
 
     def load(self) -> Iterator[Batch]:
-        step = max(1, LOAD_FILE_BYTES // (NARROW_ROW_BYTES + self.shape.width))
+        row_bytes = facts.ROW_BYTES if self.shape.facts else NARROW_ROW_BYTES
+        step = max(1, LOAD_FILE_BYTES // (row_bytes + self.shape.width))
         for start in range(0, self.shape.rows, step):
             yield self.batch_of(np.arange(start, min(self.shape.rows, start + step)), deletes=0)
 
     def next_batch(self) -> Batch:
-        """90% updates, 5% inserts and 5% deletes. An update of a deleted key inserts it again."""
+        """90% updates, 5% inserts and 5% deletes, or 48%, 50% and 2% of facts. An update of a deleted key inserts it."""
         inserts = self.shape.inserts
-        recent = int((self.shape.events - inserts) * self.shape.recent)
+        numbers = np.concatenate([self.changed_keys(self.shape.events - inserts), self.keys + np.arange(inserts)])
+        self.keys += inserts
+        return self.batch_of(numbers, deletes=self.shape.deletes)
+
+    def changed_keys(self, count: int) -> Integers:
+        if self.shape.facts:
+            return facts.updated_keys(self.random, count, self.shape.rows, self.keys)
+        recent = int(count * self.shape.recent)
         older_keys = self.keys - self.keys // 100 if recent else self.keys
-        numbers = self.random.choice(older_keys, self.shape.events - inserts - recent, replace=False)
+        numbers = self.random.choice(older_keys, count - recent, replace=False)
         if recent:
             latest = older_keys + self.random.choice(self.keys - older_keys, recent, replace=False)
             numbers = self.random.permutation(np.concatenate([numbers, latest]))
-        numbers = np.concatenate([numbers, self.keys + np.arange(inserts)])
-        self.keys += inserts
-        return self.batch_of(numbers, deletes=inserts)
+        return numbers
 
     def batch_of(self, numbers: Integers, deletes: int) -> Batch:
         self.sequence += 1
@@ -160,6 +171,10 @@ class Stream:
             characters = self.random.integers(ord("0"), ord("0") + 64, (count, width), np.uint8)
             columns["payload"] = text_column(characters)
             payloads = characters[:, 0].astype(np.int64) * 128 + characters[:, -1] + width
+        if self.shape.facts:
+            values = facts.columns(numbers, self.sequence, self.shape.rows)
+            columns.update(values)
+            payloads = payloads + facts.checked_values(values)
         digests = row_digests(sequences, amounts, customers, payloads).astype(np.uint16)
         digests[:deletes] = 0
         return Batch(pa.table(columns), numbers, digests)

@@ -27,7 +27,7 @@ from _cluster_processes import wait_for
 from _cluster_stores import TESTS, SeaweedStore, find_weed, seaweedfs
 from _privacy_in_production import SECRET, Customers
 from _production_cluster import METADATA_NODES, Cluster, CommandFailed, Faults
-from _production_tables import EventTable, MirroredTable
+from _production_tables import LAYOUTS, EventTable, MirroredTable
 from _report import publish, table
 from _views_in_production import AccountViews, BrokenViews
 
@@ -84,6 +84,7 @@ class Load:
         self.seed = arguments.seed
         self.rows = arguments.rows
         self.has_tiny_ranges = arguments.tiny_ranges
+        self.layout = arguments.layout
         self.latest = EventTable("latest", 1, self.rows, cluster.directory)
         self.history = EventTable("history", 2, self.rows, cluster.directory)
         self.people = MirroredTable(postgres, self.rows)
@@ -106,7 +107,7 @@ class Load:
     def create_tables(self) -> None:
         definition = self.cluster.directory / "definition.json"
         for events in (self.latest, self.history):
-            definition.write_text(json.dumps(events.spec()))
+            definition.write_text(json.dumps(events.spec(self.layout)))
             self.cluster.call("table", "create", "-f", definition)
         definition.write_text(self.pipeline())
         self.cluster.call("pipeline", "create", "-f", definition)
@@ -274,6 +275,15 @@ class Load:
         self.problems.append(problem)
         print(f"Second {time.monotonic() - self.timeline.start:.0f}: {problem}", file=sys.stderr)
 
+    def check_feed(self, reader: Any) -> None:
+        """Erasures delete earlier versions, so this applies one more batch."""
+        seq, path = self.latest.write(random.Random(self.seed), self.rows // 20, delete_share=0.1)
+        version = self.insist(random.Random(seq), "apply", self.latest.name, path, "--batch-id", "last")["version"]
+        changes = self.cluster.call("changes", self.latest.name, "--from", version, "--to", version)
+        _, missing, extra = self.latest.feed_differences(reader, self.cluster.lake, version, changes)
+        if missing or extra:
+            self.problems.append(f"the feed of version {version}: {missing} rows are missing and {extra} are extra")
+
     def compare(self) -> str:
         """Reads every table with DuckDB, and returns the result as a Markdown table."""
         self.people.excludes_notes = False
@@ -297,6 +307,7 @@ class Load:
                 self.cluster.call("verify", name, "--index")
             except CommandFailed as error:
                 self.problems.append(str(error))
+        self.check_feed(reader)
         if self.has_tiny_ranges:
             undivided = [name for name in self.version_locks if not self.is_divided(name)]
             self.problems += [f"table {name} has lost its key ranges" for name in undivided]
@@ -311,6 +322,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=600, help="how long new work is submitted")
     parser.add_argument("--rows", type=int, default=100_000, help="the keys of each table")
     parser.add_argument("--tiny-ranges", action="store_true", help="divide the tables into key ranges with owners")
+    parser.add_argument("--layout", choices=LAYOUTS, default="plain", help="of the event tables, by a column of days")
     arguments = parser.parse_args()
     sys.path[:0] = [str(TESTS / "e2e"), str(TESTS / "e2e/postgres")]
 

@@ -1,7 +1,7 @@
 """What a long stream of changes costs on a large table, including all maintenance.
 
-Loads a table into a cluster, applies batches of 90% updates, 5% inserts and 5% deletes without pauses, and compares the
-table with a model. Temporary files, and a local cluster's lake, are stored in TMPDIR.
+Loads a table into a cluster, applies batches of updates, inserts and deletes without pauses, and compares the table with
+a model. Temporary files, and a local cluster's lake, are stored in TMPDIR.
 """
 
 import argparse
@@ -15,15 +15,15 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from pathlib import Path
 
 from _cluster_stores import LocalStore, find_weed, seaweedfs
 from _report import DOCS, add_record_option, publish, shown
 from _steady_meters import Costs
-from _steady_paimon import Paimon
+from _steady_peers import DeltaRs, Paimon
 from _steady_report import Measurements, Sample, plot, progress, summary
-from _steady_stream import KEY_COLUMNS, Batch, Model, Shape, Stream
+from _steady_stream import KEY_COLUMNS, LAYOUTS, Batch, Model, Shape, Stream
 from _steady_targets import ExistingCluster, LocalCluster, Target
 from cluster import isolate_environment
 
@@ -60,7 +60,8 @@ def argument_parser() -> argparse.ArgumentParser:
     add = parser.add_argument_group("table and stream").add_argument
     add("--rows", type=positive, default=100_000_000, help="rows in the table (default: 100 million)")
     add("--width", type=positive, default=0, help="add a column of this many random characters to the four integers")
-    add("--key", choices=KEY_COLUMNS, default="int", help="ascending integers (default), UUIDs, or a tenant and an id")
+    add("--facts", choices=LAYOUTS, help="30 columns over 365 days in this layout; half inserts, half mostly recent changes")
+    add("--key", choices=KEY_COLUMNS, help="ascending integers (default), UUIDs (with --facts), or a tenant and an id")
     add("--recent", type=float, default=0, help="share of the changes in the latest 1%% of the keys (default: uniform)")
     add("--events", type=positive, default=50_000, help="changes in a batch (default: 50,000)")
     add("--batches", type=positive, help="default: changes for a fifth of the rows; with --until-rewritten, twice all")
@@ -92,6 +93,7 @@ def argument_parser() -> argparse.ArgumentParser:
     add("--settle", type=float, help="idle seconds after which maintenance has ended (default: 3; with --endpoint, 30)")
     add("--no-verify-index", action="store_true", help="skip `verify --index`; the rows are still compared")
     add("--paimon", action="store_true", help="apply the same stream to Apache Paimon; needs JDK 17 and Maven")
+    add("--delta-rs", action="store_true", help="apply the same stream with the MERGE of delta-rs")
     add("--out", type=Path, default=Path("steady-report"), help="directory of the results (default: steady-report)")
     add("--name", default="steady", help="name of the result files, and of the section that --record replaces")
     add_record_option(parser)
@@ -102,6 +104,7 @@ def arguments() -> argparse.Namespace:
     parser = argument_parser()
     options = parser.parse_args()
     options.bin = options.bin.absolute()
+    options.key = options.key or ("uuid" if options.facts else "int")
     changes = options.rows * 2 if options.until_rewritten else options.rows / 5
     options.batches = options.batches or math.ceil(changes / options.events)
     if options.settle is None:
@@ -112,8 +115,8 @@ def arguments() -> argparse.Namespace:
         parser.error(f"--recent: expected a share from 0 to 1, found {options.recent}")
     if options.events > options.rows // 2 or options.events * options.recent > options.rows // 100:
         parser.error("a batch can change at most half of the keys, and each recent key once; lower --events")
-    if options.paimon and (options.key != "int" or options.width):
-        parser.error("--paimon cannot be used with --key or --width")
+    if options.facts and options.recent:
+        parser.error("--recent cannot be used with --facts")
     if options.metrics and not options.endpoint:
         parser.error("--metrics needs --endpoint")
     for name in LOCAL_OPTIONS:
@@ -134,7 +137,7 @@ class LoadTest:
         self.target = target
         self.local = target if isinstance(target, LocalCluster) else None
         self.inputs = inputs
-        self.shape = Shape(options.rows, options.events, options.key, options.width, options.recent, options.seed)
+        self.shape = Shape(**{field.name: getattr(options, field.name) for field in fields(Shape)})
         self.stream = Stream(self.shape)
         self.model = Model(self.shape, options.batches)
         self.results = Measurements(self.shape)
@@ -352,7 +355,8 @@ def main() -> None:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="tidegate-steady-"))).resolve()
         inputs = directory / "inputs"
         inputs.mkdir()
-        paimon = Paimon(directory / "paimon") if options.paimon else None
+        wanted = {Paimon: options.paimon, DeltaRs: options.delta_rs}
+        peers = [peer(directory / peer.name) for peer, is_wanted in wanted.items() if is_wanted]
         with open_target(options, directory, inputs) as target:
             test = LoadTest(options, target, inputs)
             results = test.results
@@ -366,8 +370,8 @@ def main() -> None:
                 test.verify()
         if options.until_rewritten and not results.samples[-1].is_rewritten():
             sys.exit(f"loaded files remain after {options.batches} batches; raise --batches")
-        if paimon:
-            results.notes.append(paimon.measure(test.shape, len(test.acknowledged)))
+        for peer in peers:
+            results.notes.append(peer.measure(test.shape, len(test.acknowledged)))
     text = summary(results)
     if options.record:
         (DOCS / f"images/{options.name}.svg").write_text(plot(results))

@@ -1,41 +1,48 @@
 // Applies the batches of `benches/run steady` to a primary-key table of Apache Paimon, without Flink or Spark.
 //
-//   Steady load|stream|scan DIRECTORY [OPTION=VALUE...]
-//
-// A batch on stdin is a row count, followed by id, seq, amount, customer and a delete flag for each row, all as
-// big-endian longs. A count of zero ends the input. `stream` prints the bytes written so far when it is ready, and
-// after each commit. `scan` writes the first four values of every row to stdout.
+// benches/workloads/_steady_peers.py describes the interface. The partition columns become part of the primary key,
+// which spares Paimon a global index. No row of the stream changes its partition.
 
-import java.io.BufferedOutputStream;
-import java.io.DataInputStream;
-import java.io.DataOutputStream;
+import java.io.BufferedReader;
 import java.io.IOException;
-import java.nio.ByteBuffer;
-import java.util.Arrays;
+import java.io.InputStreamReader;
+import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.stream.IntStream;
 import org.apache.paimon.catalog.CatalogContext;
 import org.apache.paimon.catalog.CatalogFactory;
 import org.apache.paimon.catalog.Identifier;
 import org.apache.paimon.data.BinaryRow;
-import org.apache.paimon.data.GenericRow;
+import org.apache.paimon.data.InternalRow;
 import org.apache.paimon.disk.IOManager;
+import org.apache.paimon.format.FileFormat;
+import org.apache.paimon.format.FormatReaderContext;
 import org.apache.paimon.fs.Path;
 import org.apache.paimon.fs.PositionOutputStream;
 import org.apache.paimon.fs.PositionOutputStreamWrapper;
 import org.apache.paimon.fs.local.LocalFileIO;
+import org.apache.paimon.options.Options;
 import org.apache.paimon.schema.Schema;
+import org.apache.paimon.shade.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.paimon.shade.jackson2.com.fasterxml.jackson.databind.ObjectMapper;
 import org.apache.paimon.table.FileStoreTable;
 import org.apache.paimon.table.FileStoreTableFactory;
-import org.apache.paimon.table.sink.TableWrite;
+import org.apache.paimon.types.DataField;
+import org.apache.paimon.types.DataTypeJsonParser;
 import org.apache.paimon.types.DataTypes;
 import org.apache.paimon.types.RowKind;
+import org.apache.paimon.types.RowType;
+import org.apache.paimon.utils.ProjectedRow;
+import org.apache.paimon.utils.ThrowingConsumer;
 
 public class Steady {
-    static final List<String> COLUMNS = List.of("id", "seq", "amount", "customer");
-    static final DataInputStream INPUT = new DataInputStream(System.in);
+    static final BufferedReader INPUT = new BufferedReader(new InputStreamReader(System.in));
+    static final FileFormat PARQUET = FileFormat.fromIdentifier("parquet", new Options());
+    static final LocalFileIO FILES = new LocalFileIO();
     static final AtomicLong WRITTEN = new AtomicLong();
 
     /** Counts all bytes written to the table, including files that are deleted later. */
@@ -57,9 +64,10 @@ public class Steady {
 
     public static void main(String[] args) throws Exception {
         String home = args[1];
+        var settings = new ObjectMapper().readTree(args[2]);
         var options = new HashMap<String, String>();
-        Arrays.stream(args).skip(2).map(option -> option.split("=", 2)).forEach(pair -> options.put(pair[0], pair[1]));
-        if (args[0].equals("load")) create(home, options);
+        settings.get("options").fields().forEachRemaining(own -> options.put(own.getKey(), own.getValue().asText()));
+        if (args[0].equals("load")) create(home, settings, options);
         var stored = FileStoreTableFactory.create(new CountingIO(), new Path(home + "/d.db/t"));
         stored.options().forEach(options::putIfAbsent);
         var table = stored.copy(stored.schema().copy(options));
@@ -67,15 +75,19 @@ public class Steady {
             switch (args[0]) {
                 case "load" -> load(table, io);
                 case "stream" -> stream(table, io);
-                case "scan" -> scan(table, io);
+                case "scan" -> scan(table, io, new Path(home + "/rows.parquet"));
                 default -> throw new IllegalArgumentException("expected load, stream or scan");
             }
         }
     }
 
-    static void create(String home, Map<String, String> options) throws Exception {
-        var schema = Schema.newBuilder().primaryKey("id").options(options);
-        for (String name : COLUMNS) schema.column(name, DataTypes.BIGINT());
+    static void create(String home, JsonNode settings, Map<String, String> options) throws Exception {
+        var partitions = new ArrayList<String>();
+        settings.get("partitions").forEach(name -> partitions.add(name.asText()));
+        var keys = new ArrayList<>(partitions);
+        settings.get("keys").forEach(name -> keys.add(name.asText()));
+        var schema = Schema.newBuilder().primaryKey(keys).partitionKeys(partitions).options(options);
+        settings.get("columns").fields().forEachRemaining(column -> schema.column(column.getKey(), DataTypeJsonParser.parseDataType(column.getValue())));
         try (var catalog = CatalogFactory.createCatalog(CatalogContext.create(new Path(home)))) {
             catalog.createDatabase("d", false);
             catalog.createTable(Identifier.create("d", "t"), schema.build(), false);
@@ -83,22 +95,37 @@ public class Steady {
     }
 
     /** Returns false at the end of the input. */
-    static boolean copyBatch(TableWrite write) throws Exception {
-        var bytes = new byte[Math.toIntExact(INPUT.readLong() * (COLUMNS.size() + 1) * Long.BYTES)];
-        INPUT.readFully(bytes);
-        var values = ByteBuffer.wrap(bytes).asLongBuffer();
-        while (values.hasRemaining()) {
-            var row = GenericRow.of(values.get(), values.get(), values.get(), values.get());
-            row.setRowKind(values.get() == 0 ? RowKind.INSERT : RowKind.DELETE);
-            write.write(row);
+    static boolean readBatch(RowType stored, ThrowingConsumer<InternalRow, Exception> consumer) throws Exception {
+        String line = INPUT.readLine();
+        if (line == null) return false;
+        int count = stored.getFieldCount();
+        var fields = new ArrayList<>(stored.getFields());
+        fields.add(new DataField(count, "op", DataTypes.STRING()));
+        var type = new RowType(fields);
+        var path = new Path(line);
+        var context = new FormatReaderContext(FILES, path, FILES.getFileSize(path), null, null);
+        var row = ProjectedRow.from(IntStream.range(0, count).toArray());
+        try (var events = PARQUET.createReaderFactory(type, type, List.of()).createReader(context).toCloseableIterator()) {
+            while (events.hasNext()) {
+                var event = events.next();
+                event.setRowKind(event.getString(count).byteAt(0) == 'D' ? RowKind.DELETE : RowKind.INSERT);
+                consumer.accept(row.replaceRow(event));
+            }
         }
-        return bytes.length > 0;
+        return true;
     }
 
     static void load(FileStoreTable table, IOManager io) throws Exception {
         try (var write = table.newWrite("load").withIOManager(io); var commit = table.newCommit("load")) {
-            while (copyBatch(write)) continue;
-            for (int bucket = 0; bucket < table.coreOptions().bucket(); bucket++) write.compact(BinaryRow.EMPTY_ROW, bucket, true);
+            var partitions = new HashSet<BinaryRow>();
+            ThrowingConsumer<InternalRow, Exception> add = row -> {
+                partitions.add(write.getPartition(row).copy());
+                write.write(row);
+            };
+            while (readBatch(table.rowType(), add)) continue;
+            for (var partition : partitions) {
+                for (int bucket = 0; bucket < table.coreOptions().bucket(); bucket++) write.compact(partition, bucket, true);
+            }
             commit.commit(0, write.prepareCommit(true, 0));
         }
     }
@@ -106,7 +133,7 @@ public class Steady {
     static void stream(FileStoreTable table, IOManager io) throws Exception {
         try (var write = table.newWrite("stream").withIOManager(io); var commit = table.newCommit("stream")) {
             System.out.println(WRITTEN);
-            for (long number = 1; copyBatch(write); number++) {
+            for (long number = 1; readBatch(table.rowType(), write::write); number++) {
                 // With deletion vectors, changes are invisible until they are compacted, so the commit waits for that.
                 commit.commit(number, write.prepareCommit(true, number));
                 System.out.println(WRITTEN);
@@ -114,13 +141,11 @@ public class Steady {
         }
     }
 
-    static void scan(FileStoreTable table, IOManager io) throws Exception {
+    static void scan(FileStoreTable table, IOManager io, Path path) throws Exception {
         try (var rows = table.newRead().withIOManager(io).createReader(table.newScan().plan()).toCloseableIterator();
-                var output = new DataOutputStream(new BufferedOutputStream(System.out, 1 << 16))) {
-            while (rows.hasNext()) {
-                var row = rows.next();
-                for (int column = 0; column < COLUMNS.size(); column++) output.writeLong(row.getLong(column));
-            }
+                var output = FILES.newOutputStream(path, true);
+                var writer = PARQUET.createWriterFactory(table.rowType()).create(output, "zstd")) {
+            while (rows.hasNext()) writer.addElement(rows.next());
         }
     }
 }
