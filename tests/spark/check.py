@@ -11,6 +11,7 @@ files a VACUUM took before that, and one whose columns Spark changed, are refuse
 
 import json
 import pathlib
+import random
 import sys
 import tempfile
 
@@ -279,6 +280,27 @@ class Reference:
         self.compare(f"{table} after restores", Bag(self.tidegate.table("read", table)), lambda: self.read(table))
         self.check_feed(table)
 
+    def check_layout(self, layout):
+        """Spark's filters find each row of a table that is laid out by day, also after it has moved to another."""
+        columns = {"id": "string", "seq": "long", "day": "long", "note": "string"}
+        schema = [{"name": name, "type": kind} for name, kind in columns.items()]
+        with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
+            json.dump({"name": layout, "keys": ["id"], "sequence_by": "seq", "schema": schema, layout: ["day"]}, file)
+            file.flush()
+            self.tidegate.run("table", "create", "-f", file.name)
+        dice = random.Random(1)
+        days = {}
+        for seq in range(8):
+            moved = {f"key-{number}": dice.randrange(60) for number in range(0, 40_000, 101 - seq if seq else 1)}
+            rows = [{"id": key, "seq": seq, "day": day, "note": dice.randbytes(250).hex()} for key, day in moved.items()]
+            self.apply(layout, rows)
+            days |= moved
+        for first, last in [(0, 59), (0, 0), (20, 26)]:
+            self.compared += 1
+            found = self.sql(f"SELECT id, day FROM {{}} WHERE day BETWEEN {first} AND {last} ORDER BY id", layout)
+            if list(map(tuple, found)) != sorted(row for row in days.items() if first <= row[1] <= last):
+                self.problems.append(f"{layout}: wrong rows for the days {first} to {last}")
+
     def check_refused(self, table, reason):
         """A batch is refused with a code and words of the reason, and again because of the quarantine."""
         event = {"id": 1, "op": "U", "seq": 3000, "owner": "x", "balance": "1.00"}
@@ -312,6 +334,8 @@ def main(binary, directory):
     reference.check_reorg(PARTITIONED)
     reference.check_far_times("far_times")
     reference.check_definitions("commented")
+    reference.check_layout("partition_by")
+    reference.check_layout("cluster_by")
     reference.check_refusals()
     for problem in reference.problems:
         print(problem, file=sys.stderr)

@@ -36,3 +36,11 @@ def test_a_stream_is_measured_and_matches_the_model(cli, serve, free_port, clust
         assert node.json("table", "list") == []
     else:
         assert 0 < costs["peak_heap_mib"]["coordinator"] < costs["peak_mib"]["coordinator"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("layout", ["partitioned", "clustered"])
+def test_a_fact_table_matches_the_model(cli, layout):
+    options = f"--facts {layout} --rows 400 --events 40 --batches 2 --workers 1 --settle 0".split()
+    subprocess.run([sys.executable, STEADY, "--bin", cli.binary, *options], cwd=cli.cwd, env=cli.env, check=True)
+    assert json.loads((cli.cwd / "steady-report/steady.json").read_text())["is_verified"]

@@ -60,7 +60,18 @@ def test_an_erased_value_is_no_bound(cli, is_deleted: bool) -> None:
     assert commit.name in cli.fails("verify", "t", "--erased", code=None)
 
 
-@pytest.mark.parametrize("settings", [{"iceberg": True}, {"column_mapping": "name"}], ids=["iceberg", "mapped"])
+def test_an_erased_value_is_no_bound_of_an_interval(cli) -> None:
+    load(cli, cluster_by=["born"])
+    cli.run("optimize", "t", "--full")
+    cli.run("erase", "t", "--key", ANN["id"])
+    assert kinds_with_values(cli) == set()
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"iceberg": True}, {"column_mapping": "name"}, {"cluster_by": ["name"]}, {"cluster_by": ["born"]}],
+    ids=["iceberg", "mapped", "clustered-by-masked", "clustered-by-excluded"],
+)
 def test_a_hidden_value_is_no_bound(cli, settings: dict) -> None:
     load(cli, **settings)
     cli.run("table", "hide", "t", "--mask", "name=null", "--mask", "pay=null", "--exclude", "born")

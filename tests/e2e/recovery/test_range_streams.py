@@ -39,6 +39,7 @@ def test_each_worker_owns_ranges_of_an_exact_table(start):
     [
         ("ascending", {"partition_by": ["part"]}),
         ("uuid", HISTORY),
+        ("uuid", {"cluster_by": ["part"]}),
         ("composite", {"change_data_feed": True}),
         ("skewed", {"ignore_null_updates": True}),
     ],

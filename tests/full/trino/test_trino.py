@@ -1,5 +1,6 @@
 """Trino's Delta Lake connector, with its default settings, returns the rows that the events determine."""
 
+import random
 from pathlib import Path
 
 import pytest
@@ -73,3 +74,23 @@ def test_a_timestamp_ntz_key_without_bounds_can_be_filtered(cli, trino):
     cli.apply("t", [{"id": day, "seen": f"2026-03-0{day}T10:00:00"} for day in (1, 2, 3)])
     trino.sql(f"CALL system.register_table('lake', 'by_ntz_key', 'file://{cli.location('t')}')")
     assert trino.sql("SELECT id FROM by_ntz_key WHERE seen > TIMESTAMP '2026-03-03 00:00:00'") == [[3]]
+
+
+@pytest.mark.parametrize("layout", ["partition_by", "cluster_by"])
+def test_day_filters_find_rows_that_moved(cli, trino, layout):
+    columns = {"id": "string", "n": "long", "day": "long", "note": "string"}
+    schema = [{"name": name, "type": kind} for name, kind in columns.items()]
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "n", "schema": schema, layout: ["day"]})
+    dice = random.Random(1)
+    days = {}
+    for version in range(8):
+        moved = {f"key-{number}": dice.randrange(60) for number in range(0, ROWS, 101 - version if version else 1)}
+        notes = (dice.randbytes(250).hex() for _ in moved)
+        cli.apply("t", [{"id": key, "n": version, "day": day, "note": next(notes)} for key, day in moved.items()])
+        days |= moved
+    trino.sql(f"CALL system.register_table('lake', '{layout}', 'file://{cli.location('t')}')")
+
+    assert trino.sql(f'SELECT count(DISTINCT "$path") FROM {layout}')[0][0] > 8
+    for first, last in [(0, 59), (0, 0), (20, 26), (59, 59)]:
+        found = trino.sql(f"SELECT id, day FROM {layout} WHERE day BETWEEN {first} AND {last} ORDER BY id")
+        assert found == sorted([key, day] for key, day in days.items() if first <= day <= last)
