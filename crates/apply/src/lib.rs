@@ -38,6 +38,7 @@ pub mod progress {
 
 pub use events::reject::reject_schema;
 pub use job::batch::{check_supported, execute, execute_with};
+pub use job::cache_fit::CacheFit;
 pub use job::verify;
 pub use maintenance::compaction;
 pub use maintenance::foreign::{ForeignCounts, ForeignWork, Integration, integrate};
@@ -54,7 +55,6 @@ pub use remote_object::{ObjectVersion, RemoteObject};
 pub use resources::limits::Limits;
 pub use resources::observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use resources::{limits, observer};
-pub use table::cache_fit::CacheFit;
 pub use table::context::JobTable;
 pub use table::ranges::{DOMAIN as RANGES_DOMAIN, RangeSize, RangeTarget, TableRanges};
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};

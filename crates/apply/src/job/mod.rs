@@ -12,6 +12,7 @@
 
 mod activity;
 pub(crate) mod batch;
+pub(crate) mod cache_fit;
 mod compact;
 mod copy;
 mod erase;

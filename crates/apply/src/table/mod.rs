@@ -1,6 +1,5 @@
 //! The table as one batch sees it: layout, rules' numbers, index and the files that rows are read from.
 
-pub(crate) mod cache_fit;
 pub(crate) mod context;
 pub(crate) mod digests;
 pub(crate) mod key_span;

@@ -400,6 +400,7 @@ fn a_large_table_is_examined_after_a_share_of_its_files_has_changed() {
 fn share_planner(scope: CompactionScope) -> SharePlanner {
     let starts = (1..8_u8).map(|range| Key::from_iter([range << 4]));
     SharePlanner {
+        by_key: true,
         homes: FileHomes(starts.collect()),
         owners: vec![0, 0, 0, 0, 1, 1, 1, 1],
         scope,

@@ -6,9 +6,9 @@
 use tidegate_change::{Result, TableSpec, Warning, WarningCode};
 use tidegate_delta::TableSnapshot;
 
-use super::progress::index_of;
-use super::ranges::{RangeTarget, TableRanges};
 use crate::events::ranges::key::Key;
+use crate::table::progress::index_of;
+use crate::table::ranges::{RangeTarget, TableRanges};
 
 /// A key range should fill at most this part of a cache, so that a table is divided from half of one.
 const RANGE_PART: u64 = 4;
