@@ -22,7 +22,7 @@ const SINGLE: [&str; 11] = [
 ];
 
 /// Second versions that the dependencies bring and that no choice of ours avoids, with the reason.
-const SEVERAL: [(&str, &str); 28] = [
+const SEVERAL: [(&str, &str); 25] = [
     ("block-buffer", "follows digest"),
     ("crypto-common", "follows digest"),
     ("digest", "follows md-5 and sha2"),
@@ -30,10 +30,6 @@ const SEVERAL: [(&str, &str); 28] = [
     ("sha1", "mysql_common is on 0.10, datafusion on 0.11"),
     ("sha2", "datafusion is on 0.11, others on 0.10"),
     ("base64", "mysql_common is on 0.22, arrow on 0.23"),
-    (
-        "chrono-tz",
-        "openraft's display-more is on 0.8, arrow on 0.10",
-    ),
     ("cpufeatures", "openraft's quorum-set and blake3 differ"),
     ("foldhash", "follows hashbrown"),
     ("getrandom", "ring, rand and tempfile are on three majors"),
@@ -44,8 +40,6 @@ const SEVERAL: [(&str, &str); 28] = [
     ("nix", "object_store and rustyline differ"),
     ("parking_lot", "datafusion and prometheus-client differ"),
     ("parking_lot_core", "follows parking_lot"),
-    ("phf", "follows chrono-tz"),
-    ("phf_shared", "follows phf"),
     ("prettyplease", "tonic-build and prost-build differ"),
     ("num-bigint", "arrow and apache-avro differ"),
     ("rand", "object_store and proptest differ"),

@@ -109,8 +109,8 @@ impl MemberOptions {
         }
     }
 
-    /// The settings of openraft. A leader that restarts goes on without an election only if it is the
-    /// only voter: among several, the others may have committed what its own disk never got.
+    /// The settings of openraft. A leader that restarts campaigns at once only if it is the only voter. Among several,
+    /// the others may have elected another meanwhile.
     pub(super) fn config(&self, is_only_voter: bool) -> Result<Config> {
         // Lease and least election time make the whole: twice this, and once.
         let election = milliseconds(self.election) / 3;

@@ -81,7 +81,7 @@ async fn whoever_waits_for_the_state_looks_when_it_changes_and_not_all_the_time(
 }
 
 #[tokio::test]
-async fn reopening_needs_no_election() {
+async fn reopening_elects_the_only_voter_at_once() {
     let dir = directory();
     let terms = async || {
         let member = Member::open(dir.path(), &options()).await.unwrap();
@@ -89,9 +89,11 @@ async fn reopening_needs_no_election() {
         assert_eq!(status.leader, Some(member.node()));
         (status.term, status.applied_index)
     };
-    let first = terms().await;
-    for _ in 0..3 {
-        assert_eq!(terms().await, first, "opening alone writes nothing");
+    terms().await;
+    let (term, index) = terms().await;
+    for opening in 1..=3 {
+        // A new term keeps a log id from being used twice. It costs one entry.
+        assert_eq!(terms().await, (term + opening, index + opening));
     }
 }
 

@@ -199,12 +199,13 @@ async fn a_member_moves_to_another_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_its_leader_left_half_done_is_ended() {
-    let mut group = Group::of(4, |_| {}).await;
+    let mut group = Group::of(5, |_| {}).await;
     let leader = group.leader().await;
-    let removed = (leader + 1) % 4;
-    let gone = group.member(removed).node();
+    // The removal of one voter would take a single step.
+    let removed = [1, 2].map(|step| (leader + step) % 5);
+    let gone = removed.map(|number| group.member(number).node());
     let node = group.member(leader).node();
-    let others: Vec<usize> = (0..4).filter(|number| *number != leader).collect();
+    let others: Vec<usize> = (0..5).filter(|number| *number != leader).collect();
     // The others hear of the first step, and their leader does not hear that they did.
     for other in &others {
         let other = group.member(*other).node();
@@ -212,7 +213,7 @@ async fn a_change_that_its_leader_left_half_done_is_ended() {
         group.network.set_fault(node, other, fault);
     }
     let raft = group.member(leader).raft.clone();
-    let removal = ChangeMembers::RemoveVoters(BTreeSet::from([gone]));
+    let removal = ChangeMembers::RemoveVoters(BTreeSet::from(gone));
     let change = tokio::spawn(async move { raft.change_membership(removal, false).await });
     until("the others hear of the change", || {
         let hears = |other: &usize| group.member(*other).status().is_changing;
@@ -226,9 +227,14 @@ async fn a_change_that_its_leader_left_half_done_is_ended() {
         .change(async |leader| leader.finish_change().await)
         .await
         .unwrap();
-    group.end(removed);
+    for number in removed {
+        group.end(number);
+    }
     let heir = group.leader().await;
     let status = group.member(heir).status();
     assert!(!status.is_changing, "{status:?}");
-    assert!(status.member(gone).is_none(), "{status:?}");
+    assert!(
+        gone.iter().all(|node| status.member(*node).is_none()),
+        "{status:?}"
+    );
 }
