@@ -92,7 +92,8 @@ class EventTable:
         """Compares the feed of one commit with the difference between the versions before and after it."""
         rows = "SELECT id, v, day::text AS day FROM delta_scan('{}/{}', version => {})"
         before, after = (rows.format(lake, self.name, own) for own in (version - 1, version))
-        expected = f"SELECT *, false FROM ({before} EXCEPT {after}) UNION ALL SELECT *, true FROM ({after} EXCEPT {before})"
+        removed, added = f"({before} EXCEPT {after})", f"({after} EXCEPT {before})"
+        expected = f"SELECT *, false FROM {removed} UNION ALL SELECT *, true FROM {added}"
         reader.register("changes", pyarrow.Table.from_pylist(changes))
         found = "SELECT id, v, day, _change_type IN ('insert', 'update_postimage') FROM changes"
         return count_differences(reader, expected, found)

@@ -87,7 +87,8 @@ def columns(numbers: Integers, sequence: int, loaded_rows: int) -> dict[str, pa.
 def checked_values(values: dict[str, pa.Array]) -> Integers:
     """The part of each row's digest that these columns give."""
     parts = [values["day"].cast(pa.int32()), values["invoice"], values["quantity"], pc.binary_length(values["note"])]
-    return np.sum([part.to_numpy() for part in parts], axis=0, dtype=np.int64)
+    total: Integers = np.sum([part.to_numpy() for part in parts], axis=0, dtype=np.int64)
+    return total
 
 
 def updated_keys(random: np.random.Generator, count: int, loaded_rows: int, keys: int) -> Integers:

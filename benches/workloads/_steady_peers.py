@@ -1,8 +1,8 @@
 """The same stream on Apache Paimon and on delta-rs, each in one process on a local disk.
 
-A peer runs as `COMMAND load|stream|scan DIRECTORY SETTINGS`. It reads the path of one Parquet file of events from each line
-of stdin. `stream` prints the bytes that it has written when it is ready and after each commit, and `scan` writes the
-table's rows to `rows.parquet` in the directory.
+A peer runs as `COMMAND load|stream|scan DIRECTORY SETTINGS`. It reads the path of one Parquet file of events from each
+line of stdin. `stream` prints the bytes that it has written when it is ready and after each commit, and `scan` writes
+the table's rows to `rows.parquet` in the directory.
 """
 
 import json
@@ -29,7 +29,11 @@ PAIMON_TYPES = {"long": "BIGINT", "integer": "INT", "timestamp": "TIMESTAMP(6) W
 # Paimon's buckets and caches were tuned on 10 and 100 million narrow rows.
 BUCKET_ROWS = 25_000_000
 TABLE_OPTIONS = {"file.format": "parquet", "sequence.field": "seq", "spill-compression": "lz4"}
-STREAM_OPTIONS = {"deletion-vectors.enabled": "true", "cache-page-size": "4kb", "lookup.cache-spill-compression": "none"}
+STREAM_OPTIONS = {
+    "deletion-vectors.enabled": "true",
+    "cache-page-size": "4kb",
+    "lookup.cache-spill-compression": "none",
+}
 LARGE_OPTIONS = {"lookup.cache-max-memory-size": "384mb", "lookup.cache.high-priority-pool-ratio": "0.6"}
 
 
@@ -88,8 +92,8 @@ class Peer(ABC):
             sys.exit(f"the table of {self.name} differs from the model: expected {expected}, found {found}")
         changes = batches * shape.events
         return (
-            f"{self.name} takes {shown(seconds / changes * 1e6)} CPU µs and writes {shown((written - before) / changes)} "
-            f"bytes per change{self.omitted}, with a peak of {shown(peak)} MiB."
+            f"{self.name} takes {shown(seconds / changes * 1e6)} CPU µs and writes "
+            f"{shown((written - before) / changes)} bytes per change{self.omitted}, with a peak of {shown(peak)} MiB."
         )
 
 
@@ -104,7 +108,8 @@ class Paimon(Peer):
         maven = ["mvn", "-q", "-B", "-f", str(PEERS / "paimon/pom.xml"), f"-Dmaven.repo.local={TARGET}/tools/maven"]
         subprocess.run([*maven, "dependency:copy-dependencies", f"-DoutputDirectory={libraries}"], check=True)
         classes = f"{libraries}:{libraries}/*"
-        subprocess.run(["javac", "-proc:none", "-cp", classes, "-d", libraries, PEERS / "paimon/Steady.java"], check=True)
+        source = PEERS / "paimon/Steady.java"
+        subprocess.run(["javac", "-proc:none", "-cp", classes, "-d", libraries, source], check=True)
         return ["java", "-XX:+UseParallelGC", "-Xmx4g", "-cp", classes, "Steady"]
 
     def settings(self, shape: Shape, step: str) -> dict[str, object]:

@@ -139,7 +139,7 @@ class Stream:
             yield self.batch_of(np.arange(start, min(self.shape.rows, start + step)), deletes=0)
 
     def next_batch(self) -> Batch:
-        """90% updates, 5% inserts and 5% deletes, or 48%, 50% and 2% of facts. An update of a deleted key inserts it."""
+        """90% updates, 5% inserts and 5% deletes, or 48%, 50% and 2% of facts. Updating a deleted key inserts it."""
         inserts = self.shape.inserts
         numbers = np.concatenate([self.changed_keys(self.shape.events - inserts), self.keys + np.arange(inserts)])
         self.keys += inserts

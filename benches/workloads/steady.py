@@ -1,7 +1,7 @@
 """What a long stream of changes costs on a large table, including all maintenance.
 
-Loads a table into a cluster, applies batches of updates, inserts and deletes without pauses, and compares the table with
-a model. Temporary files, and a local cluster's lake, are stored in TMPDIR.
+Loads a table into a cluster, applies batches of updates, inserts and deletes without pauses, and compares the table
+with a model. Temporary files, and a local cluster's lake, are stored in TMPDIR.
 """
 
 import argparse
@@ -60,7 +60,7 @@ def argument_parser() -> argparse.ArgumentParser:
     add = parser.add_argument_group("table and stream").add_argument
     add("--rows", type=positive, default=100_000_000, help="rows in the table (default: 100 million)")
     add("--width", type=positive, default=0, help="add a column of this many random characters to the four integers")
-    add("--facts", choices=LAYOUTS, help="30 columns over 365 days in this layout; half inserts, half mostly recent changes")
+    add("--facts", choices=LAYOUTS, help="30 columns over 365 days in this layout, with mostly recent changes")
     add("--key", choices=KEY_COLUMNS, help="ascending integers (default), UUIDs (with --facts), or a tenant and an id")
     add("--recent", type=float, default=0, help="share of the changes in the latest 1%% of the keys (default: uniform)")
     add("--events", type=positive, default=50_000, help="changes in a batch (default: 50,000)")

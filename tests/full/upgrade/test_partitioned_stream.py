@@ -1,4 +1,4 @@
-"""A partitioned table stays exact while its cluster is upgraded node by node. `cluster_by` waits for the new protocol."""
+"""A partitioned table stays exact while its cluster is upgraded node by node."""
 
 import hashlib
 import json
@@ -15,7 +15,8 @@ CLUSTER_BY_PROTOCOL = 11
 ROWS = 20_000
 DAYS = 60
 COLUMNS = {"id": "string", "seq": "long", "day": "long"}
-SPEC = {"keys": ["id"], "sequence_by": "seq", "schema": [{"name": name, "type": kind} for name, kind in COLUMNS.items()]}
+SCHEMA = [{"name": name, "type": kind} for name, kind in COLUMNS.items()]
+SPEC = {"keys": ["id"], "sequence_by": "seq", "schema": SCHEMA}
 
 
 class Stream:
