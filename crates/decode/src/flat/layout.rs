@@ -162,7 +162,18 @@ impl<'a> Header<'a> {
             .files
             .text_export
             .map_or(DELIMITERS, |_| text_export::DELIMITERS);
-        for delimiter in declared.unwrap_or(usual) {
+        let delimiters = declared.unwrap_or(usual);
+        // With a wrong delimiter, a header is one cell, and would pass for the row of a file with one column.
+        let has_header = || {
+            let is_header = |delimiter: &u8| {
+                let (dialect, start) = start_of(plan, bytes, *delimiter);
+                let rows = Self::candidates(start, dialect);
+                rows.first()
+                    .is_some_and(|row| !row.is_single() && row.known(plan) > 0)
+            };
+            plan.files.headerless.is_none() && delimiters.iter().any(is_header)
+        };
+        for delimiter in delimiters {
             let (dialect, start) = start_of(plan, bytes, *delimiter);
             if let Some(names) = export_names(plan, start.clone()) {
                 return Ok(Some(Self::given(names, dialect, start.lines(), start)));
@@ -170,6 +181,7 @@ impl<'a> Header<'a> {
             let rows = Self::candidates(start.clone(), dialect);
             if let Some(first) = rows.first()
                 && let Some(names) = given_names(plan, file, &first.names)?
+                && !(first.is_single() && has_header())
             {
                 return Ok(Some(Self::given(names, dialect, first.line, start)));
             }
