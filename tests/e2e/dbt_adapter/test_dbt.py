@@ -84,7 +84,8 @@ def test_a_project_builds_while_a_mirror_holds_the_directory(dbt, postgres, cli,
     with database.running() as diagnostics:
         eventually(lambda: diagnostics() and "south" in cli.run("read", "shop.orders", code=None).stdout)
         dbt.run("build")
-        assert "a full refresh was requested" in dbt.run("run", "--select", "revenue", "--full-refresh")
+        dbt.run("run", "--select", "revenue", "--full-refresh")
+        assert cli.json("table", "history", "gold.revenue")[0]["recompute_reason"] == "a full refresh was requested"
         database.sql("UPDATE orders SET region = 'north'")
         eventually(lambda: cli.json("read", "gold.revenue") == [{"manager": NORTH, "total": 55}])
 

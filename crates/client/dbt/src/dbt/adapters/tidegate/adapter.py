@@ -2,6 +2,8 @@
 
 import hashlib
 from collections.abc import Callable
+from itertools import islice
+from typing import Any
 
 import agate
 from dbt.adapters.base import available
@@ -14,9 +16,12 @@ from dbt_common.exceptions import DbtDatabaseError
 
 import tidegate
 
-from . import seeds
-from .connections import TidegateConnectionManager
+from . import core_extensions, quoted_names, seeds
+from .connections import TidegateConnectionManager, note_warning
 from .relation import TidegateColumn, TidegateRelation, quote
+
+# Each double-quoted string costs the server one plan of the model.
+_QUOTED_STRINGS_MAX = 100
 
 
 def _code(error: DbtDatabaseError) -> str | None:
@@ -42,6 +47,10 @@ class TidegateAdapter(SparkAdapter):
     get_catalog = SQLAdapter.get_catalog
     _get_one_catalog = SQLAdapter._get_one_catalog
 
+    def __init__(self, config: Any, *arguments: Any) -> None:
+        super().__init__(config, *arguments)
+        core_extensions.summarize_warnings()
+
     @classmethod
     def is_cancelable(cls) -> bool:
         return False
@@ -53,6 +62,39 @@ class TidegateAdapter(SparkAdapter):
     @available
     def literal(self, value: object) -> str:
         return tidegate.sql_literal(value)
+
+    @available
+    def note_warning(self, message: str) -> None:
+        note_warning(message)
+
+    @available
+    def project_flag(self, name: str) -> bool | None:
+        """A flag of dbt_project.yml, or None if the project has not decided."""
+        value = self.config.flags.get(name)
+        return None if value is None else bool(value)
+
+    @available
+    def double_quoted_column(self, query: str) -> str | None:
+        """The first double-quoted string that is also a valid name in its place."""
+        candidates = list(islice(quoted_names.as_names(query), _QUOTED_STRINGS_MAX))
+        if not candidates or self._has_double_quoted_names():
+            return None
+        # Unlike `execute`, this does not log each failure.
+        session = self.connections.get_thread_connection().handle.session(on_warning=lambda _: None)
+        for text, named in candidates:
+            try:
+                session.sql(f"describe query {named}")
+            except tidegate.TidegateError as error:
+                if error.code not in ("UNKNOWN_COLUMN", "INVALID_EXPRESSION", "UNSUPPORTED", "TABLE_NOT_FOUND"):
+                    raise DbtDatabaseError(str(error)) from error
+            else:
+                return text
+        return None
+
+    def _has_double_quoted_names(self) -> bool:
+        keys = "spark.sql.ansi.doubleQuotedIdentifiers", "spark.sql.ansi.enabled"
+        quotes, ansi = (str(self.execute(f"set {key}", fetch=True)[1][0][1]).strip("'").lower() for key in keys)
+        return quotes == "true" and ansi != "false"
 
     def valid_incremental_strategies(self) -> list[str]:
         return ["append", "merge", "delete+insert", "insert_overwrite", "microbatch"]

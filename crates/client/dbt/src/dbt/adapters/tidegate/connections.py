@@ -1,5 +1,6 @@
 """Profiles and connections. Threads share one client, because only one node can hold a local directory."""
 
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,13 +11,18 @@ from dbt.adapters.contracts.connection import AdapterResponse, Connection, Conne
 from dbt.adapters.events.logging import AdapterLogger
 from dbt.adapters.exceptions import FailedToConnectError
 from dbt.adapters.sql import SQLConnectionManager
-from dbt_common.exceptions import DbtDatabaseError
+from dbt_common.events.contextvars import get_node_info
+from dbt_common.exceptions import DbtConfigError, DbtDatabaseError
 
 import tidegate
 
+from . import core_extensions
 from .relation import quote
 
 logger = AdapterLogger("Tidegate")
+
+# The server's remedy for a view that needs a schedule, which a model cannot use as it is.
+_SCHEDULE_REMEDY = re.compile(r"run SET tidegate\.schedules = true and declare it with SCHEDULE EVERY")
 
 
 @dataclass(kw_only=True)
@@ -37,8 +43,16 @@ class TidegateCredentials(Credentials):
     timeout: float | None = None
     retry_timeout: float = 30
     settings: dict[str, Any] = field(default_factory=dict)
+    # What packages see as `target.type`.
+    target_type: str = "tidegate"
 
     _ALIASES = {"catalog": "database"}
+
+    def __post_init__(self) -> None:
+        if self.target_type not in ("tidegate", "spark"):
+            raise DbtConfigError(f"target_type: expected spark or tidegate, found {self.target_type}")
+        if self.target_type != "tidegate":
+            core_extensions.present_target_type()
 
     @property
     def type(self) -> str:
@@ -49,7 +63,7 @@ class TidegateCredentials(Credentials):
         return str(self.endpoint or self.local)
 
     def _connection_keys(self) -> tuple[str, ...]:
-        return "endpoint", "local", "database", "schema"
+        return "endpoint", "local", "database", "schema", "target_type"
 
     def connect(self) -> tidegate.Connection:
         return tidegate.connect(
@@ -85,6 +99,18 @@ def _refresh_views_that_are_behind(client: tidegate.Connection) -> None:
             logger.warning("failed to bring {} up to date: {}", name, error)
 
 
+def note_warning(message: str) -> None:
+    """Adds a warning about the current node to the summary."""
+    if node_id := get_node_info().get("unique_id"):
+        core_extensions.add_warning(node_id, message)
+
+
+def _warn_of_statement(connection: Connection, line: str) -> None:
+    line = _SCHEDULE_REMEDY.sub("give the model the setting `refresh: schedule every 1 day`", line)
+    logger.warning("{}: {}", connection.name, line)
+    note_warning(line)
+
+
 class TidegateConnectionManager(SQLConnectionManager):
     """Gives each dbt connection a SQL session of its own, which ends with its model."""
 
@@ -100,7 +126,7 @@ class TidegateConnectionManager(SQLConnectionManager):
             return connection
         try:
             client = cls._client(connection.credentials)
-            session = client.session(on_warning=lambda line: logger.warning("{}: {}", connection.name, line))
+            session = client.session(on_warning=lambda line: _warn_of_statement(connection, line))
             for key, value in connection.credentials.settings.items():
                 session.sql(f"SET {key} = {value}")
         except (tidegate.TidegateError, OSError, ValueError) as error:
@@ -137,10 +163,18 @@ class TidegateConnectionManager(SQLConnectionManager):
 
     @classmethod
     def get_response(cls, cursor: tidegate.Cursor) -> AdapterResponse:
-        lines = (cursor.statusmessage or "OK").splitlines()
-        if reason := cursor.summary.get("full_refresh_reason"):
-            lines = [*(line for line in lines if not line.endswith(reason)), f"not incremental, because {reason}"]
-        return AdapterResponse("; ".join(lines), rows_affected=cursor.rowcount if cursor.rowcount >= 0 else None)
+        count = cursor.rowcount if cursor.rowcount >= 0 else None
+        parts = []
+        if count is not None:
+            # The affected rows also count each stored row that a new one replaces.
+            deleted = cursor.summary.get("num_deleted_rows", 0)
+            written = count - deleted
+            parts.append(f"{written} {'row' if written == 1 else 'rows'}")
+            parts += [f"{deleted} deleted"] if deleted > written else []
+        if "full_refresh_reason" in cursor.summary:
+            reason = cursor.summary["full_refresh_reason"]
+            parts = [*(parts or ["no new input"]), f"not incremental, because {reason}" if reason else "incremental"]
+        return AdapterResponse(", ".join(parts) or "OK", rows_affected=count)
 
     def cancel(self, connection: Connection) -> None:
         """The server runs a statement that writes to its end, so dbt waits for it."""

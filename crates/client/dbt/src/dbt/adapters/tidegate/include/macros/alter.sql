@@ -34,6 +34,6 @@
 
 {% macro tidegate__apply_grants(relation, grant_config, should_revoke=true) %}
   {% if grant_config %}
-    {% do exceptions.warn(relation ~ ': grants were not applied, because the roles of a token decide its access') %}
+    {% do tidegate_warn(relation ~ ': grants were not applied, because the roles of a token decide its access') %}
   {% endif %}
 {% endmacro %}

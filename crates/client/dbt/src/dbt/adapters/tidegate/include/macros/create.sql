@@ -69,7 +69,7 @@
     {% do definitions.append(words | join(' ')) %}
   {% endfor %}
   {% if relation.is_materialized_view and constraints | selectattr('type', 'eq', 'primary_key') | selectattr('warn_unenforced') | list %}
-    {% do exceptions.warn(model.name ~ ': the primary key of a materialized view is not enforced') %}
+    {% do tidegate_warn(model.name ~ ': the primary key of a materialized view is not enforced') %}
   {% endif %}
   {{ return(definitions + adapter.render_raw_model_constraints(constraints)) }}
 {% endmacro %}

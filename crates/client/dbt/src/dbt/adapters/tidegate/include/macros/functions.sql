@@ -4,11 +4,13 @@
   timestampadd({{ datepart }}, {{ interval }}, {{ from_date_or_timestamp }})
 {%- endmacro %}
 
-{# Counts the boundaries between two times. dbt's weeks start on Sunday, a day before those of date_trunc. #}
+{# Counts the boundaries between two times. dbt's weeks start on Sunday, a day before those of date_trunc and Databricks. #}
 {% macro tidegate__datediff(first_date, second_date, datepart) -%}
+  {%- set difference = 'dbt.datediff starts weeks on Sunday, whereas Databricks starts them on Monday' -%}
+  {%- set shifts = datepart | lower == 'week' and not tidegate_follows_flag('use_databricks_functions', execute, difference) -%}
   timestampdiff({{ datepart }}
   {%- for time in [first_date, second_date] -%}
-    , date_trunc('{{ datepart }}', cast({{ time }} as timestamp){{ ' + interval 1 day' if datepart | lower == 'week' }})
+    , date_trunc('{{ datepart }}', cast({{ time }} as timestamp){{ ' + interval 1 day' if shifts }})
   {%- endfor %})
 {%- endmacro %}
 
@@ -21,7 +23,14 @@
 {%- endmacro %}
 
 {% macro tidegate__split_part(string_text, delimiter_text, part_number) -%}
-  split_part({{ string_text }}, {{ delimiter_text }}, {{ part_number }})
+  {%- set part -%}split_part({{ string_text }}, {{ delimiter_text }}, {{ part_number }}){%- endset -%}
+  {%- set difference = 'dbt.split_part returns an empty string for a missing part, whereas Databricks returns NULL' -%}
+  {%- if tidegate_follows_flag('use_databricks_functions', execute, difference) -%}
+    case when length({{ string_text }}) - length(replace({{ string_text }}, {{ delimiter_text }}, ''))
+      >= (abs({{ part_number }}) - 1) * length({{ delimiter_text }}) then {{ part }} end
+  {%- else -%}
+    {{ part }}
+  {%- endif -%}
 {%- endmacro %}
 
 {% macro tidegate__escape_single_quotes(expression) -%}

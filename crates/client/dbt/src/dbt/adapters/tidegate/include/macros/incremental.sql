@@ -2,7 +2,8 @@
 
 {% materialization incremental, adapter='tidegate' %}
   {% set relation = this.incorporate(type='table') %}
-  {% set strategy = adapter.get_incremental_strategy_macro(context, config.get('incremental_strategy') or 'merge') %}
+  {% set strategy_name = config.get('incremental_strategy') or 'merge' %}
+  {% set strategy = adapter.get_incremental_strategy_macro(context, strategy_name) %}
   {% call tidegate_with_hooks(relation) %}
     {% set existing = load_cached_relation(relation) %}
     {% if not existing or not existing.is_table or should_full_refresh() %}
@@ -12,9 +13,12 @@
       {% set new_rows = make_temp_relation(relation) %}
       {% do run_query(create_temporary_view(new_rows, sql)) %}
       {% set on_schema_change = incremental_validate_on_schema_change(config.get('on_schema_change')) %}
+      {% if on_schema_change == 'ignore' and strategy_name == 'merge' and tidegate_is_on('merge_with_schema_evolution') %}
+        {% set on_schema_change = 'append_new_columns' %}
+      {% endif %}
       {% set columns = process_schema_changes(on_schema_change, new_rows, relation) %}
       {% for column in adapter.widen_columns(relation, new_rows) %}
-        {% set report = exceptions.raise_database_error if on_schema_change == 'sync_all_columns' else exceptions.warn %}
+        {% set report = exceptions.raise_database_error if on_schema_change == 'sync_all_columns' else tidegate_warn %}
         {% do report(tidegate_unfit_message(relation, column) ~ '; run it with --full-refresh') %}
       {% endfor %}
       {% call statement('main') %}
@@ -65,32 +69,86 @@
   insert into {{ arguments.target_relation }} by name {{ tidegate_new_rows(arguments) }}
 {% endmacro %}
 
-{% macro tidegate__get_incremental_merge_sql(arguments) %}
-  {{ default__get_incremental_merge_sql(arguments) if arguments.unique_key else get_incremental_append_sql(arguments) }}
+{% macro tidegate_is_on(setting) %}
+  {{ return(config.get(setting) | lower == 'true') }}
 {% endmacro %}
 
-{# dbt-spark assigns `*`, which fails once the model has lost a column. #}
-{% macro tidegate__get_merge_sql(target, source, unique_key, dest_columns, incremental_predicates=none) %}
-  {{ return(default__get_merge_sql(target, source, unique_key, dest_columns, incremental_predicates)) }}
+{% macro tidegate__get_incremental_merge_sql(arguments) %}
+  {% set has_clauses = config.get('not_matched_condition') or config.get('not_matched_by_source_action') or tidegate_is_on('skip_not_matched_step') %}
+  {{ default__get_incremental_merge_sql(arguments) if arguments.unique_key or has_clauses else get_incremental_append_sql(arguments) }}
 {% endmacro %}
+
+{# Has the options of dbt-databricks. It names the columns, because `*` fails once the model has lost one. #}
+{% macro tidegate__get_merge_sql(target, source, unique_key, dest_columns, incremental_predicates=none) %}
+  {% set stored = config.get('target_alias') or 'DBT_INTERNAL_DEST' %}
+  {% set new = config.get('source_alias') or 'DBT_INTERNAL_SOURCE' %}
+  {% set keys = tidegate_columns(unique_key, dest_columns) %}
+  {% set equals = keys and tidegate_key_operator(target, source, keys) %}
+  {% set updated = get_merge_update_columns(config.get('merge_update_columns'), config.get('merge_exclude_columns'), dest_columns) %}
+  {% set unmatched_action = (config.get('not_matched_by_source_action') or '') | trim %}
+
+  merge into {{ target }} as {{ stored }}
+  using {{ source }} as {{ new }}
+  on {{ 'true' if keys else 'false' }}
+    {%- for key in keys %} and {{ new }}.{{ key }} {{ equals }} {{ stored }}.{{ key }}{% endfor %}
+    {%- for predicate in tidegate_list(incremental_predicates) %} and ({{ predicate }}){% endfor %}
+  {%- if keys and not tidegate_is_on('skip_matched_step') %}
+  when matched {{ tidegate_condition('matched_condition') }} then update set
+    {%- for column in tidegate_columns(updated, dest_columns) %} {{ column }} = {{ new }}.{{ column }}{{ ',' if not loop.last }}{% endfor %}
+  {%- endif %}
+  {%- if not tidegate_is_on('skip_not_matched_step') %}
+  when not matched {{ tidegate_condition('not_matched_condition') }} then insert ({{ dest_columns | join(', ', attribute='quoted') }})
+    values ({% for column in dest_columns %}{{ new }}.{{ column.quoted }}{{ ', ' if not loop.last }}{% endfor %})
+  {%- endif %}
+  {#- Databricks ignores any other action, such as `ignore`. #}
+  {%- if unmatched_action | lower == 'delete' or (unmatched_action | lower).startswith('update') %}
+  when not matched by source {{ tidegate_condition('not_matched_by_source_condition') }} then {{ unmatched_action }}
+  {%- endif %}
+{% endmacro %}
+
+{# The items of a setting as SQL. One that names a column is quoted, and any other is an expression or already quoted. #}
+{% macro tidegate_columns(setting, columns) %}
+  {% set names, items = columns | map(attribute='name') | map('lower') | list, [] %}
+  {% for item in tidegate_list(setting) | map('trim') if item %}
+    {% do items.append(adapter.quote(item) if item | lower in names else item) %}
+  {% endfor %}
+  {{ return(items) }}
+{% endmacro %}
+
+{% macro tidegate_condition(setting) -%}
+  {{ 'and (' ~ config.get(setting) ~ '\n)' if config.get(setting) }}
+{%- endmacro %}
 
 {% macro tidegate__get_merge_update_columns(update_columns, exclude_columns, dest_columns) %}
   {{ return(default__get_merge_update_columns(update_columns, exclude_columns, dest_columns)) }}
 {% endmacro %}
 
 {% macro tidegate__get_incremental_delete_insert_sql(arguments) %}
-  {% if arguments.unique_key %}
-    {% set equals = '<=>' if adapter.behavior.enable_truthy_nulls_equals_macro.no_warn else '=' %}
-    {{ tidegate_replace_groups(arguments, tidegate_list(arguments.unique_key), equals) }}
-  {% else %}
+  {% set keys = tidegate_columns(arguments.unique_key, arguments.dest_columns) %}
+  {% set predicates = tidegate_list(arguments.incremental_predicates) %}
+  {% set difference = 'incremental_predicates select the stored rows to delete, whereas on Databricks they select the new rows' %}
+  {% if not keys %}
     {{ get_incremental_append_sql(arguments) }}
+  {% elif tidegate_follows_flag('use_replace_on_for_delete_insert', predicates, difference) %}
+    {% set selected = '(select * from ' ~ arguments.temp_relation ~ ' where ' ~ tidegate_all_of(predicates) ~ ')' %}
+    {{ tidegate_replace_groups(dict(arguments, temp_relation=selected, incremental_predicates=none), keys, '<=>') }}
+  {% else %}
+    {{ tidegate_replace_groups(arguments, keys, tidegate_key_operator(arguments.target_relation, arguments.temp_relation, keys)) }}
   {% endif %}
 {% endmacro %}
 
 {% macro tidegate__get_incremental_insert_overwrite_sql(arguments) %}
-  {% set partition_by = config.get('partition_by', validator=validation.any[list, basestring]) %}
-  {% if partition_by %}
-    {{ tidegate_replace_groups(arguments, tidegate_list(partition_by), '<=>') }}
+  {% set groups = tidegate_list(config.get('partition_by', validator=validation.any[list, basestring])) %}
+  {% set clusters = tidegate_list(config.get('liquid_clustered_by')) %}
+  {% set difference = 'insert_overwrite replaced the whole table, whereas Databricks replaces only the clusters that have new rows' %}
+  {% if not groups and tidegate_follows_flag('use_replace_on_for_insert_overwrite', clusters, difference) %}
+    {% set groups = clusters %}
+  {% endif %}
+  {% if groups %}
+    {% if arguments.incremental_predicates %}
+      {% do tidegate_warn(model.name ~ ': incremental_predicates limit the rows that insert_overwrite replaces, whereas Databricks ignores them') %}
+    {% endif %}
+    {{ tidegate_replace_groups(arguments, tidegate_columns(groups, arguments.dest_columns), '<=>') }}
   {% else %}
     insert overwrite {{ arguments.target_relation }} by name {{ tidegate_new_rows(arguments) }}
   {% endif %}
@@ -100,8 +158,13 @@
   insert into {{ arguments.target_relation }} by name
   replace where {{ config.get('event_time') }} >= timestamp '{{ model.batch.event_time_start }}'
     and {{ config.get('event_time') }} < timestamp '{{ model.batch.event_time_end }}'
+    and {{ tidegate_all_of(tidegate_list(arguments.incremental_predicates)) }}
   {{ tidegate_new_rows(arguments) }}
 {% endmacro %}
+
+{% macro tidegate_all_of(predicates) -%}
+  true{% for predicate in predicates %} and ({{ predicate }}){% endfor %}
+{%- endmacro %}
 
 {# Inserts the new rows, and deletes the stored rows with their keys. The source has an extra row for each key, which
    alone can match. Its columns are renamed, so that a predicate need not qualify those of the table. #}
@@ -119,7 +182,7 @@
   ) as DBT_INTERNAL_SOURCE
   on dbt_deletes
     {%- for key in keys %} and ({{ key }}) {{ equals }} dbt_key_{{ loop.index }}{% endfor %}
-    {%- for predicate in arguments.incremental_predicates or [] %} and ({{ predicate }}){% endfor %}
+    {%- for predicate in tidegate_list(arguments.incremental_predicates) %} and ({{ predicate }}){% endfor %}
   when matched then delete
   when not matched and not dbt_deletes then insert ({{ columns | join(', ') }})
     values ({% for column in columns %}dbt_value_{{ loop.index }}{{ ', ' if not loop.last }}{% endfor %})

@@ -3,6 +3,7 @@
   {% do run_hooks(pre_hooks, inside_transaction=false) %}
   {% do run_hooks(pre_hooks) %}
   {% do tidegate_run_header() %}
+  {% do tidegate_warn_of_differences() %}
   {% do caller() %}
   {% do apply_grants(relation, config.get('grants'), should_revoke=false) %}
   {% do run_hooks(post_hooks) %}
@@ -76,6 +77,7 @@
 {# dbt-spark's snapshots and clones require a file_format, and its snapshots mishandle composite keys. #}
 {% materialization snapshot, adapter='tidegate' %}
   {% do tidegate_run_header() %}
+  {% do tidegate_warn_of_differences() %}
   {{ return(materialization_snapshot_default()) }}
 {% endmaterialization %}
 
