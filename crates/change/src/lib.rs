@@ -44,6 +44,7 @@ pub mod store;
 pub mod temp_rows;
 pub mod text;
 pub mod types;
+pub mod usage;
 pub mod variant;
 pub mod view;
 mod warning;

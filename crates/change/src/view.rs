@@ -70,6 +70,9 @@ pub struct ViewFacts {
     pub obstacles: Obstacles,
     /// Whether an earlier release computed it with another plan, which may have had a fault.
     pub has_outdated_plan: bool,
+    /// How long its last refresh took, if that was recorded.
+    pub refresh_ms: Option<u64>,
+    pub was_recomputed: bool,
 }
 
 /// How much of an input a view has read.
@@ -108,6 +111,10 @@ pub struct ViewStatus {
     /// The error code of the failed refresh.
     pub code: Option<String>,
     pub hint: Option<String>,
+    /// How long its last refresh took.
+    pub refresh_seconds: Option<f64>,
+    /// The method of that refresh: `incremental` or `recomputed`.
+    pub refresh_method: Option<String>,
 }
 
 impl ViewStatus {
@@ -123,7 +130,14 @@ impl ViewStatus {
         let outdated = view
             .interval
             .map_or(ViewState::Stale, |_| ViewState::Behind);
+        let method = if view.was_recomputed {
+            "recomputed"
+        } else {
+            "incremental"
+        };
         let mut status = Self {
+            refresh_seconds: view.refresh_ms.map(|ms| ms as f64 / 1e3),
+            refresh_method: view.refresh_ms.map(|_| method.to_owned()),
             name: name.to_owned(),
             state: ViewState::Current,
             lag_seconds: None,

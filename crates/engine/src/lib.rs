@@ -10,7 +10,8 @@
 //! - [`access`]: callers, permissions and the audit log; [`memory`]: budgets and admission; [`batches`]: their status;
 //! - [`stores`] opens object stores, and `lake` locates tables in them;
 //! - [`spool`] holds uploads, and [`input`] lists the files of a batch;
-//! - [`reader`] describes tables, and reads their rows and changes; [`views`] reads how current views are;
+//! - [`reader`] describes tables, and reads their rows and changes; [`views`] reads how current views are, and
+//!   `storage` how much space tables take;
 //! - [`embedded`] commits batches and statements, and runs the maintenance that follows them;
 //! - [`lineage`] records what a derived table has read, and [`view_state`] names the private tables of views;
 //! - [`privacy`] erases keys and hides columns, and [`export`](mod@export) copies whole tables.
@@ -32,6 +33,7 @@ pub mod privacy;
 pub mod reader;
 pub mod runtime;
 pub mod spool;
+mod storage;
 pub mod stores;
 pub mod upstream;
 pub mod view_state;
@@ -55,11 +57,13 @@ pub use reader::description::{HistoryLine, TableCondition, TableDescription, Tab
 pub use reader::key_ranges::KeyRangeInfo;
 pub use reader::tickets::{Opened, open as open_ticket};
 pub use spool::{RangeReader, RangeWriter, StagedRange};
+pub use storage::StorageMeter;
 pub use stores::RemoteStores;
 pub use tidegate_apply::Guard;
 pub use tidegate_apply::erasure::Search as ErasureSearch;
 pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Limits, TableCheck};
 pub use tidegate_change::{Error, Result};
+pub use tidegate_cluster::coordinator::RefreshMetrics;
 pub use tidegate_cluster::metadata::ProducerSequence;
 pub use tidegate_cluster::{ConflictCounts, Restored, VacuumReport};
 pub use tidegate_decode::FileFormat;

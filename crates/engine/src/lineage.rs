@@ -1,10 +1,12 @@
 //! The tables and versions from which a table's rows were derived. Each derived commit stores them in a Delta domain.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidegate_change::clock::Clock;
 use tidegate_change::spec::ResolvedSpec;
 pub use tidegate_change::spec::column_id;
 use tidegate_change::{Error, Result, TableSpec, TableVersion};
@@ -20,6 +22,8 @@ pub const DOMAIN: Domain = Domain::Lineage;
 pub const TRIGGER: &str = "view.trigger";
 /// The table property that holds a [`StoredView`].
 pub const VIEW_DEFINITION: &str = "view.definition";
+/// The property with a view's query as it was written. It is only shown, so that editing a comment recomputes nothing.
+pub const VIEW_TEXT: &str = "view.text";
 
 /// The id of the table that had each name when it was read. It is None if several tables of that name were read.
 pub type SourceIds = BTreeMap<String, Option<String>>;
@@ -225,7 +229,7 @@ impl<V: Serialize> StoredView<V> {
 }
 
 /// Rises with each release whose planner corrects results, so that the views of earlier ones are planned again.
-pub const PLANNER_REVISION: u32 = 1;
+pub const PLANNER_REVISION: u32 = 2;
 
 /// How a materialized view was last refreshed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,6 +243,9 @@ pub struct RefreshRecord {
     pub planner: u32,
     /// The version of the view that the refresh committed.
     pub version: u64,
+    /// The time from its start until its commit was composed. None up to release 0.6.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duration_ms: Option<u64>,
     /// Why the refresh was not incremental.
     pub recompute_reason: Option<String>,
     /// Why no refresh with this plan can be incremental.
@@ -258,6 +265,27 @@ pub struct RefreshRecord {
     pub view_origins: BTreeMap<String, String>,
 }
 
+/// The moment at which a refresh began.
+#[derive(Clone, Debug)]
+pub struct RefreshStart {
+    clock: Arc<dyn Clock>,
+    monotonic_ns: u64,
+}
+
+impl RefreshStart {
+    #[must_use]
+    pub fn now(clock: &Arc<dyn Clock>) -> Self {
+        Self {
+            clock: Arc::clone(clock),
+            monotonic_ns: clock.monotonic_ns(),
+        }
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.clock.monotonic_ns().saturating_sub(self.monotonic_ns) / 1_000_000
+    }
+}
+
 impl RefreshRecord {
     /// Whether no planner with later corrections could make another plan.
     #[must_use]
@@ -275,14 +303,17 @@ impl Lineage {
         snapshot.domain(DOMAIN)
     }
 
-    /// Makes a batch that replaces all rows commit this lineage.
-    pub fn record(self, batch: &ViewCounts) {
+    /// Makes a batch that replaces all rows commit this lineage. A refresh also gives the time when it `started`.
+    pub fn record(self, batch: &ViewCounts, started: Option<RefreshStart>) {
         batch.set_lineage(move |base| {
             let mut lineage = Self {
                 inputs: Vec::new(),
                 ..self.clone()
             };
             lineage.add_inputs(self.inputs.clone(), base)?;
+            if let Some((refresh, started)) = lineage.refresh.as_mut().zip(started.as_ref()) {
+                refresh.duration_ms = Some(started.elapsed_ms());
+            }
             DomainMetadata::of(DOMAIN, &lineage)
         });
     }

@@ -17,6 +17,7 @@ mod pipeline;
 pub mod sql;
 pub mod status;
 pub mod time;
+mod usage;
 mod view;
 pub mod warning;
 

@@ -15,6 +15,8 @@ impl From<ViewStatus> for v1::ViewStatus {
             reason: status.reason,
             code: status.code,
             hint: status.hint,
+            refresh_seconds: status.refresh_seconds,
+            refresh_method: status.refresh_method,
         }
     }
 }
@@ -30,6 +32,8 @@ impl From<v1::ViewStatus> for ViewStatus {
             reason: status.reason,
             code: status.code,
             hint: status.hint,
+            refresh_seconds: status.refresh_seconds,
+            refresh_method: status.refresh_method,
         }
     }
 }

@@ -35,7 +35,7 @@ pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogStatus, ConflictCounts,
     Embedded, ErasureSearch, FileFormat, HistoryLine, IcebergStatus, KeyRangeInfo, Lake, Limits,
     LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader, RecoveredTable,
-    RemoteStores, Restored, SourceArgument, TableCheck, TableCondition, TableDescription,
-    TableListing, VacuumReport, VerifyOptions, iceberg_name, lineage, local_files, memory,
-    open_ticket, stores, with_column_change,
+    RefreshMetrics, RemoteStores, Restored, SourceArgument, StorageMeter, TableCheck,
+    TableCondition, TableDescription, TableListing, VacuumReport, VerifyOptions, iceberg_name,
+    lineage, local_files, memory, open_ticket, stores, with_column_change,
 };

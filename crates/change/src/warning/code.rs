@@ -59,6 +59,9 @@ crate::codes::documented_codes! {
     /// A flow reads a change feed and stores its deletes like other rows. Add `APPLY AS DELETE WHEN` on `_change_type`,
     /// or filter them out.
     DeletesIgnored = "DELETES_IGNORED";
+    /// At their current growth, the tables of a local lake will fill its disk before their retention ends. The warning
+    /// cannot be acknowledged, and ends with its cause.
+    DiskFilling = "DISK_FILLING";
     /// Events have values for a column that was dropped. Add it again, or set `schema_evolution: none`.
     DroppedColumn = "DROPPED_COLUMN";
     /// A Delta source has several rows of one key, and its mirror keeps the one written last.
@@ -130,6 +133,8 @@ crate::codes::documented_codes! {
     ManyPartitions = "MANY_PARTITIONS";
     /// `mask` names a column that the table does not have. Check its spelling.
     MaskUnused = "MASK_UNUSED";
+    /// A mirror was asked to resume, but only commands run it. Store it on a node to start it there.
+    MirrorNotStored = "MIRROR_NOT_STORED";
     /// A Maxwell or Canal change arrived after a later-dated change of its key. Use binlog positions or
     /// `_source_offset`. Or changes were resent or late around lone tombstones; snapshot the table again.
     Misordered = "MISORDERED";
@@ -295,7 +300,7 @@ crate::codes::documented_codes! {
     /// rounded. Choose a larger scale, or `string`.
     ValueRounded = "VALUE_ROUNDED";
     /// The automatic refresh of a materialized view failed, and is retried. Its state stays `failed` until a refresh
-    /// succeeds, even if you acknowledge the warning.
+    /// succeeds, even if you acknowledge the warning. A query of a `failed` or `blocked` view also warns.
     ViewFailed = "VIEW_FAILED";
     /// A materialized view does not read its inputs as of one source transaction, was changed outside of a refresh, or
     /// comes from an earlier release that may round a column. It also reports that the earlier rows of a streaming
@@ -303,7 +308,8 @@ crate::codes::documented_codes! {
     /// database, and a triggered view if it depends on the clock or on files. A view also warns while a column is
     /// narrower than the result of its query.
     ViewInexact = "VIEW_INEXACT";
-    /// A materialized view is behind, because one of its inputs is not ready or not refreshed.
+    /// A materialized view is behind, because one of its inputs is not ready or not refreshed. A query of a `waiting` view
+    /// also warns.
     ViewWaiting = "VIEW_WAITING";
     /// A file looks like another `source.format`, or plain rows have Avro's JSON wrappers.
     WrongFormat = "WRONG_FORMAT";

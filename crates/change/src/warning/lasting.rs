@@ -26,6 +26,18 @@ pub struct LastingWarning {
     pub last_seen_ms: i64,
 }
 
+impl LastingWarning {
+    /// A warning that is derived when it is asked for, and not stored.
+    #[must_use]
+    pub fn at(warning: Warning, now_ms: i64) -> Self {
+        Self {
+            warning,
+            first_seen_ms: now_ms,
+            last_seen_ms: now_ms,
+        }
+    }
+}
+
 impl fmt::Display for LastingWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = |ms: i64| {

@@ -20,8 +20,8 @@ use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
 use tidegate_server::access::Caller;
 use tidegate_server::{
     ApplyOptions, FileFormat, HistoryLine, Limits, Optimized, ProducerSequence, RecoveredTable,
-    Restored, SourceArgument, TableCheck, TableDescription, TableListing, VacuumReport,
-    VerifyOptions, open_ticket,
+    Restored, SourceArgument, StorageMeter, TableCheck, TableDescription, TableListing,
+    VacuumReport, VerifyOptions, open_ticket,
 };
 
 use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
@@ -86,6 +86,12 @@ impl Backend for Local<'_> {
             let caller = Caller::unrestricted();
             let mut described = reader.describe_for(table, &[], &caller).await?;
             described.lineage = reader.upstream(table, &caller, &feeds).await?;
+            let meter = StorageMeter::new(
+                reader.clone(),
+                &self.context.local,
+                self.context.clock.now_ms(),
+            );
+            meter.complete(&mut described).await;
             let mut survey = tidegate_pipeline::derived::local_view_survey(
                 &self.context.local,
                 reader,

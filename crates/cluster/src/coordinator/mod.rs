@@ -54,6 +54,8 @@ pub use commit::clean_up::FileCollector;
 pub use commit::conflicts::ConflictCounts;
 pub use commit::observer::CommitObserver;
 pub use commit::publish::Publisher;
+pub use commit::references::files_of_version;
+pub use commit::refresh_metrics::RefreshMetrics;
 pub use compaction::{Compacted, CompactionJob, Compactor};
 pub use jobs::{JobRegistry, JobRun};
 pub use notes::TableNotes;

@@ -59,6 +59,8 @@ pub struct BatchRecord {
     pub cancellation: Cancellation,
     /// Set if it is a try of a job, whose status is in the replicated state.
     pub job: Option<JobRun>,
+    /// Whether it is a SQL statement, whose errors are mostly those of its text.
+    pub is_statement: bool,
     /// What it is doing, unless it reports that to a job.
     pub activity: Arc<Activity>,
     status: watch::Sender<BatchStatus>,
@@ -73,6 +75,7 @@ impl BatchRecord {
             input_digest: request.key.input_digest,
             cancellation: request.cancellation.clone(),
             job: job.cloned(),
+            is_statement: request.editor.is_some(),
             activity: Arc::default(),
             status: watch::Sender::new(BatchStatus::Queued),
         }

@@ -48,6 +48,7 @@ use crate::monitoring::CommitLog;
 use crate::reader::Reader;
 use crate::reader::description::{HistoryLine, TableDescription, TableListing};
 use crate::spool::{RangeReader, Spool};
+use crate::storage::StorageMeter;
 use crate::stores::RemoteStores;
 use crate::views::{ViewCache, ViewSurvey};
 
@@ -448,6 +449,12 @@ impl Embedded {
             self.after_commit(name).await;
             Ok(version)
         })
+    }
+
+    /// Measures the space that tables take.
+    #[must_use]
+    pub fn storage_meter(&self) -> StorageMeter {
+        StorageMeter::new(self.reader(), &self.directory, self.options.clock.now_ms())
     }
 
     /// Reads the status of views from this node's copy of the state, which needs no quorum.

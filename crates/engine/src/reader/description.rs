@@ -6,8 +6,10 @@ use serde::Serialize;
 use serde_json::Value;
 use tidegate_apply::progress::IndexSize;
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::usage::StorageUsage;
 use tidegate_change::view::ViewStatus;
 use tidegate_change::{BatchId, Error, LastingWarning, LastingWarnings, Result, TableVersion};
+use tidegate_cluster::coordinator::RefreshMetrics;
 use tidegate_cluster::coordinator::answer::files_of;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
@@ -55,6 +57,9 @@ pub struct TableDescription {
     /// What upkeep has to do with.
     #[serde(flatten)]
     pub condition: TableCondition,
+    /// The space that it takes. It needs a listing, so a `StorageMeter` provides it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storage: Option<StorageUsage>,
     /// The Iceberg publication of a table with `iceberg: true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub iceberg: Option<tidegate_iceberg::Status>,
@@ -149,6 +154,9 @@ pub struct HistoryLine {
     pub files_removed: Option<u64>,
     /// Bytes written.
     pub bytes_written: Option<u64>,
+    /// Set for the refresh of a materialized view.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refresh: Option<RefreshMetrics>,
 }
 
 impl HistoryLine {
@@ -162,6 +170,7 @@ impl HistoryLine {
         let files = files_of(&entry.info);
         let counters = result.as_ref().map(|result| result.counters);
         Ok(Self {
+            refresh: RefreshMetrics::of(&entry.info),
             version: entry.version,
             timestamp_ms: entry.timestamp_ms,
             operation: entry.info.operation.unwrap_or_default(),
@@ -211,6 +220,7 @@ impl TableDescription {
             iceberg: None,
             catalogs: Vec::new(),
             view: None,
+            storage: None,
             lineage: Vec::new(),
             key_ranges: Vec::new(),
             warnings: snapshot

@@ -244,17 +244,22 @@ impl Reader {
     pub fn check<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let table = self.table(name)?;
-            let head = match &self.tables {
-                Tables::Files(_, heads) => heads.get(&table.id),
-                Tables::State(state) => state.tables.get(&table.id).and_then(|own| Head::of(own)),
-            };
-            match head {
+            match self.head(name)? {
                 Some(head) => {
                     let checked = head.check(&table.id, &self.log(name)?).await;
                     checked.map_err(|e| e.context(format!("table {name}")))
                 }
                 None => Ok(()),
             }
+        })
+    }
+
+    /// The newest version that was acknowledged when the directory was opened.
+    pub(crate) fn head(&self, name: &str) -> Result<Option<Head>> {
+        let id = self.table(name)?.id;
+        Ok(match &self.tables {
+            Tables::Files(_, heads) => heads.get(&id),
+            Tables::State(state) => state.tables.get(&id).and_then(|own| Head::of(own)),
         })
     }
 

@@ -133,17 +133,21 @@ impl StoredTable {
             Some(check) => is_outdated(check, reader, name, &lineage).await?,
             None => false,
         };
+        let last = lineage.refresh.as_ref();
+        let untriggered = ViewFacts {
+            has_outdated_plan,
+            refresh_ms: last.and_then(|last| last.duration_ms),
+            was_recomputed: last.is_some_and(|last| last.recompute_reason.is_some()),
+            ..ViewFacts::default()
+        };
         let view = match trigger(&spec) {
             _ if is_logical || !has_query => None,
-            None => Some(ViewFacts {
-                has_outdated_plan,
-                ..ViewFacts::default()
-            }),
+            None => Some(untriggered),
             interval => Some(ViewFacts {
                 interval,
                 due_ms: period.map(|period| next_period_ms(time_ms, period)),
                 obstacles: obstacles(snapshot)?,
-                has_outdated_plan,
+                ..untriggered
             }),
         };
         let pipelines = Vec::from_iter(pipelines_of(snapshot).into_iter().map(str::to_owned));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tidegate_change::view::{InputFacts, Progress, ViewFacts, ViewStatus};
+use tidegate_change::view::{InputFacts, Progress, ViewFacts, ViewState, ViewStatus};
 use tidegate_change::{Code, Result, TableVersion};
 use tidegate_cluster::coordinator::ClusterAccess;
 use tidegate_cluster::metadata::{State, TableId};
@@ -39,6 +39,8 @@ pub struct ViewSurvey<'a> {
     /// A table has none while its inputs are visited, which ends a cycle.
     visited: BTreeMap<String, Option<ViewStatus>>,
     now_ms: i64,
+    /// Whether unread changes are searched for, which reads the log of each input.
+    measures_lag: bool,
 }
 
 impl fmt::Debug for ViewSurvey<'_> {
@@ -64,7 +66,24 @@ impl<'a> ViewSurvey<'a> {
             cache: Arc::default(),
             visited: BTreeMap::new(),
             now_ms,
+            measures_lag: true,
         }
+    }
+
+    /// A survey of a data directory that is only asked for [`Self::obstacle`].
+    #[must_use]
+    pub fn of_obstacles(reader: Reader) -> Self {
+        Self::new(reader, Box::new(|_, _| Ok(None)), None, 0)
+    }
+
+    /// The status of a view that is `failed`, `blocked` or `waiting`, without its lag. It reads only derived tables.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn obstacle(&mut self, name: &str) -> Result<Option<ViewStatus>> {
+        self.measures_lag = false;
+        let status = self.status(name).await?;
+        Ok(status.filter(|status| status.state.is_failing() || status.state == ViewState::Waiting))
     }
 
     pub(crate) fn on_node(
@@ -213,6 +232,14 @@ impl<'a> ViewSurvey<'a> {
         table: &StoredTable,
         input: &FollowedInput,
     ) -> Result<(Progress, Option<ViewStatus>)> {
+        if !self.measures_lag {
+            let summary = self.reader.summary(&input.name);
+            if summary.is_some_and(|summary| !summary.has_query) {
+                return Ok((Progress::Complete, None));
+            }
+            let latest = self.read(&input.name).await?;
+            return Ok((Progress::Complete, self.visit(&input.name, &latest).await));
+        }
         let mut positions = Vec::new();
         for pipeline in &table.pipelines {
             positions.extend((self.flows)(pipeline, name)?);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Code, Error, LastingWarning, Result};
+use tidegate_change::{Code, Error, LastingWarning, Result, Warning};
 use tidegate_engine::access::Caller;
 use tidegate_engine::monitoring::PartitionLagView;
 
@@ -325,13 +325,13 @@ pub struct LagSample {
 
 /// Runs SQL queries for the console.
 pub trait ConsoleSql: Send + Sync {
-    /// Returns at most `max_rows` rows. Rejects statements that change anything, whatever the caller's roles.
+    /// Returns at most `max_rows` rows, and the warnings. Rejects statements that change anything, whatever the caller's roles.
     fn query<'a>(
         &'a self,
         caller: &'a Caller,
         sql: &'a str,
         max_rows: usize,
-    ) -> BoxFuture<'a, Result<RecordBatch>>;
+    ) -> BoxFuture<'a, Result<(RecordBatch, Vec<Warning>)>>;
 
     /// Refreshes a materialized view as the caller's statement would, and returns what was done.
     fn refresh<'a>(&'a self, _caller: &'a Caller, _view: &'a str) -> BoxFuture<'a, Result<String>> {

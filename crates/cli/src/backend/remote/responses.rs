@@ -5,8 +5,8 @@ use tidegate_change::{BatchId, Error, Result};
 use tidegate_client::{convert_warnings, json_from, timestamp_ms, v1, version_from};
 use tidegate_server::lineage::LineageEdge;
 use tidegate_server::{
-    CatalogStatus, HistoryLine, IcebergStatus, KeyRangeInfo, Optimized, TableCheck, TableCondition,
-    TableDescription, VacuumReport,
+    CatalogStatus, HistoryLine, IcebergStatus, KeyRangeInfo, Optimized, RefreshMetrics, TableCheck,
+    TableCondition, TableDescription, VacuumReport,
 };
 
 pub(super) fn version_line(version: v1::TableVersion) -> Result<HistoryLine> {
@@ -23,6 +23,10 @@ pub(super) fn version_line(version: v1::TableVersion) -> Result<HistoryLine> {
         files_added: version.files_added,
         files_removed: version.files_removed,
         bytes_written: version.bytes_written,
+        refresh: version.refresh_ms.map(|duration_ms| RefreshMetrics {
+            duration_ms,
+            recompute_reason: version.recompute_reason,
+        }),
     })
 }
 
@@ -51,6 +55,7 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
         iceberg: table.iceberg.map(iceberg_status).transpose()?,
         catalogs: table.catalogs.into_iter().map(catalog_status).collect(),
         view: table.view.map(Into::into),
+        storage: table.storage.map(Into::into),
         lineage: table
             .lineage
             .into_iter()

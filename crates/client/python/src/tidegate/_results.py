@@ -102,6 +102,17 @@ class ViewStatus:
     lag_seconds: float | None
     overdue_seconds: float
     reason: str | None
+    refresh_seconds: float | None = None
+    refresh_method: str | None = None
+
+
+@dataclass(frozen=True)
+class StorageUsage:
+    """The space in the lake as of a recent listing. Vacuum deletes the retained bytes after the retention."""
+
+    live_bytes: int
+    retained_bytes: int
+    growth_bytes_per_day: int
 
 
 @dataclass(frozen=True)
@@ -119,6 +130,7 @@ class TableInfo:
     warnings: list[BatchWarning] = field(default_factory=list)
     key_ranges: list[KeyRangeInfo] = field(default_factory=list)
     view: ViewStatus | None = None
+    storage: StorageUsage | None = None
 
 
 @dataclass(frozen=True)
@@ -224,15 +236,25 @@ def table_from_message(table: Any) -> TableInfo:
         warnings=warnings_from_message(table),
         key_ranges=[_key_range_from_message(key_range) for key_range in getattr(table, "key_ranges", ())],
         view=_view_from_message(table.view) if hasattr(table, "view") and table.HasField("view") else None,
+        storage=storage_from_message(table),
     )
 
 
+def storage_from_message(owner: Any) -> StorageUsage | None:
+    if not (hasattr(owner, "storage") and owner.HasField("storage")):
+        return None
+    return StorageUsage(owner.storage.live_bytes, owner.storage.retained_bytes, owner.storage.growth_bytes_per_day)
+
+
 def _view_from_message(view: Any) -> ViewStatus:
+    method = getattr(view, "refresh_method", None) or None
     return ViewStatus(
         state=view.state,
         lag_seconds=view.lag_seconds if view.HasField("lag_seconds") else None,
         overdue_seconds=view.overdue_seconds,
         reason=view.reason or None,
+        refresh_seconds=view.refresh_seconds if method else None,
+        refresh_method=method,
     )
 
 

@@ -12,7 +12,7 @@ use tidegate_change::{AttemptId, BatchResult, Digest, Result, TableVersion};
 use tidegate_delta::actions::{Action, CommitInfo, DomainMetadata, Txn, parse_commit, to_bytes};
 use tidegate_delta::names;
 
-use super::{answer, marks};
+use super::{answer, marks, refresh_metrics};
 use crate::coordinator::batch::replay;
 use crate::coordinator::notes::sources;
 use crate::coordinator::restore;
@@ -138,6 +138,7 @@ impl Draft<'_> {
                 .into_iter()
                 .map(|(name, count)| (name.to_owned(), count.to_string()))
                 .collect();
+            refresh_metrics::add(&mut info, &self.actions, self.table.next_version())?;
             let ids: Vec<_> = self.batches.iter().map(|batch| &batch.id).collect();
             info.operation_parameters
                 .insert("batches".into(), json!(ids).to_string());

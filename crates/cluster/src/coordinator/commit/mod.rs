@@ -9,4 +9,5 @@ pub(super) mod marks;
 pub(super) mod observer;
 pub(super) mod publish;
 pub(super) mod references;
+pub(crate) mod refresh_metrics;
 pub(super) mod rewrite_feed;

@@ -66,7 +66,10 @@ pub(crate) fn attempt_of_commit(commit: &TableCommit) -> Option<AttemptId> {
 }
 
 /// The data files, deletion vectors and hidden files of a version.
-pub(crate) fn files_of_version(snapshot: &TableSnapshot) -> Result<BTreeSet<String>> {
+///
+/// # Errors
+/// `CORRUPT` if a domain is invalid.
+pub fn files_of_version(snapshot: &TableSnapshot) -> Result<BTreeSet<String>> {
     let mut paths: BTreeSet<_> = snapshot
         .files
         .iter()

@@ -20,6 +20,7 @@ mod schedule;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
@@ -43,6 +44,9 @@ pub use iceberg::Publications;
 const LOOKS_MAX: u32 = 3;
 /// Checkpoints, and vacuums, that run at a time.
 const CONCURRENT_JOBS: usize = 2;
+/// The pauses after a check of the disk that found enough space, and after one that warned.
+const DISK_CHECK_PAUSE_MS: i64 = 30_000;
+const DISK_WARNING_PAUSE_MS: i64 = 3_600_000;
 
 /// What upkeep remembers of the tables of a process.
 #[derive(Debug, Default)]
@@ -52,6 +56,7 @@ pub(crate) struct Upkeep {
     /// Separate, because a vacuum of an old table takes minutes and checkpoints must not wait for it.
     checkpoints: Jobs,
     vacuums: Jobs,
+    next_disk_check_ms: AtomicI64,
 }
 
 /// The jobs of one kind: one for each table, and few at a time.
@@ -122,6 +127,7 @@ impl Embedded {
             }
             let mut report = report?;
             if !dry_run {
+                self.storage_meter().forget(table)?;
                 report.files += Box::pin(self.entry_files.expire_entry_files(table)).await?;
             }
             Ok(report)
@@ -134,7 +140,12 @@ impl Embedded {
             self.checkpoint_if_due(table).await,
             self.vacuum_if_due(table).await,
         );
-        for (what, done) in [("checkpoint", checkpoint), ("vacuum", vacuum)] {
+        let disk = Box::pin(self.check_disk(table)).await;
+        for (what, done) in [
+            ("checkpoint", checkpoint),
+            ("vacuum", vacuum),
+            ("disk check", disk),
+        ] {
             match done {
                 // It was dropped meanwhile.
                 Err(error) if error.code() == Code::TableNotFound => {}
@@ -142,6 +153,26 @@ impl Embedded {
                 Ok(()) => {}
             }
         }
+    }
+
+    /// Logs once an hour that a local lake will fill its disk.
+    async fn check_disk(&self, table: &str) -> Result<()> {
+        let (_, state) = self.cluster().known_table_named(table).await?;
+        let meter = self.storage_meter();
+        let now_ms = self.options.clock.now_ms();
+        let checked_ms = &self.upkeep.next_disk_check_ms;
+        if meter
+            .after_commit(table, state.head.unwrap_or_default())
+            .await
+            && now_ms >= checked_ms.load(Ordering::Relaxed)
+        {
+            let warning = meter
+                .warning()
+                .inspect(|found| tracing::warn!("{}", found.warning));
+            let pause_ms = warning.map_or(DISK_CHECK_PAUSE_MS, |_| DISK_WARNING_PAUSE_MS);
+            checked_ms.store(now_ms + pause_ms, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     async fn checkpoint_if_due(&self, table: &str) -> Result<()> {

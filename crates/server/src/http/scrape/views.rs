@@ -15,6 +15,14 @@ impl Scrape {
                 &[name, ("state", view.state.as_str())],
                 1,
             );
+            if let Some(seconds) = view.refresh_seconds {
+                self.gauge(
+                    "view_refresh_seconds",
+                    "Duration of the last refresh",
+                    &[name],
+                    seconds,
+                );
+            }
             if let Some(seconds) = view.lag_seconds {
                 let help = "Time behind its direct and indirect inputs";
                 self.gauge("view_lag_seconds", help, &[name], seconds);

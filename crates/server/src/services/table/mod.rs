@@ -189,6 +189,11 @@ impl TableApi {
             let mut described = reader.describe_for(table, &workers, &caller).await?;
             described.lineage = self.serving.embedded.upstream(table, &caller).await?;
             described.view = self.serving.embedded.view_survey().status(table).await?;
+            self.serving
+                .embedded
+                .storage_meter()
+                .complete(&mut described)
+                .await;
             table_message(described)
         };
         let table = deadline::bounded(request.metadata(), work).await;
@@ -388,6 +393,8 @@ fn version_line(line: HistoryLine) -> v1::TableVersion {
         files_added: line.files_added,
         files_removed: line.files_removed,
         bytes_written: line.bytes_written,
+        refresh_ms: line.refresh.as_ref().map(|refresh| refresh.duration_ms),
+        recompute_reason: line.refresh.and_then(|refresh| refresh.recompute_reason),
     }
 }
 
@@ -397,6 +404,7 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
     let condition = table.condition;
     Ok(v1::Table {
         view: table.view.map(Into::into),
+        storage: table.storage.map(Into::into),
         lineage: Vec::from_iter(table.lineage.into_iter().map(|edge| v1::LineageEdge {
             table: edge.table,
             input: edge.input,
