@@ -54,3 +54,4 @@ pub fn read_range(
 ) -> BoxFuture<'_, Result<String>> {
     tidegate_source_database::read_range(request, directory, output, spec::parse)
 }
+pub use saved::add_storage;

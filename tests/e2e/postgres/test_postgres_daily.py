@@ -117,12 +117,12 @@ def test_python_operates_a_mirror_on_a_node(db, serve, eventually):
 
         db.sql("DROP TABLE items")
         eventually(lambda: states()["public.items"] == "retired")
-        assert lake.pause_pipeline("shop").state == "paused"
+        paused = lake.pause_pipeline("shop")
+        assert paused.state == "paused" and paused.retained_log_bytes is not None
         assert lake.clean_pipeline("shop", dry_run=True).dropped == ["shop.items"]
         assert actions(node.json("pipeline", "clean", "shop", "--yes")) >= {("shop.items", "drop")}
         assert list(states()) == ["public.orders"]
-        assert lake.resume_pipeline("shop").state != "paused"
-        eventually(lambda: lake.pipeline_status("shop").retained_log_bytes is not None)
+        assert lake.resume_pipeline("shop").retained_log_bytes is not None
         assert {"created", "replaced", "paused", "resumed"} <= {event.kind for event in lake.pipeline_events("shop")}
         lake.drop_pipeline("shop")
         assert (lake.pipelines(), lake.tables(), db.slots()) == ([], ["shop.orders", "shop.taken"], [])
@@ -210,3 +210,13 @@ def test_simultaneous_edits_on_several_nodes_keep_each_other(db, start_cluster):
         list(threads.map(exclude, nodes * 3, names))
     with tidegate.connect(nodes[0].endpoint) as lake:
         assert sorted(lake.pipeline_definition("shop")["exclude"]) == [f"public.{name}" for name in names]
+
+
+def test_a_mirror_that_no_node_stores_stays_stopped(db, cli, serve):
+    create(db, "orders")
+    db.sync()
+    with tidegate.connect(serve(data="data").endpoint) as lake:
+        assert [pipeline.name for pipeline in lake.pipelines()] == ["shop"]
+        assert lake.pause_pipeline("shop").state == "stopped"
+        resumed = lake.resume_pipeline("shop")
+        assert resumed.state == "stopped" and "tidegate mirror --endpoint" in resumed.warnings[-1].message

@@ -15,7 +15,7 @@ use tidegate_stream::status;
 use tidegate_stream::status::history;
 
 use super::run::run_once;
-use crate::saved::{local, parse_head};
+use crate::saved::{definition, local, parse_head};
 use crate::spec::{KINDS, PipelineSpec};
 
 /// Stores a pipeline, which the cluster then runs continuously. `by` names the client.
@@ -95,7 +95,11 @@ fn check_protocol(spec: &StreamSpec, protocol: u32) -> Result<()> {
     Ok(())
 }
 
-/// Pauses or resumes a stored pipeline.
+/// How to start a pipeline that no node stores.
+pub(crate) const HOW_TO_START: &str =
+    "start it with `tidegate mirror --endpoint` or `tidegate pipeline create`";
+
+/// Pauses or resumes a stored pipeline. A mirror that only commands run stays stopped.
 pub(crate) async fn set_paused(
     host: &Host,
     name: &str,
@@ -103,11 +107,13 @@ pub(crate) async fn set_paused(
     by: Option<&str>,
 ) -> Result<()> {
     host.reject_foreground(name)?;
-    if super::record(host, name).await?.definition.is_none() {
+    let record = super::record(host, name).await?;
+    if record.definition.is_none() {
+        if definition::is_mirror(host, name, &record) {
+            return Ok(());
+        }
         let message = format!("pipeline {name}: it is not stored, so no node runs it");
-        return Err(Error::new(Code::NotFound, message).with_hint(
-            "start it with `tidegate mirror --endpoint` or `tidegate pipeline create`",
-        ));
+        return Err(Error::new(Code::NotFound, message).with_hint(HOW_TO_START));
     }
     let (kind, text) = match is_paused {
         true => (Kind::Paused, "the pipeline was paused"),

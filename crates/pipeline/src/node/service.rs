@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, LastingWarning, Result, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineRecord, State};
 use tidegate_rpc::status::status_of;
@@ -24,6 +24,7 @@ use crate::commands::seek::seek;
 use crate::commands::{manage, record, selection, verification, warnings};
 use crate::derived::Dependents;
 use crate::saved;
+use crate::saved::add_storage;
 use crate::saved::retention::RetentionProbe;
 use crate::saved::versions::{Saved, failing, source_position};
 use crate::saved::{definition, local, parse_head};
@@ -102,7 +103,19 @@ impl PipelineApi {
         by: Option<String>,
     ) -> Result<v1::Pipeline> {
         manage::set_paused(&self.host, name, is_paused, by.as_deref()).await?;
-        self.status(name).await
+        let mut status = self.status(name).await?;
+        self.retention.measure_now(&mut status).await;
+        if !is_paused && self.record(name).await?.definition.is_none() {
+            let message = format!(
+                "no node stores this mirror, so it is still stopped; {}",
+                manage::HOW_TO_START
+            );
+            let warning = Warning::new(WarningCode::MirrorNotStored, message);
+            status
+                .warnings
+                .push(LastingWarning::at(warning, self.host.now_ms()).into());
+        }
+        Ok(status)
     }
 }
 
@@ -138,6 +151,7 @@ impl PipelineApi {
             pipeline.get_mut(),
         ))
         .await;
+        add_storage(&self.host.sink.tables().storage_meter(), pipeline.get_mut()).await;
         for table in &mut pipeline.get_mut().tables {
             let latest = self.host.sink.latest(&table.table).await;
             let reader = self.host.sink.tables().reader();

@@ -38,7 +38,7 @@ pub(crate) fn saved_file(data: &Path, name: &str, record: &PipelineRecord) -> Re
 }
 
 /// Whether a pipeline's file is known, and reads a database.
-pub(super) fn is_mirror(host: &Host, name: &str, record: &PipelineRecord) -> bool {
+pub(crate) fn is_mirror(host: &Host, name: &str, record: &PipelineRecord) -> bool {
     match of_record(host, name, record) {
         Ok(file) => [Dialect::Postgres, Dialect::Mysql]
             .iter()

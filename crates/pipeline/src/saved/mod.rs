@@ -9,7 +9,8 @@ pub(crate) mod versions;
 use tidegate_change::Result;
 use tidegate_change::pipeline::member_name;
 use tidegate_cluster::metadata::{PipelineRecord, State, TableId};
-use tidegate_engine::{FeedPosition, TableInputs};
+use tidegate_engine::{FeedPosition, StorageMeter, TableInputs};
+use tidegate_rpc::v1;
 use tidegate_source_database::DatabaseSpec;
 use tidegate_source_delta::feed_position;
 use tidegate_stream::checkpoint::Checkpoint;
@@ -54,6 +55,15 @@ pub(crate) fn status_of<'a>(
         checkpoint,
         describe_source,
     ))
+}
+
+/// Adds the space that the tables and views of a status take, and the warning of a disk that they fill.
+pub async fn add_storage(meter: &StorageMeter, pipeline: &mut v1::Pipeline) {
+    let targets = pipeline.tables.iter().map(|table| table.table.as_str());
+    let tables =
+        Vec::from_iter(targets.chain(pipeline.views.iter().map(|view| view.name.as_str())));
+    pipeline.storage = meter.total(tables).await.map(Into::into);
+    pipeline.warnings.extend(meter.warning().map(Into::into));
 }
 
 /// What a pipeline writes to a table, as a [`tidegate_engine::CheckpointReader`]; none if it does not write the table.

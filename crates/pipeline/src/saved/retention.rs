@@ -64,7 +64,32 @@ impl RetentionProbe {
         self.add_current(status);
     }
 
-    /// The same without waiting: a later call has the result.
+    /// Asks the database, also for a mirror that is starting or was measured a moment ago.
+    pub(crate) async fn measure_now(&self, status: &mut v1::Pipeline) {
+        let record = self
+            .host
+            .sink
+            .local_state()
+            .pipelines
+            .get(&status.name)
+            .cloned();
+        let is_unknown = status.retains_log && status.retained_log_bytes.is_none();
+        let Some(record) = record.filter(|_| is_unknown) else {
+            return;
+        };
+        let measured = async {
+            let spec = local::spec_of(&self.host, &status.name, &record)?;
+            measure(&spec, &record.checkpoint).await
+        };
+        match measured.await {
+            Ok(log) => set_retention(status, log),
+            Err(error) => {
+                tracing::info!(pipeline = status.name, %error, "failed to measure the retained WAL");
+            }
+        }
+    }
+
+    /// Like [`Self::complete`] without waiting: a later call has the result.
     pub(crate) fn complete_from_cache(&self, status: &mut v1::Pipeline) {
         if let Some(refresh) = self.due_refresh(status) {
             tokio::spawn(refresh);

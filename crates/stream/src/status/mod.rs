@@ -128,6 +128,7 @@ impl<'a> Status<'a> {
         let since_ms = since_ms.or_else(|| failure.map(|event| event.time_ms));
         let tables = checkpoint.tables.iter();
         v1::Pipeline {
+            storage: None,
             name: self.name.to_owned(),
             source: checkpoint.source.clone(),
             state: self.idle.unwrap_or(active).to_owned(),

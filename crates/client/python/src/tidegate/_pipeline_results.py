@@ -5,7 +5,7 @@ from datetime import datetime, timezone
 from typing import Any
 
 from ._errors import TidegateError
-from ._results import BatchWarning, warnings_from_message
+from ._results import BatchWarning, StorageUsage, storage_from_message, warnings_from_message
 
 
 @dataclass(frozen=True)
@@ -58,6 +58,7 @@ class PipelineStatus:
     source_tables: list[SourceTable]
     retained_log_bytes: int | None
     safe_log_bytes: int | None
+    storage: StorageUsage | None = None
 
 
 @dataclass(frozen=True)
@@ -97,6 +98,7 @@ def status_from_message(pipeline: Any) -> PipelineStatus:
         ],
         retained_log_bytes=_field(pipeline, "retained_log_bytes"),
         safe_log_bytes=_field(pipeline, "safe_log_bytes"),
+        storage=storage_from_message(pipeline),
     )
 
 
