@@ -98,7 +98,7 @@ def test_a_numeric_compares_with_a_number_by_value(db):
 def test_marks_follow_migrations_and_settings_without_a_copy(db, icu):
     db.sql(TABLE)
     db.sync()
-    declare_views(db, top="SELECT max(plain) AS top FROM t", open="SELECT id FROM t WHERE c = 'ab'")
+    declare_views(db, top="SELECT max(plain) AS top FROM t", open="SELECT id FROM t WHERE upper(c) = 'AB'")
     db.sql("""ALTER TABLE t RENAME m TO feeling; ALTER TABLE t ADD later mood;
         ALTER TABLE t ALTER plain TYPE text COLLATE "en-x-icu"; UPDATE t SET later = feeling""")
     db.sync()

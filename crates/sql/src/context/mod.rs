@@ -12,6 +12,7 @@ use tidegate_change::{Digest, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Caller;
+use tidegate_engine::lineage::RefreshStart;
 use tidegate_engine::statements::ViewCounts;
 
 use crate::execution::Deadline;
@@ -49,6 +50,8 @@ pub(crate) struct Context {
     pub(crate) reads_streams_whole: bool,
     /// Whether a view fails instead of reading inputs that are not ready.
     pub(crate) is_triggered: bool,
+    /// When the refresh that runs in this context began.
+    pub(crate) refresh_started: Option<RefreshStart>,
     /// What the views of the statement found, except those that a batch reports.
     pub(crate) view_counts: ViewCounts,
     pub(crate) warnings: StatementWarnings,
@@ -76,6 +79,7 @@ impl Engine {
             assumed: BTreeMap::new(),
             reads_streams_whole: false,
             is_triggered: false,
+            refresh_started: None,
             view_counts: ViewCounts::default(),
             warnings: StatementWarnings::default(),
         }

@@ -377,7 +377,9 @@ async fn modify(
         clauses: vec![(action.clone(), values.clone())],
         matches: Matches::Distinct,
     };
-    let rows = planner.execute(&query.plan(rows, target)?).await?;
+    let plan = query.plan(rows, target)?;
+    planner.warn_of_comparisons(&plan, RowOrder::Ignored)?;
+    let rows = planner.execute(&plan).await?;
     Ok((query.edits(rows, target), values))
 }
 

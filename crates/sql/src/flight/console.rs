@@ -2,7 +2,7 @@
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, Warning};
 use tidegate_engine::access::Caller;
 use tidegate_server::extension::{ConsoleSql, SqlCall};
 
@@ -17,7 +17,7 @@ impl ConsoleSql for Service {
         caller: &'a Caller,
         sql: &'a str,
         max_rows: usize,
-    ) -> BoxFuture<'a, Result<RecordBatch>> {
+    ) -> BoxFuture<'a, Result<(RecordBatch, Vec<Warning>)>> {
         Box::pin(async move {
             let script = parse(sql, 0).await?;
             if let Some(write) = script.iter().find(|located| located.statement.writes()) {
@@ -29,14 +29,9 @@ impl ConsoleSql for Service {
                 caller: caller.clone(),
                 timeout: self.node.config().limits.query_timeout.duration(),
             };
-            collect(
-                self.context(call)
-                    .run(script)
-                    .await?
-                    .rows
-                    .limited(Some(max_rows as u64)),
-            )
-            .await
+            let outcome = self.context(call).run(script).await?;
+            let rows = collect(outcome.rows.limited(Some(max_rows as u64))).await?;
+            Ok((rows, outcome.warnings.all()))
         })
     }
 

@@ -40,7 +40,8 @@ use tidegate_server::extension::{
 use crate::context::{Context, Engine};
 use crate::dml::AFFECTED_ROWS;
 use crate::error::{from_arrow, unsupported};
-use crate::execution::{Deadline, session_state};
+use crate::execution::Deadline;
+use crate::plan::session_state;
 use crate::triggers::schedule;
 use crate::views::MaterializedViews;
 use handle::{Handle, command_of};

@@ -75,6 +75,7 @@ fn is_batch(flow: &Flow) -> bool {
 /// therefore be stored and refreshed like a materialized view.
 fn as_view(target: &Target, flow: &Flow, is_inline: bool) -> Option<ViewDefinition> {
     (is_inline && matches!(flow.kind, FlowKind::Append)).then(|| ViewDefinition {
+        text: None,
         replace: true,
         if_not_exists: false,
         definition: target.definition.clone().unwrap_or_default(),

@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, Schema};
 use serde_json::{Value, json};
 use tidegate_change::{Result, TableSpec};
 use tidegate_cluster::metadata::SpecSummary;
-use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION};
+use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_engine::views::{SCHEDULE, schedule};
 
 use crate::catalog::StoredView;
@@ -26,9 +26,13 @@ pub(super) fn user_properties(spec: &TableSpec) -> BTreeMap<String, String> {
             rest.rsplit('.').next(),
             Some("comment" | "notNull" | "sqlType")
         ),
-        None => {
-            ![VIEW_DEFINITION, SpecSummary::COMMENT, "view.typedColumns"].contains(&key.as_str())
-        }
+        None => ![
+            VIEW_DEFINITION,
+            VIEW_TEXT,
+            SpecSummary::COMMENT,
+            "view.typedColumns",
+        ]
+        .contains(&key.as_str()),
     });
     properties
 }
@@ -101,7 +105,8 @@ pub(super) fn create_statement(table: &EntryDefinition) -> Result<String> {
             block(&pairs.collect::<Vec<_>>())
         ));
     }
-    lines.extend(stored.map(|stored| format!("AS {}", stored.view.sql)));
+    let text = spec.properties.get(VIEW_TEXT);
+    lines.extend(stored.map(|stored| format!("AS {}", text.unwrap_or(&stored.view.sql))));
     Ok(lines.join("\n"))
 }
 

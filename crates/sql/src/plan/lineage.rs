@@ -107,7 +107,10 @@ impl Planner<'_> {
         }
         kept.append(&mut lineage.inputs);
         lineage.inputs = kept;
-        lineage.record(&self.context.view_counts);
+        lineage.record(
+            &self.context.view_counts,
+            self.context.refresh_started.clone(),
+        );
         Ok(())
     }
 

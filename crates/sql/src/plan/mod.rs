@@ -24,6 +24,7 @@ mod results;
 mod rewrite;
 mod size;
 mod spellings;
+mod state;
 mod stream_options;
 pub(crate) mod streams;
 mod table_functions;
@@ -31,6 +32,7 @@ mod variables;
 mod views;
 
 pub(crate) use results::Executor;
+pub(crate) use state::session_state;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};

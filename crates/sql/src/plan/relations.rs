@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::Schema;
 use datafusion::catalog::TableProvider;
 use datafusion::common::ScalarValue;
 use datafusion::datasource::ViewTable;
 use datafusion::sql::sqlparser::ast::{Expr, TableVersion as AsOf};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use tidegate_change::{Code, Error, Result, TableVersion, types};
+use tidegate_change::{Code, Error, Result, TableVersion, Warning, WarningCode, types};
 use tidegate_engine::access::Permission;
+use tidegate_engine::lineage;
+use tidegate_engine::views::ViewSurvey;
 use tidegate_query::Scan;
 
 use super::external::{is_location, location};
@@ -117,21 +119,51 @@ impl Planner<'_> {
             return Ok(Arc::new(rows));
         }
         let scan = self.latest(&table).await?;
+        self.warn_of_outdated_view(&table, &scan).await?;
         self.remember(scan.snapshot.schema().arrow());
         Ok(Arc::new(TableRows::visible(table, scan)?))
     }
 
-    /// Columns of a table's feed, with the variants that the table declares.
-    pub(super) async fn declared(&mut self, table: &str, columns: &SchemaRef) -> Result<SchemaRef> {
-        if is_location(table)
-            || self
+    /// Gives the rows of a table's feed what the table declares: its variants, and how its text compares.
+    pub(super) async fn declared(
+        &mut self,
+        table: &str,
+        mut rows: StreamedRows,
+    ) -> Result<StreamedRows> {
+        if !is_location(table)
+            && !self
                 .context
                 .assumed
                 .contains_key(&table.to_ascii_lowercase())
         {
-            return Ok(Arc::clone(columns));
+            let scan = self.latest(table).await?;
+            rows.columns = with_variants(&scan, &rows.columns)?;
+            rows.table = Some((table.to_owned(), scan.snapshot));
         }
-        with_variants(&self.latest(table).await?, columns)
+        Ok(rows)
+    }
+
+    /// Warns if a view lacks changes of its inputs until someone corrects an error.
+    async fn warn_of_outdated_view(&self, table: &str, scan: &Scan) -> Result<()> {
+        // Flows and automatic refreshes have no caller to warn.
+        let has_caller = !self.context.is_triggered && self.streams.input.is_none();
+        if !has_caller || !scan.snapshot.domains.contains_key(lineage::DOMAIN) {
+            return Ok(());
+        }
+        let mut survey = match self.context.engine.host.node() {
+            Some(node) => node.embedded().view_survey(),
+            None => ViewSurvey::of_obstacles(self.reader.clone()),
+        };
+        if let Some(status) = Box::pin(survey.obstacle(table)).await? {
+            let code = if status.state.is_failing() {
+                WarningCode::ViewFailed
+            } else {
+                WarningCode::ViewWaiting
+            };
+            let message = format!("the rows may be out of date; {status}");
+            self.context.warnings.add_once(Warning::new(code, message));
+        }
+        Ok(())
     }
 
     async fn history(&mut self, name: &[String]) -> Result<Provider> {

@@ -262,13 +262,9 @@ impl Planner<'_> {
             .try_flatten()
             .boxed()
         };
-        let columns = Arc::clone(checked.schema());
-        let columns = self.declared(table, &columns).await?;
-        Ok(StreamedRows::new(
-            format!("changes of {table}"),
-            &columns,
-            vec![Arc::new(open)],
-        ))
+        let description = format!("changes of {table}");
+        let rows = StreamedRows::new(description, checked.schema(), vec![Arc::new(open)]);
+        self.declared(table, rows).await
     }
 
     /// Compares a materialized view with the result of its query on the versions that it has read.

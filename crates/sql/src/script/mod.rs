@@ -237,7 +237,15 @@ fn parse(part: &mut ScriptPart, piece: &Piece, session: &Session) -> Result<Vec<
         if session.has_double_quoted_names() {
             part.sql = scanner::with_backticks(&part.sql);
         }
-        let statements = syntax::parse(&part.sql, part.line_offset)?;
+        let mut statements = syntax::parse(&part.sql, part.line_offset)?;
+        // A view stores its comments, unless its text had to be rewritten.
+        if let [only] = statements.as_mut_slice()
+            && part.sql == piece.text
+            && let Some(commented) = syntax::with_comments(only, &piece.commented, part.line_offset)
+        {
+            *only = commented;
+            part.sql.clone_from(&piece.commented);
+        }
         return match statements.get(1) {
             Some(second) => Err(at(
                 second.start,
@@ -251,7 +259,10 @@ fn parse(part: &mut ScriptPart, piece: &Piece, session: &Session) -> Result<Vec<
 }
 
 fn mentions(part: &ScriptPart, word: &str) -> bool {
-    part.sql.to_ascii_lowercase().contains(word)
+    let pieces = scanner::scan(&part.sql, 0).pieces;
+    pieces
+        .iter()
+        .any(|piece| piece.text.to_ascii_lowercase().contains(word))
 }
 
 /// Whether interactive input ends with a semicolon outside of strings and comments.

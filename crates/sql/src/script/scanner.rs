@@ -18,6 +18,8 @@ const MAGIC: &str = "-- MAGIC";
 pub(super) struct Piece {
     /// The text, indented to its column in the script.
     pub(super) text: String,
+    /// The same with its comments.
+    pub(super) commented: String,
     /// The number of lines before it.
     pub(super) line_offset: u64,
 }
@@ -83,6 +85,7 @@ impl Scanned {
             } else if piece.text.is_empty() && !is_blank {
                 piece = Piece {
                     text: " ".repeat(column) + part,
+                    commented: " ".repeat(column),
                     line_offset: line,
                 };
             } else if comment.is_none() && !piece.text.is_empty() {
@@ -90,6 +93,9 @@ impl Scanned {
             } else if !piece.text.is_empty() {
                 let blanks = part.chars().map(|own| if own == '\n' { own } else { ' ' });
                 piece.text.extend(blanks);
+            }
+            if !piece.text.is_empty() {
+                piece.commented.push_str(part);
             }
             for character in part.chars() {
                 (line, column) = match character {

@@ -7,11 +7,13 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Result as PlanResult;
-use datafusion::logical_expr::{Expr, TableType};
+use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::{Expr, TableScan, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tidegate_change::{Code, Error, Result};
+use tidegate_delta::TableSnapshot;
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_query::Rows;
@@ -31,6 +33,8 @@ pub(crate) struct StreamedRows {
     /// The columns in their original spelling.
     pub(crate) columns: SchemaRef,
     parts: Vec<Part>,
+    /// The name and the latest version of the table whose changes these are.
+    pub(crate) table: Option<(String, Arc<TableSnapshot>)>,
 }
 
 impl StreamedRows {
@@ -39,7 +43,13 @@ impl StreamedRows {
             description,
             columns: Arc::clone(columns),
             parts,
+            table: None,
         }
+    }
+
+    pub(crate) fn table_of(scan: &TableScan) -> Option<(String, Arc<TableSnapshot>)> {
+        let provider = source_as_provider(&scan.source).ok()?;
+        provider.downcast_ref::<Self>()?.table.clone()
     }
 
     /// Rows that can be scanned only once.
@@ -88,7 +98,11 @@ pub(crate) fn inserts_only(table: &str, feed: &StreamedRows) -> Result<StreamedR
         }
         batch.project(&kept).map_err(from_arrow)
     }));
-    Ok(StreamedRows::new(feed.description.clone(), &columns, parts))
+    Ok(StreamedRows {
+        columns,
+        parts,
+        ..feed.clone()
+    })
 }
 
 impl fmt::Debug for StreamedRows {

@@ -84,6 +84,7 @@ impl Cursor {
             if_not_exists,
             definition,
             query: self.query()?,
+            text: None,
         });
         if is_stored {
             return Ok(Statement::CreateMaterializedView { name, view });

@@ -10,6 +10,7 @@ mod dml;
 mod flow;
 mod fragment;
 mod lexer;
+mod original_text;
 mod pipes;
 pub(crate) mod policy;
 mod references;
@@ -25,6 +26,7 @@ use tidegate_change::Result;
 use cursor::Cursor;
 pub(crate) use fragment::{Fragment, quote_name, quote_text};
 pub(crate) use lexer::{HISTORY, STREAM};
+pub(crate) use original_text::with_comments;
 pub(crate) use pipes::REPLACEMENT;
 pub(crate) use references::{Call, METADATA, MODIFICATION_TIME};
 use statement::{Assignment, ColumnDetail, Inspection, Listed, Statement};
@@ -48,8 +50,9 @@ pub(crate) fn parse(script: &str, line_offset: u64) -> Result<Vec<Located>> {
         );
         if !cursor.is_at_end() {
             let start = cursor.location();
-            let statement = cursor.statement()?;
+            let mut statement = cursor.statement()?;
             cursor.expect_end()?;
+            original_text::add(&mut statement, tokens, script, line_offset);
             statements.push(Located { statement, start });
         }
     }

@@ -156,6 +156,8 @@ pub(crate) struct ViewDefinition {
     pub(crate) if_not_exists: bool,
     pub(crate) definition: TableDefinition,
     pub(crate) query: Fragment,
+    /// The query as it was written, if it has line breaks or comments.
+    pub(crate) text: Option<String>,
 }
 
 #[derive(Clone, Debug)]

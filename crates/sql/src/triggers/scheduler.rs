@@ -33,7 +33,7 @@ struct Scheduler {
     shown: BTreeMap<String, Shown>,
     /// The state of the last pass, if only a change of it can bring new work.
     settled: Option<Arc<State>>,
-    /// When a schedule brings new work without such a change.
+    /// When a schedule or a retry brings new work without such a change.
     next_due_ms: Option<i64>,
 }
 
@@ -128,7 +128,7 @@ impl Scheduler {
         for report in reports {
             let mut shown = earlier.remove(&report.view).unwrap_or_default();
             match shown.update(&host, &report).await {
-                Ok(is_stored) => is_settled &= is_stored && report.error.is_none(),
+                Ok(is_stored) => is_settled &= is_stored,
                 Err(error) => errors.push(error),
             }
             self.shown.insert(report.view, shown);

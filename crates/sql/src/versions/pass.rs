@@ -26,6 +26,10 @@ use crate::execution::spawn;
 
 /// A failed refresh is not repeated for this many times its duration.
 const FAILURE_PAUSE_FACTOR: u32 = 10;
+/// The longest pause after an error in the data, while the inputs stay the same.
+const UNCHANGED_PAUSE_MAX: Duration = Duration::from_secs(900);
+/// The pause after an error that came before the refresh, such as a dropped input. A commit ends it earlier.
+const PLANNING_PAUSE: Duration = Duration::from_secs(5);
 
 /// The last refresh of a view that this process started.
 #[derive(Debug, Default)]
@@ -39,7 +43,32 @@ pub(crate) struct Attempt {
     /// The version of the last refresh before that error.
     failed_after: Option<u64>,
     failures: u32,
+    /// The versions at which it failed.
+    failed_at: Versions,
+    /// When it may run again with other versions, and with the same.
     retry_at: Duration,
+    repeat_at: Duration,
+}
+
+/// The pauses after a failure that took so long: until a refresh with other versions, and one with the same.
+fn pauses(code: Code, failures: u32, elapsed: Duration) -> (Duration, Duration) {
+    let least = elapsed * FAILURE_PAUSE_FACTOR;
+    if code.is_io_failure() || code.is_outage() || code.is_interruption() {
+        let pause = backoff(failures).max(least);
+        return (pause, pause);
+    }
+    let growing = Duration::from_secs(1 << failures.saturating_sub(1).min(16));
+    (least, growing.min(UNCHANGED_PAUSE_MAX).max(least))
+}
+
+impl Attempt {
+    fn next_try(&self, versions: &Versions) -> Duration {
+        if *versions == self.failed_at {
+            self.repeat_at
+        } else {
+            self.retry_at
+        }
+    }
 }
 
 pub(crate) struct Pass {
@@ -53,7 +82,7 @@ pub(crate) struct Pass {
     pub(crate) reports: Vec<ViewReport>,
     /// Whether a refresh was left for a later time.
     pub(crate) has_postponed: bool,
-    /// When the next schedule is due.
+    /// When the next schedule or retry is due.
     pub(crate) next_due_ms: Option<i64>,
     /// By the table's name.
     pub(crate) visited: BTreeMap<String, Input>,
@@ -63,6 +92,8 @@ pub(crate) struct Pass {
     path: Vec<String>,
     /// The views that read themselves through other views.
     cyclic: BTreeSet<String>,
+    /// The ids of the failed views whose retry is scheduled.
+    retried: BTreeSet<String>,
     context: Context,
     start_ms: i64,
 }
@@ -101,6 +132,7 @@ impl Pass {
             visited: BTreeMap::new(),
             path: Vec::new(),
             cyclic: BTreeSet::new(),
+            retried: BTreeSet::new(),
             context,
         })
     }
@@ -228,6 +260,9 @@ impl Pass {
         if !matches!(is_ready, Ok(true)) {
             input.not_ready = Some(format!("view {table} is behind its inputs"));
         }
+        if is_ready.is_err() && !self.retried.contains(&input.id) {
+            self.wake_after(PLANNING_PAUSE);
+        }
         report.error = is_ready
             .err()
             .map(|error| Failure::from(&error.context(format!("view {table}"))));
@@ -347,13 +382,13 @@ impl Pass {
                 Some("its mirror has not completed the changes that the view has read".to_owned());
             return Ok(false);
         }
-        if let Some(error) = last
-            .filter(|last| {
-                self.host.elapsed() < last.retry_at && last.failed_after == report.last_refresh
-            })
-            .and_then(|last| last.error.as_ref())
+        if let Some(last) = last.filter(|last| last.failed_after == report.last_refresh)
+            && let Some(error) = &last.error
+            && self.host.elapsed() < last.next_try(&choice.versions)
         {
-            return Err(error.into());
+            let error = error.into();
+            self.note_retry(&input.id, &choice.versions);
+            return Err(error);
         }
         let is_due = has_expired
             || !self.is_scheduled
@@ -419,11 +454,11 @@ impl Pass {
         let start = self.host.elapsed();
         let context = self.context.clone();
         let view = view.to_owned();
-        let versions = versions.clone();
+        let given = versions.clone();
         // In a task of its own, a panic fails only this view.
         let work = async move {
             let views = context.engine.views;
-            Ok(views.refresh_at(&context, &view, versions).await?.message)
+            Ok(views.refresh_at(&context, &view, given).await?.message)
         };
         // The error is stored where callers who may not read the inputs can see it.
         let outcome = spawn(work.boxed()).await.map_err(without_value);
@@ -431,11 +466,26 @@ impl Pass {
             let now = self.host.elapsed();
             let attempt = self.attempts.entry(id.to_owned()).or_default();
             attempt.failures = attempt.failures.saturating_add(1);
-            attempt.retry_at = now
-                + backoff(attempt.failures).max(now.saturating_sub(start) * FAILURE_PAUSE_FACTOR);
+            let (retry, repeat) = pauses(error.code(), attempt.failures, now.saturating_sub(start));
+            attempt.retry_at = now + retry;
+            attempt.repeat_at = now + repeat;
+            attempt.failed_at.clone_from(versions);
             attempt.error = Some(error.into());
+            self.note_retry(id, versions);
         }
         outcome
+    }
+
+    /// Makes a pass due when a failed view may be refreshed again.
+    fn note_retry(&mut self, id: &str, versions: &Versions) {
+        let next = self.attempts.get(id).map(|last| last.next_try(versions));
+        self.wake_after(next.unwrap_or_default().saturating_sub(self.host.elapsed()));
+        self.retried.insert(id.to_owned());
+    }
+
+    fn wake_after(&mut self, pause: Duration) {
+        let due_ms = self.host.now_ms() + pause.as_millis() as i64;
+        self.next_due_ms = Some(self.next_due_ms.map_or(due_ms, |known| known.min(due_ms)));
     }
 }
 
@@ -452,4 +502,20 @@ fn inherit(view: &str, input: &mut Input, choice: &Choice) {
         .stale
         .as_ref()
         .map(|_| format!("view {view} reads an input that is behind"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_input_or_a_growing_pause_retries_an_error_in_the_data() {
+        let seconds = |code, failures| {
+            let (retry, repeat) = pauses(code, failures, Duration::from_millis(20));
+            (retry.as_secs(), repeat.as_secs())
+        };
+        let invalid = [1, 4, 10, 100].map(|failures| seconds(Code::InvalidExpression, failures));
+        assert_eq!(invalid, [(0, 1), (0, 8), (0, 512), (0, 900)]);
+        assert_eq!(seconds(Code::Io, 100), (16, 16));
+    }
 }

@@ -1,7 +1,8 @@
 //! Fits a view's table to the result of its query, after its inputs have changed their columns.
 //!
-//! An inferred type follows the query. That replaces the table and stops its streams, so a wider number waits for a value
-//! that needs it, and the view warns until then. A streaming table keeps its types, because it cannot compute its rows again.
+//! An inferred type follows the query. That replaces the table and stops its streams, so another type of number waits for a
+//! value that needs it. The view warns until then, unless its column holds fractions and the query returns integers.
+//! A streaming table keeps its types, because it cannot compute its rows again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,6 +48,8 @@ struct NarrowColumn {
     position: usize,
     field: Field,
     message: String,
+    /// Whether computations on the stored values can give other results than on those of the query.
+    is_inexact: bool,
 }
 
 impl Columns {
@@ -76,7 +79,11 @@ impl Columns {
         }
         if !is_needed {
             self.is_outgrown = Arc::clone(is_outgrown);
-            let causes = Vec::from_iter(self.narrow.iter().map(|column| column.message.as_str()));
+            let inexact_columns = self.narrow.iter().filter(|column| column.is_inexact);
+            let causes = Vec::from_iter(inexact_columns.map(|column| column.message.as_str()));
+            if causes.is_empty() {
+                return Ok(None);
+            }
             let message = format!(
                 "{}, so computations in queries of the view can overflow or round; {REMEDY}",
                 causes.join("; ")
@@ -117,6 +124,7 @@ impl Columns {
             position,
             field,
             message,
+            ..
         } in &self.narrow
         {
             let values = rows.column(*position);
@@ -207,10 +215,11 @@ pub(super) fn match_columns(
             columns
                 .outdated
                 .push(format!("{message}; declare the streaming table again"));
-        } else if is_streaming || are_similar_numbers(found.data_type(), column.data_type()) {
+        } else if is_streaming || compare_alike(found.data_type(), column.data_type()) {
             columns.narrow.push(NarrowColumn {
                 position,
                 field: column.as_ref().clone(),
+                is_inexact: !(found.data_type().is_integer() && column.data_type().is_floating()),
                 message,
             });
         }
@@ -248,11 +257,15 @@ fn renamed_position(plan: &LogicalPlan, earlier_name: &str) -> Result<Option<usi
 /// Whether a column holds every value of a type, and compares them alike.
 fn fits(from: &DataType, to: &DataType) -> bool {
     sql_name(from).ok() == sql_name(to).ok()
-        || (are_similar_numbers(from, to) && types::widens_to(from, to))
+        || (compare_alike(from, to) && types::widens_to(from, to))
 }
 
-fn are_similar_numbers(first: &DataType, second: &DataType) -> bool {
-    first.is_numeric() && second.is_numeric() && first.is_floating() == second.is_floating()
+/// Whether the values that both types hold compare alike. A decimal fraction such as 0.1 is no float.
+fn compare_alike(first: &DataType, second: &DataType) -> bool {
+    let has_integer = first.is_integer() || second.is_integer();
+    first.is_numeric()
+        && second.is_numeric()
+        && (has_integer || first.is_floating() == second.is_floating())
 }
 
 #[cfg(test)]
@@ -264,6 +277,8 @@ mod tests {
         let money = DataType::Decimal128(10, 2);
         assert!(fits(&DataType::Int32, &DataType::Int64));
         assert!(fits(&DataType::Decimal128(8, 2), &money));
+        assert!(fits(&DataType::Int32, &DataType::Float64));
+        assert!(!fits(&DataType::Int64, &DataType::Float64));
         assert!(!fits(&DataType::Int64, &DataType::Int32));
         assert!(!fits(&DataType::Decimal128(10, 4), &money));
         assert!(!fits(&money, &DataType::Utf8));

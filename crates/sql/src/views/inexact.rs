@@ -25,7 +25,7 @@ pub(super) fn record(
     columns: &mut Columns,
     lineage: &mut Lineage,
 ) -> Result<()> {
-    let trace = Trace::of(plan, RowOrder::Ignored)?;
+    let trace = Trace::of_corrected(plan, RowOrder::Ignored)?;
     let spec = &view.spec;
     let waits_for_input =
         trigger(spec).is_some() && schedule(spec).is_none() && !view.stored.is_streaming;

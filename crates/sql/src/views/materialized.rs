@@ -11,12 +11,12 @@ use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
-use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION};
+use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_expression::spark::AnsiMode;
 
 use super::columns::TYPED_COLUMNS;
-use super::move_timed_rules;
 use super::refresh::{self, Request};
+use super::{add_text, move_timed_rules};
 use crate::catalog::spec::{columns_of, find_column, parse_spec, without_effect};
 use crate::catalog::{StoredView, check_no_view, exists};
 use crate::context::Context;
@@ -215,13 +215,26 @@ pub(crate) async fn create(
             "warning: TRIGGER ON UPDATE has no effect, because it needs the admin role".to_owned(),
         );
     }
+    // Rules that read the clock and generated columns become part of the stored query, which the text would omit.
+    let definition = &statement.definition;
+    let is_whole = spec.expectations.len() == definition.expectations.len()
+        && definition
+            .columns
+            .iter()
+            .all(|column| column.generated.is_none());
+    let existing = match exists(&reader, &table) {
+        true => Some(reader.resolved(&table).await?),
+        false => None,
+    };
+    spec.properties.remove(VIEW_TEXT);
+    let properties = existing.as_ref().map(|old| &old.spec.properties);
+    add_text(&mut spec, statement.text.filter(|_| is_whole), properties);
     let mut new = NewTable {
         spec,
-        replaces: exists(&reader, &table),
+        replaces: existing.is_some(),
     };
     let mut altered = None;
-    let new_table = if new.replaces {
-        let old = reader.resolved(&table).await?;
+    let new_table = if let Some(old) = existing {
         let is_view = old.spec.properties.contains_key(VIEW_DEFINITION);
         if !is_view && statement.replace && context.session.flag(REPLACES_TABLES) == Some(true) {
             context.caller.require_on(Permission::Admin, &table)?;

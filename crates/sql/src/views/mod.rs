@@ -25,11 +25,13 @@ mod schedule;
 mod step;
 mod timed_rules;
 
+use std::collections::BTreeMap;
+
 use futures::FutureExt;
 use serde_json::json;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_engine::access::Permission;
-use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_PREFIX};
+use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_PREFIX, VIEW_TEXT};
 
 use crate::catalog::spec::parse_spec;
 use crate::catalog::{StoredView, exists, table_of, warn_of_dependents};
@@ -50,6 +52,18 @@ fn without_settings(mut stored: StoredView) -> StoredView {
         view.settings = Settings::default();
     }
     stored
+}
+
+/// Stores a query as it was written. A view without such a text is not altered only to get one.
+fn add_text(
+    spec: &mut TableSpec,
+    text: Option<String>,
+    existing: Option<&BTreeMap<String, String>>,
+) {
+    if existing != Some(&spec.properties) {
+        spec.properties
+            .extend(text.map(|text| (VIEW_TEXT.to_owned(), text)));
+    }
 }
 
 pub(crate) async fn create(
@@ -80,8 +94,9 @@ pub(crate) async fn create(
     };
     let mut properties = statement.definition.properties;
     properties.insert(VIEW_DEFINITION.to_owned(), stored.to_json());
+    properties.remove(VIEW_TEXT);
     let known = table_of(&planner.reader, &name);
-    let spec = parse_spec(&json!({
+    let mut spec = parse_spec(&json!({
         "name": known.clone().unwrap_or_else(|| format!("{VIEW_PREFIX}{name}")),
         "mode": "append",
         "schema": [{"name": "unused", "type": "boolean"}],
@@ -89,11 +104,18 @@ pub(crate) async fn create(
     }))?;
     let writer = context.engine.host.writer().await?;
     let Some(table) = known else {
+        add_text(&mut spec, statement.text, None);
         writer.create_table(spec).await?;
         return Outcome::status(format!("created view {name}"));
     };
     // A pipeline defines its views again in every run.
     let existing = planner.reader.resolved(&table).await?.spec.properties;
+    let text = if statement.replace {
+        statement.text
+    } else {
+        existing.get(VIEW_TEXT).cloned()
+    };
+    add_text(&mut spec, text, Some(&existing));
     let is_same = existing == spec.properties;
     if is_same || statement.if_not_exists {
         return Outcome::status(format!("view {name} already exists"));

@@ -21,7 +21,9 @@ use super::query::ViewQuery;
 use crate::context::Engine;
 use crate::corrections::{any_node, has_total, may_group_maps};
 use crate::error::from_datafusion;
-use crate::execution::{session_state, spawn};
+use crate::execution::spawn;
+use crate::plan::comparisons::ignores_padding;
+use crate::plan::session_state;
 use crate::subqueries::{is_shared_cte, is_subquery};
 
 /// Whether this release plans a view differently from the refresh that recorded this lineage. It reads no rows.
@@ -48,7 +50,8 @@ async fn compare_plans(reader: Reader, view: String, recorded: Lineage) -> Resul
 
     // The text of such a plan has the time of its refresh, so the digests always differ.
     if recorded.has_other_inputs {
-        return has_corrected_form(&planned.query).map_err(from_datafusion);
+        let is_affected = has_corrected_form(&planned.query).map_err(from_datafusion)?;
+        return Ok(is_affected || ignores_padding(&planned.query).map_err(from_datafusion)?);
     }
     planned.keep_view_origins(last);
     Ok(view.record(&planned.strategy.plan, &planned)?.plan != last.plan)

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::access::Permission;
-use tidegate_engine::lineage::{Lineage, LineageInput, trigger};
+use tidegate_engine::lineage::{Lineage, LineageInput, RefreshStart, trigger};
 use tidegate_query::Scan;
 
 use super::commit::{Refresh, no_new_input};
@@ -110,7 +110,9 @@ async fn attempt(
         }
     };
     let mut view = ViewQuery::new(context, spec)?;
-    view.writer = Some(context.engine.host.writer().await?);
+    let writer = context.engine.host.writer().await?;
+    view.context.refresh_started = Some(RefreshStart::now(&writer.options.clock));
+    view.writer = Some(writer);
     let previous = current
         .as_ref()
         .map(|current| Lineage::of(&current.snapshot))

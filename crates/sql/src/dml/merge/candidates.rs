@@ -33,7 +33,10 @@ pub(super) async fn find(
     source: &Kept,
 ) -> Result<Located> {
     let values = project(source.rows()?, keys.values.clone())?;
-    let position = |key: &Field| keys.columns.iter().position(|own| own.name() == key.name());
+    let position = |key: &Field| {
+        let found = keys.columns.iter().position(|own| own.name() == key.name());
+        found.filter(|position| !keys.are_unpadded[*position])
+    };
     let indexed: Option<Vec<_>> = target.scan.indexed_keys()?.iter().map(position).collect();
     if let Some(indexed) = indexed.filter(|indexed| !indexed.is_empty()) {
         let values = executor.execute(&values).await?;
@@ -55,7 +58,8 @@ pub(super) async fn find(
         }
     }
     let bounds = bounds.into_iter().zip(keys.of_target(target));
-    let bounds = bounds.filter_map(|(bounds, column)| bounds.condition(column));
+    let bounds = bounds.zip(&keys.are_unpadded).filter(|(_, is)| !**is);
+    let bounds = bounds.filter_map(|((bounds, column), _)| bounds.condition(column));
     let mut rows = target.rows(Subset::Within(bounds.collect()))?;
     for term in &keys.filters {
         rows = rows.filter(term.clone()).map_err(from_datafusion)?;

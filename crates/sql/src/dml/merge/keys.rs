@@ -1,6 +1,8 @@
 //! What the condition of a `MERGE` requires of the target's columns.
 
-use arrow::array::{ArrayRef, RecordBatch};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::DFSchema;
@@ -13,12 +15,15 @@ use tidegate_change::Result;
 use super::super::target::Target;
 use crate::error::{from_arrow, from_datafusion};
 use crate::functions::{Function, table_type};
+use crate::plan::comparisons::Spaces;
 
 /// Conditions that every matching pair of rows satisfies.
 pub(super) struct JoinKeys {
     /// Columns of the target, each with the source expression that it equals, in the column's type.
     pub(super) columns: Vec<Field>,
     pub(super) values: Vec<Expr>,
+    /// For each, whether the column is compared without its trailing spaces. No index or bound then finds its values.
+    pub(super) are_unpadded: Vec<bool>,
     /// Terms that only read the target.
     pub(super) filters: Vec<Expr>,
 }
@@ -34,14 +39,24 @@ impl JoinKeys {
             .iter()
             .filter(|field| !field.data_type().is_floating() && !field.data_type().is_nested());
         let pairs = columns.filter_map(|field| {
-            let value = |term: &&Expr| equated(term, (field, &target.column(field.name())), source);
-            Some((field.as_ref().clone(), terms.iter().find_map(value)?))
+            let value_of = |column: &Expr| {
+                terms
+                    .iter()
+                    .find_map(|term| equated(term, (field, column), source))
+            };
+            let column = target.column(field.name());
+            let (value, is_unpadded) = match value_of(&column) {
+                Some(value) => (value, false),
+                None => (value_of(&Spaces::Removed.of(column))?, true),
+            };
+            Some((field.as_ref().clone(), value, is_unpadded))
         });
-        let (columns, values) = pairs.unzip();
+        let (columns, values, are_unpadded) = pairs.collect();
         let filters = terms.into_iter().filter(|term| reads_only(term, stored));
         Self {
             columns,
             values,
+            are_unpadded,
             filters: filters.cloned().collect(),
         }
     }
@@ -64,7 +79,17 @@ impl JoinKeys {
     pub(super) fn hashes(&self, batch: &RecordBatch) -> Result<Vec<u64>> {
         let mut hashes = vec![0; batch.num_rows()];
         let state = QualityRandomState::with_seed(SEED);
-        create_hashes(&self.arrays(batch)?, &state, &mut hashes).map_err(from_datafusion)?;
+        let mut keys = self.arrays(batch)?;
+        for (values, _) in keys
+            .iter_mut()
+            .zip(&self.are_unpadded)
+            .filter(|(_, is)| **is)
+        {
+            let texts = values.as_string::<i32>().iter();
+            let unpadded = texts.map(|text| Some(text?.trim_end_matches(' ')));
+            *values = Arc::new(unpadded.collect::<StringArray>());
+        }
+        create_hashes(&keys, &state, &mut hashes).map_err(from_datafusion)?;
         Ok(hashes)
     }
 }

@@ -25,7 +25,7 @@ use super::edits::{EditQuery, Matches, row_ids};
 use super::lineage::record_merge;
 use super::target::Target;
 use crate::error::from_datafusion;
-use crate::plan::comparisons::RowOrder;
+use crate::plan::comparisons::{PaddingRewriter, RowOrder};
 use crate::plan::{Executor, Planner};
 use crate::sources::{ROW_ID, Subset};
 use crate::syntax::statement::{Action, Merge, MergeClause, When};
@@ -50,21 +50,37 @@ pub(super) async fn edits(
     let source = Kept::collect(&executor, name, executor.execute(&plan).await?);
     let source = source.boxed().await?;
     let source_columns = Arc::clone(source.rows()?.schema());
-    let target_columns = Arc::clone(target.rows(Subset::All)?.schema());
+    let stored = target.rows(Subset::All)?;
+    let target_columns = Arc::clone(stored.schema());
     let both = source_columns
         .join(&target_columns)
         .map_err(from_datafusion)?;
-    let on = planner.expression(&merge.on, &both).await?;
+    let mut on = planner.expression(&merge.on, &both).await?;
     let id = || target.column(ROW_ID);
     let kinds = [
         (When::Matched, &both, id().is_not_null()),
         (When::NotMatched, &*source_columns, id().is_null()),
     ];
-    let joined = query(planner, (target, merge), &kinds, &source_columns).await?;
+    let mut joined = query(planner, (target, merge), &kinds, &source_columns).await?;
     let kinds = [(When::NotMatchedBySource, &*target_columns, lit(true))];
     let unmatched = query(planner, (target, merge), &kinds, &source_columns).await?;
     let clauses = Vec::from_iter(joined.clauses.iter().chain(&unmatched.clauses));
     record_merge(planner, target, &plan, &on, &clauses)?;
+
+    // The kept rows no longer tell which columns are padded.
+    let mut padding = PaddingRewriter::default();
+    let mut ignore_padding = || {
+        padding.add_rows(&source_columns, &plan)?;
+        padding.add_rows(&target_columns, stored.plan())?;
+        let values = joined.clauses.iter_mut().flat_map(|(_, values)| values);
+        for value in values.chain([&mut joined.clause, &mut on]) {
+            *value = padding.expression(std::mem::take(value))?;
+        }
+        let values = joined.clauses.iter().flat_map(|(_, values)| values);
+        padding.messages(values.chain([&joined.clause, &on]))
+    };
+    planner.warn_of_differences(ignore_padding().map_err(from_datafusion)?);
+
     let (joined, executor) = (Arc::new(joined), planner.executor()?);
     let inserts = merge.clauses.iter().any(|own| own.when == When::NotMatched);
     let join = Join {

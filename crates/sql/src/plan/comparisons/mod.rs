@@ -1,9 +1,12 @@
 //! Finds where a query compares a mirrored column differently from its database, or compares with the clock.
 //!
 //! A mirror marks such columns, and a materialized view records the marks that it passes on. `trace` follows them through
-//! a plan, `rules` decides which uses can change the result, and `numbers` makes comparisons with a number exact.
+//! a plan as `facts`, and `rules` decides which uses can change the result. `numbers` makes comparisons with a number
+//! exact, and `padding` those of a `char(n)`.
 
+mod facts;
 mod numbers;
+mod padding;
 mod rules;
 mod trace;
 
@@ -11,17 +14,30 @@ use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::{Result, Warning, WarningCode};
 
 use super::Planner;
+use crate::error::from_datafusion;
 pub(super) use numbers::NumericText;
+pub(crate) use padding::{IgnoredPadding, Rewriter as PaddingRewriter, Spaces, ignores_padding};
 pub(crate) use trace::{RowOrder, Trace};
+
+impl Trace {
+    /// Traces a plan as it will run, so that the comparisons that are corrected do not warn.
+    pub(crate) fn of_corrected(plan: &LogicalPlan, order: RowOrder) -> Result<Self> {
+        let corrected = padding::ignore_padding(plan.clone()).map_err(from_datafusion)?;
+        Self::of(&corrected, order)
+    }
+}
 
 impl Planner<'_> {
     /// Adds the warnings about a plan's comparisons to those of the statement.
     pub(crate) fn warn_of_comparisons(&self, plan: &LogicalPlan, order: RowOrder) -> Result<()> {
-        for message in Trace::of(plan, order)?.messages() {
-            self.context
-                .warnings
-                .add_once(Warning::new(WarningCode::ViewInexact, message));
-        }
+        self.warn_of_differences(Trace::of_corrected(plan, order)?.messages());
         Ok(())
+    }
+
+    pub(crate) fn warn_of_differences(&self, messages: Vec<String>) {
+        for message in messages {
+            let warning = Warning::new(WarningCode::ViewInexact, message);
+            self.context.warnings.add_once(warning);
+        }
     }
 }

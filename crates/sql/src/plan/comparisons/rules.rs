@@ -2,6 +2,8 @@
 
 use tidegate_change::spec::TextComparison as Mark;
 
+use super::facts::UNEVEN;
+
 /// What a query does with a value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Usage<'a> {
@@ -15,6 +17,8 @@ pub(super) enum Usage<'a> {
     Like(Operand<'a>),
     /// Spark casts text to an integer if it is combined with one.
     AsInteger,
+    /// It is an argument of a function that sees trailing spaces.
+    Argument,
 }
 
 /// The other side of a comparison.
@@ -30,6 +34,7 @@ pub(super) fn may_differ(mark: &Mark, usage: Usage<'_>) -> bool {
     match usage {
         Usage::Group => has_several_spellings(mark),
         Usage::AsInteger => *mark == Mark::Number,
+        Usage::Argument => matches!(mark, Mark::Padded(_)),
         Usage::Sort => has_other_order,
         Usage::Equality(other) => may_miss(mark, other),
         Usage::Inequality(other) => has_other_order || may_miss(mark, other),
@@ -39,16 +44,28 @@ pub(super) fn may_differ(mark: &Mark, usage: Usage<'_>) -> bool {
     }
 }
 
+/// Whether a function of our plans can have another result than in PostgreSQL, which passes a `char(n)` without its padding.
+pub(super) fn sees_padding(function: &str) -> bool {
+    // These remove or keep the spaces as the database does. A search in an array is noted as a comparison.
+    let is_alike = matches!(
+        function,
+        "rtrim" | "btrim" | "octet_length" | "regexp_like" | "array_contains"
+    );
+    // Casts and other internal functions have a type or underscores in their name.
+    !is_alike && !function.contains('<') && !function.starts_with("__")
+}
+
 fn has_several_spellings(mark: &Mark) -> bool {
     matches!(
-        mark,
-        Mark::Number | Mark::IgnoresCase | Mark::IgnoresTrailingSpaces | Mark::Value
+        *mark,
+        Mark::Number | Mark::IgnoresCase | Mark::IgnoresTrailingSpaces | Mark::Value | UNEVEN
     )
 }
 
 /// Whether the database may find a value equal to an operand with other bytes.
 fn may_miss(mark: &Mark, other: Operand<'_>) -> bool {
     match (mark, other) {
+        (&UNEVEN, _) => true,
         (Mark::LocaleOrder | Mark::DeclaredOrder, _)
         | (Mark::Uuid | Mark::TimeOfDay, Operand::Marked(_)) => false,
         (Mark::Padded(_) | Mark::Labels(_) | Mark::CanonicalValue, Operand::Marked(marks)) => {

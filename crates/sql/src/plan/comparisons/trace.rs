@@ -1,25 +1,25 @@
 //! Follows marked text and the clock from the scans of a plan to the places that compare them.
 //!
 //! A mark stays on a value that is passed on unchanged, as by `CASE` or `max`. Any other function ends it, which is how
-//! a query says what it wants to compare. The clock reaches every value that is computed from it.
+//! a query says what it wants to compare. Only a function that sees the padding of a `char(n)` is noted.
+//! The clock reaches every value that is computed from it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchemaRef, Result};
+use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{
-    Distinct, Expr, JoinType, LogicalPlan, Operator, SortExpr, TableScan, Volatility, lit,
+    Distinct, Expr, ExprSchemable, JoinType, LogicalPlan, Operator, SortExpr, Volatility, lit,
 };
-use tidegate_change::spec::{ResolvedSpec, TextComparison};
-use tidegate_delta::actions::SPEC_DOMAIN;
-use tidegate_engine::lineage::{Lineage, VIEW_DEFINITION};
+use tidegate_change::spec::TextComparison;
 
-use super::rules::{Operand, Usage, explanation, may_differ};
+use super::facts::{Facts, scanned};
+use super::padding::Spaces;
+use super::rules::{Operand, Usage, explanation, may_differ, sees_padding};
 use crate::error::{from_datafusion, to_datafusion};
-use crate::sources::TableRows;
 
 /// The columns that one message names, so that it fits in a stored warning.
 const NAMED_MAX: usize = 4;
@@ -31,16 +31,6 @@ pub(crate) enum RowOrder {
     Ignored,
 }
 
-/// What is known about a column or an expression.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Facts {
-    /// Each with the `table.column` that it comes from.
-    pub(crate) marks: BTreeSet<(TextComparison, String)>,
-    reads_clock: bool,
-    /// Set for a literal, to its text or None.
-    literal: Option<Option<String>>,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     /// The columns of the result.
@@ -50,9 +40,9 @@ pub(crate) struct Trace {
     /// For each text column at any level of the plan, whether it is a number wherever it has this qualified name.
     pub(super) is_number: HashMap<Column, bool>,
     /// The columns that are compared differently, by explanation.
-    differences: BTreeMap<&'static str, BTreeSet<String>>,
+    pub(super) differences: BTreeMap<&'static str, BTreeSet<String>>,
     /// The inputs that an expression can read, innermost last.
-    scopes: Vec<(DFSchemaRef, Vec<Facts>)>,
+    pub(super) scopes: Vec<(DFSchemaRef, Vec<Facts>)>,
 }
 
 impl Trace {
@@ -72,7 +62,7 @@ impl Trace {
         messages.collect()
     }
 
-    fn plan(&mut self, plan: &LogicalPlan, order: RowOrder) -> Result<Vec<Facts>> {
+    pub(super) fn plan(&mut self, plan: &LogicalPlan, order: RowOrder) -> Result<Vec<Facts>> {
         let input_order = match plan {
             LogicalPlan::Limit(_) => RowOrder::Used,
             LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) => {
@@ -87,8 +77,19 @@ impl Trace {
             inputs.extend(columns.iter().cloned());
             self.scopes.push((Arc::clone(input.schema()), columns));
         }
-        let mut columns = self.operator(plan, inputs, order)?;
+        let columns = self.output(plan, inputs, order);
         self.scopes.truncate(depth);
+        columns
+    }
+
+    /// The columns of an operator whose inputs are in scope.
+    pub(super) fn output(
+        &mut self,
+        plan: &LogicalPlan,
+        inputs: Vec<Facts>,
+        order: RowOrder,
+    ) -> Result<Vec<Facts>> {
+        let mut columns = self.operator(plan, inputs, order)?;
         columns.resize(plan.schema().fields().len(), Facts::default());
         for ((qualifier, field), facts) in plan.schema().iter().zip(&mut columns) {
             facts.literal = None;
@@ -154,8 +155,9 @@ impl Trace {
             }
             LogicalPlan::Union(_) => {
                 for (position, facts) in columns.split_off(width).into_iter().enumerate() {
-                    columns[position % width].marks.extend(facts.marks);
-                    columns[position % width].reads_clock |= facts.reads_clock;
+                    let column = &mut columns[position % width];
+                    column.reads_clock |= facts.reads_clock;
+                    column.add_alternatives(&[column.clone(), facts]);
                 }
             }
             LogicalPlan::Unnest(node) => {
@@ -183,11 +185,14 @@ impl Trace {
         Ok(())
     }
 
-    fn values<'a>(&mut self, values: impl IntoIterator<Item = &'a Expr>) -> Result<Vec<Facts>> {
+    pub(super) fn values<'a>(
+        &mut self,
+        values: impl IntoIterator<Item = &'a Expr>,
+    ) -> Result<Vec<Facts>> {
         values.into_iter().map(|value| self.value(value)).collect()
     }
 
-    fn value(&mut self, value: &Expr) -> Result<Facts> {
+    pub(super) fn value(&mut self, value: &Expr) -> Result<Facts> {
         let mut facts = Facts::default();
         let mut operands = Vec::new();
         let mut reads_row = false;
@@ -224,16 +229,84 @@ impl Trace {
             Expr::ScalarFunction(call) => {
                 facts.reads_clock =
                     call.args.is_empty() && call.func.signature().volatility == Volatility::Stable;
+                match Spaces::called_by(value) {
+                    Some(Spaces::Padded(length)) => {
+                        facts
+                            .marks
+                            .insert((TextComparison::Padded(length), String::new()));
+                    }
+                    // Like a comparison with NULL, one with a bound cannot differ from the database.
+                    Some(Spaces::LowerBound | Spaces::UpperBound) => facts.literal = Some(None),
+                    Some(Spaces::Removed) | None => {}
+                }
             }
+            Expr::Alias(_) => facts.is_key = operands[0].is_key,
             _ => {}
         }
         self.note_uses(value, &operands)?;
+        self.note_arguments(value, &operands)?;
         facts.reads_clock |= operands.iter().any(|operand| operand.reads_clock);
         self.depends_on_clock |= facts.reads_clock && reads_row;
-        for position in passed_operands(value) {
-            facts.marks.append(&mut operands[position].marks);
+        if let Some(field) = field_name(value).and_then(|name| operands[0].fields.remove(&name)) {
+            facts.marks = field.marks;
+            facts.fields = field.fields;
+            return Ok(facts);
+        }
+
+        let passed = passed_operands(value).into_iter();
+        let passed = Vec::from_iter(passed.map(|position| std::mem::take(&mut operands[position])));
+        if function_of(value).is_some_and(|(name, _)| name.starts_with("struct<")) {
+            facts
+                .marks
+                .extend(passed.iter().flat_map(|field| field.marks.clone()));
+            if !facts.marks.is_empty()
+                && let Some(DataType::Struct(fields)) = self.type_of(value)
+            {
+                let names = fields.iter().map(|field| field.name().to_lowercase());
+                facts.fields = names.zip(passed).collect();
+            }
+        } else {
+            facts.add_alternatives(&passed);
         }
         Ok(facts)
+    }
+
+    fn type_of(&self, value: &Expr) -> Option<DataType> {
+        let mut columns = DFSchema::empty();
+        for (schema, _) in self.scopes.iter().rev() {
+            columns.merge(schema);
+        }
+        value.get_type(&columns).ok()
+    }
+
+    /// Whether a value in scope is text or NULL.
+    pub(super) fn is_text(&self, value: &Expr) -> bool {
+        self.type_of(value)
+            .is_some_and(|found| found.is_string() || found.is_null())
+    }
+
+    /// Notes the padded arguments of a function whose result depends on their spaces.
+    fn note_arguments(&mut self, value: &Expr, operands: &[Facts]) -> Result<()> {
+        let Expr::ScalarFunction(call) = value else {
+            return Ok(());
+        };
+        if !sees_padding(call.name()) || !passed_operands(value).is_empty() {
+            return Ok(());
+        }
+        for (argument, facts) in call.args.iter().zip(operands) {
+            match argument {
+                // A function such as `md5` converts its text first.
+                Expr::ScalarFunction(bytes) if bytes.name() == "parse<Binary>" => {
+                    let texts = self.values(&bytes.args)?;
+                    self.note(&texts, Usage::Argument);
+                }
+                _ if facts.padding().is_some() && self.is_text(argument) => {
+                    self.note(std::slice::from_ref(facts), Usage::Argument);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     fn note_uses(&mut self, value: &Expr, operands: &[Facts]) -> Result<()> {
@@ -322,6 +395,16 @@ impl Trace {
     }
 }
 
+/// The lowercase name of the field that an expression reads from a struct.
+fn field_name(value: &Expr) -> Option<String> {
+    match value {
+        Expr::ScalarFunction(call) if call.name() == "get_field" && call.args.len() == 2 => {
+            Some(call.args[1].as_literal()?.try_as_str()??.to_lowercase())
+        }
+        _ => None,
+    }
+}
+
 /// The name of the function that an expression calls, and the number of its arguments.
 fn function_of(value: &Expr) -> Option<(&str, usize)> {
     match value {
@@ -340,7 +423,8 @@ pub(super) fn passed_operands(value: &Expr) -> Vec<usize> {
         (_, Some((name, count)))
             if name.starts_with("struct<")
                 || name.starts_with("cast<Struct")
-                || name.starts_with("cast<List(Utf8") =>
+                || name.starts_with("cast<List(Utf8")
+                || name.starts_with("cast<List(Struct") =>
         {
             (0..count).collect()
         }
@@ -362,40 +446,10 @@ pub(super) fn passed_operands(value: &Expr) -> Vec<usize> {
             Some((
                 "coalesce" | "least" | "greatest" | "min" | "max" | "any_value" | "first_value"
                 | "last_value" | "nth_value" | "lag" | "lead" | "array_agg" | "__collected"
-                | "array_distinct",
+                | "array_distinct" | "array",
                 count,
             )),
         ) => (0..count).collect(),
         _ => Vec::new(),
     }
-}
-
-fn scanned(scan: &TableScan) -> tidegate_change::Result<Vec<Facts>> {
-    let Some(table) = TableRows::of(scan) else {
-        return Ok(Vec::new());
-    };
-    let snapshot = &table.scan.snapshot;
-    let Some(resolved) = snapshot.domain::<Option<ResolvedSpec>>(SPEC_DOMAIN)? else {
-        return Ok(Vec::new());
-    };
-    let marked = if resolved.spec.properties.contains_key(VIEW_DEFINITION) {
-        Lineage::of(snapshot)?.unwrap_or_default().text_comparisons
-    } else {
-        resolved.spec.text_comparisons()
-    };
-    let masks = resolved.masks();
-    let mut columns = vec![Facts::default(); scan.projected_schema.fields().len()];
-    for (name, marks) in marked {
-        let position = scan
-            .projected_schema
-            .index_of_column_by_name(None, &name.to_ascii_lowercase());
-        // A masked column does not hold the database's text.
-        if let Some(position) = position.filter(|_| !masks.contains_key(&name.to_lowercase())) {
-            let origin = format!("{}.{name}", table.name);
-            columns[position]
-                .marks
-                .extend(marks.into_iter().map(|mark| (mark, origin.clone())));
-        }
-    }
-    Ok(columns)
 }

@@ -202,7 +202,7 @@ impl Planner<'_> {
                 StreamedRows::new(format!("inserts into {table}"), &columns, Vec::new())
             }
         };
-        rows.columns = self.declared(table, &rows.columns).await?;
+        rows = self.declared(table, rows).await?;
         if !options.is_feed && self.streams.wants_feed {
             rows.columns = Arc::new(with_feed_names(&rows.columns));
         }
