@@ -50,7 +50,7 @@ def test_a_stuck_table_shows_everywhere_and_an_operator_can_act(rig, cli, eventu
 
     node_id = node.json("cluster", "status")["node_id"]
     assert (pipeline["owner"], node.json("pipeline", "list")[0]["owner"]) == (str(node_id), node_id)
-    assert str(node_id) in node.run("pipeline", "list", "-o", "table").stdout
+    assert node.endpoint in node.run("pipeline", "list", "-o", "table").stdout
     assert next(csv.DictReader(io.StringIO(node.run("pipeline", "list", "-o", "csv").stdout)))["owner"] == str(node_id)
     written = subprocess.check_output([node.binary, "pipeline", "list", "-o", "parquet"], env=node.env)
     assert parquet.read_table(io.BytesIO(written))["owner"].to_pylist() == [node_id]

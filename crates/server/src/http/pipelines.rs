@@ -57,7 +57,10 @@ pub(super) async fn describe(
     // As text, because the file can hold offsets that JavaScript would round.
     let definition = format!("{file:#}");
     let events = monitor.events(&name).await?;
+    let meter = site.serving()?.embedded.storage_meter();
+    let storage = meter.total(tables_of(std::slice::from_ref(view))).await;
     Ok(Json(json!({
+        "storage": storage,
         "now_ms": survey.now_ms(),
         "pipeline": summary(&survey, view, &problems),
         "lag": largest_lag(monitor.lag_history(&name).into_values().flatten()),

@@ -81,9 +81,10 @@ pub(super) async fn sql(
     Json(statement): Json<Statement>,
 ) -> Result<Json<Grid>, Failure> {
     let queries = site.queries()?;
-    let batch = queries.query(&caller, &statement.sql, ROWS_MAX + 1).await?;
+    let (batch, warnings) = queries.query(&caller, &statement.sql, ROWS_MAX + 1).await?;
     let mut grid = Grid::new(batch.schema_ref());
     grid.append(&batch)?;
+    grid.warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(Json(grid))
 }
 
@@ -105,6 +106,8 @@ pub(super) struct Grid {
     columns: Vec<Column>,
     rows: Vec<Vec<Option<String>>>,
     is_truncated: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -123,6 +126,7 @@ impl Grid {
             columns: columns.collect(),
             rows: Vec::new(),
             is_truncated: false,
+            warnings: Vec::new(),
         }
     }
 

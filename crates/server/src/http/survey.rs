@@ -50,6 +50,7 @@ pub(super) async fn attention(
         "now_ms": survey.now_ms(),
         "tables": tables.collect::<Vec<_>>(),
         "pipelines": pipelines.collect::<Vec<_>>(),
+        "disk": survey.serving.embedded.storage_meter().warning().map(|found| found.warning.message),
     })))
 }
 
@@ -93,7 +94,12 @@ impl<'a> Survey<'a> {
         }
         let mut failures = Vec::new();
         for record in serving.records().all() {
-            if let BatchStatus::Failed(error, time_ms) = record.status() {
+            // A statement's author has seen its error, which says nothing about the table unless the lake failed.
+            if let BatchStatus::Failed(error, time_ms) = record.status()
+                && (!record.is_statement
+                    || error.code().is_io_failure()
+                    || error.code() == Code::Corrupt)
+            {
                 failures.push((record.table_id.clone(), (time_ms, error)));
             }
         }

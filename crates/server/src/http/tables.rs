@@ -29,15 +29,19 @@ pub(super) async fn list(
     let embedded = &site.serving()?.embedded;
     site.activity.forget_dropped(&embedded.member().state());
     let (survey, reader) = (Survey::take(&site, &caller).await?, embedded.reader());
-    let reads: Vec<_> = reader
-        .names_after(None)
-        .filter(|name| caller.allows(Permission::Inspect(name)))
-        .map(|name| summary_or_error(&site, &survey, &reader, name))
-        .collect();
-    let tables: Vec<_> = futures::stream::iter(reads)
-        .buffered(CONCURRENT_TABLES)
-        .collect()
-        .await;
+    let names = reader.names_after(None);
+    let names = Vec::from_iter(names.filter(|name| caller.allows(Permission::Inspect(name))));
+    let reads = Vec::from_iter(
+        names
+            .iter()
+            .map(|name| summary_or_error(&site, &survey, &reader, name)),
+    );
+    let reads = futures::stream::iter(reads).buffered(CONCURRENT_TABLES);
+    let meter = embedded.storage_meter();
+    let (mut tables, storage) = futures::join!(reads.collect::<Vec<_>>(), meter.of_tables(&names));
+    for (table, usage) in tables.iter_mut().zip(storage) {
+        table["storage"] = json!(usage);
+    }
     let lag = recent_lag(&site, &survey);
     Ok(Json(
         json!({"now_ms": survey.now_ms(), "tables": tables, "lag": lag}),
@@ -51,7 +55,8 @@ pub(super) async fn describe(
 ) -> Reply {
     let embedded = &site.serving()?.embedded;
     let survey = Survey::take(&site, &caller).await?;
-    let (table, commits) = summary(&site, &survey, &embedded.reader(), &name).await?;
+    let (mut table, commits) = summary(&site, &survey, &embedded.reader(), &name).await?;
+    table["storage"] = json!(embedded.storage_meter().total([name.as_str()]).await);
     let snapshot = embedded.cluster().known_snapshot(&name).await?;
     let schema: Value = serde_json::from_str(&snapshot.metadata.schema_string)
         .map_err(|e| Error::corrupt("invalid table schema").with_source(e))?;

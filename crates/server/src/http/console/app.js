@@ -2,8 +2,8 @@
 // That function returns the problems that the page shows in full; all others are summarized above the page.
 
 import { clearToken, get, hasToken, setToken } from "./api.js";
-import { nodesPage } from "./cluster.js";
-import { code, empty, failure, fill, heading, html, link } from "./elements.js";
+import { clusterFaults, loadNodes, nodesPage } from "./cluster.js";
+import { code, empty, failure, fill, heading, html, link, warning } from "./elements.js";
 import { jobsPage } from "./jobs.js";
 import { mirrorPage } from "./mirror.js";
 import { pipelinePage, pipelinesPage } from "./pipelines.js";
@@ -21,8 +21,8 @@ const PAGES = new Map([
   ["nodes", nodesPage],
   ["sql", sqlPage],
 ]);
-const PARTS = ["#page", "#banner", "#notice", "#attention", "#session", "aside nav"];
-const [root, banner, notice, summary, footer, menu] = PARTS.map((id) => document.querySelector(id));
+const PARTS = ["#page", "#banner", "#cluster", "#notice", "#attention", "#session", "aside nav"];
+const [root, banner, cluster, notice, summary, footer, menu] = PARTS.map((id) => document.querySelector(id));
 let updateNow = null;
 
 function signIn(error) {
@@ -45,7 +45,7 @@ function signIn(error) {
   );
   clearToken();
   menu.hidden = true;
-  for (const part of [banner, notice, summary, footer]) fill(part);
+  for (const part of [banner, cluster, notice, summary, footer]) fill(part);
   fill(root, form);
   input.focus();
 }
@@ -69,12 +69,23 @@ function notFound(page) {
   fill(page, empty("This page does not exist. ", link("Show the tables", "tables")));
 }
 
+/** Shows what threatens all tables. The page for nodes has the cluster's faults in full. */
+async function showLakeFaults(page, session, disk) {
+  const show = (failed) => {
+    const faults = !location.hash.startsWith("#/nodes") && (failed ? failure(failed) : clusterFaults());
+    if (page.isConnected) fill(cluster, faults, disk && warning(`DISK_FILLING: ${disk}`));
+  };
+  show();
+  if (session.can_monitor) await loadNodes().then(() => show(), (error) => error.status && show(error));
+}
+
 /** Loads the page's data. Results that arrive after the user has left the page are ignored. */
 async function update(page, refresh) {
   try {
     const [session, attention] = await Promise.all([get("session"), get("attention")]);
     if (!page.isConnected) return;
     if (menu.hidden) showSession(session);
+    showLakeFaults(page, session, attention.disk);
     const context = { session, now: attention.now_ms, problems: grouped(attention.tables, attention.pipelines) };
     let shown = [];
     try {

@@ -1,6 +1,6 @@
 // Building blocks. Strings always become text nodes; the content security policy forbids parsing them as HTML.
 
-import { count, plural } from "./format.js";
+import { bytes, count, plural } from "./format.js";
 
 const TONES = {
   good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded", "following", "current", "healthy"],
@@ -53,6 +53,17 @@ export function failure(error) {
   return html("div", { class: "failure", role: "alert" }, label, error.message, details);
 }
 
+export const warning = (text) => html("div", { class: "problem warning", role: "status" }, html("p", {}, text));
+
+/** The cards of `stats` for the space that some tables take. */
+export function storageStats(usage) {
+  const note = (value, text) => [bytes(value), html("small", { class: "muted" }, text)];
+  return {
+    Retained: note(usage?.retained_bytes, `beside ${bytes(usage?.live_bytes)} live`),
+    Growth: note(usage?.growth_bytes_per_day, "a day, before vacuum"),
+  };
+}
+
 /** A command or SQL, with a button that copies it. */
 export function copyable(text) {
   const block = html("pre", { class: "block" }, text);
@@ -77,12 +88,19 @@ export const textInput = (attributes) => html("input", { autocomplete: "off", sp
 export const referenceInput = (placeholder) =>
   textInput({ required: true, pattern: "(env|file):(?!.*://).+", title: "env:NAME or file:PATH", placeholder });
 
-/** A table. Each column is `[title, row => content, class]`. `detail` may return content to show below a row. */
-export function grid(columns, rows, detail = () => null) {
+/**
+ * A table. Each column is `[title, row => content, class]`. `detail` may return content to show below a row, and
+ * `groupOf` a heading for a run of rows.
+ */
+export function grid(columns, rows, detail = () => null, groupOf = () => null) {
   const titles = columns.map(([title, , kind]) => html("th", { class: kind, scope: "col" }, title));
   const cells = (row) => columns.map(([, content, kind]) => html("td", { class: kind }, content(row)));
   const below = (content) => content && html("tr", { class: "detail" }, html("td", { colspan: columns.length }, content));
-  const lines = rows.map((row) => [html("tr", {}, cells(row)), below(detail(row))]);
+  const above = (group, index) =>
+    group &&
+    (index === 0 || group !== groupOf(rows[index - 1])) &&
+    html("tr", { class: "group" }, html("th", { colspan: columns.length, scope: "rowgroup" }, group));
+  const lines = rows.map((row, index) => [above(groupOf(row), index), html("tr", {}, cells(row)), below(detail(row))]);
   const table = html("table", {}, html("thead", {}, html("tr", {}, titles)), html("tbody", {}, lines));
   return html("div", { class: "scroll" }, table);
 }

@@ -42,3 +42,9 @@ export function dataType(type) {
       return type;
   }
 }
+
+const LOGICAL_VIEWS = "_views.";
+
+/** A logical view is stored as an empty table with a prefix. */
+export const isLogicalView = (table) => table.startsWith(LOGICAL_VIEWS);
+export const shownName = (table) => (isLogicalView(table) ? table.slice(LOGICAL_VIEWS.length) : table);

@@ -1,6 +1,7 @@
 // The list of jobs, for all tables or for one.
 
 import { get } from "./api.js";
+import { nodeName } from "./cluster.js";
 import { badge, card, code, empty, fill, grid, heading, html, link, muted, stats } from "./elements.js";
 import { bytes, count, duration, plural, timestamp } from "./format.js";
 import { action } from "./problems.js";
@@ -55,7 +56,7 @@ function cancelButton({ job_id, kind, table }) {
 function jobCard(title, jobs, now, showsTable) {
   const elapsed = (job) => duration(((job.finished_ms ?? now) - job.submitted_ms) / 1000);
   const age = (job) => (job.finished_ms === null ? `${elapsed(job)} ago` : `finished after ${elapsed(job)}`);
-  const node = (job) => (job.node_id === null ? muted("none") : code(job.node_id));
+  const node = (job) => (job.node_id === null ? muted("none") : code(nodeName(job.node_id)));
   const columns = [
     ["Job", details, "prose job"],
     ["Kind", (job) => job.kind],

@@ -1,13 +1,28 @@
 // The tables that a table is derived from, as a graph and as a list.
 
 import { card, grid, href, html, link, muted, svg } from "./elements.js";
-import { count, duration } from "./format.js";
+import { count, duration, shownName } from "./format.js";
 
 const CHARACTER_WIDTH = 7.3;
-const BOX_HEIGHT = 32;
-const PADDING = 12;
-const COLUMN_GAP = 56;
-const ROW_GAP = 16;
+const LINE_HEIGHT = 15;
+const PADDING = 8;
+const COLUMN_GAP = 28;
+const ROW_GAP = 12;
+/** The graph wraps its names to fit this width. A deeper one is also scaled down. */
+const WIDTH = 950;
+const LINE_CHARACTERS_MIN = 10;
+const LINES_MAX = 4;
+
+/** Breaks a name after dots and underscores. A name that is still too long loses its schema, and then its start. */
+function wrap(name, characters) {
+  const lines = [""];
+  for (const word of name.match(new RegExp(`[^._]{0,${characters - 1}}[._]|[^._]{1,${characters}}`, "g"))) {
+    if (lines.at(-1).length + word.length > characters) lines.push("");
+    lines[lines.length - 1] += word;
+  }
+  if (lines.length <= LINES_MAX) return lines;
+  return name.includes(".") ? wrap(name.split(".").at(-1), characters) : ["…", ...lines.slice(1 - LINES_MAX)];
+}
 
 /** The length of the longest path from each table to `name`. An edge that closes a cycle is ignored. */
 function distances(name, edges) {
@@ -33,16 +48,24 @@ function distances(name, edges) {
 function layout(name, edges) {
   const columns = [];
   for (const [table, distance] of distances(name, edges)) (columns[distance] ??= []).push(table);
-  const rowHeight = BOX_HEIGHT + ROW_GAP;
-  const height = rowHeight * Math.max(...columns.map((tables) => tables.length));
+  const room = (WIDTH + COLUMN_GAP) / columns.length - COLUMN_GAP - 2 * PADDING;
+  const characters = Math.max(LINE_CHARACTERS_MIN, Math.floor(room / CHARACTER_WIDTH));
   const boxes = new Map();
   let x = 1;
+  let height = 0;
   for (const tables of columns.reverse()) {
-    const width = 2 * PADDING + CHARACTER_WIDTH * Math.max(...tables.map((table) => table.length));
-    tables.forEach((table, row) => boxes.set(table, { x, y: (row + 0.5) * rowHeight, width }));
+    const labels = tables.map((table) => wrap(shownName(table), characters));
+    const width = 2 * PADDING + CHARACTER_WIDTH * Math.max(...labels.flat().map((line) => line.length));
+    let top = 1;
+    for (const [row, lines] of labels.entries()) {
+      const size = 2 * PADDING + LINE_HEIGHT * lines.length;
+      boxes.set(tables[row], { x, y: top + size / 2, width, height: size, lines });
+      top += size + ROW_GAP;
+    }
+    height = Math.max(height, top);
     x += width + COLUMN_GAP;
   }
-  return { boxes, width: x, height };
+  return { boxes, width: x - COLUMN_GAP + 1, height };
 }
 
 function graph(name, edges) {
@@ -54,22 +77,25 @@ function graph(name, edges) {
     const line = `M${from.x + from.width} ${from.y} H${to.x - COLUMN_GAP} C${bend} ${from.y} ${bend} ${to.y} ${to.x} ${to.y}`;
     return svg("path", { class: edge.behind_since_ms !== null && "behind", d: `${line} m-6 -4 l6 4 l-6 4` });
   };
-  const box = ([table, { x, y, width }]) =>
+  const label = ({ x, y, lines }) =>
+    lines.map((line, row) => svg("tspan", { x: x + PADDING, y: y + 4 + (row - (lines.length - 1) / 2) * LINE_HEIGHT }, line));
+  const box = ([table, place]) =>
     svg(
       "a",
-      { href: href("tables", table), "aria-current": table === name && "page" },
-      svg("rect", { x, y: y - BOX_HEIGHT / 2, width, height: BOX_HEIGHT, rx: 6 }),
-      svg("text", { x: x + PADDING, y: y + 4 }, table),
+      { href: href("tables", table), "aria-label": shownName(table), "aria-current": table === name && "page" },
+      svg("title", {}, shownName(table)),
+      svg("rect", { x: place.x, y: place.y - place.height / 2, width: place.width, height: place.height, rx: 6 }),
+      svg("text", {}, label(place)),
     );
-  const attributes = { class: "lineage", width, height, "aria-label": `Lineage of ${name}` };
+  const attributes = { class: "lineage", width, viewBox: `0 0 ${width} ${height}`, "aria-label": `Lineage of ${name}` };
   return html("div", { class: "scroll" }, svg("svg", attributes, edges.map(arrow), [...boxes].map(box)));
 }
 
 export function lineageCard(name, edges, now) {
   const lag = (since) => html("span", { class: "warning" }, duration(Math.max(0, now - since) / 1000));
   const columns = [
-    ["Table", (edge) => link(edge.table, "tables", edge.table)],
-    ["Input", (edge) => link(edge.input, "tables", edge.input)],
+    ["Table", (edge) => link(shownName(edge.table), "tables", edge.table), "name"],
+    ["Input", (edge) => link(shownName(edge.input), "tables", edge.input), "name"],
     ["Version read", (edge) => count(edge.read_version), "number"],
     ["Latest version", (edge) => (edge.latest_version === null ? "dropped" : count(edge.latest_version)), "number"],
     ["Behind", (edge) => (edge.behind_since_ms === null ? muted("no") : lag(edge.behind_since_ms)), "number"],

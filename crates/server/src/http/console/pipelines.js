@@ -2,7 +2,8 @@
 
 import { get } from "./api.js";
 import { lagCharts } from "./charts.js";
-import { badge, card, code, empty, fill, grid, heading, href, html, link, stats } from "./elements.js";
+import { nodeName } from "./cluster.js";
+import { badge, card, code, empty, fill, grid, heading, href, html, link, stats, storageStats } from "./elements.js";
 import { count, duration, plural, timestamp } from "./format.js";
 import { mirrorButtons } from "./mirror-actions.js";
 import { copyProgress, isCopying, mirrorStats, sourceCard, stateBadge } from "./mirror-status.js";
@@ -15,7 +16,7 @@ const problemsOf = (pipeline) => grouped(targetsOf(pipeline), pipeline.problems)
 
 function origin({ source, owner, is_foreground }) {
   if (is_foreground) return `${source} · run by a command`;
-  return `${source} · ${owner ? `node ${owner}` : "no owner"}`;
+  return `${source} · ${owner ? `node ${nodeName(owner)}` : "no owner"}`;
 }
 
 function largestLag(tables) {
@@ -121,7 +122,7 @@ export function pipelinePage(page, name) {
   fill(page, overview, sourceTables.element, rest, details);
 
   return async (context) => {
-    const { pipeline, sources, lag, partitions, events, definition, now_ms } = await get("pipeline", { pipeline: name });
+    const { pipeline, sources, lag, partitions, events, definition, storage, now_ms } = await get("pipeline", { pipeline: name });
     const problems = problemsOf(pipeline);
     // A migration can leave dozens of warnings, which would push a mirror's tables out of view.
     const isBelow = (problem) => sources !== null && problem.state === "warned";
@@ -132,7 +133,11 @@ export function pipelinePage(page, name) {
       overview,
       heading([name, badge(pipeline.state), buttons], origin(pipeline)),
       problemList(urgent, context),
-      sources && stats({ "Largest lag": largestLag(pipeline.tables), ...mirrorStats(pipeline, sources, problems) }),
+      stats({
+        "Largest lag": largestLag(pipeline.tables),
+        ...(sources && mirrorStats(pipeline, sources, problems)),
+        ...storageStats(storage),
+      }),
       lagCharts(lag, now_ms, pipeline.tables.length > 1 ? "furthest measured table" : `pipeline ${name}`),
       !sources?.length && card("Tables", `largest lag ${largestLag(pipeline.tables)}`, targetGrid(pipeline)),
     );

@@ -1,7 +1,7 @@
 // The read-only SQL box.
 
 import { post } from "./api.js";
-import { card, empty, failure, fill, heading, html, muted, resultGrid, rowCount } from "./elements.js";
+import { card, empty, failure, fill, heading, html, muted, resultGrid, rowCount, warning } from "./elements.js";
 import { count } from "./format.js";
 
 let draft = "SHOW TABLES";
@@ -25,7 +25,7 @@ export function sqlPage(page) {
     try {
       const result = await post("sql", { sql: editor.value });
       const elapsed = count(Math.round(performance.now() - began));
-      fill(output, card("Result", `${rowCount(result)} · ${elapsed} ms`, resultGrid(result)));
+      fill(output, result.warnings?.map(warning), card("Result", `${rowCount(result)} · ${elapsed} ms`, resultGrid(result)));
     } catch (error) {
       fill(output, failure(error));
     }

@@ -18,13 +18,14 @@ import {
   resultGrid,
   rowCount,
   stats,
+  storageStats,
 } from "./elements.js";
-import { ago, bytes, compact, count, dataType, duration, plural, timestamp } from "./format.js";
+import { ago, bytes, compact, count, dataType, duration, isLogicalView, plural, shownName, timestamp } from "./format.js";
 import { jobsTab } from "./jobs.js";
 import { lineageCard } from "./lineage.js";
 import { partitionCard } from "./pipelines.js";
 import { grouped, healthLine, pipelineLink, problemList, rank } from "./problems.js";
-import { conditionBadge, refreshButton, viewTab } from "./views.js";
+import { conditionBadge, lastRefresh, queryText, refreshButton, viewTab } from "./views.js";
 
 const PROBLEMS_MAX = 50;
 
@@ -39,35 +40,60 @@ function lagOf(table) {
   return duration(lags.length ? Math.max(...lags) : null);
 }
 
+const schemaOf = ({ name }) => shownName(name).split(".").slice(0, -1).join(".") || "default";
+
+/** The name without its schema. It may break after an underscore. */
+function nameLink({ name }) {
+  const words = name.split(".").at(-1).split(/(?<=_)/);
+  const attributes = { href: href("tables", name), "aria-label": shownName(name), title: shownName(name) };
+  return html("a", attributes, words.map((word) => [word, html("wbr")]));
+}
+
+/** Keeps each schema together. The worst schema comes first, and its worst table. */
+function bySchema(tables) {
+  const worstFirst = tables.toSorted(
+    (a, b) => rank(a.condition) - rank(b.condition) || shownName(a.name).localeCompare(shownName(b.name)),
+  );
+  return [...Map.groupBy(worstFirst, schemaOf).values()].flat();
+}
+
+function storageOf(tables) {
+  const known = tables.map((table) => table.storage);
+  const fields = ["live_bytes", "retained_bytes", "growth_bytes_per_day"];
+  return known.every(Boolean) ? Object.fromEntries(fields.map((field) => [field, total(known, field)])) : null;
+}
+
 function tableGrid(tables, range, now, session) {
   const rejects = (table) =>
     total(
       table.commits.filter((commit) => commit.time_ms >= range.start),
       "quarantined",
     );
+  const ofRows = (content) => (table) => !isLogicalView(table.name) && content(table);
+  const rejectCount = (table) =>
+    rejects(table) ? link(count(rejects(table)), "tables", table.name, "rejects") : muted("0");
   const columns = [
-    ["Name", (table) => link(table.name, "tables", table.name)],
+    ["Name", nameLink, "name"],
     ["State", (table) => html("span", { title: table.problems[0]?.message }, conditionBadge(table))],
-    ["Pipeline", (table) => pipelinesOf(table, session)],
-    ["Lag", lagOf, "number"],
-    ["Last batch", (table) => ago(table.last_batch_ms, now)],
-    ["Throughput", (table) => sparkline(throughput([table], range))],
-    [
-      "Rejects",
-      (table) => (rejects(table) ? link(count(rejects(table)), "tables", table.name, "rejects") : muted("0")),
-      "number",
-    ],
-    ["Rows", (table) => count(table.rows), "number"],
-    ["Size", (table) => bytes(table.bytes), "number"],
+    ["Rows", ofRows((table) => count(table.rows)), "number"],
+    ["Size", ofRows((table) => bytes(table.bytes)), "number"],
+    ["Retained", ofRows((table) => bytes(table.storage?.retained_bytes)), "number"],
+    ["Lag", ofRows(lagOf), "number"],
+    ["Last batch", ofRows((table) => [ago(table.last_batch_ms, now), lastRefresh(table)])],
+    ["Pipeline", (table) => pipelinesOf(table, session), "name"],
+    ["Throughput", ofRows((table) => sparkline(throughput([table], range)))],
+    ["Rejects", ofRows(rejectCount), "number"],
     ["Version", (table) => count(table.version), "number"],
   ];
-  const worstFirst = tables.toSorted((a, b) => rank(a.condition) - rank(b.condition));
-  return tables.length ? grid(columns, worstFirst) : empty("No table matches the filter.");
+  const hasSchemas = tables.some((table) => schemaOf(table) !== "default");
+  const groupOf = (table) => hasSchemas && schemaOf(table);
+  return tables.length ? grid(columns, bySchema(tables), undefined, groupOf) : empty("No table matches the filter.");
 }
 
 export function tablesPage(page) {
   let latest = null;
   const health = html("div");
+  const totals = html("div");
   const [problems, overview, list] = [html("div"), html("div"), html("div", {}, empty("Loading…"))];
   const filter = html("input", {
     type: "search",
@@ -79,6 +105,7 @@ export function tablesPage(page) {
     page,
     heading("Tables", "State, lag and throughput of the tables in this lake"),
     health,
+    totals,
     card("All tables", filter, list),
     problems,
     overview,
@@ -92,9 +119,11 @@ export function tablesPage(page) {
       Tables: count(tables.length),
       Rows: count(total(tables, "rows")),
       Size: bytes(total(tables, "bytes")),
+      ...storageStats(storageOf(tables)),
       "Events per second": compact(eventRate(tables, latest.now_ms)),
     });
-    fill(overview, summary, activityCharts(tables, range, latest.lag));
+    fill(totals, summary);
+    fill(overview, activityCharts(tables, range, latest.lag));
     const mirror = latest.session.is_admin && [", or ", link("mirror a database", "mirror")];
     const none = empty("No tables to show. Create one with ", code("tidegate table create"), mirror, ".");
     fill(list, latest.tables.length ? tableGrid(tables, range, latest.now_ms, latest.session) : none);
@@ -219,6 +248,13 @@ const TABS = new Map([
 ]);
 const READERS_TABS = ["rows", "changes", "rejects"];
 
+function showLogicalView(page, { table, spec }, context) {
+  const problems = grouped([table]);
+  const title = heading([shownName(table.name), conditionBadge(table)], "A logical view stores no rows");
+  fill(page, title, problemList(problems, context), card("Query", null, queryText(spec)));
+  return problems;
+}
+
 export function tablePage(page, name, chosenTab, version) {
   const [overview, content] = [html("div"), html("div", {}, empty("Loading…"))];
   const activity = html("div");
@@ -229,6 +265,7 @@ export function tablePage(page, name, chosenTab, version) {
   return async (context) => {
     const details = await get("table", { table: name });
     const { table, feeds, expectations, now_ms } = details;
+    if (isLogicalView(name)) return showLogicalView(page, details, context);
     const firstTab = table.view ? "view" : "schema";
     const tab = chosenTab ?? firstTab;
     const tabLink = ([id, [title]]) =>
@@ -242,6 +279,7 @@ export function tablePage(page, name, chosenTab, version) {
       stats({
         Rows: count(table.rows),
         Size: bytes(table.bytes),
+        ...storageStats(table.storage),
         ...(table.view ? { Lag: lagOf(table) } : { Files: count(table.files) }),
         Version: count(table.version),
         [table.view ? "Last refresh" : "Last batch"]: ago(table.last_batch_ms, now_ms),
