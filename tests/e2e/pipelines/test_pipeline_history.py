@@ -58,7 +58,8 @@ def test_a_node_keeps_errors_pauses_and_seeks_and_measures_lag_while_paused(cli,
     assert "error_since" not in status(node)["tables"][0]
     owner = str(status(node)["owner"])
     for command in (["list"], ["events", "p"]):
-        assert all(owner in node.run("pipeline", *command, "-o", form).stdout for form in ("table", "csv"))
+        assert owner in node.run("pipeline", *command, "-o", "csv").stdout
+        assert node.endpoint in node.run("pipeline", *command, "-o", "table").stdout
 
 
 def test_paused_file_and_delta_pipelines_report_what_is_waiting(cli, serve, eventually):

@@ -14,7 +14,7 @@ use tidegate_client::{job_activity_json, job_state_word, result_from, timestamp_
 use super::apply::span;
 use crate::backend::{check_of, optimized_of, report_of};
 use crate::context::Context;
-use crate::render;
+use crate::render::{self, NodeNames};
 
 const PAGE_SIZE: u32 = 1_000;
 const LIST_COLUMNS: [&str; 10] = [
@@ -92,11 +92,14 @@ struct JobLine {
     kind: String,
     state: &'static str,
     batch_id: Option<String>,
-    node_id: Option<u64>,
+    node_id: Value,
     takeovers: u32,
     submitted_at: Option<String>,
     finished_at: Option<String>,
     waiting_for: Option<String>,
+    /// Only in a list, because the details have the whole error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error_code: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -123,7 +126,8 @@ impl JobLine {
             kind: job.kind.clone(),
             state: job_state_word(job.state()),
             batch_id: Some(job.batch_id.clone()).filter(|id| !id.is_empty()),
-            node_id: job.node_id,
+            node_id: job.node_id.into(),
+            error_code: None,
             takeovers: job.takeovers_count,
             submitted_at: job.submitted_at.as_ref().map(timestamp_ms).map(timestamp),
             finished_at: job.finished_at.as_ref().map(timestamp_ms).map(timestamp),
@@ -136,12 +140,22 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     let client = context.require_node("job")?;
     match noun {
         Noun::List { table, limit } => {
+            let nodes = NodeNames::of(context).await;
+            let line = |job: &v1::Job| JobLine {
+                node_id: nodes.name(job.node_id),
+                error_code: job
+                    .error
+                    .as_ref()
+                    .filter(|_| !render::has_fixed_columns(context))
+                    .map(|error| error.code.clone()),
+                ..JobLine::of(job)
+            };
             let (mut lines, mut token) = (Vec::new(), String::new());
             loop {
                 let page = client
                     .list_jobs(table.as_deref(), PAGE_SIZE, &token)
                     .await?;
-                lines.extend(page.jobs.iter().map(JobLine::of));
+                lines.extend(page.jobs.iter().map(line));
                 token = page.next_page_token;
                 if token.is_empty() || lines.len() >= limit {
                     lines.truncate(limit);

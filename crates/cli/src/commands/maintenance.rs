@@ -148,10 +148,14 @@ pub(crate) async fn verify(context: &Context, arguments: VerifyArguments) -> Res
             )),
             None => error,
         })?;
+    let state = view.as_ref().and_then(|view| view.state);
     match view.map(|view| view.comparison) {
         None => {}
         Some(ViewCheck::Equal { rows }) => {
-            context.say(&format!("the view equals its query (rows: {rows})"));
+            context.say(&match state.filter(|state| *state != ViewState::Current) {
+                Some(state) => format!("the view is {state}, and equals its query only as of its last refresh (rows: {rows})"),
+                None => format!("the view equals its query (rows: {rows})"),
+            });
         }
         // The files were checked, and many valid views cannot be computed again with the same result.
         Some(ViewCheck::NotCompared { reason }) => {

@@ -163,6 +163,16 @@ struct VersionLine {
     files_added: Option<u64>,
     files_removed: Option<u64>,
     bytes_written: Option<u64>,
+    #[serde(flatten)]
+    refresh: Option<RefreshLine>,
+}
+
+/// How a version of a materialized view was computed.
+#[derive(Debug, Serialize)]
+struct RefreshLine {
+    refresh_seconds: f64,
+    refresh_method: &'static str,
+    recompute_reason: Option<String>,
 }
 
 impl VersionLine {
@@ -179,6 +189,11 @@ impl VersionLine {
             files_added: line.files_added,
             files_removed: line.files_removed,
             bytes_written: line.bytes_written,
+            refresh: line.refresh.map(|refresh| RefreshLine {
+                refresh_seconds: refresh.duration_ms as f64 / 1e3,
+                refresh_method: refresh.method(),
+                recompute_reason: refresh.recompute_reason,
+            }),
         }
     }
 }
@@ -355,7 +370,12 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         }
         Noun::History(HistoryArguments { table, limit }) => {
             let lines = backend.history(&table, limit).await?;
-            let lines: Vec<VersionLine> = lines.into_iter().map(VersionLine::of).collect();
+            let mut lines: Vec<VersionLine> = lines.into_iter().map(VersionLine::of).collect();
+            if render::has_fixed_columns(context) {
+                for line in &mut lines {
+                    line.refresh = None;
+                }
+            }
             return render::objects(context, &lines, &HISTORY_COLUMNS);
         }
     };

@@ -4,21 +4,26 @@ use std::io::Write;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
-use tidegate_change::Result;
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::spec::FeedMode;
-use tidegate_query::output::OutputFormat;
-use tidegate_server::lineage::LineageEdge;
+use tidegate_change::usage::StorageUsage;
+use tidegate_change::{Result, TableSpec};
+use tidegate_query::output::{OutputFormat, printable};
+use tidegate_server::lineage::{LineageEdge, StoredView, VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_server::{KeyRangeInfo, TableDescription};
 
 use super::members::Members;
-use super::{cell, failed, lines, object, yaml};
+use super::{cell, failed, has_fixed_columns, lines, object, yaml};
 use crate::commands::warnings;
 use crate::context::Context;
 
 /// Prints a summary and the spec as YAML; other output formats get every field unchanged.
 pub(crate) fn description(context: &Context, table: &TableDescription) -> Result<()> {
-    if context.format != OutputFormat::Table {
+    if has_fixed_columns(context) {
+        let mut table = table.clone();
+        table.storage = None;
+        return object(context, &table);
+    } else if context.format != OutputFormat::Table {
         return object(context, table);
     }
     let mut summary = Vec::new();
@@ -35,12 +40,18 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             "lineage",
             "view",
             "key_ranges",
+            "storage",
         ]
         .contains(&name.as_str());
         if !has_own_lines && !name.contains("_per_") && !text.is_empty() {
             summary.push(vec![name, text]);
         }
     }
+    summary.extend(
+        table
+            .storage
+            .map(|usage| vec!["storage".to_owned(), storage_text(usage)]),
+    );
     if let Some(status) = &table.view {
         summary.extend(prefixed_fields("view", status)?);
     }
@@ -63,24 +74,12 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         );
         summary.push(vec![format!("catalog_{}", entry.kind), text]);
     }
-    // Include inferred columns. Metadata columns come from `source` and cannot be declared.
-    let mut spec = table.spec.spec.clone();
-    let mut columns: Vec<_> = table
-        .spec
-        .columns
-        .iter()
-        .map(|own| own.column.clone())
-        .collect();
-    columns.retain(|column| {
-        !spec
-            .source
-            .metadata_columns
-            .values()
-            .any(|name| *name == column.name)
-    });
-    spec.schema = Some(columns).filter(|columns| !columns.is_empty());
-    let spec = yaml::to_string(&spec)?.trim_end().replace('\n', "\n  ");
-    let mut text = vec![lines(&summary)];
+    let mut spec = declared_spec(table);
+    let query = take_query(&mut spec)?;
+    let is_view = query.is_some();
+    let spec = indented(&yaml::to_string(&spec)?);
+    let mut text = Vec::from_iter(query.map(|query| format!("query:\n  {}\n", indented(&query))));
+    text.push(lines(&summary));
     if !table.lineage.is_empty() {
         text.push("lineage:".to_owned());
         text.extend(input_tree(
@@ -98,10 +97,58 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         .and_then(|()| output.flush())
         .map_err(failed)?;
     drop(output);
-    if table.spec.spec.change_data_feed == FeedMode::Inferred {
+    if table.spec.spec.change_data_feed == FeedMode::Inferred && !is_view {
         context.say("note: delta-rs can misread this table's change feed; set `change_data_feed: true` before you use load_cdf");
     }
     warnings::print(context, "", &table.warnings)
+}
+
+/// The space in the lake, for people.
+pub(crate) fn storage_text(usage: StorageUsage) -> String {
+    let [live, retained, growth] = [
+        usage.live_bytes,
+        usage.retained_bytes,
+        usage.growth_bytes_per_day,
+    ]
+    .map(HumanBytes);
+    format!("{live} live, {retained} retained, grows by {growth} a day")
+}
+
+fn indented(text: &str) -> String {
+    text.trim_end().replace('\n', "\n  ")
+}
+
+/// The spec with its inferred columns. Metadata columns come from `source` and cannot be declared.
+fn declared_spec(table: &TableDescription) -> TableSpec {
+    let mut spec = table.spec.spec.clone();
+    let mut columns = Vec::from_iter(table.spec.columns.iter().map(|own| own.column.clone()));
+    columns.retain(|column| {
+        !spec
+            .source
+            .metadata_columns
+            .values()
+            .any(|name| *name == column.name)
+    });
+    spec.schema = Some(columns).filter(|columns| !columns.is_empty());
+    spec
+}
+
+/// Removes the definition of a view from its spec, and returns its query.
+fn take_query(spec: &mut TableSpec) -> Result<Option<String>> {
+    let Some(stored) = StoredView::<serde_json::Value>::of(spec)? else {
+        return Ok(None);
+    };
+    spec.properties.remove(VIEW_DEFINITION);
+    let text = spec.properties.remove(VIEW_TEXT);
+    let mut queries = vec![text.unwrap_or_else(|| cell(&stored.view["sql"]))];
+    let temporary = stored.uses.iter();
+    queries.extend(
+        temporary.map(|(name, view)| format!("-- temporary view {name}\n{}", cell(&view["sql"]))),
+    );
+    let queries = queries.join("\n\n");
+    Ok(Some(
+        Vec::from_iter(queries.lines().map(printable)).join("\n"),
+    ))
 }
 
 /// A row for each field that is set, except the table's name.

@@ -2,6 +2,7 @@
 
 mod description;
 mod members;
+mod nodes;
 mod summary;
 pub(crate) mod yaml;
 
@@ -17,9 +18,18 @@ use tidegate_change::{Error, Result};
 use tidegate_query::output::{OutputFormat, align, printable, row_writer};
 
 use crate::context::Context;
-pub(crate) use description::description;
+pub(crate) use description::{description, storage_text};
 use members::Members;
+pub(crate) use nodes::NodeNames;
 pub(crate) use summary::summary;
+
+/// Whether programs may read the output by the position of its columns, so that it must not gain any.
+pub(crate) fn has_fixed_columns(context: &Context) -> bool {
+    matches!(
+        context.format,
+        OutputFormat::Csv | OutputFormat::SpreadsheetCsv | OutputFormat::Parquet
+    )
+}
 
 /// Prints one object.
 pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {

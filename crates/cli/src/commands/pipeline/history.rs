@@ -21,7 +21,7 @@ struct EventLine {
     kind: String,
     table: Option<String>,
     by: Option<String>,
-    node: Option<u64>,
+    node: Value,
     code: Option<String>,
     message: String,
     hint: Option<String>,
@@ -48,14 +48,15 @@ pub(super) async fn events(context: &Context, name: &str) -> Result<()> {
         Some(client) => client.list_pipeline_events(name).await?,
         None => tidegate_pipeline::local_events(&context.local, name)?,
     };
+    let nodes = render::NodeNames::of(context).await;
     let line = |event: v1::PipelineEvent| EventLine {
         time: event.occurred_at.as_ref().map(timestamp_ms).map(time_text),
         kind: event.kind,
         table: event.table,
         by: event.by,
-        node: event.node_id,
+        node: nodes.name(event.node_id),
         code: event.code,
-        message: event.message,
+        message: nodes.in_text(&event.message),
         hint: event.hint,
     };
     let mut lines: Vec<_> = events.into_iter().map(line).collect();

@@ -115,7 +115,7 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
     }
     match context.cluster() {
         Some(client) if !arguments.mode.once => {
-            output::status(context, client.create_pipeline(&file.text, false).await?)
+            output::status(context, client.create_pipeline(&file.text, false).await?).await
         }
         _ => running::run_spec(context, &file.text, file.spec()?, &[], arguments.mode).await,
     }

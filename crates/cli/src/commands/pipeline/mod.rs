@@ -20,6 +20,7 @@ use serde_json::json;
 use tidegate_change::{Code, Error, LastingWarning, Result};
 use tidegate_client::v1;
 use tidegate_pipeline::{Host, PipelineSpec};
+use tidegate_server::StorageMeter;
 use tidegate_server::extension::{Extensions, NodeHandle};
 
 pub(crate) use mirror::{Mirror, mirror};
@@ -183,7 +184,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Verify(verify) => return Box::pin(verify::run(context, verify)).await,
         Noun::Versions(versions) => return Box::pin(versions::run(context, versions)).await,
         Noun::TestAlert(alert) => return Box::pin(test_alert::run(context, alert)).await,
-        Noun::List => return output::list(context, list(context).await?),
+        Noun::List => return output::list(context, list(context).await?).await,
         Noun::Drop(Name { name }) => return remove(context, &name).await,
         Noun::Create { file, replace } => {
             context
@@ -210,7 +211,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Events(Name { name }) => return history::events(context, &name).await,
         Noun::Show(Name { name }) => return history::show(context, &name).await,
     };
-    output::status(context, status?)
+    output::status(context, status?).await
 }
 
 async fn list(context: &Context) -> Result<Vec<v1::Pipeline>> {
@@ -249,15 +250,19 @@ async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
     Ok(pipeline)
 }
 
-/// The status with the WAL that a stopped or failed mirror retains. A node measures that itself.
+/// The status with the space in the lake, and the WAL that a stopped or failed mirror retains. A node measures those itself.
 async fn measured_status(context: &Context, name: &str) -> Result<v1::Pipeline> {
     let mut pipeline = status(context, name).await?;
-    if context.cluster().is_none()
-        && let Err(error) =
-            tidegate_pipeline::measure_local_retention(&context.local, &mut pipeline).await
+    if context.cluster().is_some() {
+        return Ok(pipeline);
+    }
+    if let Err(error) =
+        tidegate_pipeline::measure_local_retention(&context.local, &mut pipeline).await
     {
         context.say(&format!("the retained WAL is unknown: {error}"));
     }
+    let meter = StorageMeter::new(context.reader()?, &context.local, context.clock.now_ms());
+    tidegate_pipeline::add_storage(&meter, &mut pipeline).await;
     Ok(pipeline)
 }
 

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use serde::Serialize;
 use tidegate_change::text::time::write_timestamp;
+use tidegate_change::usage::StorageUsage;
 use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_change::{BatchResult, Counters, LastingWarning, Result, TableVersion};
 use tidegate_client::{convert_warnings, timestamp_ms, v1};
@@ -12,14 +13,14 @@ use tidegate_query::output::OutputFormat;
 
 use crate::commands::warnings::print;
 use crate::context::Context;
-use crate::render;
+use crate::render::{self, NodeNames};
 
 #[derive(Serialize)]
 struct PipelineLine<Tables> {
     name: String,
     state: String,
     source: String,
-    owner: Option<u64>,
+    owner: serde_json::Value,
     tables: Tables,
     error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,6 +36,8 @@ struct PipelineLine<Tables> {
     retained_wal_bytes: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     verify_bytes_per_day: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    storage: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     source_tables: Vec<SourceTableLine>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -214,12 +217,12 @@ pub(super) fn time_text(ms: i64) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> {
+fn line<Tables>(pipeline: v1::Pipeline, tables: Tables, nodes: &NodeNames) -> PipelineLine<Tables> {
     PipelineLine {
         name: pipeline.name,
         state: pipeline.state,
         source: pipeline.source,
-        owner: pipeline.owner_node_id,
+        owner: nodes.name(pipeline.owner_node_id),
         tables,
         error: pipeline.error.map(error_text),
         error_since: pipeline
@@ -233,6 +236,9 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> 
         retained_wal_bytes: (pipeline.retains_log || pipeline.retained_log_bytes.is_some())
             .then_some(pipeline.retained_log_bytes),
         verify_bytes_per_day: None,
+        storage: pipeline
+            .storage
+            .map(|usage| serde_json::json!(StorageUsage::from(usage))),
         source_tables: Vec::new(),
         views: Vec::new(),
         has_unread_views: pipeline.has_unread_views,
@@ -240,7 +246,8 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> 
     }
 }
 
-pub(super) fn list(context: &Context, pipelines: Vec<v1::Pipeline>) -> Result<()> {
+pub(super) async fn list(context: &Context, pipelines: Vec<v1::Pipeline>) -> Result<()> {
+    let nodes = NodeNames::of(context).await;
     let counted = |mut pipeline: v1::Pipeline| {
         // A hint can be a long script, which `pipeline status` shows.
         if let Some(error) = pipeline
@@ -257,7 +264,7 @@ pub(super) fn list(context: &Context, pipelines: Vec<v1::Pipeline>) -> Result<()
             paused_by: None,
             paused_at: None,
             retained_wal_bytes: None,
-            ..line(pipeline, count)
+            ..line(pipeline, count, &nodes)
         }
     };
     let lines: Vec<_> = pipelines.into_iter().map(counted).collect();
@@ -268,7 +275,11 @@ pub(super) fn list(context: &Context, pipelines: Vec<v1::Pipeline>) -> Result<()
     )
 }
 
-pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()> {
+pub(super) async fn status(context: &Context, pipeline: v1::Pipeline) -> Result<()> {
+    print_status(context, pipeline, &NodeNames::of(context).await)
+}
+
+fn print_status(context: &Context, mut pipeline: v1::Pipeline, nodes: &NodeNames) -> Result<()> {
     let sources = Vec::from_iter(pipeline.source_tables.drain(..).map(SourceTableLine::from));
     if context.format == OutputFormat::Table && !sources.is_empty() {
         // The states of the sources have the hints, which would make every row as wide as the longest.
@@ -312,7 +323,7 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
     let own = convert_warnings(std::mem::take(&mut pipeline.warnings));
     if matches!(context.format, OutputFormat::Json | OutputFormat::JsonLines) {
         let partitions = pipeline.partitions.drain(..).map(Into::into).collect();
-        let mut line = line(pipeline, tables);
+        let mut line = line(pipeline, tables, nodes);
         line.partitions = partitions;
         line.verify_bytes_per_day = verify_bytes_per_day;
         line.source_tables = sources;
@@ -343,7 +354,10 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
     }
     let summary = PipelineLine {
         verify_bytes_per_day,
-        ..line(pipeline, tables.len())
+        storage: pipeline
+            .storage
+            .map(|usage| render::storage_text(usage.into()).into()),
+        ..line(pipeline, tables.len(), nodes)
     };
     render::object(context, &summary)?;
     if !sources.is_empty() {
@@ -369,12 +383,23 @@ fn print_views(context: &Context, views: &[ViewStatus]) -> Result<()> {
     if views.is_empty() {
         return Ok(());
     }
-    let line = |view: &ViewStatus| serde_json::json!({"view": view.name, "state": view.state, "lag_seconds": view.lag_seconds});
-    render::objects(
-        context,
-        &Vec::from_iter(views.iter().map(line)),
-        &["view", "state", "lag_seconds"],
-    )?;
+    let line = |view: &ViewStatus| {
+        serde_json::json!({
+            "view": view.name,
+            "state": view.state,
+            "lag_seconds": view.lag_seconds,
+            "refresh_seconds": view.refresh_seconds,
+            "refresh_method": view.refresh_method,
+        })
+    };
+    let columns = [
+        "view",
+        "state",
+        "lag_seconds",
+        "refresh_seconds",
+        "refresh_method",
+    ];
+    render::objects(context, &Vec::from_iter(views.iter().map(line)), &columns)?;
     for view in views.iter().filter(|view| view.state < ViewState::Behind) {
         context.say(&view.to_string());
         if let Some(hint) = &view.hint {
