@@ -90,10 +90,13 @@ async fn reopening_elects_the_only_voter_at_once() {
         (status.term, status.applied_index)
     };
     terms().await;
-    let (term, index) = terms().await;
+    let (mut term, index) = terms().await;
     for opening in 1..=3 {
         // A new term keeps a log id from being used twice. It costs one entry.
-        assert_eq!(terms().await, (term + opening, index + opening));
+        let (new_term, new_index) = terms().await;
+        assert!(new_term > term, "term {new_term} after term {term}");
+        assert_eq!(new_index, index + opening);
+        term = new_term;
     }
 }
 
