@@ -216,7 +216,7 @@ def test_a_mirror_that_no_node_stores_stays_stopped(db, cli, serve):
     create(db, "orders")
     db.sync()
     with tidegate.connect(serve(data="data").endpoint) as lake:
-        assert [pipeline.name for pipeline in lake.pipelines()] == ["shop"]
+        assert lake.pipelines() == ["shop"]
         assert lake.pause_pipeline("shop").state == "stopped"
         resumed = lake.resume_pipeline("shop")
         assert resumed.state == "stopped" and "tidegate mirror --endpoint" in resumed.warnings[-1].message

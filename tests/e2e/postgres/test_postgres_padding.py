@@ -67,7 +67,7 @@ def test_the_rule_follows_a_value_through_arrays_and_structs(mirrored):
 
 
 def test_keys_are_looked_up_and_files_are_skipped(mirrored, cli):
-    mirrored.sql("INSERT INTO t VALUES (8, 'zz', 'zz', 'zz')")
+    mirrored.sql("UPDATE t SET c = 'zz' WHERE c = 'é'")
     mirrored.sync()
     cli.run("sql", "ALTER TABLE shop.t SET TBLPROPERTIES ('delta.dataSkippingStatsColumns' = 'id,c')")
     cli.run("optimize", "shop.t", "--full")
