@@ -55,6 +55,11 @@ def follow(page, name):
     page.get_by_role("link", name=name, exact=True).first.click()
 
 
+def table_row(page, name):
+    """The list of tables shows a name below its schema. The link's label has the full name."""
+    return page.locator("tbody tr", has=page.get_by_role("link", name=name, exact=True)).first
+
+
 def sign_in(page, token):
     page.get_by_label("Access token").fill(token)
     page.get_by_role("button", name="Sign in").click()
@@ -77,7 +82,8 @@ def test_every_page_shows_real_data_as_text(request, cli, page):
     sign_in(page, "wrong")
     check(page, "sign-in", "invalid token")
     sign_in(page, TOKENS["admin"])
-    check(page, "tables", "shop.orders", "Throughput", "Freshness")
+    expect(table_row(page, "shop.orders")).to_be_visible()
+    check(page, "tables", "Throughput", "Freshness", "Retained", "Growth")
     follow(page, "shop.orders")
     check(page, "schema", "3 columns", "note")
     expect(page.locator("tbody tr", has_text="key").locator("td").nth(2)).to_have_text("no")
@@ -101,7 +107,7 @@ def test_every_page_shows_real_data_as_text(request, cli, page):
     page.get_by_role("button", name="Sign out").click()
     sign_in(page, TOKENS["reader"])
     follow(page, "Tables")
-    expect(page.locator("tbody tr")).to_have_count(1)
+    expect(page.locator("tbody tr")).to_have_text(["shop", re.compile("^orders")])
     expect(page.get_by_role("link", name="Nodes")).to_be_hidden()
     page.goto(f"{node.http}/#/mirror")
     check(page, "mirror-denied", "requires the role admin")
@@ -124,7 +130,7 @@ def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventuall
         assert kafka.flush(60) == 0
 
     def state_of(table):
-        return page.locator("tbody tr", has_text=table).first.locator(".badge")
+        return table_row(page, table).locator(".badge")
 
     send("orders", range(30))
     send("customers", range(30))
@@ -152,8 +158,7 @@ def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventuall
     eventually(lambda: len(json.loads(rig.fetch(node, "/api/pipeline?pipeline=shop")[1])["lag"]) > 8)
     check(page, "stuck-table", "NULL_KEY", "Hint:", "Lag by partition", "Lag (time)")
     follow(page, "shop")
-    node_id = node.json("cluster", "status")["node_id"]
-    check(page, "stuck-pipeline", "degraded", "Events", "Lag by partition", str(node_id))
+    check(page, "stuck-pipeline", "degraded", "Events", "Lag by partition", node.endpoint.removeprefix("http://"))
 
     press(page, "Pause")
     send("customers", range(30, 60))
@@ -236,9 +241,10 @@ def test_the_demo_is_live(cli, page, free_port, eventually):
         try:
             eventually(lambda: address in log.read_text())
             page.goto(f"http://{address}")
-            version = page.locator("tr", has_text="shop.orders").locator("td").last
+            version = table_row(page, "shop.orders").locator("td").last
             eventually(lambda: int(version.inner_text()) > 60, seconds=200)
-            check(page, "demo", "shop.customers")
+            expect(table_row(page, "shop.customers")).to_be_visible()
+            check(page, "demo")
             page.emulate_media(color_scheme="dark")
             follow(page, "shop.orders")
             follow(page, "Changes")
@@ -346,7 +352,8 @@ def test_the_form_applies_its_options_and_covers_future_tables(request, db, page
     follow(page, "Tables")
     expect(page.locator(".stats .card", has_text="Events per second").locator("dd")).to_have_text("0")
     expect(page.get_by_role("img", name="Lag", exact=True).locator("title").last).to_have_text(re.compile(": 0 s$"))
-    check(page, "mirror-overview", "store.refunds")
+    expect(table_row(page, "store.refunds")).to_be_visible()
+    check(page, "mirror-overview")
 
 
 def test_an_admin_operates_a_mirror_after_a_migration(request, db, page, eventually):
@@ -449,7 +456,8 @@ def test_the_link_of_a_running_mirror_signs_in(db, page, eventually):
     db.pipeline()
     with db.running("--http", "127.0.0.1:0") as diagnostics:
         page.goto(Console(diagnostics, eventually).link)
-        check(page, "hosted-tables", "shop.orders")
+        expect(table_row(page, "shop.orders")).to_be_visible()
+        check(page, "hosted-tables")
         assert "token" not in page.url
         follow(page, "Pipelines")
         check(page, "hosted-pipelines", "New mirror", "running")
