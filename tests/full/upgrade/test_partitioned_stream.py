@@ -69,7 +69,8 @@ def test_a_partitioned_stream_continues_through_an_upgrade(binary, cli, free_por
                 nodes.replace(name, binary)
                 advance(6)
             if nodes.status()["protocol"] < CLUSTER_BY_PROTOCOL:
-                assert "cluster upgrade" in client.fails("table", "create", "-f", "-", stdin=json.dumps(clustered))
+                refusal = client.fails("table", "create", "-f", "-", stdin=json.dumps(clustered), code=2)
+                assert "cluster upgrade" in refusal
             client.run("cluster", "upgrade")
             client.create(clustered)
             advance(6)
