@@ -82,15 +82,16 @@ def test_day_filters_find_rows_that_moved(cli, trino, layout):
     schema = [{"name": name, "type": kind} for name, kind in columns.items()]
     cli.create({"name": "t", "keys": ["id"], "sequence_by": "n", "schema": schema, layout: ["day"]})
     dice = random.Random(1)
-    days = {}
+    rows = {}
     for version in range(8):
         moved = {f"key-{number}": dice.randrange(60) for number in range(0, ROWS, 101 - version if version else 1)}
         notes = (dice.randbytes(250).hex() for _ in moved)
         cli.apply("t", [{"id": key, "n": version, "day": day, "note": next(notes)} for key, day in moved.items()])
-        days |= moved
+        rows |= {key: (version, day) for key, day in moved.items()}
     trino.sql(f"CALL system.register_table('lake', '{layout}', 'file://{cli.location('t')}')")
 
-    assert trino.sql(f'SELECT count(DISTINCT "$path") FROM {layout}')[0][0] > 8
+    assert cli.json("table", "describe", "t")["files"] > 8
     for first, last in [(0, 59), (0, 0), (20, 26), (59, 59)]:
-        found = trino.sql(f"SELECT id, day FROM {layout} WHERE day BETWEEN {first} AND {last} ORDER BY id")
-        assert found == sorted([key, day] for key, day in days.items() if first <= day <= last)
+        # Trino 434 fails to select a partition column of any table with deletion vectors, but it can filter on one.
+        found = trino.sql(f"SELECT id, n FROM {layout} WHERE day BETWEEN {first} AND {last} ORDER BY id")
+        assert found == sorted([key, version] for key, (version, day) in rows.items() if first <= day <= last)
