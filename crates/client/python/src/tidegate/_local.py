@@ -20,6 +20,8 @@ from ._errors import TidegateError
 _START_SECONDS = 120
 _STOP_SECONDS = 15
 _SOCKET = "raft/served/socket"
+_IS_UNIX = hasattr(os, "geteuid")
+_USE_A_SERVER = 'run `tidegate serve` on Linux, and pass its address: connect("https://HOST:7420")'
 
 
 def default_binary() -> str:
@@ -52,6 +54,8 @@ class ServedDirectory:
     @classmethod
     def find(cls, directory: Path) -> "ServedDirectory | None":
         """Returns None if it cannot be reached. A private node then starts, or reports why it cannot."""
+        if not _IS_UNIX:
+            return None
         try:
             return cls(directory)
         except OSError:
@@ -65,9 +69,16 @@ class LocalNode:
     """
 
     def __init__(self, directory: Path, binary: str, config: Path | None) -> None:
+        if not _IS_UNIX:
+            message = "local= needs the tidegate program, which does not run on this system"
+            raise TidegateError("UNSUPPORTED", message, _USE_A_SERVER)
         program = shutil.which(binary)
         if program is None:
-            raise FileNotFoundError(f"{binary} was not found: put it on PATH, or pass binary= or set TIDEGATE_BINARY")
+            raise FileNotFoundError(
+                f"{binary} was not found: local= needs the tidegate program, which the pure Python wheel lacks. "
+                "Install the wheel for Linux, put the program on PATH, or pass binary= or set TIDEGATE_BINARY. "
+                f"Otherwise, {_USE_A_SERVER}"
+            )
         if subprocess.run([program, "token", "--help"], capture_output=True).returncode != 0:
             raise TidegateError("UNSUPPORTED", f"{program} does not support token authentication", "upgrade it")
         self.token = secrets.token_urlsafe(32)
