@@ -1,5 +1,6 @@
 """A dialect of SQLAlchemy 1.4 and 2 for queries and reflection: `tidegate://[:TOKEN@]HOST[:PORT][/CATALOG]`."""
 
+import re
 import sys
 import warnings
 from datetime import date
@@ -12,6 +13,7 @@ from sqlalchemy.sql import compiler
 
 from ._connection import Connection, connect
 from ._errors import TidegateError
+from ._inserts import insert_rows
 from ._parameters import sql_literal
 
 _TYPES = {
@@ -31,6 +33,8 @@ _TYPES = {
 }
 # Superset parses and prints statements again, which would change the Unicode escapes of `sql_literal`.
 _ESCAPES = str.maketrans({"\\": "\\\\", "'": "\\'", "\n": "\\n"})
+# Other expressions, such as `now()`, could have different values in a joined statement.
+_PLAIN_INSERT = re.compile(r"(INSERT INTO .* VALUES )(\(\?(?:, \?)*\))", re.DOTALL)
 
 
 class _Preparer(compiler.IdentifierPreparer):
@@ -101,6 +105,12 @@ class TidegateDialect(default.DefaultDialect):
     # `/` returns a fraction, also of two integers.
     div_is_floordiv = False
 
+    def __init__(self, isolation_level: Any = None, **options: Any) -> None:
+        """SQLAlchemy 1.4 leaves the engine's `isolation_level` to the dialect."""
+        if isolation_level is not None:
+            _check_isolation_level(isolation_level)
+        super().__init__(**options)
+
     @classmethod
     def import_dbapi(cls) -> ModuleType:
         return sys.modules["tidegate"]
@@ -124,6 +134,27 @@ class TidegateDialect(default.DefaultDialect):
             connection.close()
             raise
         return connection
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        """Joins the rows of an `insert()`. SQLAlchemy's `insertmanyvalues` ignores their size, and 1.4 lacks it."""
+        insert = _PLAIN_INSERT.fullmatch(statement) if context and context.isinsert else None
+        if insert and insert[2].count("?") == len(parameters[0]):
+            cursor.rowcount = insert_rows(cursor, insert[1], insert[2], parameters)
+        else:
+            cursor.executemany(statement, parameters)
+
+    def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
+        return ["AUTOCOMMIT"]
+
+    def get_isolation_level(self, dbapi_connection: Any) -> Any:
+        return "AUTOCOMMIT"
+
+    def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
+        """Each statement commits, so there is nothing to set."""
+        _check_isolation_level(level)
+
+    def detect_autocommit_setting(self, dbapi_connection: Any) -> bool:
+        return True
 
     def _get_default_schema_name(self, connection: Any) -> str:
         return "default"
@@ -170,6 +201,11 @@ class TidegateDialect(default.DefaultDialect):
         return []
 
     get_indexes = get_foreign_keys
+
+
+def _check_isolation_level(level: str) -> None:
+    if level.upper() != "AUTOCOMMIT":
+        raise exc.ArgumentError(f"expected the isolation level AUTOCOMMIT, found {level!r}; each statement commits")
 
 
 def _query(connection: Any, fields: str, relation: str, schema: str | None, table: str | None = None) -> list[Any]:
