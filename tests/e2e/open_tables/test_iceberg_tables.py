@@ -198,7 +198,7 @@ def test_rows_of_another_writer_are_published_once_reconciled(cli):
     load(cli)
     location = Path(cli.location("t"))
     pyarrow.parquet.write_table(pyarrow.table({"id": [900], "seq": [1]}), location / "part-0.parquet")
-    time = deltalake.DeltaTable(location).history(1)[0]["inCommitTimestamp"] + 1
+    time = next(deltalake.DeltaTable(location).history(1))["inCommitTimestamp"] + 1
     add = {"path": "part-0.parquet", "partitionValues": {}, "modificationTime": time, "dataChange": True}
     add |= {"size": (location / "part-0.parquet").stat().st_size, "stats": json.dumps({"numRecords": 1})}
     commit = [{"commitInfo": {"inCommitTimestamp": time, "operation": "WRITE"}}, {"add": add}]

@@ -34,6 +34,12 @@ def warns(cli: Any) -> bool:
     return any(warning["code"] == "FEED_NOT_PORTABLE" for warning in cli.json("table", "describe", "t")["warnings"])
 
 
+def has_change_files(cli: Any) -> bool:
+    """Whether the latest commit has them. delta-rs 1.8 reads it either way, but 1.6 needs them."""
+    commit = max(Path(cli.location("t"), "_delta_log").glob(f"{'[0-9]' * 20}.json"))
+    return any("cdc" in json.loads(line) for line in commit.read_text().splitlines())
+
+
 def assert_feed_reproduces_table(cli: Any) -> None:
     table = DeltaTable(cli.location("t"))
     expected = pyarrow.table(QueryBuilder().register("t", table).execute("SELECT * FROM t").read_all())
@@ -50,16 +56,20 @@ def assert_feed_reproduces_table(cli: Any) -> None:
 @pytest.mark.core
 def test_a_replacement_has_change_files(cli: Any) -> None:
     replace(cli, "* FROM t WHERE id < 3")
+    assert has_change_files(cli)
     assert_feed_reproduces_table(cli)
 
 
 def test_a_new_default_and_its_restores_have_change_files(cli: Any) -> None:
     plain = create_with_vector(cli)
     fill(cli)
+    assert has_change_files(cli)
     filled = cli.apply("t", [{"id": 2, "seq": 2, "extra": 8}])["version"]
     assert_feed_reproduces_table(cli)
     cli.run("restore", "t", "--version", plain)
+    assert has_change_files(cli)
     last = cli.json("restore", "t", "--version", filled)["version"]
+    assert has_change_files(cli)
     feed = pyarrow.table(DeltaTable(cli.location("t")).load_cdf(starting_version=last).read_all()).to_pylist()
     assert sorted((row["_change_type"], row["id"], row["extra"]) for row in feed) == [
         *(("delete", key, None) for key in (1, 2, 3)),

@@ -95,7 +95,7 @@ def test_a_schema_that_changes_back_is_followed(cli):
     DeltaTable(path).restore(1)
     write_deltalake(path, pyarrow.table({"id": [4]}), mode="append")
     once(cli, mirror(cli))
-    assert cli.rows("copy") == DeltaTable(path).to_pyarrow_table().sort_by("id").to_pylist()
+    assert cli.rows("copy") == DeltaTable(path).to_pyarrow_table(engine="datafusion").sort_by("id").to_pylist()
 
 
 VARIANTS = {

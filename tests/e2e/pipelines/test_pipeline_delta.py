@@ -57,7 +57,8 @@ def test_another_engines_table_is_migrated_and_followed(cli):
 
     def check():
         once(cli, file)
-        assert cli.rows("copy") == DeltaTable(path).to_pyarrow_table().sort_by("id").to_pylist()
+        source = DeltaTable(path).to_pyarrow_table(engine="datafusion").to_pylist()
+        assert cli.rows("copy") == sorted(source, key=lambda row: row["id"])
 
     check()
     DeltaTable(path).update({"id": "10"}, predicate="id = 1")
@@ -66,7 +67,7 @@ def test_another_engines_table_is_migrated_and_followed(cli):
     check()
     assert DeltaTable(path).optimize.compact()["numFilesRemoved"] == 2
     assert once(cli, file)["copy"]["batches"] == 0
-    write_deltalake(path, DeltaTable(path).to_pyarrow_table().slice(1), mode="overwrite")
+    write_deltalake(path, DeltaTable(path).to_pyarrow_table(engine="datafusion").slice(1), mode="overwrite")
     check()
 
 
