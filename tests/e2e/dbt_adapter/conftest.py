@@ -11,8 +11,11 @@ import pytest
 @pytest.fixture(scope="session")
 def dbt_variables():
     root = Path(__file__).parents[3]
-    environment = Path(os.environ["TIDEGATE_TEST_TOOLS"]) / "dbt"
-    install = ["bash", "tests/interop/environment", environment, "tests/interop/dbt-requirements.txt"]
+    name, requirements = "dbt", "tests/interop/dbt-requirements.txt"
+    if version := os.environ.get("TIDEGATE_TEST_DBT"):
+        name, requirements = f"dbt-{version}", f"tests/full/dbt-versions/{version}.txt"
+    environment = Path(os.environ["TIDEGATE_TEST_TOOLS"]) / name
+    install = ["bash", "tests/interop/environment", environment, requirements]
     subprocess.run(["flock", f"{environment}.lock", *install], cwd=root, check=True)
     return {
         "PATH": f"{environment / 'bin'}{os.pathsep}{os.environ['PATH']}",

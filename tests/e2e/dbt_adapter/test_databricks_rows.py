@@ -28,7 +28,8 @@ def load(lake, values, columns="id, part, n"):
 
 def warned(printed):
     """The models that the summary lists, whose number it must also count."""
-    names = re.findall(r"Warning in model (\w+)", printed)
+    # dbt 1.12 prints the second form.
+    names = re.findall(r"(?:Warning|\[WARNING\]:) in model (\w+)", printed)
     assert f" WARN={len(names)} " in printed
     return set(names)
 

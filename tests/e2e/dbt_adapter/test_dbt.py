@@ -45,7 +45,7 @@ def test_a_project_builds_and_follows_its_source(dbt, lake, eventually):
     shutil.copytree(PROJECT, dbt.directory, dirs_exist_ok=True)
     lake.sql(ORDERS.format("shop.orders"))
     printed = dbt.run("build")
-    assert "PASS=8 WARN=0" in printed and "warning" not in printed
+    assert "PASS=8 WARN=0" in printed and "warning" not in printed.lower()
     assert re.findall(r"model gold\.(\w+) .*not incremental, because", printed) == ["dated"]
     assert dict(rows(lake, "revenue")) == {NORTH: 30, SOUTH: 25}
 
