@@ -12,10 +12,11 @@ use crate::commands::pipeline::{Mirror, Noun};
 const NODE_FILTER: &str = "warn,openraft=error,tidegate::commit=info,tidegate::node=info";
 /// Stays on at any level, unless `TIDEGATE_LOG` names this target.
 const AUDIT_FILTER: &str = "tidegate::audit=info";
-/// A failed publication or a remaining replication slot does not fail its command, so nothing else would show it.
-const COMMAND_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn";
+/// A failed publication, a remaining replication slot or a wait for credentials does not fail its command, so nothing else
+/// would show it.
+const COMMAND_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn";
 /// Stored pipelines have no command that would show their errors.
-const HOST_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate_pipeline::node=warn,tidegate_stream::session=warn";
+const HOST_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn,tidegate_pipeline::node=warn,tidegate_stream::session=warn";
 /// Crates that were split, each with a crate that has a part of its code. A target matches by prefix, so
 /// `tidegate_source` stands for all sources.
 const SPLIT_CRATES: &[(&str, &str)] = &[

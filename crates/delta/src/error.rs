@@ -8,13 +8,15 @@ use arrow::error::ArrowError;
 use parquet::errors::ParquetError;
 use tidegate_change::{Code, Error};
 
+use crate::store::diagnose;
+
 /// A failure of the object store on a named object, with the code that its cause implies.
 ///
 /// `STORAGE_FULL`, `PERMISSION_DENIED` and `NOT_FOUND` are told apart from other `IO`.
 #[must_use]
 pub fn storage(object: impl Display, error: object_store::Error) -> Error {
     let (code, what) = classify(&error);
-    Error::new(code, format!("{object}: {what}")).with_source(error)
+    explained(code, object, what, error)
 }
 
 /// A failure of Parquet on a named file: the store's if that is the cause, else damage.
@@ -24,7 +26,7 @@ pub fn parquet(object: impl Display, error: ParquetError) -> Error {
         Some(found) => found,
         None => (Code::Corrupt, "invalid Parquet file"),
     };
-    Error::new(code, format!("{object}: {what}")).with_source(error)
+    explained(code, object, what, error)
 }
 
 /// A failure of Arrow while a named file is read: the store's if that is the cause, else damage.
@@ -37,13 +39,27 @@ pub fn arrow_read(object: impl Display, error: ArrowError) -> Error {
             "contains values that do not match its schema",
         ),
     };
-    Error::new(code, format!("{object}: {what}")).with_source(error)
+    explained(code, object, what, error)
 }
 
 /// A failure of Arrow that only a fault of Tidegate explains.
 #[must_use]
 pub fn arrow_internal(what: impl Display, error: ArrowError) -> Error {
     Error::internal(what.to_string()).with_source(error)
+}
+
+/// An error that names the cause and the remedy, where the store's answer has known ones.
+fn explained(
+    code: Code,
+    object: impl Display,
+    what: &str,
+    error: impl StdError + Send + Sync + 'static,
+) -> Error {
+    let failure = match diagnose(&error) {
+        Some((cause, hint)) => Error::new(code, format!("{object}: {cause}")).with_hint(hint),
+        None => Error::new(code, format!("{object}: {what}")),
+    };
+    failure.with_source(error)
 }
 
 fn classify(error: &object_store::Error) -> (Code, &'static str) {

@@ -14,7 +14,7 @@ use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::{FileFormat, is_data_file};
 use tidegate_delta::error::storage;
-use tidegate_engine::stores::{Address, ListedObject};
+use tidegate_engine::stores::{Address, ListedObject, path_of_key};
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::spec::{StreamSpec, local_path};
 use tidegate_stream::staging::source_file;
@@ -171,8 +171,7 @@ fn locate(host: &Host, version: &ObjectVersion) -> Result<(Arc<dyn ObjectStore>,
         .options()
         .stores
         .open(&Address::parse(&version.source)?)?;
-    let key = StorePath::parse(&version.key).map_err(|e| storage(&version.key, e.into()))?;
-    Ok((store, key))
+    Ok((store, path_of_key(&version.key)?))
 }
 
 /// The directories of a file's path, without date and Hive partitions.
@@ -203,7 +202,7 @@ impl Landed {
         }
     }
 
-    fn object(object: ListedObject) -> Self {
+    pub(crate) fn object(object: ListedObject) -> Self {
         let etag = object.version.etag.clone();
         Self {
             name: object.name,
@@ -236,6 +235,8 @@ impl Landed {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(Error::io(&self.name, error)),
             },
+            // Only the next full listing shows whether such an object is gone.
+            Location::Object(ref version) if path_of_key(&version.key).is_err() => Ok(Some(self)),
             Location::Object(version) => {
                 let (store, key) = locate(host, &version)?;
                 match store.head(&key).await {

@@ -10,9 +10,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use object_store::path::Path as StorePath;
 use tidegate_change::{Error, Result};
-use tidegate_decode::is_data_file;
 use tidegate_delta::error::storage;
-use tidegate_engine::stores::Address;
+use tidegate_engine::stores::{Address, ListedObject, path_of_key};
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::spec::local_path;
 use xxhash_rust::xxh3::xxh3_64;
@@ -78,7 +77,10 @@ fn tails_of(files: &[Landed]) -> BTreeMap<String, (i64, String)> {
     let mut latest: BTreeMap<&str, (i64, &str)> = BTreeMap::new();
     for file in files {
         let key = file.path().to_str().unwrap_or_default();
-        let Some(base) = key.strip_suffix(&file.name) else {
+        let Some(base) = key
+            .strip_suffix(&file.name)
+            .filter(|_| path_of_key(key).is_ok())
+        else {
             continue;
         };
         let prefix = &key[..base.len() + prefix_of(&file.name).len()];
@@ -130,7 +132,7 @@ impl Watch {
                 Ok(files)
             }
             Places::Tails(address, tails) => {
-                let store = host.sink.options().stores.open(address)?;
+                let store = host.sink.options().stores.open_for_listing(address)?;
                 let mut lists = Vec::new();
                 for (prefix, latest) in tails {
                     lists.push(list_tail(&*store, address, prefix, latest));
@@ -156,24 +158,13 @@ async fn list_tail(
     let mut listing = listing.take(PAGE_FILES);
     let mut files = Vec::new();
     while let Some(meta) = listing.try_next().await.map_err(|e| storage(address, e))? {
-        let parts = meta
-            .location
-            .prefix_match(address.path())
-            .into_iter()
-            .flatten();
-        let name = parts
-            .map(|part| part.as_ref().to_owned())
-            .collect::<Vec<_>>()
-            .join("/");
-        if is_data_file(&name) && !is_temporary(&name) {
-            let own = (
-                meta.last_modified.timestamp_millis(),
-                meta.location.to_string(),
-            );
-            if own > *latest && meta.size > 0 {
+        let object = ListedObject::new(address, meta);
+        if object.is_data_file() && !is_temporary(&object.name) {
+            let own = (object.modified_ms, object.version.key.clone());
+            if own > *latest && object.version.bytes > 0 && path_of_key(&own.1).is_ok() {
                 *latest = own;
             }
-            files.push(Landed::of_meta(address.to_string(), name, meta));
+            files.push(Landed::object(object));
         }
     }
     Ok(files)

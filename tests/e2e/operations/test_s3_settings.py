@@ -76,13 +76,21 @@ def test_a_session_token_stays_with_its_access_key(attempt, key_id, token):
     assert headers["x-amz-security-token"] == token
 
 
-@pytest.mark.parametrize("setting", ["role_arn", "sso_session", "credential_process", "login_session"])
+@pytest.mark.parametrize("setting", ["role_arn", "sso_session", "login_session"])
 def test_an_unsupported_default_profile_is_an_error_unless_it_is_unused(attempt, cli, setting):
     cli.write(".aws/config", f"[default]\n{setting} = value\n")
     error, requests = attempt({})
     assert f"AWS profile default: {setting} is not supported" in error and requests == []
     assert "authorization" not in attempt({"AWS_SKIP_SIGNATURE": "true"})[1][-1].headers
     assert "Credential=env-id/" in attempt(KEYS)[1][-1].headers["authorization"]
+
+
+def test_exported_keys_take_the_region_of_the_default_profile_only_for_aws(attempt, cli):
+    cli.write(".aws/config", "[default]\nregion = eu-north-1\nsso_session = work\n")
+    assert "/us-east-1/s3/" in attempt(KEYS)[1][-1].headers["authorization"]
+    # The stub is the proxy, and rejects the tunnel.
+    error, _ = attempt(KEYS | {"TIDEGATE_STORES_RETRY_TIMEOUT": "0s"}, endpoint=None)
+    assert "https://s3.eu-north-1.amazonaws.com/bucket/" in error
 
 
 def test_a_configured_azure_key_overrides_a_token_in_the_environment(cli):

@@ -26,6 +26,8 @@ class StoreStub:
         self.parts: dict[str, bytes] = {}
         self.lacks: set[str] = set()
         self.throttled, self.lock = 0, threading.Lock()
+        # It may answer a request instead of the store.
+        self.intercept = lambda request: None
         self.server = make_server("127.0.0.1", 0, Request.application(self.handle), threaded=True)
         self.endpoint = f"http://127.0.0.1:{self.server.port}"
         threading.Thread(target=self.server.serve_forever, args=(0.05,), daemon=True).start()
@@ -33,7 +35,7 @@ class StoreStub:
     def handle(self, request: Request) -> Response:
         key, body = request.path[1:].partition("/")[2], request.get_data()
         with self.lock:
-            response = self.respond(request, key, body)
+            response = self.intercept(request) or self.respond(request, key, body)
             response.headers.extend({"ETag": f'"{zlib.crc32(self.objects.get(key, b""))}"', "Last-Modified": MODIFIED})
         return response
 
@@ -63,7 +65,7 @@ class StoreStub:
             return Response()
         if "uploadId" in query or comp == "blocklist":
             self.objects[key] = self.parts.pop(key)
-            return Response(xml(Result=xml(ETag="tag")))
+            return Response(xml(Result=xml(Key=escape(key), ETag="tag")))
         if request.method == "PUT":
             is_create = "If-None-Match" in request.headers or request.headers.get("x-goog-if-generation-match") == "0"
             if is_create and key in self.objects:

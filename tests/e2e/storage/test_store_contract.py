@@ -1,9 +1,11 @@
 """A table lives the same life in every store that the manual names."""
 
 import json
+import re
 
 import pytest
-from store_stub import StoreStub
+from store_stub import StoreStub, xml
+from werkzeug import Response
 
 STORES = {
     "gcs": ("gs://lake", set()),
@@ -69,3 +71,70 @@ def test_the_probe_names_the_operation_that_a_store_lacks(cli, stub, lacking, me
     cli.env["TIDEGATE_LAKE"], stub.lacks = "s3://lake/root", {lacking}
     assert message in cli.fails("table", "create", "-f", "-", stdin=json.dumps(SPEC), code=None)
     assert lacking == "batch deletes" or stub.objects == {}
+
+
+def error(code, status):
+    return Response(xml(Error=xml(Code=code)), status)
+
+
+@pytest.mark.parametrize(
+    ("code", "status", "is_refused", "expected"),
+    [
+        ("ExpiredToken", 400, None, ["error[IO]", "credentials have expired", "credential_process"]),
+        ("InvalidAccessKeyId", 403, None, ["error[PERMISSION_DENIED]", "does not accept the credentials"]),
+        ("NoSuchBucket", 404, None, ["error[NOT_FOUND]", "the bucket does not exist", "create the bucket"]),
+        ("PermanentRedirect", 301, None, ["error[IO]", "another region", "stores.s3.region"]),
+        ("AccessDenied", 403, lambda request: request.method == "PUT", ["error[PERMISSION_DENIED]", "s3:PutObject"]),
+        ("AccessDenied", 403, lambda request: "delete" in request.args, ["failed to delete", "s3:DeleteObject"]),
+    ],
+)
+@pytest.mark.core
+def test_a_mistake_gets_its_cause_and_its_remedy(cli, stub, code, status, is_refused, expected):
+    cli.env["TIDEGATE_LAKE"] = "s3://lake/root"
+    stub.intercept = lambda request: error(code, status) if not is_refused or is_refused(request) else None
+    message = cli.fails("table", "create", "-f", "-", stdin=json.dumps(SPEC), code=None)
+    assert [text for text in expected if text not in message] == [], message
+
+
+def test_an_expired_token_is_named_although_the_answer_to_head_has_no_body(cli, stub):
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
+    stub.intercept = lambda request: error("ExpiredToken", 400)
+    assert "credentials have expired" in cli.fails("apply", "t", "s3://landing/in/1.csv", code=None)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        xml(Error=xml(Code="SlowDown")),
+        xml(DeleteResult=xml(Error=xml(Key="{key}", Code="InternalError", Message="Try again"))),
+    ],
+)
+def test_a_batch_delete_that_fails_inside_a_successful_answer_is_retried(cli, stub, answer):
+    answers = [answer]
+
+    def fail_once(request):
+        if "delete" in request.args and answers:
+            key = re.search("<Key>(.*?)</Key>", request.get_data(as_text=True))[1]
+            return Response(answers.pop().format(key=key))
+
+    cli.env["TIDEGATE_LAKE"], stub.intercept = "s3://lake/root", fail_once
+    cli.create(SPEC)
+    assert answers == [] and [key for key in stub.objects if "probe" in key] == []
+
+
+def test_a_key_that_looks_like_an_error_code_can_be_uploaded_in_parts(cli, stub):
+    # The probe uploads in parts, and the answer to its last request repeats the key.
+    cli.env |= {"TIDEGATE_LAKE": "s3://lake/root/SlowDown/InternalError", "TIDEGATE_STORES_RETRY_TIMEOUT": "1s"}
+    cli.create(SPEC)
+    assert cli.rows("t") == []
+
+
+@pytest.mark.parametrize("store", ["gcs", "onelake", "s3 without batch deletes"])
+def test_only_an_empty_object_with_an_unaddressable_key_is_skipped(cli, stub, store):
+    source = f"{STORES[store][0]}/in/"
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
+    stub.objects |= {"in/1.csv": b"id,seq\n1,1\n", "in//": b"", "in/./": b""}
+    assert 'skipped the empty object "in//"' in cli.run("apply", "t", source).stderr
+    stub.objects |= {"in/2.csv": b"id,seq\n2,1\n", "in//3.csv": b"id,seq\n3,1\n"}
+    assert 'object "in//3.csv": cannot be read' in cli.fails("apply", "t", source, code=None)
+    assert cli.rows("t") == [{"id": 1, "seq": 1}]

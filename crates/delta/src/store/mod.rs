@@ -6,6 +6,7 @@
 //! - [`probe`]: refuses stores whose creates are not atomic.
 
 mod checked;
+mod diagnosis;
 mod disk;
 mod listing;
 mod local;
@@ -15,6 +16,7 @@ mod step;
 mod store_test;
 
 pub use checked::CheckedStore;
+pub use diagnosis::diagnose;
 pub use local::LocalStore;
 pub use probe::probe;
 pub use step::{Step, StepHook, StepKind};

@@ -27,9 +27,13 @@ pub async fn probe(store: &dyn ObjectStore, root: &Path, random: &dyn Random) ->
     }
     for location in written {
         if let Err(error) = store.delete(location).await {
-            return outcome.and(Err(failed("delete", location, error).with_hint(
-                "if the store has no batch deletes, set `stores.batch_deletes: false`",
-            )));
+            let error = failed("delete", location, error);
+            return outcome.and(Err(match error.hint() {
+                Some(_) => error,
+                None => error.with_hint(
+                    "if the store has no batch deletes, set `stores.batch_deletes: false`",
+                ),
+            }));
         }
     }
     outcome
@@ -95,9 +99,6 @@ async fn race_creates(store: &dyn ObjectStore, root: &Path, location: &Path) -> 
         store.put_opts(location, payload, PutMode::Create.into())
     });
     let outcomes = join_all(creates).await;
-    let again = store
-        .put_opts(location, PutPayload::from("again"), PutMode::Create.into())
-        .await;
     let winners = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     let stray = outcomes
         .into_iter()
@@ -108,6 +109,9 @@ async fn race_creates(store: &dyn ObjectStore, root: &Path, location: &Path) -> 
     {
         return Err(storage(location, error));
     }
+    let again = store
+        .put_opts(location, PutPayload::from("again"), PutMode::Create.into())
+        .await;
     if winners != 1 || again.is_ok() {
         let message = format!(
             "store of {root}: {winners} of {CONCURRENT_CREATES} concurrent creates of one object succeeded"

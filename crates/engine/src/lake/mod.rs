@@ -16,7 +16,7 @@ use tidegate_change::{Code, Error, Random, Result};
 use tidegate_cluster::Stores;
 use tidegate_delta::TableRoot;
 use tidegate_delta::data::MetadataCache;
-use tidegate_delta::store::{LocalStore, StepHook, probe};
+use tidegate_delta::store::{LocalStore, StepHook, diagnose, probe};
 
 use crate::config::ObjectCache;
 use crate::stores::{Address, CachedStore, RemoteStores, metered, metered_for_table};
@@ -243,8 +243,16 @@ impl Lake {
             Place::Remote { address, store, .. } => {
                 // Unlike a HEAD request, listing an empty prefix tells a missing bucket from a missing object.
                 let empty = address.path().clone().join(".health");
-                let failed =
-                    |e| Error::new(Code::Io, format!("failed to list {address}")).with_source(e);
+                let failed = |error: object_store::Error| {
+                    let message = format!("failed to list {address}");
+                    match diagnose(&error) {
+                        Some((cause, hint)) => {
+                            Error::new(Code::Io, format!("{message}: {cause}")).with_hint(hint)
+                        }
+                        None => Error::new(Code::Io, message),
+                    }
+                    .with_source(error)
+                };
                 store
                     .list_with_delimiter(Some(&empty))
                     .await

@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use super::{Address, RemoteStores};
+use super::{Address, RemoteStores, path_of_key};
 use crate::runtime::WorkThreads;
 
 /// Names the connections of downloads.
@@ -71,14 +71,15 @@ impl RemoteStores {
     /// An object that is downloaded to `directory` when it is first needed.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` if the key is not below the source's URL, or an invalid store configuration.
+    /// `PERMISSION_DENIED` if the key is not below the source's URL, `INVALID_LOCATION` if it cannot be addressed, or an
+    /// invalid store configuration.
     pub fn object(
         &self,
         version: ObjectVersion,
         directory: &Path,
     ) -> Result<Arc<dyn RemoteObject>> {
         let address = Address::parse(&version.source)?;
-        if !StorePath::parse(&version.key).is_ok_and(|key| key.prefix_matches(address.path())) {
+        if !path_of_key(&version.key)?.prefix_matches(address.path()) {
             return Err(Error::new(
                 Code::PermissionDenied,
                 format!("object {} is not below {address}", version.key),

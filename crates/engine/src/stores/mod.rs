@@ -8,21 +8,29 @@
 //! success; whoever writes commits looks at the slot and never at the answer.
 
 mod address;
-mod aws_profile;
+mod aws;
 mod cache;
 mod catalogs;
+mod credentials;
 pub(crate) mod download;
 mod endpoint;
+mod keys;
 mod metered;
 mod objects;
 mod quirks;
 mod remote;
+mod settings;
 mod single_deletes;
 mod tls;
+mod transport;
 
 pub use address::Address;
 pub(crate) use cache::CachedStore;
+pub use keys::path_of_key;
 pub(crate) use metered::{metered, metered_for_table};
 pub use objects::ListedObject;
 pub(crate) use objects::objects_at;
 pub use remote::RemoteStores;
+
+/// Commands log the warnings of this target too.
+const LOG_TARGET: &str = "tidegate::store";

@@ -4,13 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use object_store::{ObjectMeta, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tidegate_apply::{ObjectVersion, RemoteObject};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::is_data_file;
 use tidegate_delta::error::storage;
 
+use super::keys::key_of;
 use super::{Address, RemoteStores};
+
+/// Names the connections whose listings include keys that cannot be addressed.
+pub(super) const LISTING_POOL: &str = "source listings";
 
 /// An object in a listing.
 #[derive(Clone, Debug)]
@@ -23,7 +27,42 @@ pub struct ListedObject {
     pub modified_ms: i64,
 }
 
+impl ListedObject {
+    /// An object at or below an address, from [`RemoteStores::open_for_listing`].
+    #[must_use]
+    pub fn new(address: &Address, object: ObjectMeta) -> Self {
+        let key = key_of(object.location);
+        let below = key.strip_prefix(address.path().as_ref()).unwrap_or(&key);
+        Self {
+            name: below.trim_start_matches('/').to_owned(),
+            modified_ms: object.last_modified.timestamp_millis(),
+            version: ObjectVersion {
+                source: address.to_string(),
+                key,
+                bytes: object.size,
+                etag: object.e_tag,
+            },
+        }
+    }
+
+    /// Whether the name is that of a data file. A segment that only makes the key unaddressable does not hide it.
+    #[must_use]
+    pub fn is_data_file(&self) -> bool {
+        let parts = self.name.split('/');
+        let parts = parts.filter(|part| !["", ".", ".."].contains(part));
+        is_data_file(&Vec::from_iter(parts).join("/"))
+    }
+}
+
 impl RemoteStores {
+    /// The bucket of a source, whose listed objects must be passed to [`ListedObject::new`].
+    ///
+    /// # Errors
+    /// As for [`Self::open`].
+    pub fn open_for_listing(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+        self.open_pool(address, LISTING_POOL)
+    }
+
     /// The object at an address, or the data files below it in name order.
     ///
     /// # Errors
@@ -41,24 +80,14 @@ impl RemoteStores {
         address: &Address,
         is_wanted: fn(&str) -> bool,
     ) -> Result<Vec<ListedObject>> {
-        let store = self.open(address)?;
-        let listed = |name: String, object: ObjectMeta| ListedObject {
-            name,
-            modified_ms: object.last_modified.timestamp_millis(),
-            version: ObjectVersion {
-                source: address.to_string(),
-                key: object.location.into(),
-                bytes: object.size,
-                etag: object.e_tag,
-            },
-        };
+        let store = self.open_for_listing(address)?;
         if !address.is_prefix() {
             match store.head(address.path()).await {
                 Ok(object) => {
-                    return Ok(vec![listed(
-                        address.path().filename().unwrap_or_default().to_owned(),
-                        object,
-                    )]);
+                    return Ok(vec![ListedObject {
+                        name: address.path().filename().unwrap_or_default().to_owned(),
+                        ..ListedObject::new(address, object)
+                    }]);
                 }
                 Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => return Err(storage(address, error)),
@@ -67,20 +96,12 @@ impl RemoteStores {
         let mut objects = Vec::new();
         let mut listing = store.list(Some(address.path()));
         while let Some(object) = listing.try_next().await.map_err(|e| storage(address, e))? {
-            let parts = object
-                .location
-                .prefix_match(address.path())
-                .into_iter()
-                .flatten();
-            let name = parts
-                .map(|part| part.as_ref().to_owned())
-                .collect::<Vec<_>>()
-                .join("/");
+            let object = ListedObject::new(address, object);
             // A folder object is empty, and is listed without its trailing slash.
-            let is_folder =
-                object.size == 0 && tidegate_decode::FileFormat::from_name(&name).is_none();
-            if (!name.is_empty() && !is_folder && is_data_file(&name)) || is_wanted(&name) {
-                objects.push(listed(name, object));
+            let is_folder = object.version.bytes == 0
+                && tidegate_decode::FileFormat::from_name(&object.name).is_none();
+            if (!is_folder && object.is_data_file()) || is_wanted(&object.name) {
+                objects.push(object);
             }
         }
         objects.sort_by(|a, b| a.name.cmp(&b.name));

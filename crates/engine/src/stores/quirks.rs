@@ -21,7 +21,7 @@ const CONCURRENT_DELETES: usize = 16;
 pub(super) struct Quirks {
     /// An S3 directory bucket lists in no order, and rejects `start-after`.
     pub(super) is_unordered: bool,
-    /// Set for a store without batch deletes.
+    /// Set for a container of Azure without batch deletes.
     pub(super) single_deletes: Option<Arc<SingleDeletes>>,
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::azure::{AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
@@ -12,11 +13,15 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::CheckedStore;
 
 use super::address::{Address, Provider};
-use super::aws_profile::{is_enabled, is_true, with_profile};
+use super::aws::{self, Aws, BucketRegion, custom_endpoint, is_enabled};
+use super::credentials::{self, Origin, bounded};
+use super::objects::LISTING_POOL;
 use super::quirks::Quirks;
-use super::single_deletes::{Bucket, SingleDeletes};
+use super::settings::{is_true, secret};
+use super::single_deletes::{Container, SingleDeletes};
+use super::transport::Transport;
 use super::{endpoint, metered, tls};
-use crate::config::{Catalogs, ObjectCache, SecretPlace, Stores};
+use crate::config::{Catalogs, ObjectCache, Stores};
 
 /// Object stores that are open, by bucket. Clones are one and the same; the default is reached by the usual
 /// variables of each provider.
@@ -24,6 +29,7 @@ use crate::config::{Catalogs, ObjectCache, SecretPlace, Stores};
 pub struct RemoteStores {
     options: Arc<Stores>,
     pub(crate) catalogs: Arc<Catalogs>,
+    aws: Arc<Aws>,
     open: Arc<Mutex<BTreeMap<String, Arc<dyn ObjectStore>>>>,
 }
 
@@ -71,10 +77,14 @@ impl RemoteStores {
         if let Some(store) = open.get(&root) {
             return Ok(Arc::clone(store));
         }
+        let transport = Transport {
+            with_aliases: pool == LISTING_POOL,
+            region: None,
+        };
         let built = match address.provider {
-            Provider::S3 => self.s3(address)?,
-            Provider::Gcs => self.gcs(address)?,
-            Provider::Azure => self.azure(address)?,
+            Provider::S3 => self.s3(address, transport)?,
+            Provider::Gcs => self.gcs(address, transport)?,
+            Provider::Azure => self.azure(address, transport)?,
         };
         let store: Arc<dyn ObjectStore> = Arc::new(CheckedStore::new(metered(built)));
         open.insert(root, Arc::clone(&store));
@@ -86,9 +96,13 @@ impl RemoteStores {
         &self.options.cache
     }
 
+    fn retry_timeout(&self) -> Duration {
+        self.options.patience.duration()
+    }
+
     fn retry(&self) -> RetryConfig {
         RetryConfig {
-            retry_timeout: self.options.patience.duration(),
+            retry_timeout: self.retry_timeout(),
             max_retries: usize::MAX,
             ..RetryConfig::default()
         }
@@ -104,19 +118,24 @@ impl RemoteStores {
             max_retries: 2,
             ..RetryConfig::default()
         };
-        let builder = self.s3_builder()?.with_retry(retry);
+        let builder = self
+            .aws
+            .builder(&self.options.s3, retry, self.retry_timeout())?;
         let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
-        // The builder resolves credentials only for a bucket, which is never contacted.
-        let s3 = builder.with_bucket_name("unused").build();
-        let s3 = s3.map_err(|e| {
-            Error::new(Code::InvalidArgument, "invalid AWS configuration").with_source(e)
-        })?;
-        Ok((Arc::clone(s3.credentials()), region))
+        Ok((aws::credentials_of(builder)?, region))
     }
 
-    fn s3(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
-        let builder = self.s3_builder()?.with_bucket_name(&address.bucket);
+    fn s3(&self, address: &Address, mut transport: Transport) -> Result<Arc<dyn ObjectStore>> {
+        let timeout = self.retry_timeout();
+        let builder =
+            self.aws
+                .builder(&self.options.s3, credentials::retries(timeout, 1), timeout)?;
+        let builder = builder.with_bucket_name(&address.bucket);
         let mut builder = with_bucket_endpoint(builder.with_retry(self.retry()), &address.bucket)?;
+        if !self.options.batch_deletes {
+            builder = builder.with_disable_bulk_delete(true);
+        }
+
         let is_directory = ["--x-s3", "--xa-s3"]
             .iter()
             .any(|own| address.bucket.ends_with(own));
@@ -124,54 +143,24 @@ impl RemoteStores {
         if is_directory && custom_endpoint(&builder).is_none() {
             builder = builder.with_s3_express(true);
         }
-        let store = builder.clone().build().map_err(|e| unusable(address, e))?;
-        let single = (!self.options.batch_deletes).then(|| {
-            let setting = |key| builder.get_config_value(&AmazonS3ConfigKey::Client(key));
-            SingleDeletes::new(
-                Bucket::S3(store.clone()),
-                setting,
-                self.retry().retry_timeout,
-            )
-        });
+        let configured = builder.get_config_value(&AmazonS3ConfigKey::Region);
+        let region = Arc::new(BucketRegion::new(configured));
+        // A directory bucket has its zone in its name, and its own kind of signature.
+        transport.region = (!is_directory).then(|| Arc::clone(&region));
+
+        let store = builder.with_http_connector(transport).build();
+        let store = store.map_err(|e| unusable(address, e))?;
+        region
+            .credentials
+            .get_or_init(|| Arc::clone(store.credentials()));
         let quirks = Quirks {
             is_unordered: is_directory,
-            single_deletes: single.transpose().map_err(|e| unusable(address, e))?,
+            ..Quirks::default()
         };
         Ok(quirks.wrap(store))
     }
 
-    fn s3_builder(&self) -> Result<AmazonS3Builder> {
-        let options = &self.options.s3;
-        let key_id = secret(options.access_key_id.as_ref())?;
-        let mut builder = s3_environment(key_id.as_deref());
-        if let Some(endpoint) = &options.endpoint {
-            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-        }
-        if let Some(region) = &options.region {
-            builder = builder.with_region(region);
-        }
-        if options.allow_http {
-            builder = builder.with_allow_http(true);
-        }
-        if options.virtual_hosted {
-            builder = builder.with_virtual_hosted_style_request(true);
-        }
-        if let Some(id) = key_id {
-            builder = builder.with_access_key_id(id);
-        }
-        if let Some(key) = secret(options.secret_access_key.as_ref())? {
-            builder = builder.with_secret_access_key(key);
-        }
-        if let Some(token) = secret(options.session_token.as_ref())? {
-            builder = builder.with_token(token);
-        }
-        if let Some((key, value)) = tls::client_setting() {
-            builder = builder.with_config(AmazonS3ConfigKey::Client(key), value);
-        }
-        with_profile(builder, options)
-    }
-
-    fn gcs(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+    fn gcs(&self, address: &Address, transport: Transport) -> Result<Arc<dyn ObjectStore>> {
         let options = &self.options.gcs;
         let mut builder = GoogleCloudStorageBuilder::from_env()
             .with_bucket_name(&address.bucket)
@@ -190,10 +179,28 @@ impl RemoteStores {
         if let Some(path) = &options.service_account {
             builder = builder.with_service_account_path(path.display().to_string());
         }
-        Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
+        let has = |key| builder.get_config_value(&key).is_some();
+        // A service account signs its own tokens.
+        if !has(GoogleConfigKey::ServiceAccount) && !has(GoogleConfigKey::ServiceAccountKey) {
+            // The client tries the metadata server by name, and then by address.
+            let retry = credentials::retries(self.retry_timeout(), 2);
+            let store = builder.clone().with_retry(retry).build();
+            let provider = Arc::clone(store.map_err(|e| unusable(address, e))?.credentials());
+            let origin = Origin {
+                description:
+                    "Google Cloud credentials from the application default credentials or else the \
+                              metadata server, because stores.gcs.service_account is not set"
+                        .to_owned(),
+                hint: "set stores.gcs.service_account, run `gcloud auth application-default login`, or attach a \
+                       service account to the machine",
+            };
+            builder = builder.with_credentials(bounded(provider, origin, self.retry_timeout()));
+        }
+        let store = builder.with_http_connector(transport).build();
+        Ok(Arc::new(store.map_err(|e| unusable(address, e))?))
     }
 
-    fn azure(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+    fn azure(&self, address: &Address, transport: Transport) -> Result<Arc<dyn ObjectStore>> {
         let options = &self.options.azure;
         // `abfss` names the account behind the container.
         let (container, host) = match address.bucket.split_once('@') {
@@ -233,8 +240,19 @@ impl RemoteStores {
             builder = builder
                 .with_access_key(key)
                 .with_credentials(Arc::new(provider));
+        } else {
+            let retry = credentials::retries(self.retry_timeout(), 1);
+            let store = builder.clone().with_retry(retry).build();
+            let provider = Arc::clone(store.map_err(|e| unusable(address, e))?.credentials());
+            let origin = Origin {
+                description: "Azure credentials from the AZURE_* variables or else a managed identity, because \
+                              stores.azure.access_key is not set".to_owned(),
+                hint: "set stores.azure.access_key, a SAS token in AZURE_STORAGE_SAS_KEY, or a service principal in \
+                       AZURE_CLIENT_ID, AZURE_CLIENT_SECRET and AZURE_TENANT_ID, or assign a managed identity",
+            };
+            builder = builder.with_credentials(bounded(provider, origin, self.retry_timeout()));
         }
-        self.build_azure(&builder, container)
+        self.build_azure(&builder.with_http_connector(transport), container)
             .map_err(|e| unusable(address, e))
     }
 
@@ -257,16 +275,16 @@ impl RemoteStores {
         if is_set(AzureConfigKey::UseEmulator) || (self.options.batch_deletes && !is_onelake) {
             return Ok(Arc::new(store));
         }
-        let bucket = Bucket::Azure {
-            container_url: format!("{}/{container}", url.trim_end_matches('/')),
+        let container = Container {
+            url: format!("{}/{container}", url.trim_end_matches('/')),
             account,
             credentials: Arc::clone(store.credentials()),
         };
         let setting = |key| get(AzureConfigKey::Client(key));
         let single_deletes = Some(SingleDeletes::new(
-            bucket,
+            container,
             setting,
-            self.retry().retry_timeout,
+            self.retry_timeout(),
         )?);
         let quirks = Quirks {
             single_deletes,
@@ -274,25 +292,6 @@ impl RemoteStores {
         };
         Ok(quirks.wrap(store))
     }
-}
-
-/// The settings in `AWS_*` variables that are not empty.
-///
-/// A session token is valid only with its own access key, so it is left out when another key is configured.
-fn s3_environment(key_id: Option<&str>) -> AmazonS3Builder {
-    let is_other_key =
-        key_id.is_some_and(|id| std::env::var("AWS_ACCESS_KEY_ID").ok().as_deref() != Some(id));
-    std::env::vars_os()
-        .filter_map(|(name, value)| {
-            let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
-            let key: AmazonS3ConfigKey = name.to_ascii_lowercase().parse().ok()?;
-            Some((key, value.into_string().ok()?))
-        })
-        .filter(|(_, value)| !value.is_empty())
-        .filter(|(key, _)| !(is_other_key && *key == AmazonS3ConfigKey::Token))
-        .fold(AmazonS3Builder::new(), |builder, (key, value)| {
-            builder.with_config(key, value)
-        })
 }
 
 /// With virtual-hosted addressing, `object_store` expects a custom endpoint to name the bucket already.
@@ -304,15 +303,6 @@ fn with_bucket_endpoint(builder: AmazonS3Builder, bucket: &str) -> Result<Amazon
     let invalid = || Error::new(Code::InvalidArgument, "stores.s3.endpoint: expected a URL");
     let url = endpoint::virtual_hosted(&custom, bucket).ok_or_else(invalid)?;
     Ok(builder.with_config(AmazonS3ConfigKey::S3Endpoint, url))
-}
-
-fn custom_endpoint(builder: &AmazonS3Builder) -> Option<String> {
-    let get = |key| builder.get_config_value(&key);
-    get(AmazonS3ConfigKey::S3Endpoint).or_else(|| get(AmazonS3ConfigKey::Endpoint))
-}
-
-fn secret(place: Option<&SecretPlace>) -> Result<Option<String>> {
-    place.map(SecretPlace::read).transpose()
 }
 
 fn unusable(address: &Address, error: object_store::Error) -> Error {

@@ -1,23 +1,19 @@
-//! Deletes objects with one request each. `object_store` sends only batches, which OneLake and some S3-compatible stores
-//! reject.
+//! Deletes blobs with one request each. For Azure, `object_store` sends only batches, which OneLake rejects.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::AmazonS3;
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::{
     HttpClient, HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector,
 };
 use object_store::path::Path;
-use object_store::signer::Signer;
 use object_store::{ClientConfigKey, ClientOptions, Error, Result};
 use reqwest_13::header::CONTENT_LENGTH;
 use reqwest_13::{Method, StatusCode, Url};
 
 use crate::runtime::{pause, within};
 
-const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// The time beyond the retry timeout for the last backoff and request.
@@ -36,25 +32,22 @@ const CLIENT_SETTINGS: [ClientConfigKey; 8] = [
 
 /// Where requests go, and what signs them.
 #[derive(Debug)]
-pub(super) enum Bucket {
-    S3(AmazonS3),
-    Azure {
-        container_url: String,
-        account: String,
-        credentials: AzureCredentialProvider,
-    },
+pub(super) struct Container {
+    pub(super) url: String,
+    pub(super) account: String,
+    pub(super) credentials: AzureCredentialProvider,
 }
 
 #[derive(Debug)]
 pub(super) struct SingleDeletes {
-    bucket: Bucket,
+    container: Container,
     client: HttpClient,
     retry_timeout: Duration,
 }
 
 impl SingleDeletes {
     pub(super) fn new(
-        bucket: Bucket,
+        container: Container,
         setting: impl Fn(ClientConfigKey) -> Option<String>,
         retry_timeout: Duration,
     ) -> Result<Arc<Self>> {
@@ -66,7 +59,7 @@ impl SingleDeletes {
         });
         let client = ReqwestConnector::default().connect(&options)?;
         Ok(Arc::new(Self {
-            bucket,
+            container,
             client,
             retry_timeout,
         }))
@@ -104,28 +97,14 @@ impl SingleDeletes {
     async fn request(&self, path: &Path) -> Result<HttpRequest> {
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = Method::DELETE;
-        match &self.bucket {
-            Bucket::S3(s3) => {
-                let url = s3
-                    .signed_url(Method::DELETE, path, SIGNATURE_LIFETIME)
-                    .await?;
-                *request.uri_mut() = url.as_str().parse().map_err(failed)?;
-            }
-            Bucket::Azure {
-                container_url,
-                account,
-                credentials,
-            } => {
-                let credential = credentials.get_credential().await?;
-                let mut url = Url::parse(container_url).map_err(failed)?;
-                url.path_segments_mut()
-                    .map_err(|()| failed("invalid endpoint"))?
-                    .extend(path.parts());
-                *request.uri_mut() = url.as_str().parse().map_err(failed)?;
-                request.headers_mut().insert(CONTENT_LENGTH, 0.into());
-                AzureAuthorizer::new(&credential, account).try_authorize(&mut request)?;
-            }
-        }
+        let credential = self.container.credentials.get_credential().await?;
+        let mut url = Url::parse(&self.container.url).map_err(failed)?;
+        url.path_segments_mut()
+            .map_err(|()| failed("invalid endpoint"))?
+            .extend(path.parts());
+        *request.uri_mut() = url.as_str().parse().map_err(failed)?;
+        request.headers_mut().insert(CONTENT_LENGTH, 0.into());
+        AzureAuthorizer::new(&credential, &self.container.account).try_authorize(&mut request)?;
         Ok(request)
     }
 }

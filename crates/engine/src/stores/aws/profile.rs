@@ -7,25 +7,33 @@ use std::{fmt, fs, io};
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
+use object_store::aws::{
+    AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider,
+};
 use tidegate_change::{Code, Error, Result};
 
+use super::{custom_endpoint, is_enabled};
 use crate::config::S3;
+use crate::stores::settings::variable;
 
 const DEFAULT: &str = "default";
-/// Ignoring one of these would silently use another identity.
-const UNSUPPORTED: [&str; 5] = [
-    "role_arn",
-    "sso_session",
-    "sso_start_url",
-    "credential_process",
-    "login_session",
-];
+const PROCESS: &str = "credential_process";
+/// Ignoring one of these would silently use another identity. Tools write a process beside the logins that it performs.
+const LOGINS: [&str; 3] = ["sso_session", "sso_start_url", "login_session"];
 
 type Settings = BTreeMap<String, String>;
 
+/// How a profile provides credentials.
+pub(super) enum ProfileCredentials {
+    Keys(AwsCredentialProvider),
+    Process { profile: String, command: String },
+}
+
 /// Takes from the profile what the configuration and the environment leave open.
-pub(super) fn with_profile(mut builder: AmazonS3Builder, options: &S3) -> Result<AmazonS3Builder> {
+pub(super) fn apply(
+    mut builder: AmazonS3Builder,
+    options: &S3,
+) -> Result<(AmazonS3Builder, Option<ProfileCredentials>)> {
     let named = options.profile.clone().or_else(|| variable("AWS_PROFILE"));
     let has = |key| builder.get_config_value(&key).is_some();
     let has_credentials = match (&options.profile, &named) {
@@ -34,13 +42,16 @@ pub(super) fn with_profile(mut builder: AmazonS3Builder, options: &S3) -> Result
         (None, None) => has(Key::AccessKeyId) || has(Key::WebIdentityTokenFile),
     };
     if has_credentials && named.is_none() {
-        return Ok(builder);
+        return Ok((with_default_region(builder), None));
     }
+
     let is_required = named.is_some() && !has_credentials;
     let name = named.unwrap_or_else(|| DEFAULT.to_owned());
     let settings = match load(&name) {
         // A service account may have no readable home directory.
-        Err(error) if !is_required && error.code() == Code::PermissionDenied => return Ok(builder),
+        Err(error) if !is_required && error.code() == Code::PermissionDenied => {
+            return Ok((builder, None));
+        }
         loaded => loaded?,
     };
     // Unsigned requests use no identity, and the default profile may be absent.
@@ -48,32 +59,39 @@ pub(super) fn with_profile(mut builder: AmazonS3Builder, options: &S3) -> Result
     if is_required || !(has_credentials || is_unsigned || settings.is_empty()) {
         check(&name, &settings)?;
     }
+
     for (key, setting) in [(Key::Region, "region"), (Key::Endpoint, "endpoint_url")] {
         if let (None, Some(value)) = (builder.get_config_value(&key), settings.get(setting)) {
             builder = builder.with_config(key, value);
         }
     }
-    Ok(
-        match credential_of(&settings).filter(|_| !has_credentials) {
-            Some(credential) => builder.with_credentials(Arc::new(Profile {
-                name,
-                latest: Mutex::new(credential),
-            })),
-            None => builder,
-        },
-    )
+    let credentials = match (credential_of(&settings), settings.get(PROCESS)) {
+        _ if has_credentials => None,
+        (Some(credential), _) => Some(ProfileCredentials::Keys(Arc::new(Profile {
+            name,
+            latest: Mutex::new(credential),
+        }))),
+        (None, command) => command.map(|command| ProfileCredentials::Process {
+            profile: name,
+            command: command.clone(),
+        }),
+    };
+    Ok((builder, credentials))
 }
 
-pub(super) fn is_enabled(builder: &AmazonS3Builder, key: Key) -> bool {
-    is_true(&builder.get_config_value(&key).unwrap_or_default())
-}
-
-/// Reads a boolean setting as `object_store` does.
-pub(super) fn is_true(value: &str) -> bool {
-    matches!(
-        value.to_ascii_lowercase().as_str(),
-        "1" | "true" | "on" | "yes" | "y"
-    )
+/// Keys that were exported from a profile come without its region. The region of AWS says nothing about another store.
+fn with_default_region(builder: AmazonS3Builder) -> AmazonS3Builder {
+    if builder.get_config_value(&Key::Region).is_some() || custom_endpoint(&builder).is_some() {
+        return builder;
+    }
+    match load(DEFAULT).map(|mut settings| settings.remove("region")) {
+        Ok(Some(region)) => builder.with_region(region),
+        Ok(None) => builder,
+        Err(error) => {
+            tracing::debug!(%error, "failed to read the region of the default AWS profile");
+            builder
+        }
+    }
 }
 
 fn check(name: &str, settings: &Settings) -> Result<()> {
@@ -89,12 +107,16 @@ fn check(name: &str, settings: &Settings) -> Result<()> {
             "expected both aws_access_key_id and aws_secret_access_key",
         ));
     }
-    match UNSUPPORTED.iter().find(|key| settings.contains_key(**key)) {
+    let logins = LOGINS.iter().filter(|_| !settings.contains_key(PROCESS));
+    let mut unsupported = ["role_arn"].iter().chain(logins);
+    match unsupported.find(|key| settings.contains_key(**key)) {
         Some(key) => Err(Error::new(
             Code::Unsupported,
             format!("AWS profile {name}: {key} is not supported"),
         )
-        .with_hint("export its credentials with `aws configure export-credentials --format env`")),
+        .with_hint(format!(
+            "select another profile that has `{PROCESS} = aws configure export-credentials --profile {name} --format process`"
+        ))),
         None => Ok(()),
     }
 }
@@ -169,10 +191,6 @@ fn read(path_variable: &str, file: &str) -> Result<String> {
     }
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
 /// One section of AWS's INI dialect. Indented lines after a key without a value are nested settings, and skipped.
 fn section(text: &str, name: &str) -> Settings {
     let (mut settings, mut is_inside, mut is_nested) = (Settings::new(), false, false);
@@ -184,10 +202,12 @@ fn section(text: &str, name: &str) -> Settings {
         if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             (is_inside, is_nested) = (header.split_whitespace().eq(name.split_whitespace()), false);
         } else if is_inside && let Some((key, value)) = line.split_once('=') {
-            // None of the values used here holds a space, so anything after one is a comment.
-            let value = value.split_whitespace().next();
+            // Only a command holds spaces. In other values, anything after one is a comment.
+            let key = key.trim().to_ascii_lowercase();
+            let first_word = value.split_whitespace().next();
+            let value = first_word.map(|word| if key == PROCESS { value.trim() } else { word });
             is_nested = value.is_none();
-            settings.extend(value.map(|value| (key.trim().to_ascii_lowercase(), value.to_owned())));
+            settings.extend(value.map(|value| (key, value.to_owned())));
         }
     }
     settings
