@@ -15,7 +15,7 @@ WITH snapshot AS (
 )
 SELECT (extract(epoch FROM now()) * 1000000)::int8,
   (extract(epoch FROM CASE
-    WHEN pg_is_in_recovery() THEN pg_last_xact_replay_timestamp()
+    WHEN pg_is_in_recovery() THEN {replay_time}
     ELSE least(now(), (SELECT min(xact_start) FROM sessions))
   END) * 1000000)::int8,
   min(id), max(id)

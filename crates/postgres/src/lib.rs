@@ -26,7 +26,7 @@ pub use catalog::setup::Coverage;
 pub use catalog::shape::{Identity, Shape};
 pub use catalog::triggers::TriggerProblem;
 pub use catalog::{Table, describe, is_awaited, list};
-pub use polling::{CLOCK, list_readable};
+pub use polling::{clock_query, hides_replay_time, list_readable};
 pub use replication::anchor::Anchor;
 pub use replication::slot::{Retention, Slot};
 pub use replication::stream::{Spool, Stream};

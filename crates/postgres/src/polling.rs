@@ -7,9 +7,30 @@ use crate::catalog::preflight::read_problems;
 use crate::wire::{Connection, cell};
 use crate::{Identity, Table};
 
-/// Returns the time, the start of the oldest open transaction, and the lowest and highest id of the write transactions
-/// whose start is not known. Times are in microseconds.
-pub const CLOCK: &str = include_str!("clock.sql");
+const REPLAY_TIME: &str = "pg_last_xact_replay_timestamp()";
+
+/// Whether the server is a standby that does not tell when it last replayed a commit, as Aurora's readers do not. It is
+/// asked once, outside a transaction, because a refusal is an error.
+pub async fn hides_replay_time(connection: &mut Connection) -> bool {
+    if connection.is_standby && connection.hides_replay_time.is_none() {
+        // If the connection has failed instead, the next query reports that.
+        let answer = connection.query(&format!("SELECT {REPLAY_TIME}")).await;
+        connection.hides_replay_time = Some(answer.is_err());
+    }
+    connection.hides_replay_time == Some(true)
+}
+
+/// The query for the time, the start of the oldest open transaction, and the lowest and highest id of the write
+/// transactions whose start is not known. Times are in microseconds.
+#[must_use]
+pub fn clock_query(hides_replay_time: bool) -> String {
+    let replay_time = if hides_replay_time {
+        "NULL"
+    } else {
+        REPLAY_TIME
+    };
+    include_str!("clock.sql").replace("{replay_time}", replay_time)
+}
 
 /// The OID and name of each user table, view and foreign table, and whether the log lacks it as a table.
 ///

@@ -43,6 +43,7 @@ pub(crate) fn table(identity: Identity) -> Table {
             last_number: 2,
             files: BTreeMap::from([(OID, (1, 0))]),
             membership: Some(1),
+            exclusions_ended: None,
             unique_key: Vec::new(),
             has_heirs: false,
             partition_column: 0,

@@ -244,6 +244,30 @@ def test_invalid_settings_are_named(db, cli):
     assert "GRANT SELECT ON" in cli.fails("pipeline", "validate", "-f", poll(db, {"match": "secret"}), code=2)
 
 
+def test_a_replica_that_hides_its_replay_time_is_polled_with_a_warning(db, tmp_path, eventually):
+    db.sql(f"{STAMPED}; INSERT INTO t VALUES (1, 'a')")
+    db.admin("""
+        ALTER FUNCTION pg_last_xact_replay_timestamp RENAME TO real_replay_timestamp;
+        CREATE FUNCTION pg_catalog.pg_last_xact_replay_timestamp() RETURNS timestamptz LANGUAGE plpgsql AS $$
+        BEGIN RAISE feature_not_supported USING MESSAGE = 'this is not supported for Aurora'; END $$;
+    """)
+    poll(db)
+    standby = Server(tmp_path, primary=db.server)
+    try:
+        db.cli.env["PG_URL"] = standby.url(db.name, f"reader_{db.name}:p")
+        db.sync()
+        standby.sql("SELECT pg_wal_replay_pause()")
+        db.sql("INSERT INTO t VALUES (2, 'delayed')")
+        db.sync()
+        standby.sql("SELECT pg_wal_replay_resume()")
+        eventually(lambda: standby.sql("SELECT count(*) FROM t", db.name) == "2")
+        db.sync()
+        db.assert_mirrored("t")
+        assert "TRANSACTIONS_HIDDEN" in db.warnings("shop.t")
+    finally:
+        standby.close()
+
+
 def test_a_standby_is_polled(db, tmp_path, eventually):
     db.sql(f"{STAMPED}; INSERT INTO t VALUES (1, 'a')")
     poll(db)

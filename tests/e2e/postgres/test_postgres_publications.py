@@ -146,3 +146,53 @@ def test_a_publication_that_was_missing_for_a_time_needs_a_new_copy(db, cli):
         cli.run("pipeline", "recopy", "shop")
     db.sync()
     db.assert_mirrored("b")
+
+
+# PostgreSQL 19 stores an EXCEPT list as entries with `prexcept`. The server finds its own catalog by OID, not by name.
+CATALOG_OF_19 = """
+    SET allow_system_table_mods = on;
+    ALTER TABLE pg_publication_rel RENAME TO real_publication_rel;
+    CREATE TABLE pg_catalog.pg_publication_rel (LIKE real_publication_rel, prexcept bool);
+    GRANT SELECT ON pg_publication_rel TO PUBLIC;
+"""
+
+
+def set_exclusions(db, *tables):
+    db.admin(f"""
+        DELETE FROM pg_publication_rel;
+        INSERT INTO pg_publication_rel (oid, prpubid, prrelid, prexcept)
+        SELECT c.oid, p.oid, c.oid, true FROM pg_publication p, pg_class c WHERE relname = ANY ('{{{",".join(tables)}}}');
+    """)
+
+
+def test_a_table_in_the_except_list_is_not_followed(db, cli, eventually):
+    db.admin(f"CREATE PUBLICATION tidegate FOR ALL TABLES; {CATALOG_OF_19}")
+
+    def states():
+        return {table["table"]: table["state"] for table in cli.json("pipeline", "status", "shop")["tables"]}
+
+    def wait_for_deletes(count):
+        eventually(lambda: db.admin("SELECT pg_stat_get_tuples_deleted('pg_publication_rel'::regclass)") == str(count))
+
+    set_exclusions(db, "b")
+    assert "has public.b in its EXCEPT list" in db.sync(code=1)
+    set_exclusions(db)
+    wait_for_deletes(1)
+    db.sync()
+    assert states() == {"shop.a": "following", "shop.b": "following"}
+
+    set_exclusions(db, "b")
+    assert "EXCEPT list" in db.sync(code=1)
+    assert states() == {"shop.a": "following", "shop.b": "not_followed"}
+    set_exclusions(db)
+    wait_for_deletes(2)
+    db.sync()
+    db.assert_mirrored("a", "b")
+
+    # The mirror did not see this exclusion, so it compares the table.
+    assert "shop.b" not in db.comparisons()
+    set_exclusions(db, "b")
+    set_exclusions(db)
+    wait_for_deletes(3)
+    db.sync()
+    assert db.comparisons()["shop.b"] == "it"

@@ -1,5 +1,7 @@
 """The SQL of the preflight, and what a first set-up may have to change later."""
 
+import re
+
 import pytest
 from postgres_server import Database, Server
 from support.mirror_recovery import create_tables
@@ -248,3 +250,31 @@ def test_verify_explains_a_password_that_was_not_stored(db, cli):
     create_tables(db, "t")
     cli.run("mirror", db.url, "--name", "shop", "--once")
     assert "set this variable to the database's password" in cli.fails("pipeline", "verify", "shop", code=2)
+
+
+def test_the_sql_needs_no_superuser_on_cloud_sql(cli, tmp_path):
+    server = Server(tmp_path)
+    try:
+        db = Database(server, "shop", cli)
+        if server.version < 15:
+            pytest.skip("Cloud SQL accepts the publication of all tables that version 14 gets")
+        create_tables(db, "t")
+        db.admin("CREATE ROLE reader LOGIN REPLICATION PASSWORD 'p'")
+        cli.env["PG_URL"] = server.url(db.name, "reader:p")
+        assert "name each table in --tables" in hint(db)
+        db.admin("CREATE ROLE cloudsqlsuperuser")
+        db.sql(hint(db))
+        db.sync()
+        db.assert_mirrored("t")
+    finally:
+        server.close()
+
+
+def test_the_sql_does_not_need_its_trigger_to_fire_for_the_publication(db, reader):
+    db.sql("CREATE TABLE parts (v int) PARTITION BY LIST (v); CREATE TABLE part PARTITION OF parts DEFAULT")
+    # As on Supabase, no trigger has an effect during CREATE PUBLICATION.
+    script = hint(db).replace("\nCREATE PUBLICATION", "\nSET tidegate.altering = on;\nCREATE PUBLICATION")
+    db.admin(re.sub(r"(WITH \(publish_via.*;)", r"\1 RESET tidegate.altering;", script))
+    db.sql("INSERT INTO parts VALUES (1); UPDATE parts SET v = 2")
+    db.sync()
+    db.assert_mirrored("parts")

@@ -17,7 +17,7 @@ const NEEDED: [(&str, &str); 4] = [
     ("binlog_order_commits", "ON"),
 ];
 const OTHERS: &str = "log_bin log_replica_updates log_slave_updates read_only wsrep_on version basedir gtid_mode \
-    binlog_row_metadata binlog_expire_logs_seconds lower_case_table_names sync_binlog";
+    binlog_row_metadata binlog_expire_logs_seconds lower_case_table_names sync_binlog azure_server_name aad_auth_only";
 const RDS_RETENTION: &str = "SELECT coalesce(value, 0) * 3600 FROM mysql.rds_configuration WHERE name = 'binlog retention hours'";
 /// `gtid_mode` moves one step at a time.
 const GTID_MODES: [&str; 4] = ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON"];
@@ -163,15 +163,33 @@ impl Preflight {
         }
     }
 
+    /// Azure's Flexible Server has variables of its own.
+    fn is_azure(&self) -> bool {
+        ["azure_server_name", "aad_auth_only"]
+            .iter()
+            .any(|name| self.settings.contains_key(*name))
+    }
+
+    /// The step that changes a global setting. Azure rejects the statement.
+    fn setting_step(&self, name: &str, value: &str) -> String {
+        match self.is_azure() {
+            true => format!("/* set {name} = {value} in the server parameters */"),
+            false => self.server.setting_statement(name, value),
+        }
+    }
+
+    /// How long the server keeps its binlog; none if it keeps it forever. On Azure, 0 means that it is deleted at once.
+    fn expiry_seconds(&self) -> Option<u64> {
+        let seconds = self.setting("binlog_expire_logs_seconds").parse().ok();
+        seconds.filter(|seconds| *seconds > 0 || self.is_azure())
+    }
+
     /// The statements that turn GTIDs on; none if they are, or if the server has none.
     fn gtid_statements(&self) -> Option<String> {
         let mode = self.setting("gtid_mode");
         let steps = GTID_MODES.iter().skip_while(|own| **own != mode).skip(1);
-        let steps =
-            Vec::from_iter(steps.map(|own| self.server.setting_statement("gtid_mode", own)));
-        let consistency = self
-            .server
-            .setting_statement("enforce_gtid_consistency", "ON");
+        let steps = Vec::from_iter(steps.map(|own| self.setting_step("gtid_mode", own)));
+        let consistency = self.setting_step("enforce_gtid_consistency", "ON");
         (!steps.is_empty()).then(|| format!("{consistency}\n{}", steps.join("\n")))
     }
 
@@ -194,7 +212,7 @@ impl Preflight {
         }
         for (name, needed) in NEEDED {
             let found = self.settings.get(name).map_or(needed, String::as_str);
-            let fix = self.server.setting_statement(name, needed);
+            let fix = self.setting_step(name, needed);
             problems.extend(Problem::when(
                 found != needed,
                 format!("{name} is {found}"),
@@ -272,7 +290,7 @@ impl Preflight {
                     "account {account} may read only some columns of {}, and the binlog lacks their names",
                     shape.source()
                 ),
-                self.server.setting_statement("binlog_row_metadata", "FULL"),
+                self.setting_step("binlog_row_metadata", "FULL"),
             ),
         ];
         problems.into_iter().flatten().collect()
@@ -283,7 +301,7 @@ impl Preflight {
     /// # Errors
     /// Those of the connection.
     pub async fn advice(&self, connection: &mut Connection) -> Result<Vec<String>> {
-        let set = |name, value| self.server.setting_statement(name, value);
+        let set = |name, value| self.setting_step(name, value);
         let is_rds = self.setting("basedir").starts_with("/rdsdbbin");
         let keep_on_rds =
             || "CALL mysql.rds_set_configuration('binlog retention hours', 168);".to_owned();
@@ -297,10 +315,7 @@ impl Preflight {
                 return Err(error);
             }
             _ => (
-                self.setting("binlog_expire_logs_seconds")
-                    .parse()
-                    .ok()
-                    .filter(|own| *own > 0 && !is_rds),
+                self.expiry_seconds().filter(|_| !is_rds),
                 set("binlog_expire_logs_seconds", "604800").replace('\'', ""),
             ),
         };
@@ -435,4 +450,36 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
         Warning::new(WarningCode::NotTransactional, message)
     });
     cascades.or(hidden).into_iter().chain(engine).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_settings(settings: &[(&str, &str)]) -> Preflight {
+        let settings = settings
+            .iter()
+            .map(|&(name, value)| (name.into(), value.into()));
+        Preflight {
+            server: Server::default(),
+            may_replicate: false,
+            settings: settings.collect(),
+            account: String::new(),
+            grants: Vec::new(),
+            filters: Default::default(),
+            hidden: None,
+        }
+    }
+
+    #[test]
+    fn an_expiry_of_zero_keeps_the_binlog_forever_except_on_azure() {
+        let zero = ("binlog_expire_logs_seconds", "0");
+        assert_eq!(with_settings(&[zero]).expiry_seconds(), None);
+        let azure = with_settings(&[zero, ("azure_server_name", "shop")]);
+        assert_eq!(azure.expiry_seconds(), Some(0));
+        assert_eq!(
+            azure.setting_step(zero.0, "604800"),
+            "/* set binlog_expire_logs_seconds = 604800 in the server parameters */"
+        );
+    }
 }

@@ -7,6 +7,11 @@ use super::setup::is_comment;
 use super::{Description, Shape, Table};
 use crate::wire::identifier;
 
+/// The SQL for [`Shape::exclusions_ended`]. Adding a table to an `EXCEPT` list and removing it again leaves no trace in
+/// the catalog, only in its statistics. Those also count the entries of other publications.
+pub(super) const EXCLUSIONS_ENDED: &str = "(SELECT pg_stat_get_tuples_deleted(attrelid) FROM pg_attribute \
+    WHERE attrelid = 'pg_publication_rel'::regclass AND attname = 'prexcept')";
+
 #[derive(Deserialize)]
 pub(super) struct Membership {
     pub(super) name: String,
@@ -18,6 +23,7 @@ pub(super) struct Membership {
     is_listed: bool,
     /// If it is published with its schema: a number that changes whenever it moves there.
     placement: Option<u32>,
+    pub(super) exclusions_ended: Option<u64>,
     filter: Option<String>,
     columns: Option<Vec<i16>>,
     is_via_root: bool,
@@ -34,6 +40,8 @@ pub(crate) struct Sharing {
     is_via_root: bool,
     /// Whether the publication names the table itself.
     is_listed: bool,
+    /// Whether it is in the publication's `EXCEPT` list.
+    is_excluded: bool,
 }
 
 impl Membership {
@@ -73,6 +81,7 @@ impl Description {
             filter: membership.and_then(|own| own.filter.clone()),
             is_via_root: membership.is_none_or(|own| own.is_via_root),
             is_listed: membership.is_some_and(|own| own.is_listed),
+            is_excluded: self.is_excluded,
         }
     }
 }
@@ -82,6 +91,14 @@ impl Sharing {
     pub(super) fn problem(&self, table: &Table) -> Option<Problem> {
         let (name, publication) = (&table.access.table, &self.publication);
         let alter = format!("ALTER PUBLICATION {}", identifier(publication));
+        if self.is_excluded {
+            let advice = format!(
+                "-- exclude {name} from the pipeline too, or give it a replica identity and remove it from the list:\n\
+                 -- {alter} SET ALL TABLES EXCEPT (TABLE ...);"
+            );
+            let message = format!("publication {publication} has {name} in its EXCEPT list");
+            return Problem::when(true, message, advice);
+        }
         // PostgreSQL would reject the updates of a published table without an identity.
         let addition = format!("{alter} ADD TABLE {name};");
         let fix = match table.identity_statement() {
@@ -109,13 +126,21 @@ impl Sharing {
 }
 
 impl Table {
-    /// Whether it may have been unlogged since an earlier shape. The server rejects that only for a table that a
-    /// publication names, and it leaves no trace except a new file.
+    /// Why the log may lack some of its changes since an earlier shape, although it has the table at both times.
     #[must_use]
-    pub fn may_have_been_unlogged(&self, earlier: &Shape) -> bool {
-        self.sharing.as_ref().is_some_and(|own| !own.is_listed)
+    pub fn suspicion(&self, earlier: &Shape) -> Option<&'static str> {
+        // The server rejects SET UNLOGGED only for a table that a publication names, and it leaves no trace except a
+        // new file.
+        if self.sharing.as_ref().is_some_and(|own| !own.is_listed)
             && !self.shape.is_partitioned
             && self.shape.files != earlier.files
+        {
+            return Some("it has a new file, and may have been unlogged");
+        }
+        let counters = self.shape.exclusions_ended.zip(earlier.exclusions_ended);
+        counters
+            .filter(|(now, before)| now != before)
+            .map(|_| "it may have been in its publication's EXCEPT list for a time")
     }
 
     /// The SQL condition that its mirrored rows meet.

@@ -125,6 +125,7 @@ struct Description {
     bounds: BTreeMap<u32, String>,
     partition_column: Option<i16>,
     memberships: Vec<Membership>,
+    is_excluded: bool,
     has_heirs: bool,
     is_of_extension: bool,
     rows: u64,
@@ -238,6 +239,7 @@ impl Description {
                 last_number: self.last_number,
                 files: self.files,
                 membership: membership.and_then(|own| own.stamp(sharing.is_some())),
+                exclusions_ended: membership.and_then(|own| own.exclusions_ended),
                 unique_key: Vec::new(),
                 has_heirs: self.has_heirs,
                 partition_column: self.partition_column.unwrap_or_default(),
@@ -394,7 +396,8 @@ fn for_server(sql: &str, connection: &Connection, slot: &Slot) -> String {
     let sql = sql
         .replace("{prqual}", filter)
         .replace("{prattrs}", columns)
-        .replace("{schemas}", schemas);
+        .replace("{schemas}", schemas)
+        .replace("{exclusions_ended}", membership::EXCLUSIONS_ENDED);
     sql.replace("{publications}", &slot.listed_publications())
 }
 

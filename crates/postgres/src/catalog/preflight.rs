@@ -17,7 +17,8 @@ const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(cu
     current_setting('synchronous_standby_names') AS standby_names, current_setting('application_name') AS application, \
     (SELECT reset_val NOT IN ('off', 'local') FROM pg_settings WHERE name = 'synchronous_commit') AND NOT EXISTS \
         (SELECT FROM pg_stat_replication WHERE application_name <> current_setting('application_name')) AS lacks_standby, \
-    current_setting('wal_level') AS wal_level, pg_is_in_recovery() AS is_standby, \
+    current_setting('wal_level') AS wal_level, current_setting('effective_wal_level', true) AS effective_wal_level, \
+    pg_is_in_recovery() AS is_standby, \
     current_setting('hot_standby_feedback')::bool AS has_feedback, current_setting('server_version_num')::int / 10000 AS version, \
     current_setting('max_replication_slots')::int AS slots_max, (SELECT count(*) FROM pg_replication_slots) AS slots, \
     current_setting('max_wal_senders')::int AS senders_max, (SELECT count(*) FROM pg_stat_replication) AS senders, \
@@ -58,6 +59,8 @@ pub struct Preflight {
     /// Whether commits would wait for a synchronous standby, and only mirrors are connected.
     lacks_standby: bool,
     wal_level: String,
+    /// From version 19.
+    effective_wal_level: Option<String>,
     is_standby: bool,
     has_feedback: bool,
     version: u32,
@@ -111,7 +114,11 @@ impl Preflight {
                 format!("/* on the standby */ {feedback}"),
             ),
             Problem::when(
-                self.wal_level != "logical",
+                !can_decode(
+                    &self.wal_level,
+                    self.effective_wal_level.as_deref(),
+                    self.is_standby,
+                ),
                 format!(
                     "wal_level is {}, and changing it to logical needs a restart of the server",
                     self.wal_level
@@ -165,7 +172,7 @@ impl Preflight {
         let Some(cause) = cause else {
             return tables.iter().copied().flat_map(table_problems).collect();
         };
-        let publication = coverage.publication_sql(self.version, named, tables);
+        let publication = coverage.publication_sql(self.version, self.provider, named, tables);
         let fix = format!("{BEGIN}\n{publication}");
         let mut problems = Vec::from_iter(Problem::when(true, cause, fix));
         let has_column_grants = tables.iter().any(|table| table.access.has_column_grants);
@@ -264,6 +271,13 @@ impl Preflight {
         });
         idle.chain(standby).collect()
     }
+}
+
+/// Whether a logical slot can be used. From version 19, a primary raises its effective level from `replica` while it has
+/// such a slot. A standby follows its primary.
+fn can_decode(level: &str, effective_level: Option<&str>, is_standby: bool) -> bool {
+    level == "logical"
+        || effective_level.is_some_and(|own| own == "logical" || (own == "replica" && !is_standby))
 }
 
 /// What prevents reading all rows of a table. `is_granted` if another problem's fix grants `SELECT`.
@@ -393,5 +407,19 @@ impl Table {
     #[must_use]
     pub fn is_published(&self) -> bool {
         self.shape.membership.is_some() && self.publications.len() == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_level_replica_suffices_on_a_primary_of_version_19() {
+        assert!(!can_decode("replica", None, false));
+        assert!(can_decode("replica", Some("replica"), false));
+        assert!(!can_decode("minimal", Some("minimal"), false));
+        assert!(!can_decode("replica", Some("replica"), true));
+        assert!(can_decode("replica", Some("logical"), true));
     }
 }

@@ -6,10 +6,14 @@
 use std::collections::BTreeSet;
 
 use super::Table;
+use super::provider::Provider;
 use super::shape::Identity;
 use super::triggers;
 use crate::replication::publication::DEFAULT_NAME;
 use crate::wire::identifier;
+
+const LIST_ALTERNATIVE: &str = "-- Future tables need a superuser or your service's equivalent. If the service rejects the event trigger or the\n\
+    -- publication, name each table in --tables or the pipeline file. The SQL then lists them, and needs only their owner.";
 
 /// How much of a database a pipeline selects.
 #[derive(Debug, Default)]
@@ -50,10 +54,15 @@ impl Coverage {
     pub(super) fn publication_sql(
         &self,
         version: u32,
+        provider: Provider,
         named: Option<&str>,
         tables: &[&Table],
     ) -> String {
-        let schemas = self.published_schemas(version, tables);
+        let mut schemas = self.published_schemas(version, tables);
+        // Cloud SQL's administrator may publish all tables, as version 14 does, but not a schema.
+        if provider == Provider::CloudSql && version >= 15 {
+            schemas.clear();
+        }
         let publication = named.unwrap_or(DEFAULT_NAME);
         let has_future_tables = !schemas.is_empty();
         let mut statements = Vec::new();
@@ -74,7 +83,7 @@ impl Coverage {
             members.push(format!("TABLE {}", listed.join(",\n  ")));
         }
         if has_future_tables {
-            // ORDER: the trigger also fires for the new publication, and handles the tables that were skipped above.
+            statements.push(LIST_ALTERNATIVE.to_owned());
             statements.push(triggers::creation(version, publication));
             members.push(if version < 15 {
                 "ALL TABLES".to_owned()
@@ -93,8 +102,11 @@ impl Coverage {
             "CREATE PUBLICATION {name}{keyword}{}\n  WITH (publish_via_partition_root = true{generated});",
             members.join(", ")
         ));
-        statements
-            .extend(has_future_tables.then(|| triggers::identity_check(version, publication)));
+        if has_future_tables {
+            // The trigger handles the tables that were skipped above. Supabase does not fire it for the publication.
+            statements.push(triggers::FIRE.to_owned());
+            statements.push(triggers::identity_check(version, publication));
+        }
         statements.join("\n")
     }
 }

@@ -74,6 +74,9 @@ pub struct Shape {
     pub(crate) files: BTreeMap<u32, (u32, u64)>,
     /// The OID of its entry in the publication, which changes if it is removed and added again.
     pub(crate) membership: Option<u32>,
+    /// In a publication of all tables that can have an `EXCEPT` list: a counter that rises when a table leaves that list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) exclusions_ended: Option<u64>,
     /// Without a replica identity: the columns of a unique index that serves as the key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unique_key: Vec<i16>,

@@ -10,7 +10,8 @@ WITH labels AS (
 ), indexes AS (
   SELECT indrelid, sum(xmin::text::int8 + indexrelid::int8 + indisvalid::int) AS stamp FROM pg_index GROUP BY 1
 ), publications AS (
-  SELECT (SELECT sum(xmin::text::int8) FROM pg_publication WHERE pubname IN ({publications}))
+  SELECT (SELECT sum(xmin::text::int8 + coalesce(CASE WHEN puballtables THEN {exclusions_ended} END, 0))
+      FROM pg_publication WHERE pubname IN ({publications}))
     + (SELECT coalesce(sum(oid::int8), 0) FROM {schemas} s) AS stamp
 ), memberships AS (
   SELECT prrelid, sum(xmin::text::int8 + oid::int8) AS stamp FROM pg_publication_rel GROUP BY 1

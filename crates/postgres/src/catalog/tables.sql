@@ -4,6 +4,10 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
   UNION ALL
   SELECT root, inhrelid, attached + pg_inherits.xmin::text::int8, coalesce(bound, pg_get_expr(relpartbound, 0) COLLATE "C")
   FROM tree JOIN pg_inherits ON inhparent = tree.oid JOIN pg_class ON pg_class.oid = inhrelid AND relispartition
+), exclusions AS MATERIALIZED (
+  -- From version 19, an entry can also stand for a table in the EXCEPT list.
+  SELECT prpubid, prrelid FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid
+  WHERE pubname IN ({publications}) AND CASE WHEN puballtables THEN to_jsonb(r) ->> 'prexcept' = 'true' END
 ), heirs(root, oid) AS (
   SELECT inhparent, inhrelid FROM pg_inherits JOIN pg_class ON oid = inhrelid AND NOT relispartition AND relpersistence <> 't'
   WHERE inhparent = ANY ({tables})
@@ -145,12 +149,15 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
         SELECT min(d.xmin::text::int8) FROM pg_depend d WHERE ((m.oid IS NULL AND s.oid IS NOT NULL) OR entries ? m.oid::text)
         AND classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = 'pg_namespace'::regclass),
       'filter', CASE WHEN s.oid IS NULL THEN pg_get_expr({prqual}, prrelid) END, 'columns', {prattrs}::int2[],
+      'exclusions_ended', CASE WHEN puballtables THEN {exclusions_ended} END,
       'is_via_root', pubviaroot, 'has_generated', coalesce(to_jsonb(p) ->> 'pubgencols' = 's', false))
     FROM replaced, pg_publication p
     LEFT JOIN pg_publication_rel m ON prpubid = p.oid AND prrelid = c.oid
     LEFT JOIN {schemas} s ON pnpubid = p.oid AND pnnspid = relnamespace
     WHERE pubname IN ({publications}) AND (puballtables OR m.oid IS NOT NULL OR s.oid IS NOT NULL)
+      AND p.oid NOT IN (SELECT prpubid FROM exclusions WHERE prrelid IN (c.oid, pg_partition_root(c.oid)))
   ) AS memberships,
+  EXISTS (SELECT FROM exclusions WHERE prrelid IN (c.oid, pg_partition_root(c.oid))) AS is_excluded,
   activity IS NOT NULL AS has_heirs,
   EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') AS is_of_extension,
   coalesce(rows, 0) + coalesce(heir_rows, 0) AS rows, coalesce(modifications, 0) + coalesce(activity, 0) AS modifications,

@@ -17,8 +17,14 @@ use crate::wire::{Connection, identifier, literal};
 /// Starts a script that alters tables. The application's queries queue behind a statement that waits for a lock.
 pub(super) const BEGIN: &str = "BEGIN;\nSET LOCAL lock_timeout = '10s';";
 
+/// A statement that changes nothing, but fires the triggers.
+pub(super) const FIRE: &str = "CREATE SCHEMA IF NOT EXISTS tidegate;";
+
 /// The condition that publication `p` includes table `c`, or the root of its partitions, without naming it.
-const IS_PUBLISHED: &str = "(p.puballtables OR EXISTS (
+const IS_PUBLISHED: &str = "(p.puballtables AND NOT EXISTS (
+        SELECT FROM pg_publication_rel r
+        WHERE prpubid = p.oid AND prrelid IN (c.oid, pg_partition_root(c.oid)) AND to_jsonb(r) ->> 'prexcept' = 'true'
+      ) OR EXISTS (
         SELECT FROM pg_publication_namespace
         WHERE pnpubid = p.oid AND pnnspid IN (
           c.relnamespace, (SELECT relnamespace FROM pg_class WHERE oid = pg_partition_root(c.oid)))))";
@@ -102,8 +108,7 @@ impl TriggerProblem {
             _ => return Ok(None),
         };
         let sql = format!(
-            "{BEGIN}\n{}\n-- This fires the trigger, for the tables that were created without it.\n\
-             CREATE SCHEMA IF NOT EXISTS tidegate;\nCOMMIT;",
+            "{BEGIN}\n{}\n-- This fires the trigger, for the tables that were created without it.\n{FIRE}\nCOMMIT;",
             creation(connection.version, publication)
         );
         Ok(Some(Self { message, sql }))

@@ -27,10 +27,12 @@ struct Found {
     is_complete: bool,
 }
 
+/// A publication of all tables has entries only for those that it excludes, so one without any is preferred.
 async fn find(connection: &mut Connection, condition: &str) -> Result<Option<Found>> {
     let sql = format!(
-        "SELECT pubname AS name, oid::int8, {IS_COMPLETE} AS is_complete FROM pg_publication WHERE {condition} \
-         ORDER BY pubname <> '{DEFAULT_NAME}', NOT pubviaroot, pubname LIMIT 1"
+        "SELECT pubname AS name, oid::int8, {IS_COMPLETE} AS is_complete FROM pg_publication p WHERE {condition} \
+         ORDER BY pubname <> '{DEFAULT_NAME}', EXISTS (SELECT FROM pg_publication_rel WHERE prpubid = p.oid), \
+         NOT pubviaroot, pubname LIMIT 1"
     );
     Ok(connection.objects(&sql).await?.pop())
 }

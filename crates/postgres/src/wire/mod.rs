@@ -41,6 +41,8 @@ pub struct Connection {
     pub(crate) version: u32,
     /// Whether the server was a standby when the connection was opened.
     pub(crate) is_standby: bool,
+    /// The answer of [`crate::hides_replay_time`], once it is known.
+    pub(crate) hides_replay_time: Option<bool>,
     /// Behind a pooler: the settings, which precede each query.
     prefix: String,
 }

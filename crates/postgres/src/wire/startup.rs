@@ -199,6 +199,7 @@ impl Attempt<'_> {
             silence_max: Duration::MAX,
             version: 0,
             is_standby: false,
+            hides_replay_time: None,
             prefix: String::new(),
         };
         let application = address

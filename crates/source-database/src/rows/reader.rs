@@ -89,7 +89,7 @@ pub(crate) struct Clock {
     pub(crate) writers: Option<(i64, i64)>,
     /// Whether open transactions cannot be seen at all.
     pub(crate) is_blind: bool,
-    /// Whether it is a MySQL replica, which knows nothing about the open transactions of its primary.
+    /// Whether it is a replica of MySQL or Aurora, which does not know how far it is behind the transactions of its primary.
     pub(crate) is_replica: bool,
 }
 
@@ -163,8 +163,10 @@ impl Reader {
 
     pub(crate) async fn clock(&mut self) -> Result<Clock> {
         let mut clock = Clock::default();
-        if matches!(self, Self::Postgres(_)) {
-            let [now, horizon, oldest, newest] = self.integers(postgres::CLOCK).await?;
+        if let Self::Postgres(connection) = self {
+            clock.is_replica = postgres::hides_replay_time(connection).await;
+            let query = postgres::clock_query(clock.is_replica);
+            let [now, horizon, oldest, newest] = self.integers(&query).await?;
             (clock.now, clock.horizon) = (now.unwrap_or_default(), horizon);
             clock.writers = oldest.zip(newest);
             return Ok(clock);

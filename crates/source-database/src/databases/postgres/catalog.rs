@@ -176,9 +176,7 @@ impl Catalog for Postgres {
             let suspicion = match is_upgraded {
                 // A slot that was created again by hand looks like one that pg_upgrade kept.
                 true => Some("the server was upgraded"),
-                false => source
-                    .may_have_been_unlogged(&known.shape)
-                    .then_some("it has a new file, and may have been unlogged"),
+                false => source.suspicion(&known.shape),
             };
             known.shape = source.shape.clone();
             Ok(Followed {
