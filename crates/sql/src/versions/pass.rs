@@ -374,7 +374,9 @@ impl Pass {
         let has_read = (read == choice.versions && is_planned)
             || last.is_some_and(|last| last.given == choice.versions && last.recorded == read);
         if has_read && !is_modified && !has_expired {
-            report.has_caught_up = true;
+            // A mirror can offer an earlier version again, and having read that says nothing about the later failure.
+            report.has_caught_up =
+                !last.is_some_and(|last| last.error.is_some() && choice.is_before(&last.failed_at));
             return Ok(true);
         }
         if choice.is_before(&read) {
