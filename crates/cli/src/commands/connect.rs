@@ -223,7 +223,7 @@ impl<'a> Table<'a> {
 
     fn delta_rs_caution(&self) -> &'static str {
         if self.description.spec.spec.change_data_feed == FeedMode::Inferred {
-            "# load_cdf can return wrong deletes for this table. To use it, set `change_data_feed: true` in the spec.\n"
+            "# Before delta-rs 1.8, load_cdf can return wrong deletes for this table. To use it, set `change_data_feed: true` in the spec.\n"
         } else {
             ""
         }

@@ -98,7 +98,7 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         .map_err(failed)?;
     drop(output);
     if table.spec.spec.change_data_feed == FeedMode::Inferred && !is_view {
-        context.say("note: delta-rs can misread this table's change feed; set `change_data_feed: true` before you use load_cdf");
+        context.say("note: delta-rs before 1.8 can misread this table's change feed; set `change_data_feed: true` before you use load_cdf");
     }
     warnings::print(context, "", &table.warnings)
 }
