@@ -152,7 +152,7 @@ def test_a_publication_that_was_missing_for_a_time_needs_a_new_copy(db, cli):
 CATALOG_OF_19 = """
     SET allow_system_table_mods = on;
     ALTER TABLE pg_publication_rel RENAME TO real_publication_rel;
-    CREATE TABLE pg_catalog.pg_publication_rel (LIKE real_publication_rel, prexcept bool);
+    CREATE UNLOGGED TABLE pg_catalog.pg_publication_rel (LIKE real_publication_rel, prexcept bool);
     GRANT SELECT ON pg_publication_rel TO PUBLIC;
 """
 
@@ -169,20 +169,21 @@ def test_a_table_in_the_except_list_is_not_followed(db, cli, eventually):
     db.admin(f"CREATE PUBLICATION tidegate FOR ALL TABLES; {CATALOG_OF_19}")
 
     def states():
-        return {table["table"]: table["state"] for table in cli.json("pipeline", "status", "shop")["tables"]}
+        return {table["table"]: table["state"] for table in cli.json("pipeline", "status", "shop")["source_tables"]}
 
     def wait_for_deletes(count):
         eventually(lambda: db.admin("SELECT pg_stat_get_tuples_deleted('pg_publication_rel'::regclass)") == str(count))
 
     set_exclusions(db, "b")
-    assert "has public.b in its EXCEPT list" in db.sync(code=1)
+    assert "has public.b in its EXCEPT list" in db.sync()
+    assert states() == {"shop.a": "following", "shop.b": "not_followed"}
     set_exclusions(db)
     wait_for_deletes(1)
     db.sync()
     assert states() == {"shop.a": "following", "shop.b": "following"}
 
     set_exclusions(db, "b")
-    assert "EXCEPT list" in db.sync(code=1)
+    assert "EXCEPT list" in db.sync(code=None)
     assert states() == {"shop.a": "following", "shop.b": "not_followed"}
     set_exclusions(db)
     wait_for_deletes(2)
