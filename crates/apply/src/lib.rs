@@ -59,7 +59,7 @@ pub use table::context::JobTable;
 pub use table::ranges::{DOMAIN as RANGES_DOMAIN, RangeSize, RangeTarget, TableRanges};
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{
-    LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
+    KeyRank, LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
 };
 pub use tidegate_privacy::guard::Guard;
 pub use tidegate_privacy::hashes::NameKey;

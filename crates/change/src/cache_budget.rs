@@ -26,6 +26,12 @@ pub fn index_bytes() -> usize {
     BYTES.load(Ordering::Relaxed) / 4
 }
 
+/// What the results of concurrent lookups by key may take together. A result is held only until it is sent.
+#[must_use]
+pub fn lookup_bytes() -> usize {
+    (BYTES.load(Ordering::Relaxed) / 4).max(16 << 20)
+}
+
 /// What views, change feeds and point reads may together read ahead. It is held only while they read, in addition to the caches.
 #[must_use]
 pub fn read_ahead_bytes() -> usize {

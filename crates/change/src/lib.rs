@@ -19,6 +19,7 @@ pub mod cache_budget;
 pub mod capture;
 pub mod clock;
 mod codes;
+mod consistency;
 pub mod ddl_tokens;
 pub mod digits;
 mod error;
@@ -51,6 +52,7 @@ mod warning;
 pub mod yaml;
 
 pub use clock::{Clock, Random};
+pub use consistency::ReadConsistency;
 pub use error::{Code, Error, Kind, Result};
 pub use key::{CanonicalKeys, IndexHash, KeyBucket, KeyHash};
 pub use outcome::{

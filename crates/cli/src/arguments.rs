@@ -145,6 +145,8 @@ pub(crate) enum Command {
     Apply(apply::Arguments),
     /// Print the rows of a table.
     Read(read::Arguments),
+    /// Print the rows of some primary keys.
+    Get(crate::commands::get::Arguments),
     /// Write the rows of a table as a directory of plain Parquet files.
     Export(crate::commands::export::Arguments),
     /// Run SQL: queries, MERGE, AUTO CDC flows and table definitions.
@@ -215,7 +217,7 @@ impl Command {
             | Self::Config(_)
             | Self::Serve(_)
             | Self::Later(_) => Role::Definition,
-            Self::Read(_) | Self::Sql(_) => Role::Query,
+            Self::Read(_) | Self::Get(_) | Self::Sql(_) => Role::Query,
             Self::Pipeline(noun) if noun.is_definition() => Role::Definition,
             _ => Role::Data,
         }

@@ -73,6 +73,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Table(noun) => commands::table::run(context, noun).await,
             Command::Apply(arguments) => commands::apply::run(context, arguments).await,
             Command::Read(arguments) => commands::read::run(context, arguments).await,
+            Command::Get(arguments) => commands::get::run(context, &arguments).await,
             Command::Export(arguments) => commands::export::run(context, arguments).await,
             Command::Sql(arguments) => commands::sql::run(context, arguments).await,
             Command::Changes(arguments) => commands::changes::run(context, arguments).await,

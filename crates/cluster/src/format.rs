@@ -354,6 +354,18 @@ impl Feature {
         protocol: 11,
     };
 
+    /// An older worker lacks the call.
+    pub const OWNER_LOOKUPS: Self = Self {
+        name: "lookups on the owners of key ranges",
+        protocol: 11,
+    };
+
+    /// An older node would ignore the setting, and read each table's latest version.
+    pub const READ_CONSISTENCY: Self = Self {
+        name: "reads at one source transaction",
+        protocol: 11,
+    };
+
     /// Checks that a cluster with this active protocol has all features that a spec uses.
     ///
     /// # Errors

@@ -3,12 +3,16 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use tidegate_apply::job::CallError;
 use tidegate_apply::job::{Peer, Pool, Routing, ScanPools};
 use tidegate_apply::{BatchRole, CacheFit, ForeignWork, Integration, Manifest, TableRanges, Work};
 use tidegate_change::Result;
 use tidegate_delta::{Domain, TableRoot};
+
+use crate::worker::LookupOrder;
 
 /// How urgent a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +106,19 @@ pub trait Workers: Debug + Send + Sync {
     /// The workers among which a table's key ranges are divided, in order. Empty if the protocol has no key ranges.
     fn range_workers(&self, _table: &str) -> Vec<Peer> {
         Vec::new()
+    }
+
+    /// Looks up keys on one of the [`Self::range_workers`].
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the worker cannot be reached, or its own error.
+    async fn look_up(
+        &self,
+        worker: &Peer,
+        _order: &LookupOrder,
+        _keys: &RecordBatch,
+    ) -> Result<RecordBatch> {
+        Err(CallError::not_held(format!("the keys of node {}", worker.node)).into_error())
     }
 
     /// Where the events of a batch go, if there are [`Self::range_workers`].

@@ -35,7 +35,7 @@ const CONCURRENT_OPENS: usize = 10;
 #[derive(Clone, Debug)]
 pub struct Index {
     target: Target,
-    manifest: IndexManifest,
+    manifest: Arc<IndexManifest>,
     runs: Vec<Arc<Slot>>,
     marks: Marks,
     boundaries: Boundaries,
@@ -59,7 +59,7 @@ impl Index {
         let runs = manifest.runs.iter().map(|d| Slot::new(d.clone())).collect();
         Self {
             target: Target { store, root },
-            manifest,
+            manifest: Arc::new(manifest),
             runs,
             marks: Marks::default(),
             boundaries: Boundaries::default(),
@@ -103,7 +103,9 @@ impl Index {
     #[must_use]
     pub fn within(&self, span: &KeySpan) -> Self {
         let mut near = self.clone();
-        near.manifest.runs.retain(|run| run.may_overlap(span));
+        Arc::make_mut(&mut near.manifest)
+            .runs
+            .retain(|run| run.may_overlap(span));
         near.runs.retain(|slot| slot.descriptor.may_overlap(span));
         near
     }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tidegate_change::store::DiskCache;
+use tidegate_delta::TableRoot;
 
 use crate::locate::Index;
 use crate::manifest::IndexManifest;
@@ -26,6 +27,37 @@ impl OpenIndexes {
     #[must_use]
     pub fn open(&self, store: Arc<dyn ObjectStore>, root: Path, manifest: IndexManifest) -> Index {
         self.keep(Index::new(store, root, manifest).with_marks(&self.marks))
+    }
+
+    /// Like [`Self::open`] after [`Self::sync_with_cache`], but cheap enough for each lookup while the manifest stays.
+    #[must_use]
+    pub fn for_lookup(&self, table: &TableRoot, manifest: &IndexManifest) -> Index {
+        let (root, cache) = (table.path(), table.disk_cache());
+        // A run that is read in ranges is opened again once the cache has downloaded it.
+        let kept = self.kept(root, manifest);
+        if let Some(index) = kept.filter(|index| cache.is_none() || !index.asks_for_ranges()) {
+            return index;
+        }
+        if let Some(cache) = cache {
+            self.sync_with_cache(cache, root, manifest);
+        }
+        self.open(Arc::clone(table.store()), root.clone(), manifest.clone())
+    }
+
+    fn kept(&self, root: &Path, manifest: &IndexManifest) -> Option<Index> {
+        let mut indexes = self.indexes.lock().unwrap_or_else(PoisonError::into_inner);
+        let position = indexes.iter().rposition(|known| known.root() == root)?;
+        indexes[position..].rotate_left(1);
+        let index = indexes.last()?;
+        (index.manifest() == manifest).then(|| index.clone())
+    }
+
+    /// Closes all runs, which releases the files that an erasure has deleted.
+    pub fn clear(&self) {
+        self.indexes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
     }
 
     /// Marks the runs of a manifest, as [`Index::mark`].

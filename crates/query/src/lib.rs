@@ -2,6 +2,7 @@
 //!
 //! - [`read`]: a version of a table, with chosen columns, a condition, key order and a limit.
 //! - [`Scan`]: the pruned, parallel scan behind it and behind SQL.
+//! - [`keyed`]: rows by their primary key.
 //! - [`changes`], [`stream_changes`]: the feed over a range of versions, and as a stream reader sees it
 //!   (R-F1 to R-F11).
 //! - [`rejects`]: quarantined events.
@@ -19,6 +20,7 @@ pub mod compare;
 mod expiry;
 #[cfg(test)]
 mod fixture;
+pub mod keyed;
 mod memory;
 pub mod multiset;
 mod order;
@@ -34,7 +36,7 @@ pub use batches::{LoggedBatch, batches};
 pub use changes::{ChangesStart, StreamedChanges, changes, stream_changes};
 pub use expiry::require_unexpired;
 pub use memory::QueryMemory;
-pub use read::{ReadOptions, RowFilter, Share, read, read_share};
+pub use read::{ReadOptions, RowFilter, Share, read, read_scan, read_share};
 pub use rejects::{rejects, rejects_at};
 pub use rows::Rows;
 pub use scan::pruning::{matching as files_matching, may_hold_keys};

@@ -1,7 +1,7 @@
 //! A version of a table as rows.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
@@ -14,6 +14,10 @@ use tidegate_expression::Compiled;
 
 use crate::rows::read_ahead;
 use crate::{QueryMemory, Rows, Scan, ScanUnit, columns, order};
+
+/// Asking for it reads several files of the control group.
+static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
 /// What is read of a version.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +71,16 @@ pub fn read_share(
     options: &ReadOptions,
     share: Option<Share>,
 ) -> Result<Rows> {
-    let table = snapshot.schema().arrow();
+    let scan = Scan::new(root.clone(), Arc::new(snapshot.clone()));
+    read_scan(&scan, options, share)
+}
+
+/// Like [`read_share`], for a version that is open already.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_scan(scan: &Scan, options: &ReadOptions, share: Option<Share>) -> Result<Rows> {
+    let table = scan.snapshot.schema().arrow();
     let shown = match &options.columns {
         Some(names) => columns::positions(table, names)?,
         None => (0..table.fields().len()).collect(),
@@ -111,13 +124,9 @@ pub fn read_share(
 
     let at_once = match (&options.order_by, &filter, options.limit) {
         (None, None, Some(_)) => 1,
-        _ => std::thread::available_parallelism().map_or(1, usize::from),
+        _ => *CORES,
     };
-    let scan = Scan {
-        root: root.clone(),
-        snapshot: Arc::new(snapshot.clone()),
-    };
-    let mut rows = scanned(scan, &projection, (filter, share), at_once);
+    let mut rows = scanned(scan.clone(), &projection, (filter, share), at_once);
     rows = match &options.order_by {
         Some(_) => {
             let keys: Vec<usize> = order_by

@@ -96,12 +96,7 @@ pub fn result_message(result: &BatchResult) -> v1::BatchResult {
                 (rule.clone(), v1::ExpectationCounts { passed, failed })
             })
             .collect(),
-        warnings: result
-            .warnings
-            .iter()
-            .cloned()
-            .map(warning_message)
-            .collect(),
+        warnings: result.warnings.iter().cloned().map(Into::into).collect(),
     }
 }
 
@@ -140,29 +135,33 @@ pub fn result_from(table: &str, batch_id: &str, message: v1::BatchResult) -> Res
                 (rule, ExpectationCounts { passed, failed })
             })
             .collect(),
-        warnings: message.warnings.into_iter().map(warning_from).collect(),
+        warnings: message.warnings.into_iter().map(Into::into).collect(),
         seconds: message.elapsed.as_ref().map_or(0.0, time::seconds),
         overhead: Default::default(),
     })
 }
 
-fn warning_message(warning: Warning) -> v1::BatchWarning {
-    v1::BatchWarning {
-        code: warning.code,
-        message: warning.message,
-        column: warning.column,
-        position: warning.position,
-        count: warning.count,
+impl From<Warning> for v1::BatchWarning {
+    fn from(warning: Warning) -> Self {
+        Self {
+            code: warning.code,
+            message: warning.message,
+            column: warning.column,
+            position: warning.position,
+            count: warning.count,
+        }
     }
 }
 
-fn warning_from(warning: v1::BatchWarning) -> Warning {
-    Warning {
-        code: warning.code,
-        message: warning.message,
-        column: warning.column,
-        position: warning.position,
-        count: warning.count,
+impl From<v1::BatchWarning> for Warning {
+    fn from(warning: v1::BatchWarning) -> Self {
+        Self {
+            code: warning.code,
+            message: warning.message,
+            column: warning.column,
+            position: warning.position,
+            count: warning.count,
+        }
     }
 }
 

@@ -11,6 +11,7 @@
 pub mod batch;
 mod erasure;
 pub mod flight;
+pub mod ipc;
 pub mod job;
 pub mod peers;
 mod pipeline;

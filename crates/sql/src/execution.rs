@@ -59,6 +59,11 @@ impl Deadline {
         Self(timeout.and_then(|timeout| Instant::now().checked_add(timeout)))
     }
 
+    pub(crate) fn remaining(self) -> Option<Duration> {
+        self.0
+            .map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
     pub(crate) async fn bound<T>(self, work: BoxFuture<'_, Result<T>>) -> Result<T> {
         let Some(deadline) = self.0 else {
             return work.await;

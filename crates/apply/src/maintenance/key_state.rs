@@ -1,6 +1,9 @@
 //! The stored state of keys, for `explain` and row filters.
 
-use arrow::array::{Array, ArrayRef, RecordBatch};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::{Field, Schema};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tidegate_change::spec::TableLayout;
@@ -8,6 +11,7 @@ use tidegate_change::{CanonicalKeys, Code, Error, HIDDEN_PREFIX, Result, hidden,
 use tidegate_delta::schema::conform;
 use tidegate_index::Location;
 use tidegate_merge::StoredRef;
+use tidegate_query::keyed::key_rows;
 
 use crate::maintenance::verify::{VerifyWork, view};
 use crate::merge::lookup::need::Need;
@@ -126,38 +130,11 @@ fn values_of(rows: &RecordBatch, row: u32) -> Result<Map<String, Value>> {
 
 /// Accepts an object by column name, an array in key order, or the bare value of a single-column key.
 pub(super) fn key_columns(layout: &TableLayout, key: &Value) -> Result<Vec<ArrayRef>> {
-    let names: Vec<&str> = layout.key_columns().map(|own| own.name.as_str()).collect();
-    let invalid = || {
-        Error::new(
-            Code::InvalidArgument,
-            format!(
-                "invalid key: expected a JSON object with values for {}",
-                names.join(", ")
-            ),
-        )
-    };
-    let values: Vec<&Value> = match key {
-        Value::Object(fields) if fields.len() == names.len() => {
-            names.iter().filter_map(|name| fields.get(*name)).collect()
-        }
-        Value::Object(_) => return Err(invalid()),
-        Value::Array(values) => values.iter().collect(),
-        value => vec![value],
-    };
-    if values.len() != names.len() {
-        return Err(invalid());
-    }
-    layout
+    let fields = layout
         .key_columns()
-        .zip(values)
-        .map(|(column, value)| {
-            let array =
-                json::scalar(&column.data_type, value).map_err(|e| invalid().with_source(e))?;
-            if array.is_null(0) {
-                Err(invalid())
-            } else {
-                Ok(array)
-            }
-        })
-        .collect()
+        .map(|own| Field::new(&own.name, own.data_type.clone(), true));
+    let columns = Arc::new(Schema::new(Vec::from_iter(fields)));
+    Ok(key_rows(&columns, std::slice::from_ref(key))?
+        .columns()
+        .to_vec())
 }

@@ -302,6 +302,9 @@ crate::codes::documented_codes! {
     /// The automatic refresh of a materialized view failed, and is retried. Its state stays `failed` until a refresh
     /// succeeds, even if you acknowledge the warning. A query of a `failed` or `blocked` view also warns.
     ViewFailed = "VIEW_FAILED";
+    /// A read with the consistency `transaction` or `current` includes a table that is not as of the source transaction: a
+    /// view at another one, a polled or excluded table, or one whose log lacks some changes.
+    ReadInexact = "READ_INEXACT";
     /// A materialized view does not read its inputs as of one source transaction, was changed outside of a refresh, or
     /// comes from an earlier release that may round a column. It also reports that the earlier rows of a streaming
     /// table were computed again. A query or view also warns if it compares a mirrored column differently from the

@@ -11,6 +11,7 @@ mod connect;
 pub(crate) mod demo;
 pub(crate) mod explain;
 pub(crate) mod export;
+pub(crate) mod get;
 pub(crate) mod init;
 pub(crate) mod job;
 pub(crate) mod maintenance;

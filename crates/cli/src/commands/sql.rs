@@ -202,7 +202,7 @@ async fn run_script(
         let message = format!("--output parquet holds the result of one query, found {queries}");
         return Err(Error::new(Code::InvalidArgument, message));
     }
-    let node = match parts.iter().any(|part| part.writes) {
+    let node = match parts.iter().any(|part| part.writes || part.is_consistent) {
         true => context.node()?,
         false => context.cluster(),
     };

@@ -44,6 +44,7 @@ use crate::metadata::limits::INLINE_COMMIT_BYTES_MAX;
 use crate::workers::{Stores, Workers};
 
 pub use access::ClusterAccess;
+pub(crate) use access::read_versions::ReadVersions;
 pub(crate) use access::snapshots::SnapshotCache;
 pub use batch::replacement::{Replacement, changes_key};
 pub use batch::replay::CommittedBatch;

@@ -12,8 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use arrow::array::RecordBatch;
 use async_trait::async_trait;
-use tidegate_apply::job::{Activity, Capacity, Peer, Pool, Routing};
+use tidegate_apply::job::{Activity, CallError, Capacity, Peer, Pool, Routing};
 use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{Code, Error, Result};
 
@@ -23,7 +24,7 @@ use crate::format::Feature;
 use crate::links::Verdict;
 use crate::metadata::NodeId;
 use crate::placement::{Placement, Placements, Seat};
-use crate::worker::{Worker, WorkerLinks};
+use crate::worker::{LookupOrder, Worker, WorkerLink, WorkerLinks};
 use crate::workers::{JobKind, JobSize, RangedBatch, Workers};
 
 /// Bytes of input that are worth one more worker, by default.
@@ -193,6 +194,20 @@ impl Workers for RemoteWorkers {
             seats.retain(is_healthy);
         }
         seats.iter().map(Peer::from).collect()
+    }
+
+    async fn look_up(
+        &self,
+        worker: &Peer,
+        order: &LookupOrder,
+        keys: &RecordBatch,
+    ) -> Result<RecordBatch> {
+        let seat = Seat::from(worker);
+        let answer = match self.parts.local.is_at(&seat) {
+            true => self.parts.local.look_up(order, keys).await,
+            false => async { self.parts.links.link(&seat)?.look_up(order, keys).await }.await,
+        };
+        answer.map_err(CallError::into_error)
     }
 
     fn routing(&self, batch: RangedBatch) -> Routing {

@@ -3,11 +3,15 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use tidegate_apply::job::{Called, Capacity, Fetched, Order, Reply, Rows, Watcher};
+use tidegate_apply::job::{CallError, Called, Capacity, Fetched, Order, Reply, Rows, Watcher};
+use tidegate_query::keyed::Wanted;
 
+use crate::heads::Head;
 use crate::links::LinkRecord;
+use crate::metadata::TableId;
 use crate::placement::Seat;
 
 /// The right to work on a job.
@@ -40,6 +44,19 @@ impl Debug for Fetch {
     }
 }
 
+/// A lookup in one version of a table.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LookupOrder {
+    /// The table's id.
+    pub table: TableId,
+    /// Its location.
+    pub location: String,
+    /// The only version at which the worker may answer.
+    pub head: Head,
+    /// What is returned of each key.
+    pub wanted: Wanted,
+}
+
 /// A worker. Dropping a call cancels it.
 #[async_trait]
 pub trait WorkerLink: Debug + Send + Sync {
@@ -60,6 +77,11 @@ pub trait WorkerLink: Debug + Send + Sync {
 
     /// Drops all that is held for a job.
     async fn end(&self, token: WorkToken) -> Called<()>;
+
+    /// Looks up keys. That takes no slot, so it never waits for a task.
+    async fn look_up(&self, _order: &LookupOrder, _keys: &RecordBatch) -> Called<RecordBatch> {
+        Err(CallError::not_held("the keys"))
+    }
 }
 
 /// Reaches workers.

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -37,13 +38,13 @@ use tidegate_delta::DeltaLog;
 use self::host::JobHost;
 use self::jobs::Jobs;
 use self::slots::{Priority, Slots};
-use crate::coordinator::SnapshotCache;
+use crate::coordinator::{ReadVersions, SnapshotCache};
 use crate::metadata::{NodeId, TableId};
 use crate::placement::Seat;
 use crate::workers::Stores;
 
 pub use host::{CopyGate, ExportGate, Gates, ObjectGate, SourceGate};
-pub use link::{Fetch, WorkToken, WorkerLink, WorkerLinks};
+pub use link::{Fetch, LookupOrder, WorkToken, WorkerLink, WorkerLinks};
 
 /// How often a coordinator tells its workers to keep what they hold: several calls may be lost.
 pub const KEEP_EVERY: Duration = Duration::from_secs(120);
@@ -86,6 +87,9 @@ pub struct Worker {
     served: Mutex<BTreeMap<u64, Arc<Runner>>>,
     snapshots: SnapshotCache,
     indexes: OpenIndexes,
+    read_versions: ReadVersions,
+    /// The last request to clean up after an erasure that it has followed.
+    scrubbed: AtomicU64,
     rows_sent: Arc<AtomicU64>,
 }
 
@@ -110,6 +114,8 @@ impl Worker {
             served: Mutex::default(),
             snapshots: SnapshotCache::default(),
             indexes: OpenIndexes::default(),
+            read_versions: ReadVersions::default(),
+            scrubbed: AtomicU64::new(0),
             rows_sent: Arc::default(),
         })
     }
@@ -142,6 +148,14 @@ impl Worker {
     pub fn learn_epoch(&self, epoch: u64) {
         self.known_epoch.fetch_max(epoch, Ordering::SeqCst);
         self.jobs.expire(self.parts.clock.monotonic_ns());
+    }
+
+    /// Drops what lookups have cached, once for each erasure's request to clean up.
+    pub fn scrub(&self, index: u64) {
+        if self.scrubbed.fetch_max(index, Ordering::Relaxed) < index {
+            self.read_versions.clear();
+            self.indexes.clear();
+        }
     }
 
     /// Jobs that it holds something for.
@@ -302,5 +316,22 @@ impl WorkerLink for Worker {
     async fn end(&self, token: WorkToken) -> Called<()> {
         self.jobs.remove(token.secret);
         Ok(())
+    }
+
+    async fn look_up(&self, order: &LookupOrder, keys: &RecordBatch) -> Called<RecordBatch> {
+        let (caches, open) = ((&self.snapshots, &self.indexes), || {
+            self.parts.stores.open(&order.location)
+        });
+        let version = self
+            .read_versions
+            .at((&order.table, order.head), caches, open)
+            .await?;
+        let rows = version.keyed.answer(keys, &order.wanted).await?;
+        tracing::debug!(
+            location = order.location,
+            keys = keys.num_rows(),
+            "looked up keys"
+        );
+        Ok(rows)
     }
 }

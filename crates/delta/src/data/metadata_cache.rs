@@ -32,6 +32,16 @@ pub struct MetadataCache {
     pub(super) rows: Kept<Option<RecordBatch>>,
 }
 
+impl MetadataCache {
+    /// Forgets all files. Footers and floors hold values of rows, which an erasure must not leave behind.
+    pub fn clear(&self) {
+        self.ends.clear();
+        self.floors.clear();
+        self.later_floors.clear();
+        self.rows.clear();
+    }
+}
+
 /// Values by file, bounded by their size in bytes.
 #[derive(Clone, Debug)]
 pub(super) struct Kept<V>(Arc<Mutex<Weighted<V>>>);
@@ -66,6 +76,13 @@ impl<V: Clone> Kept<V> {
     pub(super) fn get(&self, file: &Path) -> Option<V> {
         let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         cache.get(file).map(|(value, _)| value.clone())
+    }
+
+    fn clear(&self) {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
     }
 
     pub(super) fn put(&self, file: Path, value: V, bytes: usize) {

@@ -1,7 +1,7 @@
 //! Whose commit a commit is, and what a stranger's did.
 
 use super::TableCommit;
-use crate::actions::{Action, ENGINE};
+use crate::actions::{Action, CommitInfo, ENGINE};
 
 /// Whose commit it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,15 +22,19 @@ pub enum CommitOrigin {
     },
 }
 
+/// The attempt that wrote a commit, if Tidegate did.
+pub(super) fn own_attempt(info: &CommitInfo) -> Option<&String> {
+    let is_own = info.engine_info.as_ref()?.starts_with(ENGINE);
+    info.txn_id.as_ref().filter(|_| is_own)
+}
+
 /// Tells whose commit it is by `engineInfo` and `txnId`, and what a stranger's did.
 #[must_use]
 pub fn classify(commit: &TableCommit) -> CommitOrigin {
     let info = commit.info();
     let engine = info.and_then(|info| info.engine_info.clone());
-    let attempt = info.and_then(|info| info.txn_id.clone());
-    if let (Some(engine), Some(attempt)) = (&engine, attempt)
-        && engine.starts_with(ENGINE)
-    {
+    if let Some(attempt) = info.and_then(own_attempt) {
+        let attempt = attempt.clone();
         return CommitOrigin::Own { attempt };
     }
     let what = commit.actions.iter().find_map(|action| match action {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use tidegate_change::{Code, Error, Result, TableVersion};
 
+use super::origin::own_attempt;
 use super::{DomainMap, FileMap};
 use crate::actions::{Action, CommitInfo, Metadata, Protocol, Txn, domain_value};
 use crate::schema::TableSchema;
@@ -37,6 +38,8 @@ pub struct TableSnapshot {
     pub transactions: BTreeMap<String, Txn>,
     /// The commit's time, ms since the epoch; None where the log does not say.
     pub in_commit_timestamp_ms: Option<i64>,
+    /// Whether Tidegate wrote the version's commit; None if its `commitInfo` was not read.
+    pub is_own_commit: Option<bool>,
     schema: TableSchema,
 }
 
@@ -118,6 +121,7 @@ impl TableSnapshot {
             domains: self.domains.clone(),
             transactions: self.transactions.clone(),
             in_commit_timestamp_ms: None,
+            is_own_commit: None,
             schema: Some(self.schema.clone()),
         };
         builder.apply_commit(version, actions);
@@ -145,6 +149,7 @@ pub(super) struct Builder {
     domains: DomainMap,
     transactions: BTreeMap<String, Txn>,
     in_commit_timestamp_ms: Option<i64>,
+    is_own_commit: Option<bool>,
     schema: Option<TableSchema>,
 }
 
@@ -159,12 +164,17 @@ impl Builder {
 
     pub(super) fn in_commit_timestamp(&mut self, info: Option<CommitInfo>) {
         let info = info.unwrap_or_default();
+        self.is_own_commit = info
+            .engine_info
+            .is_some()
+            .then(|| own_attempt(&info).is_some());
         self.in_commit_timestamp_ms = info.in_commit_timestamp.or(info.timestamp);
     }
 
     pub(super) fn apply_commit(&mut self, version: TableVersion, actions: &[Action]) {
         self.version = Some(version);
         self.in_commit_timestamp_ms = None;
+        self.is_own_commit = None;
         for action in actions {
             self.apply(action.clone());
         }
@@ -227,6 +237,7 @@ impl Builder {
             domains: self.domains,
             transactions: self.transactions,
             in_commit_timestamp_ms: self.in_commit_timestamp_ms,
+            is_own_commit: self.is_own_commit,
             schema,
         })
     }

@@ -587,10 +587,17 @@ impl Embedded {
     /// A reader of the tables as they are now.
     #[must_use]
     pub fn reader(&self) -> Reader {
+        self.reader_at(self.member.state())
+    }
+
+    /// A reader of the tables as they are in a state of the cluster.
+    #[must_use]
+    pub fn reader_at(&self, state: Arc<tidegate_cluster::metadata::State>) -> Reader {
         Reader::new(
             self.lake.clone(),
-            self.member.state(),
+            state,
             self.memory.queries(),
+            &self.coordinator.cluster,
         )
     }
 
@@ -601,7 +608,7 @@ impl Embedded {
     pub fn current_reader(&self) -> BoxFuture<'_, Result<Reader>> {
         Box::pin(async move {
             let state = self.cluster().state().await?;
-            Ok(Reader::new(self.lake.clone(), state, self.memory.queries()))
+            Ok(self.reader_at(state))
         })
     }
 

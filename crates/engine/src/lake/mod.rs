@@ -121,8 +121,9 @@ impl Lake {
         self
     }
 
-    /// Deletes all entries of the disk cache.
+    /// Deletes all entries of the disk cache, and the metadata of files that is in memory.
     pub(crate) fn clear_cache(&self) -> Result<()> {
+        self.metadata.clear();
         let cleared = self.cache.as_ref().map_or(Ok(()), CachedStore::clear);
         cleared.map_err(|e| Error::io("the object cache", e))
     }

@@ -31,6 +31,7 @@ impl Embedded {
         let Some(index) = self.member().with_state(|state| due(state, node)) else {
             return Ok(());
         };
+        self.cluster().evict_reads();
         self.lake().clear_cache()?;
         self.member().scrub(index).await?;
         self.coordinator

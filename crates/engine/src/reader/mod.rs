@@ -3,10 +3,11 @@
 pub(crate) mod description;
 mod explain;
 pub(crate) mod key_ranges;
+mod scans;
 pub mod tickets;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
 use tidegate_apply::job::Peer;
@@ -15,6 +16,7 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::catalog::{Catalog, CatalogTable};
+use tidegate_cluster::coordinator::ClusterAccess;
 use tidegate_cluster::heads::{Head, Heads};
 use tidegate_cluster::metadata::{SpecSummary, State, TableId};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
@@ -28,6 +30,7 @@ use crate::reader::key_ranges::KeyRangeInfo;
 use crate::stores::RemoteStores;
 
 pub use description::resolved_spec;
+pub use scans::require_version;
 
 /// The tables of a directory as they were when it was opened; their versions are always the newest.
 #[derive(Clone, Debug)]
@@ -35,6 +38,8 @@ pub struct Reader {
     pub(crate) lake: Lake,
     tables: Tables,
     pub(crate) memory: QueryMemory,
+    /// The caches of the process that holds the directory. A reader must not keep that open.
+    cluster: Weak<ClusterAccess>,
 }
 
 /// Where a reader finds tables.
@@ -67,15 +72,22 @@ impl Reader {
             lake: Lake::of(directory, lake, stores, None)?,
             tables: Tables::Files(tables.into(), Arc::new(Heads::read(&raft))),
             memory: QueryMemory::default(),
+            cluster: Weak::new(),
         })
     }
 
-    pub(crate) fn new(lake: Lake, state: Arc<State>, memory: QueryMemory) -> Self {
+    pub(crate) fn new(
+        lake: Lake,
+        state: Arc<State>,
+        memory: QueryMemory,
+        cluster: &Arc<ClusterAccess>,
+    ) -> Self {
         Self {
             // `verify` must see what the store has, and scans must not displace the index.
             lake: lake.uncached(),
             tables: Tables::State(state),
             memory,
+            cluster: Arc::downgrade(cluster),
         }
     }
 

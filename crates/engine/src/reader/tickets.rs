@@ -6,8 +6,8 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_query::{ChangesStart, FeedBounds, ReadOptions, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, StreamTicket, Ticket};
 
-use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
+use crate::reader::{Reader, require_version};
 
 /// Rows, and the version that they reach where a stream reader asked.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub async fn pinned(reader: &Reader, ticket: ReadTicket) -> Result<ReadTicket> {
     let version = version_of(reader, &ticket).await?;
     let version = match version {
         Some(version) => version,
-        None => reader.snapshot(&ticket.table, None).await?.version,
+        None => reader.scan(&ticket.table, None).await?.snapshot.version,
     };
     Ok(ReadTicket {
         version: Some(tidegate_rpc::batch::version_message(version)),
@@ -65,9 +65,9 @@ async fn read(reader: &Reader, ticket: ReadTicket) -> Result<Rows> {
     let table = ticket.table.clone();
     check_min_version(reader, &ticket).await?;
     let version = version_of(reader, &ticket).await?;
-    let snapshot = reader.readable_snapshot(&table, version).await?;
+    let scan = reader.scan(&table, version).await?;
     let order_by = match ticket.order {
-        true => Some(resolved_spec(&table, &snapshot)?.spec.order_columns()),
+        true => Some(resolved_spec(&table, &scan.snapshot)?.spec.order_columns()),
         false => None,
     };
     let options = ReadOptions {
@@ -77,23 +77,15 @@ async fn read(reader: &Reader, ticket: ReadTicket) -> Result<Rows> {
         limit: ticket.limit,
         memory: reader.memory.clone(),
     };
-    tidegate_query::read(&reader.root(&table)?, &snapshot, &options).map_err(|e| named(&table, e))
+    tidegate_query::read_scan(&scan, &options, None).map_err(|e| named(&table, e))
 }
 
-/// A reader that has seen a version is not shown an older one.
 async fn check_min_version(reader: &Reader, ticket: &ReadTicket) -> Result<()> {
     let Some(least) = ticket.min_version.filter(|least| *least > 0) else {
         return Ok(());
     };
-    let newest = reader.snapshot(&ticket.table, None).await?.version;
-    if i128::from(newest.0) < i128::from(least) {
-        let message = format!(
-            "table {}: version {least} is not available yet; the latest is {newest}",
-            ticket.table
-        );
-        return Err(Error::new(Code::Unavailable, message));
-    }
-    Ok(())
+    let latest = reader.scan(&ticket.table, None).await?.snapshot.version;
+    require_version(&ticket.table, latest, least)
 }
 
 async fn version_of(reader: &Reader, ticket: &ReadTicket) -> Result<Option<TableVersion>> {

@@ -9,6 +9,5 @@ mod survey;
 
 pub(crate) use cache::ViewCache;
 pub use cache::may_be_view;
-pub(crate) use stored::pipelines_of;
-pub use stored::{PlanCheck, SCHEDULE, next_period_ms, obstacles, schedule};
+pub use stored::{PlanCheck, SCHEDULE, next_period_ms, obstacles, pipelines_of, schedule};
 pub use survey::{FlowPositions, ViewList, ViewSurvey};

@@ -52,7 +52,8 @@ pub fn obstacles(snapshot: &TableSnapshot) -> Result<Obstacles> {
 }
 
 /// The pipelines that have committed to a table.
-pub(crate) fn pipelines_of(snapshot: &TableSnapshot) -> Vec<&str> {
+#[must_use]
+pub fn pipelines_of(snapshot: &TableSnapshot) -> Vec<&str> {
     let prefix = format!("{}/{PIPELINE_PREFIX}", snapshot.metadata.id);
     let positions = snapshot.transactions.keys();
     positions

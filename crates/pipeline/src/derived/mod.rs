@@ -1,8 +1,10 @@
 //! Views and flows over the tables of a pipeline.
 //!
-//! `points` tells a view which versions of mirrored tables belong to one source transaction. `declared` creates the views
+//! `points` tells which versions of mirrored tables belong to one source transaction, and `consistent` reads those.
+//! `declared` creates the views
 //! of a pipeline file, and `states` reports how current views are. `dependents` finds what reads a table.
 
+mod consistent;
 pub(crate) mod declared;
 mod dependents;
 mod points;
@@ -18,6 +20,7 @@ use tidegate_stream::checkpoint::published;
 use tidegate_stream::run::{Event, RunOptions};
 
 use crate::saved::parse_head;
+pub use consistent::ConsistentRead;
 pub use dependents::Dependents;
 pub use points::{MirroredTable, Point, mirrored_table};
 pub use states::{add_local_views, local_view_survey};

@@ -21,6 +21,8 @@ pub struct MirroredTable {
 pub enum Point {
     /// This version has exactly the transactions up to it. Within one [`State`], all tables of a pipeline agree on it.
     Exact(TableVersion),
+    /// This version has the changes up to it that are in the log. The reason says which ones are not.
+    Partial(TableVersion, String),
     /// No version has them, for this reason.
     NotReady(String),
     /// The table does not follow the database's log.
@@ -80,6 +82,16 @@ pub fn mirrored_table(state: &State, table: &str) -> Result<Option<MirroredTable
             }
             (None, Some(recorded)) if recorded.is_exact && is_logged => {
                 Point::Exact(latest_equivalent(&recorded, last_batch, stored.head))
+            }
+            (None, Some(recorded)) if status.is_partly_logged && !recorded.is_exact => {
+                let reason = format!(
+                    "the database's log lacks some changes of table {table}; if it has no key, those are its updates and \
+                     deletes, which REPLICA IDENTITY FULL adds"
+                );
+                Point::Partial(
+                    latest_equivalent(&recorded, last_batch, stored.head),
+                    reason,
+                )
             }
             _ if progress.error.is_some() => Point::NotReady(format!("table {table} has an error")),
             _ if is_logged || kind == Some(StateKind::Copying) => {

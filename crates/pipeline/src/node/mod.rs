@@ -2,10 +2,12 @@
 //!
 //! The leader's `placer` assigns each stored pipeline to a coordinator, whose `supervisor` starts a `job` for it.
 //! `presence` tells the leader when a node should get none. `service` and `diagnostics` are the gRPC API, and `monitor`
-//! serves metrics and the console, with the `samples` of past lag and the `setup` of mirrors.
+//! serves metrics and the console, with the `samples` of past lag and the `setup` of mirrors. `mirrors` serves reads that
+//! wait for a database.
 
 mod diagnostics;
 mod job;
+mod mirrors;
 mod monitor;
 mod operations;
 mod placer;
@@ -45,6 +47,7 @@ pub fn install(node: &NodeHandle, host: Host, extensions: &mut Extensions) {
     let monitor = Arc::new(Monitor::new(host.clone()));
     let sampling = Arc::clone(&monitor).sample();
     extensions.pipelines = Some(monitor);
+    extensions.mirrors = Some(Arc::new(mirrors::NodeMirrors::new(host.clone())));
     let placing = placer::place(node.clone(), host.clone());
     let announcing = presence::announce(node.clone(), host.clone());
     let tasks = &mut extensions.tasks;

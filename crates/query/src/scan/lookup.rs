@@ -1,25 +1,17 @@
-//! Rows by key, through the key index.
+//! The keys that a predicate requires, and their rows.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray};
-use arrow::compute::filter;
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
 use arrow::datatypes::Field;
 use datafusion_common::ScalarValue;
 use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::utils::{Guarantee, LiteralGuarantee};
-use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{CanonicalKeys, Error, Result};
-use tidegate_delta::actions::SPEC_DOMAIN;
-use tidegate_delta::log::{CommitOrigin, classify};
-use tidegate_delta::{DeltaLog, Domain};
-use tidegate_index::{FileRef, Index, IndexManifest, KeyRank, Location, Presence, is_damage};
+use tidegate_change::{Error, Result};
 
 use super::{Scan, ScanUnit};
-
-/// The domain that holds the index manifest.
-const INDEX_DOMAIN: Domain = Domain::Index;
+use crate::keyed::{TableKey, units_at};
 
 /// A predicate that allows more key combinations than this is answered by a scan.
 const KEYS_MAX: usize = 100_000;
@@ -30,21 +22,12 @@ impl Scan {
     /// # Errors
     /// `CORRUPT` if the stored spec is invalid.
     pub fn indexed_keys(&self) -> Result<Vec<Field>> {
-        let Some(ResolvedSpec { spec, .. }) = self.snapshot.domain(SPEC_DOMAIN)? else {
-            return Ok(Vec::new());
+        let key = match &self.keyed {
+            Some(keyed) => keyed.key().clone(),
+            None => TableKey::of(&self.snapshot)?,
         };
-        if spec.keeps_history() {
-            return Ok(Vec::new());
-        }
-        // SQL and the index need not agree on the equality of floats and nested values.
-        let is_exact =
-            |field: &&Field| !field.data_type().is_floating() && !field.data_type().is_nested();
-        let schema = self.snapshot.schema().arrow();
-        let keys = spec
-            .keys
-            .iter()
-            .map(|key| schema.field_with_name(key).ok().filter(is_exact).cloned());
-        Ok(keys.collect::<Option<_>>().unwrap_or_default())
+        let fields = key.columns.fields().iter().filter(|_| key.is_indexed());
+        Ok(fields.map(|field| field.as_ref().clone()).collect())
     }
 }
 
@@ -84,56 +67,19 @@ pub(super) fn required_keys(
 
 /// The rows of the keys; None if the index is missing, corrupt or behind the version.
 pub(super) async fn locate(scan: &Scan, keys: &[ArrayRef]) -> Result<Option<Vec<ScanUnit>>> {
-    let (root, snapshot) = (&scan.root, &scan.snapshot);
-    let (Some(manifest), Some(first)) = (snapshot.domains.get(INDEX_DOMAIN), keys.first()) else {
+    let Some(first) = keys.first() else {
         return Ok(None);
     };
-    // The index learns of other writers' rows only with our next commit.
-    let commit = DeltaLog::new(root.clone())
-        .read_commit_if_there(snapshot.version)
-        .await?;
-    if !commit.is_some_and(|commit| matches!(classify(&commit), CommitOrigin::Own { .. })) {
-        return Ok(None);
-    }
     let is_complete: BooleanArray = (0..first.len())
         .map(|row| Some(keys.iter().all(|key| key.is_valid(row))))
         .collect();
-    let keys = keys
+    let named = keys
         .iter()
-        .map(|key| filter(key, &is_complete))
-        .collect::<Result<Vec<_>, _>>();
-    let keys = keys.map_err(|e| Error::internal("failed to filter keys").with_source(e))?;
-    let index = Index::new(
-        Arc::clone(root.store()),
-        root.path().clone(),
-        IndexManifest::stored(manifest, 0),
-    );
-    let hashes = CanonicalKeys::encode(&keys)?.index_hashes(index.seed());
-    let presence = |file: &FileRef| match snapshot.files.contains(&file.path) {
-        true => Presence::Present,
-        false => Presence::Dropped,
-    };
-    let ranks = KeyRank::of(&keys)?;
-    let located = match index.locate_ranked(&hashes, &ranks, &presence).await {
-        Err(error) if is_damage(&error) => {
-            tracing::warn!(%error, "failed to read the key index; scanning the table instead");
-            return Ok(None);
-        }
-        located => located?,
-    };
-    let mut positions = BTreeMap::<u32, Vec<u32>>::new();
-    for location in located.locations {
-        if let Location::Live { file, row } = location {
-            positions.entry(file).or_default().push(row);
-        }
-    }
-    let unit = |(file, mut rows): (u32, Vec<u32>)| {
-        rows.sort_unstable();
-        rows.dedup();
-        let file = snapshot
-            .files
-            .get(&located.files.get(file as usize)?.path)?;
-        Some(ScanUnit::at(Arc::clone(file), rows))
-    };
-    Ok(positions.into_iter().map(unit).collect())
+        .enumerate()
+        .map(|(at, key)| (at.to_string(), Arc::clone(key)));
+    let keys = RecordBatch::try_from_iter(named)
+        .and_then(|keys| filter_record_batch(&keys, &is_complete))
+        .map_err(|e| Error::internal("failed to filter keys").with_source(e))?;
+    let places = scan.places(&keys).await?;
+    Ok(places.and_then(|places| units_at(&scan.snapshot, &places)))
 }

@@ -22,8 +22,10 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_rest};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot, dv};
+use tidegate_index::OpenIndexes;
 
 use crate::expiry::{expired, has_file};
+use crate::keyed::{KeyedVersion, Owners};
 pub use search::Search;
 
 /// Larger files are split into units of this many rows, a multiple of the row group size.
@@ -36,6 +38,9 @@ pub struct Scan {
     pub root: TableRoot,
     /// The version.
     pub snapshot: Arc<TableSnapshot>,
+    /// Set on a node, whose lookups share it.
+    keyed: Option<Arc<KeyedVersion>>,
+    pub(crate) owners: Option<Arc<dyn Owners>>,
 }
 
 /// The rows to read.
@@ -57,6 +62,8 @@ pub struct ScanUnit {
     selection: RowSelection,
     /// Row groups that cannot satisfy it are skipped.
     predicate: Option<Arc<PruningPredicate>>,
+    /// Whether all its rows are known to be live, so that the deletion vector, which grows with age, is not read.
+    is_live: bool,
 }
 
 impl ScanUnit {
@@ -68,6 +75,15 @@ impl ScanUnit {
             rows: positions.len() as u64,
             selection: RowSelection::Positions(positions),
             predicate: None,
+            is_live: false,
+        }
+    }
+
+    /// Like [`Self::at`], for positions from the key index, which has only live ones.
+    pub(crate) fn live(file: Arc<AddFile>, positions: Vec<u32>) -> Self {
+        Self {
+            is_live: true,
+            ..Self::at(file, positions)
         }
     }
 
@@ -79,6 +95,7 @@ impl ScanUnit {
             rows: rows.len() as u64,
             selection: RowSelection::Range(rows),
             predicate: None,
+            is_live: false,
         }
     }
 
@@ -93,6 +110,40 @@ impl ScanUnit {
 }
 
 impl Scan {
+    /// A version of the table at `root`.
+    #[must_use]
+    pub fn new(root: TableRoot, snapshot: Arc<TableSnapshot>) -> Self {
+        Self {
+            root,
+            snapshot,
+            keyed: None,
+            owners: None,
+        }
+    }
+
+    /// A version whose lookups use a node's caches, and its workers if the table has `owners`. Scans read from `root`.
+    #[must_use]
+    pub fn cached(
+        root: TableRoot,
+        keyed: Arc<KeyedVersion>,
+        owners: Option<Arc<dyn Owners>>,
+    ) -> Self {
+        Self {
+            root,
+            snapshot: Arc::clone(keyed.snapshot()),
+            keyed: Some(keyed),
+            owners,
+        }
+    }
+
+    pub(crate) fn keyed(&self) -> Result<Arc<KeyedVersion>> {
+        if let Some(keyed) = &self.keyed {
+            return Ok(Arc::clone(keyed));
+        }
+        let (root, snapshot) = (self.root.clone(), Arc::clone(&self.snapshot));
+        KeyedVersion::new(root, snapshot, OpenIndexes::default()).map(Arc::new)
+    }
+
     /// Plans a scan for a predicate, which is given with the schema that it was compiled for.
     ///
     /// # Errors
@@ -101,13 +152,13 @@ impl Scan {
         &self,
         predicate: Option<(&Arc<dyn PhysicalExpr>, &SchemaRef)>,
     ) -> Result<ScanPlan> {
-        let mut files: Vec<_> = self.snapshot.files.iter().cloned().collect();
         if let Some((predicate, _)) = predicate
             && let Some(keys) = lookup::required_keys(&self.indexed_keys()?, predicate)
             && let Some(plan) = self.plan_keys(&keys).await?
         {
             return Ok(plan);
         }
+        let mut files: Vec<_> = self.snapshot.files.iter().cloned().collect();
         let predicate =
             predicate.and_then(|(predicate, schema)| pruning::compile(predicate, schema));
         if let Some(predicate) = &predicate {
@@ -153,7 +204,7 @@ impl Scan {
     }
 
     async fn open(
-        self,
+        mut self,
         unit: ScanUnit,
         projection: SchemaRef,
     ) -> Result<BoxStream<'static, Result<FileBatch>>> {
@@ -161,7 +212,13 @@ impl Scan {
         if parts.is_empty() {
             return Ok(stream::empty().boxed());
         }
-        let deleted = Arc::new(dv::of_file(&self.root, &unit.file).await?);
+        let deleted = match unit.is_live {
+            true => Arc::default(),
+            false => Arc::new(dv::of_file(&self.root, &unit.file).await?),
+        };
+        if let Some(keyed) = self.keyed.as_ref().filter(|_| unit.is_live) {
+            self.root = keyed.root().clone();
+        }
         let opened = stream::iter(parts).then(move |rows| {
             let options = ReadOptions {
                 rows,
@@ -200,12 +257,16 @@ impl Scan {
     }
 }
 
-fn units_of(file: &Arc<AddFile>, predicate: Option<&Arc<PruningPredicate>>) -> Vec<ScanUnit> {
+pub(crate) fn units_of(
+    file: &Arc<AddFile>,
+    predicate: Option<&Arc<PruningPredicate>>,
+) -> Vec<ScanUnit> {
     let unit = |selection, rows: u32| ScanUnit {
         file: Arc::clone(file),
         rows: rows.into(),
         selection,
         predicate: predicate.cloned(),
+        is_live: false,
     };
     // Other engines need not write statistics.
     let rows = file

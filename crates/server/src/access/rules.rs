@@ -71,7 +71,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
     Some(match (service, method) {
         ("TableService", "ListTables") => Authenticated,
         ("TableService", "DescribeTable" | "ListTableHistory" | "ListTableSources") => INSPECT,
-        ("TableService", "ReadTable" | "ReadChanges" | "ReadRejects") => READ,
+        ("TableService", "ReadTable" | "GetRows" | "ReadChanges" | "ReadRejects") => READ,
         ("TableService", "CreateTable") => Custom(create_table),
         ("TableService", "AlterTable" | "RaiseTableEpoch" | "ReportReplayMismatch") => WRITE,
         ("TableService", "ReleaseTable" | "AcknowledgeTableWarnings") => OPERATE,

@@ -1,6 +1,7 @@
 //! The hook through which higher layers (pipelines, SQL) add services and tasks to a node.
 
 mod handle;
+pub(crate) mod mirrors;
 pub(crate) mod sql;
 mod views;
 
@@ -12,6 +13,7 @@ use tidegate_change::Result;
 use tonic::service::RoutesBuilder;
 
 pub use handle::NodeHandle;
+pub use mirrors::Mirrors;
 pub use sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use tidegate_engine::monitoring::PartitionLagView;
 /// The earlier name of [`ConsoleSql`].
@@ -36,6 +38,8 @@ pub struct Extensions {
     pub flight_sql: Option<Arc<dyn FlightSql>>,
     /// Pipeline status, for metrics and the console.
     pub pipelines: Option<Arc<dyn PipelineMonitor>>,
+    /// Chooses the versions of mirrored tables. SQL takes it from here, so pipelines are installed first.
+    pub mirrors: Option<Arc<dyn Mirrors>>,
     /// Runs the console's queries.
     pub queries: Option<Arc<dyn ConsoleSql>>,
 }

@@ -8,10 +8,11 @@ use arrow_flight::{Action, FlightData, FlightDescriptor, FlightInfo, PutResult, 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use serde::de::IgnoredAny;
-use tidegate_change::Result;
+use tidegate_change::{ReadConsistency, Result};
 use tidegate_engine::access::Caller;
 use tonic::{Request, Status};
 
+use super::mirrors::consistency_header;
 use crate::serving::Serving;
 use crate::transport::deadline;
 
@@ -25,6 +26,8 @@ pub struct SqlCall {
     pub caller: Caller,
     /// The shorter of the call's deadline and `limits.query_timeout`.
     pub timeout: Duration,
+    /// What the header `tidegate-read-consistency` asks for.
+    pub consistency: Option<ReadConsistency>,
 }
 
 /// Handles Flight SQL and SQL tickets.
@@ -65,6 +68,7 @@ impl SqlCall {
         Ok(Self {
             caller: Caller::of(request.extensions())?,
             timeout,
+            consistency: consistency_header(request.metadata())?,
         })
     }
 }

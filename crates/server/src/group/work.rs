@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::Member;
 use tidegate_cluster::placement::{MetadataView, PlacementKeeper, Placements, Seat};
 use tidegate_cluster::remote::RemoteParts;
+use tidegate_cluster::worker::LookupOrder;
 use tidegate_cluster::worker::grpc::{
     BeatClient, GrpcLinks, ReportExchange, WorkEndpoint, work_service,
 };
@@ -296,6 +298,7 @@ impl Beats {
     /// Follows an erasure's request to clean up, before the worker takes tasks.
     fn scrub(&mut self) -> Result<()> {
         let index = self.client.scrub_requested;
+        self.worker.scrub(index);
         if let Some(cache) = self.cache.as_ref().filter(|_| index > self.client.scrubbed) {
             cache.scrub(index)?;
             self.client.scrubbed = index;
@@ -433,6 +436,18 @@ impl Workers for LateWorkers {
         self.0
             .get()
             .map_or_else(Vec::new, |workers| workers.range_workers(table))
+    }
+
+    async fn look_up(
+        &self,
+        worker: &Peer,
+        order: &LookupOrder,
+        keys: &RecordBatch,
+    ) -> Result<RecordBatch> {
+        match self.0.get() {
+            Some(workers) => workers.look_up(worker, order, keys).await,
+            None => Err(Error::new(Code::Unavailable, "the node is starting")),
+        }
     }
 
     fn routing(&self, batch: RangedBatch) -> Routing {

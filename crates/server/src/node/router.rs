@@ -50,7 +50,8 @@ pub(super) fn metadata_routes(serving: &Serving, extensions: &Extensions) -> Rou
     let batches =
         BatchServiceServer::new(BatchApi::new(serving.clone())).max_decoding_message_size(message);
     let tables =
-        TableServiceServer::new(TableApi::new(serving.clone())).max_decoding_message_size(message);
+        TableServiceServer::new(TableApi::new(serving.clone(), extensions.mirrors.clone()))
+            .max_decoding_message_size(message);
     let maintenance = MaintenanceServiceServer::new(MaintenanceApi::new(serving.clone()))
         .max_decoding_message_size(message);
     let cluster = ClusterServiceServer::new(ClusterApi::new(serving.clone()))

@@ -34,7 +34,7 @@ pub(super) fn messages<T: Send + 'static>(
         .boxed()
 }
 
-fn objects(batch: &arrow::array::RecordBatch) -> Result<Vec<String>> {
+pub(super) fn objects(batch: &arrow::array::RecordBatch) -> Result<Vec<String>> {
     let mut text = Vec::new();
     json::write_rows(batch, &mut text)?;
     let text = String::from_utf8(text)

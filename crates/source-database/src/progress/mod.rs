@@ -293,6 +293,7 @@ impl MirrorStatus for DatabaseProgress {
                 .copied_rows(name)
                 .or_else(|| mysql.copied_rows(name)),
             is_exact: is_logged == Some(true),
+            is_partly_logged: is_logged == Some(false),
             has_left: self.has_transactions() && polled.is_none() && is_logged.is_none(),
         }
     }

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
-use tidegate_change::{Digest, Result};
+use tidegate_change::{Digest, ReadConsistency, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Caller;
 use tidegate_engine::lineage::RefreshStart;
 use tidegate_engine::statements::ViewCounts;
+use tidegate_pipeline::derived::ConsistentRead;
+use tidegate_server::extension::Mirrors;
 
 use crate::execution::Deadline;
 use crate::host::Host;
@@ -38,6 +40,10 @@ pub(crate) struct Context {
     pub(crate) session: Session,
     pub(crate) parameters: Vec<ScalarValue>,
     pub(crate) deadline: Deadline,
+    /// What the call asks for, unless its session has a setting.
+    pub(crate) consistency: ReadConsistency,
+    /// Set on a node.
+    pub(crate) mirrors: Option<Arc<dyn Mirrors>>,
     /// Whether queries return their columns without running.
     pub(crate) plans_only: bool,
     /// The batch id and content by which a retried statement commits once.
@@ -74,6 +80,8 @@ impl Engine {
             session: Session::default(),
             parameters: Vec::new(),
             deadline: Deadline::default(),
+            consistency: ReadConsistency::default(),
+            mirrors: None,
             retry_key: None,
             plans_only: false,
             assumed: BTreeMap::new(),
@@ -87,6 +95,20 @@ impl Engine {
 }
 
 impl Context {
+    /// What chooses the versions of a query; None if it reads the latest ones.
+    pub(crate) async fn consistent_read(&self) -> Result<Option<ConsistentRead<'_>>> {
+        let consistency = self.session.read_consistency()?.unwrap_or(self.consistency);
+        if consistency == ReadConsistency::Table || self.plans_only {
+            return Ok(None);
+        }
+        let host = match self.engine.host.node() {
+            Some(node) => tidegate_pipeline::Host::node(node),
+            None => tidegate_pipeline::Host::embedded(self.engine.tables().await?),
+        };
+        let mirrors = self.mirrors.as_deref();
+        ConsistentRead::new(host, mirrors, consistency, self.deadline.remaining()).map(Some)
+    }
+
     /// Fails if an older node would run a stored definition without the settings of this session and its views.
     pub(crate) fn require_stored_settings(&self) -> Result<()> {
         let mut all = self

@@ -102,10 +102,7 @@ impl RowEditor for DerivedEditor {
         root: &'a TableRoot,
         snapshot: &'a Arc<TableSnapshot>,
     ) -> BoxFuture<'a, Result<RowEdits>> {
-        let scan = Scan {
-            root: root.clone(),
-            snapshot: Arc::clone(snapshot),
-        };
+        let scan = Scan::new(root.clone(), Arc::clone(snapshot));
         spawn(
             self.context
                 .deadline

@@ -200,10 +200,7 @@ impl RowEditor for Editor {
         root: &'a TableRoot,
         snapshot: &'a Arc<TableSnapshot>,
     ) -> BoxFuture<'a, Result<RowEdits>> {
-        let scan = Scan {
-            root: root.clone(),
-            snapshot: Arc::clone(snapshot),
-        };
+        let scan = Scan::new(root.clone(), Arc::clone(snapshot));
         // In a task of its own, a panic of the planner is an error that closes the attempt.
         spawn(
             self.context

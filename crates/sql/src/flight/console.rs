@@ -28,6 +28,7 @@ impl ConsoleSql for Service {
             let call = SqlCall {
                 caller: caller.clone(),
                 timeout: self.node.config().limits.query_timeout.duration(),
+                consistency: None,
             };
             let outcome = self.context(call).run(script).await?;
             let rows = collect(outcome.rows.limited(Some(max_rows as u64))).await?;
@@ -43,6 +44,7 @@ impl ConsoleSql for Service {
             let call = SqlCall {
                 caller: caller.clone(),
                 timeout: self.node.config().limits.query_timeout.duration(),
+                consistency: None,
             };
             Ok(self
                 .context(call)

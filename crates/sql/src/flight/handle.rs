@@ -12,7 +12,7 @@ use futures::{TryStreamExt, future};
 use prost::Message;
 use serde_json::Value;
 use tidegate_change::variant::relabel;
-use tidegate_change::{Code, Error, Result, json, types};
+use tidegate_change::{Code, Error, ReadConsistency, Result, json, types};
 use tidegate_query::Rows;
 use tidegate_server::extension::FlightMessages;
 
@@ -30,6 +30,9 @@ pub(super) struct Handle {
     sql: Option<String>,
     #[prost(message, repeated, tag = "2")]
     columns: Vec<Column>,
+    /// What the header of `GetFlightInfo` asked for, because a client need not repeat it with the ticket.
+    #[prost(string, optional, tag = "3")]
+    consistency: Option<String>,
 }
 
 /// Values as JSON, whose decoded size is bounded by the size of the handle.
@@ -79,8 +82,16 @@ impl Handle {
             Some(id) if !id.is_empty() => Err(unsupported("a transaction")),
             _ => Ok(Some(Self {
                 sql: Some(sql.clone()),
-                columns: Vec::new(),
+                ..Self::default()
             })),
+        }
+    }
+
+    pub(super) fn with_consistency(self, consistency: ReadConsistency) -> Self {
+        let is_set = consistency != ReadConsistency::default();
+        Self {
+            consistency: is_set.then(|| consistency.name().to_owned()),
+            ..self
         }
     }
 
@@ -103,7 +114,10 @@ impl Handle {
                 values: values.to_string(),
             });
         }
-        Ok(Self { sql: None, columns })
+        Ok(Self {
+            columns,
+            ..Self::default()
+        })
     }
 
     fn values(&self) -> Result<RecordBatch> {
@@ -202,6 +216,9 @@ impl Handle {
                     "send it in one call with the statements that need it, separated by semicolons",
                 ),
             );
+        }
+        if let Some(name) = &self.consistency {
+            context.consistency = name.parse()?;
         }
         if !self.columns.is_empty() {
             let row = Some(self.values()?)

@@ -34,7 +34,7 @@ use tidegate_rpc::flight::from_json;
 use tidegate_rpc::sql::{KIND, MESSAGE, SESSION};
 use tidegate_rpc::status::status_of;
 use tidegate_server::extension::{
-    Extensions, FlightMessages, FlightSql, NodeHandle, SqlCall, is_sql_command,
+    Extensions, FlightMessages, FlightSql, Mirrors, NodeHandle, SqlCall, is_sql_command,
 };
 
 use crate::context::{Context, Engine};
@@ -62,6 +62,7 @@ pub fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
             views: &MaterializedViews,
         }),
         node: node.clone(),
+        mirrors: extensions.mirrors.clone(),
     });
     extensions.tasks.push(Box::pin(schedule(
         Engine::clone(&service.engine),
@@ -77,12 +78,15 @@ pub fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
 struct Service {
     engine: Arc<Engine>,
     node: NodeHandle,
+    mirrors: Option<Arc<dyn Mirrors>>,
 }
 
 impl Service {
     fn context(&self, call: SqlCall) -> Context {
         Context {
             deadline: Deadline::after(Some(call.timeout)),
+            consistency: call.consistency.unwrap_or_default(),
+            mirrors: self.mirrors.clone(),
             ..self.engine.context(call.caller)
         }
     }
@@ -104,7 +108,7 @@ impl FlightSql for Service {
                 ),
                 Some(handle) => {
                     let (schema, handle) = match handle.describe(context.clone()).await? {
-                        Some(schema) => (schema, handle),
+                        Some(schema) => (schema, handle.with_consistency(context.consistency)),
                         None => {
                             let result = collect(handle.run(context).await?).await?;
                             (result.schema(), Handle::finished(&result)?)

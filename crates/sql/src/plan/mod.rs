@@ -46,6 +46,7 @@ use datafusion::sql::sqlparser::ast;
 use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_engine::Reader;
+use tidegate_pipeline::derived::ConsistentRead;
 use tidegate_query::Scan;
 
 use crate::context::Context;
@@ -68,6 +69,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) state: Box<SessionState>,
     /// The version of each table that the statement reads, so that it reads only one.
     pub(crate) pinned: HashMap<String, Scan>,
+    /// Chooses those versions, unless they are the latest.
+    pub(crate) consistent: Option<ConsistentRead<'a>>,
     /// Table functions without arguments that the statement provides.
     pub(crate) provided: HashMap<&'static str, Arc<dyn TableProvider>>,
     pub(crate) streams: Streams,
@@ -104,6 +107,7 @@ impl<'a> Planner<'a> {
             reader,
             state,
             pinned: HashMap::new(),
+            consistent: None,
             provided: HashMap::new(),
             streams: Streams::default(),
             used_views: BTreeMap::new(),

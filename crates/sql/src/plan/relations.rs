@@ -203,7 +203,10 @@ impl Planner<'_> {
         if let Some(scan) = self.pinned.get(table) {
             return Ok(scan.clone());
         }
-        let scan = self.scan(table, None).await?;
+        let scan = match &mut self.consistent {
+            Some(read) if !is_location(table) => Box::pin(read.scan(&self.reader, table)).await?,
+            _ => self.scan(table, None).await?,
+        };
         self.pinned.insert(table.to_owned(), scan.clone());
         Ok(scan)
     }
@@ -214,11 +217,7 @@ impl Planner<'_> {
                 "time travel or a range of changes of delta.`path`",
             ));
         }
-        let snapshot = self.reader.readable_snapshot(table, version).await?;
-        Ok(Scan {
-            root: self.reader.root(table)?,
-            snapshot: Arc::new(snapshot),
-        })
+        self.reader.scan(table, version).await
     }
 
     async fn version(&mut self, table: &str, as_of: AsOf) -> Result<TableVersion> {

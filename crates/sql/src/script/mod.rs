@@ -47,6 +47,8 @@ pub struct ScriptPart {
     pub is_query: bool,
     /// Whether it changes more than the session.
     pub writes: bool,
+    /// Whether it is a query at one source transaction, which only the process that holds the directory knows.
+    pub is_consistent: bool,
     /// Whether running it again with the same id changes nothing more.
     pub is_retryable: bool,
     /// Whether it only prepares the session for the next statement, and was not written by the user.
@@ -187,6 +189,11 @@ impl Script {
             }
             part.is_query = statement.is_query();
             part.writes = statement.writes();
+            let is_default = matches!(
+                session.read_consistency(),
+                Ok(None | Some(tidegate_change::ReadConsistency::Table))
+            );
+            part.is_consistent = part.is_query && !is_default;
             part.is_retryable = !statement.writes() || matches!(statement, Statement::Dml(_));
             self.steps.push(Step {
                 part: part.clone(),

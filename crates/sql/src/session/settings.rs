@@ -1,7 +1,7 @@
 //! `SET key = value`: the parameters of a script, and the Spark settings that change what a statement does.
 
 use tidegate_change::spec::FeedMode;
-use tidegate_change::{Result, TableSpec};
+use tidegate_change::{ReadConsistency, Result, TableSpec};
 
 use crate::error::{invalid, unsupported};
 use crate::names::{ANSI, DOUBLE_QUOTES, FILE_RULES};
@@ -22,6 +22,8 @@ pub(crate) const CHECKS_RETENTION: &str = "spark.databricks.delta.retentionDurat
 const DEFAULT_FEED: &str = "spark.databricks.delta.properties.defaults.enableChangeDataFeed";
 const DEFAULT_ROW_TRACKING: &str = "spark.databricks.delta.properties.defaults.enableRowTracking";
 pub(crate) const SUBSTITUTES: &str = "spark.sql.variable.substitute";
+/// Which versions of mirrored tables a `SELECT` reads.
+const READ_CONSISTENCY: &str = "tidegate.readConsistency";
 const TIME_ZONE: &str = "spark.sql.session.timeZone";
 
 /// The settings that a definition depends on, with their defaults.
@@ -76,6 +78,13 @@ pub(crate) fn check(key: &str, value: &str) -> Result<()> {
             "expected {FILE_RULES} = spark, tidegate or warn, found {key} = {value}"
         )));
     }
+    if key.eq_ignore_ascii_case(READ_CONSISTENCY)
+        && unquoted(value).parse::<ReadConsistency>().is_err()
+    {
+        return Err(invalid(format!(
+            "expected {READ_CONSISTENCY} = table, transaction or current, found {value}"
+        )));
+    }
     let is_value = |own: &&str| own.eq_ignore_ascii_case(unquoted(value));
     match FIXED.iter().find(|(own, _)| own.eq_ignore_ascii_case(key)) {
         Some((_, values)) if !values.iter().any(is_value) => {
@@ -110,6 +119,12 @@ impl Settings {
 impl Session {
     /// Stores a setting, and returns what that does.
     pub(crate) fn set(&mut self, key: &str, value: &str) -> String {
+        // Another spelling would silently read other versions.
+        let key = if key.eq_ignore_ascii_case(READ_CONSISTENCY) {
+            READ_CONSISTENCY
+        } else {
+            key
+        };
         self.settings.insert(key.to_owned(), value.to_owned());
         let is_known = FIXED.iter().any(|(own, _)| *own == key)
             || OF_DEFINITIONS.iter().any(|(name, _)| *name == key)
@@ -128,6 +143,12 @@ impl Session {
                 .and_then(FileRules::parse)
                 .unwrap_or_default(),
         }
+    }
+
+    /// None unless the session has set it.
+    pub(crate) fn read_consistency(&self) -> Result<Option<ReadConsistency>> {
+        let value = self.settings.get(READ_CONSISTENCY);
+        value.map(|value| unquoted(value).parse()).transpose()
     }
 
     /// Whether double quotes enclose names. As in Spark, that also needs ANSI mode.

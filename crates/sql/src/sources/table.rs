@@ -238,10 +238,15 @@ impl TableRows {
     ) -> PlanResult<Selected> {
         let plan = self.scan.plan(predicate.as_ref().zip(Some(&self.columns)));
         let plan = plan.await.map_err(to_datafusion)?;
-        let numbers = file_numbers(&self.scan);
+        // Numbering visits every file of the table, which a plain lookup must not.
+        let has_ids = wanted.index_of(ROW_ID).is_ok() || matches!(self.subset, Subset::Except(_));
+        let numbers = has_ids.then(|| file_numbers(&self.scan));
         let paths: HashSet<_> = plan.units.iter().map(|unit| &unit.file.path).collect();
         let part = |unit: &ScanUnit| {
-            let (file, unit) = (numbers[unit.file.path.as_str()], unit.clone());
+            let file = numbers
+                .as_ref()
+                .map_or(0, |all| all[unit.file.path.as_str()]);
+            let unit = unit.clone();
             self.part(move || unit.clone(), file, wanted)
         };
         let (method, partition_rows) = match plan.uses_index {

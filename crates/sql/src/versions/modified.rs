@@ -43,7 +43,7 @@ pub async fn modification_warning(host: &Host, table: &str) -> Result<Option<War
     let message = format!(
         "view {table} was changed outside of a refresh, and can differ from its query until the next refresh undoes that"
     );
-    Ok(is_modified(&Scan { root, snapshot }, 0)
+    Ok(is_modified(&Scan::new(root, snapshot), 0)
         .await?
         .then(|| Warning::new(WarningCode::ViewInexact, message)))
 }

@@ -210,6 +210,10 @@ impl Pass {
         input.mirrors.insert(mirrored.pipeline);
         match mirrored.point {
             Point::Exact(version) => input.version = version.0,
+            Point::Partial(version, reason) => {
+                input.version = version.0;
+                input.unaligned = Some(reason);
+            }
             Point::NotReady(reason) => input.not_ready = Some(reason),
             Point::Frozen(reason) => {
                 input.unaligned = Some(reason.clone());
@@ -427,7 +431,7 @@ impl Pass {
     async fn is_modified(&mut self, view: &str, id: &str) -> Result<bool> {
         let (snapshot, _) = self.host.sink.latest(view).await?;
         let root = self.host.sink.tables().reader().root(view)?;
-        let scan = Scan { root, snapshot };
+        let scan = Scan::new(root, snapshot);
         let attempt = self.attempts.entry(id.to_owned()).or_default();
         let is_modified = is_modified(&scan, attempt.checked_version).await?;
         if !is_modified {

@@ -83,10 +83,10 @@ pub(crate) async fn scan_table(
     version: Option<TableVersion>,
 ) -> Result<Scan> {
     let reader = context.engine.host.reader().await?;
-    Ok(Scan {
-        root: reader.root(table)?,
-        snapshot: Arc::new(reader.snapshot(table, version).await?),
-    })
+    Ok(Scan::new(
+        reader.root(table)?,
+        Arc::new(reader.snapshot(table, version).await?),
+    ))
 }
 
 pub(super) fn stored_spec(table: &str, scan: &Scan) -> Result<TableSpec> {
@@ -130,11 +130,11 @@ impl ViewQuery {
             let snapshot = writer.cluster().known_snapshot(table).await?;
             if snapshot.version.0 == version && snapshot.metadata.id == reader.identify(table)?.0.0
             {
-                return Ok(Scan { root, snapshot });
+                return Ok(Scan::new(root, snapshot));
             }
         }
         let snapshot = Arc::new(reader.snapshot(table, Some(TableVersion(version))).await?);
-        Ok(Scan { root, snapshot })
+        Ok(Scan::new(root, snapshot))
     }
 
     /// A planner that reads these inputs at their versions, and others at their latest.

@@ -27,6 +27,8 @@ pub struct MirroredTableStatus {
     pub copied_rows: Option<u64>,
     /// Whether the table follows the log, and so can have exactly the transactions before a position.
     pub is_exact: bool,
+    /// Whether it follows the log, but that lacks some of its changes, such as the updates of a table without a key.
+    pub is_partly_logged: bool,
     /// Whether the mirror no longer writes the table, which then has no version in a complete batch.
     pub has_left: bool,
 }

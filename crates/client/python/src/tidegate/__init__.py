@@ -7,6 +7,7 @@ from ._dbapi import *  # noqa: F403 (not in __all__, where Warning would hide th
 from ._errors import TidegateError, TidegateWarning
 from ._job_results import AlterResult, BatchProgress, ExportResult, OptimizeResult, VacuumResult, VerifyResult
 from ._jobs import Job
+from ._keys import KeyRows
 from ._parameters import sql_literal
 from ._pipeline_results import CleanResult, PipelineEvent, PipelineStatus, PipelineTable, SourceTable, Verification
 from ._results import (
@@ -41,6 +42,7 @@ __all__ = [
     "ExportResult",
     "Job",
     "KeyRangeInfo",
+    "KeyRows",
     "NodeStatus",
     "OptimizeResult",
     "PipelineEvent",

@@ -6,7 +6,7 @@ import tempfile
 import time
 import uuid
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
@@ -18,6 +18,7 @@ from pyarrow import flight
 from . import _upload
 from ._cluster import Cluster
 from ._errors import TidegateError, TidegateWarning
+from ._keys import KeyRows, key_json, listed_keys
 from ._node import Node
 from ._results import (
     Batch,
@@ -29,6 +30,7 @@ from ._results import (
     source_from_message,
     table_from_message,
     versions_from_message,
+    warnings_from_message,
 )
 from ._upload import Data, Upload
 
@@ -195,6 +197,29 @@ class Client:
         at = _present(version=version, timestamp_ms=_epoch_ms(timestamp))
         names = _names(columns)
         return self._get(read=_present(table=table, columns=names, where=where, order=order, limit=limit, **at))
+
+    def get_rows(
+        self,
+        table: str,
+        keys: Iterable[Any],
+        *,
+        columns: Sequence[str] | None = None,
+        min_version: int | None = None,
+        consistency: str | None = None,
+    ) -> KeyRows:
+        """Returns the rows of up to 10,000 keys. A key of several columns is a tuple, or a dict by column name.
+
+        For a mirrored table, `consistency` is "table", "transaction" or "current".
+        """
+        keys = listed_keys(keys)
+        texts = list(map(key_json, keys))
+        options = {"columns": _names(columns), "min_version": min_version, "consistency": consistency}
+        response = self._cluster.call("TableService", "GetRows", table=table, keys=texts, as_arrow=True, **options)
+        for warning in warnings_from_message(response):
+            warnings.warn(f"table {table}: {warning}", TidegateWarning, stacklevel=2)
+        missing = set(response.missing_keys)
+        missing_keys = [key for key, text in zip(keys, texts, strict=True) if text in missing]
+        return KeyRows(pa.ipc.open_stream(response.arrow_rows).read_all(), missing_keys, response.version)
 
     def scan(
         self, table: str, *, columns: Sequence[str] | None = None, where: str | None = None, version: int | None = None

@@ -5,7 +5,7 @@ import math
 import os
 import time
 import uuid
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from datetime import datetime, timezone
 from typing import Any, Generic, Literal, TypeVar, cast
 
@@ -25,6 +25,7 @@ from ._job_results import (
     progress_of,
     result_of,
 )
+from ._keys import key_json, listed_keys
 from ._node import Node
 from ._results import Batch, batch_from_message
 from ._upload import StrPath
@@ -255,9 +256,7 @@ class JobClient(Client):
 
 
 def _erasure(keys: Iterable[Any], where: str | None, block: bool, force: bool) -> dict[str, Any]:
-    if isinstance(keys, str | bytes | Mapping):
-        raise TypeError(f"keys: expected a list of keys, found {type(keys).__name__}")
-    return {"keys": [json.dumps(key, default=str) for key in keys], "condition": where, "block": block, "force": force}
+    return {"keys": list(map(key_json, listed_keys(keys))), "condition": where, "block": block, "force": force}
 
 
 def poll_delays(longest: float) -> Iterator[float]:

@@ -2,6 +2,8 @@
 
 pub(super) mod hold;
 pub(super) mod locks;
+pub(super) mod read_versions;
+mod reads;
 pub(super) mod right;
 pub(super) mod snapshots;
 
@@ -13,6 +15,7 @@ use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{AttemptId, Result};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
+use self::read_versions::ReadVersions;
 use self::right::Right;
 use self::snapshots::SnapshotCache;
 use super::{CoordinatorOptions, CoordinatorParts};
@@ -33,6 +36,7 @@ pub struct ClusterAccess {
     pub(super) right: Right,
     pub(super) snapshots: SnapshotCache,
     pub(super) indexes: OpenIndexes,
+    read_versions: ReadVersions,
 }
 
 impl ClusterAccess {
@@ -48,6 +52,7 @@ impl ClusterAccess {
             right: Right::default(),
             snapshots: SnapshotCache::default(),
             indexes: OpenIndexes::default(),
+            read_versions: ReadVersions::default(),
         }
     }
 

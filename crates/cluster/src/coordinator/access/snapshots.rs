@@ -13,19 +13,19 @@ use crate::coordinator::commit::draft::CommitDraft;
 use crate::metadata::{Refusal, TableId, TableState};
 
 /// Commits up to which a cached snapshot is advanced instead of read anew.
-const ADVANCE_MAX: u64 = 64;
+pub(super) const ADVANCE_MAX: u64 = 64;
 /// Digests that every task of a batch carries. A few maintenance commits may lie between two batches.
 const ANCESTORS_MAX: usize = 8;
 
 /// Files of all snapshots that are kept, about a kilobyte each.
-const FILES_MAX: usize = 128 << 10;
+pub(super) const FILES_MAX: usize = 128 << 10;
 /// What a snapshot takes beside its files, counted in files.
-const TABLE_FILES: usize = 32;
+pub(super) const TABLE_FILES: usize = 32;
 /// Bytes of all drafts that are kept; their actions take some times more.
 const DRAFTS_BYTES_MAX: usize = 16 << 20;
 
 /// A snapshot and the digest of its commit, unless that has expired.
-type Identified = (Arc<TableSnapshot>, Option<Digest>);
+pub(super) type Identified = (Arc<TableSnapshot>, Option<Digest>);
 
 /// Snapshots by table; those that were not asked for longest go first.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl SnapshotCache {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn get(&self, id: &TableId) -> Option<Identified> {
+    pub(super) fn get(&self, id: &TableId) -> Option<Identified> {
         let mut kept = self.kept();
         let used = kept.use_of();
         let found = kept.snapshots.get_mut(id)?;
@@ -254,7 +254,7 @@ impl SnapshotCache {
 }
 
 /// Replays commits on a cached snapshot; None if the version must be read from the log instead.
-async fn advance(
+pub(super) async fn advance(
     (mut snapshot, mut digest): Identified,
     log: &DeltaLog,
     version: TableVersion,
@@ -288,12 +288,16 @@ async fn advance(
     Ok(Some((snapshot, digest)))
 }
 
-async fn digest_at(log: &DeltaLog, version: TableVersion) -> Result<Option<Digest>> {
+pub(super) async fn digest_at(log: &DeltaLog, version: TableVersion) -> Result<Option<Digest>> {
     Ok(log.read_slot(version).await?.map(|slot| Digest::of(&slot)))
 }
 
 /// Refuses bytes that are not those that were acknowledged.
-fn require(version: TableVersion, found: Option<Digest>, known: Option<Digest>) -> Result<()> {
+pub(super) fn require(
+    version: TableVersion,
+    found: Option<Digest>,
+    known: Option<Digest>,
+) -> Result<()> {
     match (found, known) {
         (Some(found), Some(known)) if found != known => Err(Error::corrupt(format!(
             "version {version}: its commit is not the one that was acknowledged"

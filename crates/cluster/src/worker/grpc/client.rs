@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use arrow::array::RecordBatch;
 use arrow_flight::Ticket;
 use arrow_flight::flight_service_client::FlightServiceClient;
 use async_trait::async_trait;
@@ -11,6 +12,7 @@ use tidegate_change::{Code, Error};
 use tidegate_rpc::internal;
 use tidegate_rpc::internal::run_task_response::Answer;
 use tidegate_rpc::internal::work_service_client::WorkServiceClient;
+use tidegate_rpc::ipc;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -20,7 +22,7 @@ use crate::links::LinkRecord;
 use crate::metadata::replicated::transport::grpc::GrpcOptions;
 use crate::placement::Seat;
 use crate::worker::shuffle::{self, MESSAGE_BYTES_MAX};
-use crate::worker::{Fetch, WorkToken, WorkerLink, WorkerLinks};
+use crate::worker::{Fetch, LookupOrder, WorkToken, WorkerLink, WorkerLinks};
 
 /// Reaches workers over gRPC and Flight.
 #[derive(Debug)]
@@ -176,5 +178,16 @@ impl WorkerLink for GrpcLink {
         };
         let answer = self.client().end_job(request).await;
         answer.map(|_| ()).map_err(|e| self.failed(&e))
+    }
+
+    async fn look_up(&self, order: &LookupOrder, keys: &RecordBatch) -> Called<RecordBatch> {
+        let request = internal::LookUpRequest {
+            order: to_json("a lookup", order)?,
+            keys: ipc::encode(keys)?,
+        };
+        let answer = self.client().look_up(request).await;
+        Ok(ipc::decode(
+            &answer.map_err(|e| self.failed(&e))?.get_ref().rows,
+        )?)
     }
 }

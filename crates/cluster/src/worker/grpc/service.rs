@@ -11,8 +11,10 @@ use tidegate_change::{Code, Error};
 use tidegate_rpc::internal::run_task_response::Answer;
 use tidegate_rpc::internal::work_service_server::{WorkService, WorkServiceServer};
 use tidegate_rpc::internal::{
-    EndJobRequest, EndJobResponse, KeepJobRequest, KeepJobResponse, RunTaskRequest, RunTaskResponse,
+    EndJobRequest, EndJobResponse, KeepJobRequest, KeepJobResponse, LookUpRequest, LookUpResponse,
+    RunTaskRequest, RunTaskResponse,
 };
+use tidegate_rpc::ipc;
 use tidegate_rpc::status::status_of;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -179,6 +181,28 @@ impl WorkEndpoint {
         self.worker.end(token).await.map_err(refused)?;
         Ok(Response::new(EndJobResponse {}))
     }
+
+    /// It runs beside the calls and not on the threads of tasks, behind which it would wait. It also outlives a caller
+    /// that has turned to another worker, so that the next lookup finds its version cached.
+    async fn look_up(
+        &self,
+        request: Request<LookUpRequest>,
+    ) -> Result<Response<LookUpResponse>, Status> {
+        let (request, worker) = (request.into_inner(), Arc::clone(&self.worker));
+        let answer = tokio::spawn(async move {
+            let (order, keys) = (
+                from_json("a lookup", &request.order)?,
+                ipc::decode(&request.keys)?,
+            );
+            let rows = worker.look_up(&order, &keys).await;
+            ipc::encode(&rows.map_err(CallError::into_error)?)
+        });
+        let rows = answer
+            .await
+            .unwrap_or_else(|e| Err(Error::internal("a lookup failed").with_source(e)));
+        let rows = rows.map_err(|e| status_of(&e))?;
+        Ok(Response::new(LookUpResponse { rows }))
+    }
 }
 
 impl WorkService for WorkEndpoint {
@@ -189,5 +213,6 @@ impl WorkService for WorkEndpoint {
         fn run_task(RunTaskRequest) -> Answers<RunTaskResponse>;
         fn keep_job(KeepJobRequest) -> KeepJobResponse;
         fn end_job(EndJobRequest) -> EndJobResponse;
+        fn look_up(LookUpRequest) -> LookUpResponse;
     }
 }

@@ -1,5 +1,6 @@
 //! `TableService`.
 
+mod get_rows;
 mod sources;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::{Answers, page, rows};
+use crate::extension::Mirrors;
 use crate::serving::Serving;
 use crate::transport::deadline;
 
@@ -29,11 +31,12 @@ use crate::transport::deadline;
 #[derive(Clone, Debug)]
 pub(crate) struct TableApi {
     serving: Serving,
+    mirrors: Option<Arc<dyn Mirrors>>,
 }
 
 impl TableApi {
-    pub(crate) fn new(serving: Serving) -> Self {
-        Self { serving }
+    pub(crate) fn new(serving: Serving, mirrors: Option<Arc<dyn Mirrors>>) -> Self {
+        Self { serving, mirrors }
     }
 
     /// Changes something, to the end, even when the caller's time is over before.
@@ -269,6 +272,7 @@ impl TableService for TableApi {
         fn describe_table(v1::DescribeTableRequest) -> v1::DescribeTableResponse;
         fn list_table_history(v1::ListTableHistoryRequest) -> v1::ListTableHistoryResponse;
         fn read_table(v1::ReadTableRequest) -> Answers<v1::ReadTableResponse>;
+        fn get_rows(v1::GetRowsRequest) -> v1::GetRowsResponse;
         fn read_changes(v1::ReadChangesRequest) -> Answers<v1::ReadChangesResponse>;
         fn read_rejects(v1::ReadRejectsRequest) -> Answers<v1::ReadRejectsResponse>;
     }

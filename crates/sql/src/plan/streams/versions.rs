@@ -236,10 +236,7 @@ impl Planner<'_> {
             .reader
             .readable_snapshot(table, Some(TableVersion(version)))
             .await?;
-        Ok(Scan {
-            root: self.reader.root(table)?,
-            snapshot: Arc::new(snapshot),
-        })
+        Ok(Scan::new(self.reader.root(table)?, Arc::new(snapshot)))
     }
 
     /// The rows of a version, under the names that their columns have in a later one.

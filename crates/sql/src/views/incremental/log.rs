@@ -57,7 +57,7 @@ pub(super) async fn changed_rows(
     since: u64,
     rows_max: u64,
 ) -> Attempt<Vec<ChangedRows>> {
-    let Scan { root, snapshot } = &table.scan;
+    let Scan { root, snapshot, .. } = &table.scan;
     let log = DeltaLog::new(root.clone());
     let too_many_rows = || {
         Stop::Recompute(format!(
