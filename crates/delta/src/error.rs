@@ -8,7 +8,7 @@ use arrow::error::ArrowError;
 use parquet::errors::ParquetError;
 use tidegate_change::{Code, Error};
 
-use crate::store::diagnose;
+use crate::store::{diagnose, explanation_in};
 
 /// A failure of the object store on a named object, with the code that its cause implies.
 ///
@@ -59,7 +59,27 @@ fn explained(
         Some((cause, hint)) => Error::new(code, format!("{object}: {cause}")).with_hint(hint),
         None => Error::new(code, format!("{object}: {what}")),
     };
-    failure.with_source(error)
+    with_cause(failure, error)
+}
+
+/// A failed operation on the store, such as "failed to list t". Its code is always `IO`.
+#[must_use]
+pub fn failed(operation: impl Display, error: object_store::Error) -> Error {
+    let failure = match diagnose(&error) {
+        Some((cause, hint)) => {
+            Error::new(Code::Io, format!("{operation}: {cause}")).with_hint(hint)
+        }
+        None => Error::new(Code::Io, operation.to_string()),
+    };
+    with_cause(failure, error)
+}
+
+/// Leaves out the causes that would repeat an explanation which the message already has.
+fn with_cause(failure: Error, error: impl StdError + Send + Sync + 'static) -> Error {
+    match explanation_in(&error).and_then(StdError::source) {
+        Some(cause) => failure.with_source(cause.to_string()),
+        None => failure.with_source(error),
+    }
 }
 
 fn classify(error: &object_store::Error) -> (Code, &'static str) {

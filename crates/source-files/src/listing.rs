@@ -14,7 +14,7 @@ use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::{FileFormat, is_data_file};
 use tidegate_delta::error::storage;
-use tidegate_engine::stores::{Address, ListedObject, path_of_key};
+use tidegate_engine::stores::{Address, ListedObject, intended_name, path_of_key};
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::spec::{StreamSpec, local_path};
 use tidegate_stream::staging::source_file;
@@ -261,6 +261,14 @@ impl Landed {
         }
     }
 
+    /// Its path, or what its key was meant to be.
+    fn intended_path(&self) -> PathBuf {
+        match &self.location {
+            Location::Local(path, _) => path.clone(),
+            Location::Object(version) => intended_name(&version.key).into_owned().into(),
+        }
+    }
+
     fn name_below(&self, address: Option<&Address>, directory: Option<&Path>) -> Option<String> {
         let base = match &self.location {
             Location::Local(..) => directory?.to_path_buf(),
@@ -275,7 +283,7 @@ impl Landed {
             }
         };
         let name = self
-            .path()
+            .intended_path()
             .strip_prefix(base)
             .ok()?
             .to_string_lossy()
@@ -287,7 +295,7 @@ impl Landed {
     pub(crate) fn directory(&self) -> String {
         let below = table_directories(Path::new(&self.name));
         if below.is_empty() {
-            return table_directories(self.path())
+            return table_directories(&self.intended_path())
                 .pop()
                 .unwrap_or_else(|| "files".to_owned());
         }

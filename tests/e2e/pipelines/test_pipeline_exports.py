@@ -167,12 +167,13 @@ def test_an_export_with_only_a_marker_warns_until_it_gets_a_file(cli):
     assert cli.rows("t") == []
 
 
-def test_an_export_with_an_unaddressable_part_deletes_no_rows(cli, s3):
+@pytest.mark.parametrize("directory", ["t/2026-03-02/", "./t/2026-03-02", "t/2026-03-02/tmp/..", "t/2026-03-02\t"])
+def test_an_export_with_an_unaddressable_part_deletes_no_rows(cli, s3, directory):
     entry = {"name": "t", "keys": ["id"], "mode": "snapshot", "column_list": ["id", "v"]}
     file = pipeline(cli, {"path": "s3://landing/in", "settle": "0s"}, [entry])
     s3.put_object(Key="in/t/2026-03-01/a.csv", Body="id,v\n1,1\n2,1\n3,1\n")
     once(cli, file)
     s3.put_object(Key="in/t/2026-03-02/a.csv", Body="id,v\n1,1\n2,1\n")
-    s3.put_object(Key="in/t/2026-03-02//b.csv", Body="id,v\n3,1\n")
+    s3.put_object(Key=f"in/{directory}/b.csv", Body="id,v\n3,1\n")
     assert "cannot be read" in cli.fails("pipeline", "run", "-f", file, "--once")
     assert len(cli.rows("t")) == 3

@@ -224,15 +224,16 @@ def test_an_applied_file_that_is_moved_or_emptied_warns(cli, format, code):
     assert code in [own["code"] for own in cli.json("table", "describe", "a")["warnings"]]
 
 
-def test_an_unaddressable_key_fails_only_its_table(cli, s3):
+@pytest.mark.parametrize("odd", ["in/users//2.csv", "in/./users/2.csv"])
+def test_an_unaddressable_key_fails_only_its_table(cli, s3, odd):
     for key, content in {"users//": "", "users/1.csv": "id,v\n1,1\n", "orders/1.csv": "id,v\n1,1\n"}.items():
         s3.put_object(Key=f"in/{key}", Body=content)
     file = pipeline(cli, {"path": "s3://landing/in", "settle": "0s"}, defaults=KEYED)
     assert '"in/users//"' in cli.run("pipeline", "run", "-f", file, "--once").stderr
-    s3.put_object(Key="in/users//2.csv", Body="id,v\n2,1\n")
+    s3.put_object(Key=odd, Body="id,v\n2,1\n")
     s3.put_object(Key="in/orders/2.csv", Body="id,v\n2,1\n")
-    assert '"in/users//2.csv": cannot be read' in cli.fails("pipeline", "run", "-f", file, "--once")
+    assert f'"{odd}": cannot be read' in cli.fails("pipeline", "run", "-f", file, "--once")
     assert (len(cli.rows("users")), len(cli.rows("orders"))) == (1, 2)
-    s3.Object("in/users//2.csv").delete()
+    s3.Object(odd).delete()
     s3.put_object(Key="in/users/2.csv", Body="id,v\n2,1\n")
     assert once(cli, file)["users"]["events"] == 1

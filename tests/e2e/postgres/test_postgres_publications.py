@@ -174,6 +174,10 @@ def test_a_table_in_the_except_list_is_not_followed(db, cli, eventually):
     def wait_for_deletes(count):
         eventually(lambda: db.admin("SELECT pg_stat_get_tuples_deleted('pg_publication_rel'::regclass)") == str(count))
 
+    def comparisons():
+        events = cli.json("pipeline", "events", "shop")
+        return sum(event["table"] == "shop.b" and event["message"].startswith("comparing") for event in events)
+
     set_exclusions(db, "b")
     assert "has public.b in its EXCEPT list" in db.sync()
     assert states() == {"shop.a": "following", "shop.b": "not_followed"}
@@ -191,9 +195,10 @@ def test_a_table_in_the_except_list_is_not_followed(db, cli, eventually):
     db.assert_mirrored("a", "b")
 
     # The mirror did not see this exclusion, so it compares the table.
-    assert "shop.b" not in db.comparisons()
+    db.sync()
+    before = comparisons()
     set_exclusions(db, "b")
     set_exclusions(db)
     wait_for_deletes(3)
     db.sync()
-    assert db.comparisons()["shop.b"] == "it"
+    assert comparisons() == before + 1

@@ -96,6 +96,15 @@ def test_a_mistake_gets_its_cause_and_its_remedy(cli, stub, code, status, is_ref
     assert [text for text in expected if text not in message] == [], message
 
 
+def test_an_error_does_not_repeat_the_session_token(cli, stub):
+    cli.env["TIDEGATE_LAKE"] = "s3://lake/root"
+    answer = xml(Error=xml(Code="ExpiredToken", Message="It has expired") + "<Token-0>planted</Token-0>")
+    stub.intercept = lambda request: Response(answer, status=400)
+    message = cli.fails("table", "create", "-f", "-", stdin=json.dumps(SPEC))
+    assert "It has expired" in message
+    assert "planted" not in message
+
+
 def test_an_expired_token_is_named_although_the_answer_to_head_has_no_body(cli, stub):
     cli.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
     stub.intercept = lambda request: error("ExpiredToken", 400)

@@ -58,14 +58,27 @@ const WRONG_REGION: (&str, &str) = (
     "set stores.s3.region or AWS_REGION to the bucket's region, and use that region's endpoint",
 );
 
+const PLAIN_HTTP: (&str, &str) = (
+    "the store's endpoint is invalid, or has no TLS",
+    "correct the endpoint; for http://, set `allow_http: true` in the store's settings, or AWS_ALLOW_HTTP=true",
+);
+const UNADDRESSABLE: (&str, &str) = (
+    "an object's key has an empty, `.` or `..` segment or a control character",
+    "move the object out of this location, or delete it",
+);
+
+/// The error with which a provider of credentials has explained its own failure.
+pub(crate) fn explanation_in<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
+    let mut causes = successors(Some(error), |&error| error.source());
+    let own = causes.find_map(|cause| cause.downcast_ref::<Error>());
+    own.filter(|own| own.hint().is_some())
+}
+
 /// The cause of a store's failure and its remedy, if they are known.
 #[must_use]
 pub fn diagnose(error: &(dyn StdError + 'static)) -> Option<(String, String)> {
-    // A provider of credentials explains its own failure.
-    let mut causes = successors(Some(error), |&error| error.source());
-    let own = causes.find_map(|cause| cause.downcast_ref::<Error>());
-    if let Some((own, hint)) = own.and_then(|own| Some((own, own.hint()?))) {
-        return Some((own.to_string(), hint.to_owned()));
+    if let Some(own) = explanation_in(error) {
+        return Some((own.to_string(), own.hint()?.to_owned()));
     }
 
     // The client keeps the store's answer only as text.
@@ -79,6 +92,8 @@ pub fn diagnose(error: &(dyn StdError + 'static)) -> Option<(String, String)> {
             (*cause, *hint)
         }
         None if text.contains("redirect without LOCATION") => WRONG_REGION,
+        None if text.contains("builder error") => PLAIN_HTTP,
+        None if text.contains("Encountered object with invalid path") => UNADDRESSABLE,
         None => return None,
     };
     Some((cause.to_owned(), hint.to_owned()))

@@ -17,6 +17,7 @@ mod store_test;
 
 pub use checked::CheckedStore;
 pub use diagnosis::diagnose;
+pub(crate) use diagnosis::explanation_in;
 pub use local::LocalStore;
 pub use probe::probe;
 pub use step::{Step, StepHook, StepKind};

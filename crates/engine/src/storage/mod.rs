@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use tidegate_change::usage::StorageUsage;
-use tidegate_change::{Code, Error, LastingWarning, Result, TableVersion};
+use tidegate_change::{Error, LastingWarning, Result, TableVersion};
 use tidegate_cluster::coordinator::files_of_version;
 use tokio::sync::Semaphore;
 
@@ -223,7 +223,7 @@ impl StorageMeter {
 
         let mut tally = Tally::new(snapshot.version, retention.ms(), self.now_ms);
         let mut files = root.store().list(Some(root.path()));
-        let failed = |error| Error::new(Code::Io, "failed to list the files").with_source(error);
+        let failed = |error| tidegate_delta::error::failed("failed to list the files", error);
         while let Some(file) = files.try_next().await.map_err(failed)? {
             tally.add(
                 file.size,

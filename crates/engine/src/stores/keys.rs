@@ -14,10 +14,13 @@ use tidegate_change::{Code, Error, Result};
 
 /// Starts an alias. A real key that starts with it gets an alias too.
 const ALIAS: &str = "unaddressable:";
-/// The elements of an object, its key and its size: in S3 and Google Cloud Storage, and in Azure.
-const ELEMENTS: [[&str; 3]; 2] = [
+/// The elements of an object, its key and its size: in S3 and Google Cloud Storage, and in Azure. A folder, which only
+/// a listing of one level has, lacks a size.
+const ELEMENTS: [[&str; 3]; 4] = [
     ["Contents", "Key", "Size"],
+    ["CommonPrefixes", "Prefix", "Size"],
     ["Blob", "Name", "Content-Length"],
+    ["BlobPrefix", "Name", "Content-Length"],
 ];
 
 /// The path of a key.
@@ -33,6 +36,28 @@ pub fn path_of_key(key: &str) -> Result<Path> {
         Error::new(Code::InvalidLocation, message)
             .with_hint("move the object to a key without it, or delete the object")
     })
+}
+
+/// The name under which an unaddressable key fails. It has the directories that its writer meant, so that the failure
+/// reaches the right table and snapshot. An empty segment keeps it apart from the names of readable files.
+///
+/// For example, `./users/tmp/../1.csv` becomes `users//1.csv`. An addressable name is returned as it is.
+#[must_use]
+pub fn intended_name(name: &str) -> Cow<'_, str> {
+    if path_of_key(name).is_ok() {
+        return Cow::Borrowed(name);
+    }
+    let printable = name.replace(|c: char| c.is_ascii_control(), "");
+    let mut parts = Vec::new();
+    for part in printable.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    let file = parts.pop().unwrap_or_default();
+    Cow::Owned(format!("{}//{file}", parts.join("/")))
 }
 
 /// The key of an object in a listing.
@@ -65,8 +90,12 @@ pub(super) fn edit_page(xml: &str, with_aliases: bool) -> Option<EditedPage> {
             };
             let key = unescape(text).unwrap_or(Cow::Borrowed(text));
             let is_addressable = path_of_key(&key).is_ok();
-            let replacement = if !is_addressable && content(entry, &size) == Some("0") {
+            let size = content(entry, &size);
+            let replacement = if !is_addressable && size == Some("0") {
                 page.skipped.push(key.into_owned());
+                String::new()
+            } else if !is_addressable && size.is_none() && !with_aliases {
+                // Tidegate writes no such folder, so it holds no table.
                 String::new()
             } else if with_aliases && (!is_addressable || key.starts_with(ALIAS)) {
                 let alias = utf8_percent_encode(&key, NON_ALPHANUMERIC);
@@ -111,6 +140,27 @@ mod tests {
         let edited = edit_page(&listed, false).unwrap();
         assert_eq!(edited.xml, page(&[("a//b", 1), ("c", 1)]));
         assert_eq!(edited.skipped, ["a//", "a/\t"]);
+    }
+
+    #[test]
+    fn an_unaddressable_folder_is_left_out() {
+        let folder = |name| format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>");
+        let listed = folder("a//") + &folder("a/b/");
+        assert_eq!(edit_page(&listed, false).unwrap().xml, folder("a/b/"));
+    }
+
+    #[test]
+    fn an_unaddressable_name_has_the_intended_directories() {
+        assert_eq!(intended_name("a/b/c"), "a/b/c");
+        for name in [
+            "./a/b/c",
+            "a/b/tmp/../c",
+            "a/b\r/c",
+            "/a//b/c",
+            "../a/b/c\n",
+        ] {
+            assert_eq!(intended_name(name), "a/b//c");
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ mod transport;
 
 pub use address::Address;
 pub(crate) use cache::CachedStore;
-pub use keys::path_of_key;
+pub use keys::{intended_name, path_of_key};
 pub(crate) use metered::{metered, metered_for_table};
 pub use objects::ListedObject;
 pub(crate) use objects::objects_at;

@@ -10,7 +10,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_decode::is_data_file;
 use tidegate_delta::error::storage;
 
-use super::keys::key_of;
+use super::keys::{intended_name, key_of};
 use super::{Address, RemoteStores};
 
 /// Names the connections whose listings include keys that cannot be addressed.
@@ -34,7 +34,7 @@ impl ListedObject {
         let key = key_of(object.location);
         let below = key.strip_prefix(address.path().as_ref()).unwrap_or(&key);
         Self {
-            name: below.trim_start_matches('/').to_owned(),
+            name: intended_name(below.strip_prefix('/').unwrap_or(below)).into_owned(),
             modified_ms: object.last_modified.timestamp_millis(),
             version: ObjectVersion {
                 source: address.to_string(),
@@ -48,8 +48,7 @@ impl ListedObject {
     /// Whether the name is that of a data file. A segment that only makes the key unaddressable does not hide it.
     #[must_use]
     pub fn is_data_file(&self) -> bool {
-        let parts = self.name.split('/');
-        let parts = parts.filter(|part| !["", ".", ".."].contains(part));
+        let parts = self.name.split('/').filter(|part| !part.is_empty());
         is_data_file(&Vec::from_iter(parts).join("/"))
     }
 }

@@ -53,14 +53,18 @@ impl HttpService for Service {
             Some(region) => region.execute(&self.client, request).await?,
             None => self.client.execute(request).await?,
         };
-        if !(is_listing || is_batch_delete) || !response.status().is_success() {
+        let status = response.status();
+        let has_failed = status.is_client_error() || status.is_server_error();
+        if !has_failed && !(status.is_success() && (is_listing || is_batch_delete)) {
             return Ok(response);
         }
 
         let (mut parts, body) = response.into_parts();
         let mut body = body.bytes().await?;
         let xml = str::from_utf8(&body).unwrap_or_default();
-        if is_batch_delete {
+        if has_failed {
+            body = without_details(xml).map_or_else(|| body.clone(), Into::into);
+        } else if is_batch_delete {
             // The client retries only a failure of the whole request. Deleting the other keys again is harmless.
             if has_only_transient_errors(xml) {
                 parts.status = StatusCode::SERVICE_UNAVAILABLE;
@@ -71,6 +75,18 @@ impl HttpService for Service {
         }
         Ok(HttpResponse::from_parts(parts, body.into()))
     }
+}
+
+/// An error document with only its code, message and request id; None for any other text. S3's details repeat the request's
+/// session token, and errors are logged and stored.
+fn without_details(xml: &str) -> Option<String> {
+    let element = |name: &str| {
+        let (open, close) = (format!("<{name}>"), format!("</{name}>"));
+        let text = xml.split_once(&open)?.1.split_once(&close)?.0;
+        Some(format!("{open}{text}{close}"))
+    };
+    let rest = String::from_iter(["Message", "RequestId"].into_iter().filter_map(element));
+    Some(format!("<Error>{}{rest}</Error>", element("Code")?))
 }
 
 /// Whether the answer to a batch delete has errors, and a retry may resolve all of them.

@@ -293,7 +293,7 @@ impl HidePlan {
         let mut outdated = Vec::new();
         let mut objects = root.store().list(Some(root.path()));
         let unlisted =
-            |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
+            |e| tidegate_delta::error::failed(format!("failed to list {}", root.path()), e);
         while let Some(object) = objects.try_next().await.map_err(unlisted)? {
             let path = object.location.as_ref().strip_prefix(root.path().as_ref());
             if is_outdated(path.unwrap_or_default().trim_start_matches('/')) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use object_store::ObjectStore;
 use object_store::path::Path;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::Result;
 use tidegate_delta::actions::{AddFile, DeletionVectorDescriptor};
 
 use super::{TableCheck, VerifyWork};
@@ -79,7 +79,7 @@ pub(crate) async fn check_listing(
     let mut faulty = BTreeSet::new();
     let root = &work.root;
     let mut objects = root.store().list(Some(root.path()));
-    let failed = |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
+    let failed = |e| tidegate_delta::error::failed(format!("failed to list {}", root.path()), e);
     while let Some(object) = objects.try_next().await.map_err(failed)? {
         if let Some(bytes) = expected.remove(&object.location)
             && !bytes.agrees_with(object.size)

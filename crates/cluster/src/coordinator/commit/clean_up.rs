@@ -7,8 +7,8 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
+use tidegate_change::Result;
 use tidegate_change::mutants::{Mutant, is_on};
-use tidegate_change::{Code, Error, Result};
 use tidegate_delta::{DeltaLog, names};
 
 use super::attempt::OpenTry;
@@ -148,7 +148,7 @@ impl FileCollector {
             })
             .try_collect()
             .await
-            .map_err(|e| Error::new(Code::Io, format!("failed to list {root}")).with_source(e))?;
+            .map_err(|e| tidegate_delta::error::failed(format!("failed to list {root}"), e))?;
         Ok(listed)
     }
 }
@@ -158,7 +158,10 @@ async fn delete_objects(log: &DeltaLog, keys: &[Path]) -> Result<()> {
         match log.root().store().delete(key).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
             Err(e) => {
-                return Err(Error::new(Code::Io, format!("failed to delete {key}")).with_source(e));
+                return Err(tidegate_delta::error::failed(
+                    format!("failed to delete {key}"),
+                    e,
+                ));
             }
         }
     }

@@ -372,6 +372,9 @@ pub(crate) async fn is_there(log: &DeltaLog, relative: &str) -> Result<bool> {
     match log.root().store().head(&location).await {
         Ok(_) => Ok(true),
         Err(object_store::Error::NotFound { .. }) => Ok(false),
-        Err(e) => Err(Error::new(Code::Io, format!("failed to check {location}")).with_source(e)),
+        Err(e) => Err(tidegate_delta::error::failed(
+            format!("failed to check {location}"),
+            e,
+        )),
     }
 }

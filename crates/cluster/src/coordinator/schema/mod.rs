@@ -418,9 +418,8 @@ async fn require_empty(table: &str, location: &str, log: &DeltaLog) -> Result<()
         ready(!is_staged)
     });
     let first = std::pin::pin!(others).try_next().await;
-    let first = first.map_err(|e| {
-        Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e)
-    })?;
+    let first = first
+        .map_err(|e| tidegate_delta::error::failed(format!("failed to list {}", root.path()), e))?;
     let Some(object) = first else { return Ok(()) };
     let message = format!(
         "table {table}: its location {location} is not empty; it contains {}",

@@ -181,7 +181,7 @@ impl Retention {
     ) -> Result<()> {
         let root = log.root();
         let failed =
-            |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
+            |e| tidegate_delta::error::failed(format!("failed to list {}", root.path()), e);
         let mut objects = root.store().list(Some(root.path()));
         let (mut chosen, mut listed) = (Vec::new(), 0_usize);
         let at_once = match self.cluster.options.paces_vacuum {

@@ -39,10 +39,16 @@ pub(super) fn provider(command: String, timeout: Duration) -> AwsCredentialProvi
     })
 }
 
-/// The command's standard output. As in AWS's SDKs, a shell splits the command.
+/// The command's standard output. As in the AWS CLI, the command is split into words, but no shell runs it.
 fn run(command: &str, timeout: Duration) -> io::Result<Vec<u8>> {
-    let child = Command::new("sh")
-        .args(["-c", command])
+    let words = shlex::split(command).unwrap_or_default();
+    let Some((program, arguments)) = words.split_first() else {
+        return Err(io::Error::other(
+            "the command is empty, or has an unclosed quote",
+        ));
+    };
+    let child = Command::new(program)
+        .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -75,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_command_that_hangs_is_ended() {
-        let error = run("exec sleep 60", Duration::from_millis(10)).unwrap_err();
+        let error = run("sleep 60", Duration::from_millis(10)).unwrap_err();
         assert!(error.to_string().contains("did not finish"), "{error}");
     }
 }

@@ -53,13 +53,15 @@ impl BucketRegion {
         }
 
         // The answer to HEAD has no body, so only a GET shows the cause, such as an expired token.
-        if request.method() == Method::HEAD && response.status() == StatusCode::BAD_REQUEST {
+        let is_refused =
+            [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&response.status());
+        if request.method() == Method::HEAD && is_refused {
             let mut get = request;
             *get.method_mut() = Method::GET;
             get.headers_mut()
                 .insert(RANGE, HeaderValue::from_static("bytes=0-0"));
             let explained = client.execute(self.for_region(get, &region).await?).await?;
-            if explained.status() == StatusCode::BAD_REQUEST {
+            if explained.status() == response.status() {
                 return Ok(explained);
             }
         }

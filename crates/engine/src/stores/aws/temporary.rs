@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use chrono::DateTime;
@@ -12,11 +13,15 @@ use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use serde::Deserialize;
 use tidegate_change::clock::{Clock, SystemClock};
 
+use crate::runtime::within;
 use crate::stores::LOG_TARGET;
 use crate::stores::credentials::failure;
 
 /// A request is signed once and then retried, so its credentials must outlast the retries.
 const MARGIN_MS: i64 = 300_000;
+
+/// How long a request waits for a renewal while the old credentials are valid.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The JSON document of a credential process or a container's endpoint, or the reason why there is none.
 pub(super) type Fetch = BoxFuture<'static, Result<Vec<u8>, String>>;
@@ -118,7 +123,20 @@ impl<F: Fn() -> Fetch + Send + Sync> CredentialProvider for Renewing<F> {
             };
             state.attempt.get_or_insert_with(start).clone()
         };
-        let outcome = attempt.clone().await;
+        let valid = || {
+            lock()
+                .current
+                .clone()
+                .filter(|old| old.expires_ms > SystemClock.now_ms())
+        };
+        let outcome = match (within(PATIENCE, attempt.clone()).await, valid()) {
+            (Some(outcome), _) => outcome,
+            (None, None) => attempt.clone().await,
+            (None, Some(old)) => {
+                lock().renewal_ms = renewal_ms(SystemClock.now_ms(), old.expires_ms);
+                return Ok(old.credential);
+            }
+        };
 
         let (mut state, now_ms) = (lock(), SystemClock.now_ms());
         state.attempt.take_if(|running| running.ptr_eq(&attempt));

@@ -170,7 +170,7 @@ impl Listing {
     pub(super) async fn of(table: &TableView) -> Result<Self> {
         let root = &table.root;
         let failed =
-            |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
+            |e| tidegate_delta::error::failed(format!("failed to list {}", root.path()), e);
         let mut objects = root.store().list(Some(root.path()));
         let mut sizes = BTreeMap::new();
         while let Some(object) = objects.try_next().await.map_err(failed)? {
