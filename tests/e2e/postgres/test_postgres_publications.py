@@ -161,7 +161,8 @@ def set_exclusions(db, *tables):
     db.admin(f"""
         DELETE FROM pg_publication_rel;
         INSERT INTO pg_publication_rel (oid, prpubid, prrelid, prexcept)
-        SELECT c.oid, p.oid, c.oid, true FROM pg_publication p, pg_class c WHERE relname = ANY ('{{{",".join(tables)}}}');
+        SELECT c.oid, p.oid, c.oid, true FROM pg_publication p, pg_class c
+        WHERE relname = ANY ('{{{",".join(tables)}}}');
     """)
 
 

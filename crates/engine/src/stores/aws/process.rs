@@ -41,7 +41,7 @@ pub(super) fn provider(command: String, timeout: Duration) -> AwsCredentialProvi
 
 /// The command's standard output. As in the AWS CLI, the command is split into words, but no shell runs it.
 fn run(command: &str, timeout: Duration) -> io::Result<Vec<u8>> {
-    let words = shlex::split(command).unwrap_or_default();
+    let words = shell_words::split(command).unwrap_or_default();
     let Some((program, arguments)) = words.split_first() else {
         return Err(io::Error::other(
             "the command is empty, or has an unclosed quote",
