@@ -115,13 +115,18 @@ def checksum(key: str, numbers: Integers, digests: Integers) -> Integers:
     return np.array([np.count_nonzero(digests), digests.sum(), digests @ (numbers % WEIGHT_MODULUS)])
 
 
-def checksum_query(shape: Shape, relation: str) -> str:
-    """`checksum` in DuckDB's SQL."""
-    number = {"int": "id", "uuid": "('0x' || id[1:8])::BIGINT", "composite": f"(id * {TENANTS} + tenant)"}[shape.key]
+def digest_sql(shape: Shape) -> str:
+    """`row_digests` in DuckDB's SQL."""
     payload = "ascii(payload) * 128 + ascii(payload[-1]) + strlen(payload)" if shape.width else "0"
     if shape.facts:
         payload += f" + {facts.CHECKED_VALUES}"
-    digest = f"((seq * 257 + amount * 31 + customer + {payload}) % {DIGEST_MODULUS} + 1)"
+    return f"((seq * 257 + amount * 31 + customer + {payload}) % {DIGEST_MODULUS} + 1)"
+
+
+def checksum_query(shape: Shape, relation: str) -> str:
+    """`checksum` in DuckDB's SQL."""
+    number = {"int": "id", "uuid": "('0x' || id[1:8])::BIGINT", "composite": f"(id * {TENANTS} + tenant)"}[shape.key]
+    digest = digest_sql(shape)
     return f"SELECT count(*), sum({digest}), sum({digest} * ({number} % {WEIGHT_MODULUS})) FROM {relation}"
 
 
@@ -189,7 +194,13 @@ class Model:
 
     def apply(self, batch: Batch) -> None:
         self.keys = max(self.keys, int(batch.numbers.max()) + 1)
+        self.replaced = batch.numbers, self.digests[batch.numbers]
         self.digests[batch.numbers] = batch.digests
+
+    def undo(self) -> None:
+        """Reverts the last batch."""
+        numbers, digests = self.replaced
+        self.digests[numbers] = digests
 
     def checksum(self) -> list[int]:
         total = np.zeros(3, np.int64)

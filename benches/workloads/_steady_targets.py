@@ -42,6 +42,7 @@ SCAN_ROUNDS = 3
 class Target(ABC):
     def __init__(self, binary: Path, endpoint: str, table: str) -> None:
         self.command = [str(binary), "--quiet", "--endpoint", endpoint]
+        self.endpoint = endpoint
         self.table = table
         self.metrics = Metrics(table)
         self.retries = 0

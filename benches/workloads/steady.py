@@ -20,6 +20,7 @@ from pathlib import Path
 
 from _cluster_stores import LocalStore, find_weed, seaweedfs
 from _report import DOCS, add_record_option, publish, shown
+from _steady_lookups import CheckedLookups
 from _steady_meters import Costs
 from _steady_peers import DeltaRs, Paimon
 from _steady_report import Measurements, Sample, plot, progress, summary
@@ -68,6 +69,8 @@ def argument_parser() -> argparse.ArgumentParser:
     add("--retention", help="the table's deleted_file_retention, such as 5m")
     add("--vacuum-every", type=positive, metavar="BATCHES", help="also vacuum this often, concurrently with the stream")
     add("--load-rows", type=positive, default=100_000_000, help="rows in a batch of the load (default: 100 million)")
+    add("--lookups", action="store_true", help="look up keys meanwhile, and compare each answer with the model")
+    add("--restore-at", type=positive, nargs="+", default=[], metavar="BATCH", help="undo these batches with `restore`")
     add("--seed", type=positive, default=1)
 
     add = parser.add_argument_group("local cluster").add_argument
@@ -117,6 +120,8 @@ def arguments() -> argparse.Namespace:
         parser.error("a batch can change at most half of the keys, and each recent key once; lower --events")
     if options.facts and options.recent:
         parser.error("--recent cannot be used with --facts")
+    if options.restore_at and (options.paimon or options.delta_rs):
+        parser.error("--restore-at cannot be used with a peer")
     if options.metrics and not options.endpoint:
         parser.error("--metrics needs --endpoint")
     for name in LOCAL_OPTIONS:
@@ -141,6 +146,7 @@ class LoadTest:
         self.stream = Stream(self.shape)
         self.model = Model(self.shape, options.batches)
         self.results = Measurements(self.shape)
+        self.lookups = CheckedLookups(target.endpoint, target.table, self.model) if options.lookups else None
         self.acknowledged: list[tuple[str, int]] = []
         self.vacuum: Future[None] | None = None
         self.load_costs = Costs()
@@ -216,6 +222,16 @@ class LoadTest:
         self.results.latencies.append(time.monotonic() - start)
         path.unlink()
 
+    def record_version(self, version: int) -> None:
+        if self.lookups:
+            self.lookups.record(version)
+
+    def undo_batch(self) -> None:
+        earlier = self.acknowledged[-1][1] - 1
+        restored = self.target.run("restore", self.target.table, "--version", str(earlier), retry=True)
+        self.model.undo()
+        self.record_version(restored["version"])
+
     def inject_faults(self, number: int) -> None:
         faults = [fault for option, fault in FAULTS.items() if number in getattr(self.options, option)]
         if self.local and faults:
@@ -260,7 +276,8 @@ class LoadTest:
         print(f"The stream starts on {samples[0].ranges} ranges and {samples[0].files} files", flush=True)
         start = time.monotonic()
         interval = min(SAMPLE_BATCHES, math.ceil(self.options.batches / 20))
-        with ThreadPoolExecutor() as pool:
+        self.record_version(self.target.describe()["version"])
+        with ThreadPoolExecutor() as pool, self.lookups.running() if self.lookups else nullcontext():
             for number in range(1, self.options.batches + 1):
                 self.wait_for_disk_space(number)
                 modelled = pool.submit(self.model.apply, batch)
@@ -269,6 +286,9 @@ class LoadTest:
                 self.apply(number)
                 modelled.result()
                 faults.result()
+                self.record_version(self.acknowledged[-1][1])
+                if number in self.options.restore_at:
+                    self.undo_batch()
                 batch = following.result()
                 seconds = time.monotonic() - start
                 is_due = number - samples[-1].batches >= interval or seconds - samples[-1].seconds > SAMPLE_SECONDS
@@ -284,6 +304,8 @@ class LoadTest:
         # The last sample includes the maintenance that the stream has left.
         self.settle()
         samples[-1] = self.sample(samples[-1].seconds)
+        if self.lookups:
+            self.results.notes.append(self.lookups.summary())
         if self.target.retries:
             self.results.notes.append(f"Retries while the cluster was unavailable: {self.target.retries}.")
         if failures := self.target.metrics.failures:

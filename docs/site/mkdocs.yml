@@ -63,6 +63,7 @@ nav:
           - read-files.md
   - Query:
       - sql.md
+      - lookups.md
       - python.md
       - guides/bi-tools.md
       - open-tables.md

@@ -36,6 +36,16 @@ def test_the_readme(repo, tmp_path, binary, server, monkeypatch):
     assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
 
 
+def test_the_lookup_page(repo, tmp_path, binary, server, monkeypatch):
+    server.sql("CREATE DATABASE shop")
+    server.sql("CREATE TABLE orders (id int PRIMARY KEY, item text, total numeric(8, 2))", "shop")
+    server.sql("INSERT INTO orders VALUES (1, 'lamp', 40), (2, 'desk', 250)", "shop")
+    monkeypatch.setenv("DATABASE_URL", server.url("shop"))
+    monkeypatch.setenv("PYTHONPATH", str(repo / "crates/client/python/src"))
+    text = (repo / "docs/lookups.md").read_text()
+    assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n")
+
+
 def test_getting_started_and_the_mirror_page(repo, tmp_path, binary, server, monkeypatch):
     monkeypatch.syspath_prepend(repo / "tests/interop")
     from readers import open_duckdb

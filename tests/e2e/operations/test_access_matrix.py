@@ -43,7 +43,7 @@ RPCS = [
     ("ListTables ListBatches", b"", SIGNED_IN),
     ("DescribeTable ListTableHistory ListTableSources GetBatch WatchBatch ListBatches", TABLE, INSPECT),
     ("GetTableDependents", TABLE, INSPECT),
-    ("ReadTable ReadChanges ReadRejects ExplainKey", TABLE, READ),
+    ("ReadTable GetRows ReadChanges ReadRejects ExplainKey", TABLE, READ),
     ("AlterTable RaiseTableEpoch SubmitBatch ReplayRejects ReportReplayMismatch", TABLE, WRITE),
     ("CreateTable", field(1, json.dumps(spec("shop.new"))), WRITE),
     ("CreateTable", field(1, json.dumps(spec("shop.placed", location="hr.future"))), ADMIN),

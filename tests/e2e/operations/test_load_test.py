@@ -14,7 +14,7 @@ STEADY = Path(__file__).resolve().parents[3] / "benches/workloads/steady.py"
     "cluster", [pytest.param("existing", marks=pytest.mark.core), pytest.param("local", marks=pytest.mark.slow)]
 )
 def test_a_stream_is_measured_and_matches_the_model(cli, serve, free_port, cluster):
-    options = "--rows 200 --events 40 --batches 2 --width 8 --settle 0".split()
+    options = "--rows 200 --events 40 --batches 2 --width 8 --settle 0 --lookups --restore-at 1".split()
     if cluster == "existing":
         http = f"127.0.0.1:{free_port()}"
         node = serve("--http", http)

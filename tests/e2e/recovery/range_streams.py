@@ -30,13 +30,14 @@ KEYS = {
 class RangeCluster:
     """A coordinator and workers. By default, even the smallest batches go to the workers."""
 
-    def __init__(self, start_cluster, eventually, directory, bytes_per_worker="2KiB", node_timeout="10s"):
+    def __init__(self, start_cluster, eventually, directory, bytes_per_worker="2KiB", node_timeout="10s", log=None):
         env = {
             "TIDEGATE_CLUSTER_KEYS_PER_RANGE": "8",
             "TIDEGATE_CLUSTER_BYTES_PER_WORKER": bytes_per_worker,
             "TIDEGATE_CLUSTER_NODE_TIMEOUT": node_timeout,
             "TIDEGATE_SOURCES_DIRECTORIES": str(directory),
         }
+        env |= {"TIDEGATE_LOG": log} if log else {}
         self.eventually = eventually
         self.may_read_whole_files = False
         self.cluster = start_cluster(voters=1, roles={0: "meta,coordinator"}, env=env)

@@ -213,7 +213,7 @@ class Client:
         """
         keys = listed_keys(keys)
         texts = list(map(key_json, keys))
-        options = {"columns": _names(columns), "min_version": min_version, "consistency": consistency}
+        options = _present(columns=_names(columns), min_version=min_version, consistency=consistency)
         response = self._cluster.call("TableService", "GetRows", table=table, keys=texts, as_arrow=True, **options)
         for warning in warnings_from_message(response):
             warnings.warn(f"table {table}: {warning}", TidegateWarning, stacklevel=2)

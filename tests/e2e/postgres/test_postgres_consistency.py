@@ -1,0 +1,96 @@
+"""Queries at one transaction of PostgreSQL."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import tidegate
+from adbc_driver_flightsql import DatabaseOptions, dbapi
+from support.consistent_reads import SIZES, TOTAL, check_transfers, query, start_mirror
+
+TABLES = "".join(f"CREATE TABLE {t} (id int PRIMARY KEY, balance int); INSERT INTO {t} VALUES (1, 100);" for t in "ab")
+TRANSACTION, CURRENT = "SET tidegate.readConsistency = transaction;", "SET tidegate.readConsistency = current;"
+
+
+@pytest.mark.parametrize(("sums", "writes"), SIZES)
+def test_reads_see_whole_transactions_and_their_own_writes(db, serve, sums, writes):
+    check_transfers(db, serve, sums, writes)
+
+
+def test_half_of_a_transaction_is_read_only_by_default(db, cli):
+    db.sql(TABLES)
+    db.pipeline("[{match: public.*, name: 'shop.{table}', on_truncate: fail}]")
+    db.sync()
+    db.sql("BEGIN; UPDATE a SET balance = 200; TRUNCATE b; COMMIT")
+    db.sync(code=1)
+
+    assert cli.json("sql", TOTAL) == [{"n": 300}]
+    assert "table shop.b has an error" in cli.fails("sql", TRANSACTION + TOTAL)
+    assert cli.json("get", "shop.a", 1, "--consistency", "transaction") == [{"id": 1, "balance": 200}]
+    assert "is not running" in cli.run("sql", CURRENT + TOTAL, code=None).stderr
+    assert "expected tidegate.readConsistency" in cli.run("sql", "SET tidegate.readConsistency = all", code=None).stderr
+
+    # Statements that write, and the views that they define, read the latest versions.
+    cli.run("sql", f"{TRANSACTION} CREATE TABLE copy AS {TOTAL}; CREATE VIEW total AS {TOTAL}")
+    assert cli.json("sql", "SELECT * FROM copy UNION ALL SELECT * FROM total") == [{"n": 300}] * 2
+    assert "table shop.b has an error" in cli.fails("sql", f"{TRANSACTION} SELECT * FROM total")
+
+
+def test_a_view_at_another_transaction_warns(db, cli):
+    db.sql(TABLES)
+    db.sync()
+    cli.run("sql", f"CREATE MATERIALIZED VIEW total AS {TOTAL}")
+    assert "READ_INEXACT" not in cli.run("sql", f"{TRANSACTION} SELECT * FROM total").stderr
+    db.sql("UPDATE a SET balance = 0")
+    db.sync()
+    assert "READ_INEXACT" in cli.run("sql", f"{TRANSACTION} SELECT * FROM total").stderr
+
+
+def test_a_header_selects_the_consistency(db, serve):
+    node = start_mirror(db, serve)
+    header = {f"{DatabaseOptions.RPC_CALL_HEADER_PREFIX.value}tidegate-read-consistency": "current"}
+    url = f"grpc://127.0.0.1:{node.port}"
+    with dbapi.connect(url, autocommit=True, db_kwargs=header) as connection, connection.cursor() as cursor:
+        db.sql("UPDATE a SET balance = 101")
+        assert cursor.execute(TOTAL).fetchall() == [(201,)]
+        node.run("pipeline", "pause", "shop")
+        with pytest.raises(dbapi.Error, match="is paused"):
+            cursor.execute(TOTAL).fetchall()
+
+
+def test_concurrent_waits_force_at_most_one_commit_a_second(db, serve):
+    node = start_mirror(db, serve)
+
+    def next_transaction():
+        return int(db.admin("SELECT pg_snapshot_xmax(pg_current_snapshot())"))
+
+    def read(_):
+        with tidegate.connect(node.endpoint) as lake:
+            return query(lake, "current", TOTAL)
+
+    start, before = time.monotonic(), next_transaction()
+    with ThreadPoolExecutor(20) as pool:
+        assert set(pool.map(read, range(40))) == {200}
+    assert next_transaction() - before <= 2 + (time.monotonic() - start) * 1.5
+
+
+def test_a_wait_names_the_table_that_fails(db, serve):
+    db.sql(TABLES)
+    node = serve(env={"TIDEGATE_LIMITS_QUERY_TIMEOUT": "5s"})
+    node.run("pipeline", "create", "-f", db.pipeline("[{match: public.*, name: 'shop.{table}', on_truncate: fail}]"))
+    node.run("pipeline", "versions", "shop", "--wait")
+    db.sql("TRUNCATE b")
+    error = node.run("sql", CURRENT + TOTAL, code=None).stderr
+    assert "TIMED_OUT" in error
+    assert "shop.b" in error
+
+
+def test_a_view_reads_a_table_without_a_key_at_the_same_transaction(db, serve, eventually):
+    db.sql("CREATE TABLE payments (amount int); INSERT INTO payments VALUES (100)")
+    node = start_mirror(db, serve)
+    # The tables commit this at once, but the mirror records its next point only some seconds later.
+    db.sql("BEGIN; UPDATE a SET balance = 150; INSERT INTO payments VALUES (50); COMMIT")
+    eventually(lambda: len(node.rows("shop.payments")) == 2)
+    difference = "SELECT (SELECT sum(balance) FROM shop.a) - (SELECT sum(amount) FROM shop.payments) AS n"
+    assert "REPLICA IDENTITY FULL" in node.run("sql", f"CREATE MATERIALIZED VIEW difference AS {difference}").stderr
+    assert node.rows("difference") == [{"n": 0}]
