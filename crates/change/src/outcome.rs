@@ -254,6 +254,22 @@ pub struct CommitOverhead {
 }
 
 impl CommitOverhead {
+    /// A PUT costs as much as retaining this many bytes.
+    pub const BYTES_PER_OBJECT: u64 = 1_000_000;
+    /// On S3, with seven days of retention, 4 MB a second cost about $56 a month.
+    const BYTES_PER_MS: u64 = 4_000;
+    /// Downloads are not retained, so they cost only their requests and bandwidth.
+    const DOWNLOADED_BYTES_PER_MS: u64 = 40_000;
+
+    /// The interval at which such commits have an acceptable cost.
+    #[must_use]
+    pub fn paced_interval(self) -> std::time::Duration {
+        let written = self.bytes + self.objects * Self::BYTES_PER_OBJECT;
+        std::time::Duration::from_millis(
+            written / Self::BYTES_PER_MS + self.downloaded_bytes / Self::DOWNLOADED_BYTES_PER_MS,
+        )
+    }
+
     /// The overhead of a commit with these measurements.
     #[must_use]
     pub fn new(bytes: u64, objects: u64) -> Self {

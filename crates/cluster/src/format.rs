@@ -354,6 +354,12 @@ impl Feature {
         protocol: 11,
     };
 
+    /// An older node cannot read a spec with this field, and would continue a v3 table as v2.
+    pub const ICEBERG_VERSIONS: Self = Self {
+        name: "tables with iceberg_version",
+        protocol: 11,
+    };
+
     /// An older worker lacks the call.
     pub const OWNER_LOOKUPS: Self = Self {
         name: "lookups on the owners of key ranges",
@@ -379,6 +385,9 @@ impl Feature {
         }
         if spec.iceberg_location.is_some() {
             Self::ICEBERG_LOCATIONS.require(active)?;
+        }
+        if spec.iceberg_version.is_some() {
+            Self::ICEBERG_VERSIONS.require(active)?;
         }
         if spec.source.text_export.is_some() {
             Self::TEXT_EXPORTS.require(active)?;

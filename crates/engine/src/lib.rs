@@ -68,5 +68,6 @@ pub use tidegate_cluster::metadata::ProducerSequence;
 pub use tidegate_cluster::{ConflictCounts, Restored, VacuumReport};
 pub use tidegate_decode::FileFormat;
 pub use tidegate_iceberg::{
-    CatalogKind, CatalogStatus, Status as IcebergStatus, rest::split as iceberg_name,
+    CatalogKind, CatalogStatus, Status as IcebergStatus, downgrade_warning,
+    rest::split as iceberg_name,
 };

@@ -22,6 +22,7 @@ commands:
   pipeline run: {pipeline: pipelines.md}
   pipeline seek: {Move the positions: kafka.md#reset-or-skip-offsets}
   pipeline verify: {Compare: verification.md}
+  get: {reading by key: lookups.md#get-rows-by-key}
   pipeline versions: {as of one transaction: views.md#read-all-tables-as-of-one-transaction}
   read --as-of: {point-in-time reads: history.md#point-in-time-reads}
   recover: {Register all tables: runbooks.md#recovering-a-lake}
@@ -105,6 +106,8 @@ warnings:
   UNCHECKED_KEY: {'`keys`': mirrors.md#table-settings}
   UNRESOLVED_VALUES: {key change: semantics.md#primary-key-changes, overlapping keys: semantics.md#overlapping-keys}
   UNROUTED_RECORDS: {invalid records: kafka.md#records-and-the-schema-registry}
+  ICEBERG_REPLACED: {no downgrade: open-tables.md#choose-version-2-or-3}
+  READ_INEXACT: {consistency: lookups.md#read-all-tables-at-one-transaction}
 fields:
   change_data_feed: {change feed: table-format.md#change-feed}
   column_mapping: {column mapping: column-changes.md#streams-and-column-mapping}
@@ -117,6 +120,7 @@ fields:
   history_columns: {SCD 2: history.md}
   iceberg: {Iceberg metadata: open-tables.md#publishing-iceberg}
   iceberg_location: {catalogs: catalogs.md#protect-the-delta-table}
+  iceberg_version: {version 2 or 3: open-tables.md#choose-version-2-or-3}
   mask: {masks: privacy.md#masks}
   notify: {reports its problems: notifications.md}
   on_truncate: {its default: spec.md#deletes-and-truncates}

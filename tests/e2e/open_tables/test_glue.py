@@ -46,6 +46,10 @@ def test_an_entry_follows_its_table(cli, aws, free_port):
     assert entries(aws)[0]["StorageDescriptor"]["Location"] == "s3://lake/tables/_iceberg/Shop/orders"
     assert_same(delta_rows(cli, NAME), glue_rows(aws))
 
+    alter(cli, SPEC | {"iceberg_location": "_iceberg", "iceberg_version": 3})
+    cli.apply(NAME, events([2], 6, "d"))
+    assert_same(delta_rows(cli, NAME), glue_rows(aws))
+
     aws.glue.create_database(DatabaseInput={"Name": "other"})
     alter(cli, SPEC | {"glue_database": "other"})
     assert (len(entries(aws)), len(entries(aws, "other"))) == (0, 1)

@@ -9,7 +9,7 @@ import pyarrow
 import pytest
 import readers
 import requests
-from open_tables_rig import assert_same, check, delta_rows, events, load, spec
+from open_tables_rig import alter, assert_same, check, delta_rows, events, load, spec
 from pyiceberg import exceptions
 from pyiceberg.catalog import load_catalog
 
@@ -108,3 +108,29 @@ def test_the_statements_of_connect_open_the_table(node, eventually):
     for engine in ("databricks", "snowflake", "bigquery"):
         statements = server.run("table", "connect", "t", "--engine", engine).stdout
         assert "cannot reach a local directory" in statements and server.location("t") in statements
+
+
+def test_the_catalog_serves_an_upgraded_table_under_its_identity(node, eventually):
+    server = node()
+    server.create(spec(iceberg_interval="1ms"))
+    load(server)
+    table = load_catalog("tidegate", type="rest", uri=f"{server.http}/iceberg").load_table("default.t")
+    identity = table.metadata.table_uuid
+    alter(server, spec(iceberg_interval="1ms", iceberg_version=3))
+    server.apply("t", events([1], 4))
+    eventually(lambda: lag(server) == 0)
+    assert (table.refresh().format_version, table.metadata.table_uuid) == (3, identity)
+    assert_same(delta_rows(server), table.scan().to_arrow())
+
+
+@pytest.mark.slow
+def test_a_publication_of_many_vectors_delays_the_next_one(node, eventually):
+    server = node()
+    server.create(spec(iceberg_version=3, partition_by=["note"]))
+    server.apply("t", [event | {"note": str(event["id"] % 200)} for event in events(range(800), 1)])
+    server.apply("t", events(range(200), 2, "d"))
+    eventually(lambda: lag(server) == 0)
+    server.apply("t", events([300], 3, "d"))
+    # 200 objects cost as much as 200 MB, which is 50 seconds' worth.
+    eventually(lambda: server.json("table", "describe", "t")["iceberg"]["lag_seconds"] > 20)
+    eventually(lambda: lag(server) == 0)

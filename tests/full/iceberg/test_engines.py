@@ -1,8 +1,6 @@
 """Each engine returns the rows, counts and filtered rows of the Delta table. All use their default settings."""
 
 import decimal
-import os
-import sys
 
 import chdb.session
 import daft
@@ -11,7 +9,7 @@ import pytest
 from open_tables_rig import COLUMNS, TYPED, delta_rows, events, spec, typed_events
 from page_rig import PAGE_COLUMNS, page_values
 from pyiceberg.catalog import load_catalog
-from pyspark.sql import SparkSession
+from spark_session import start_spark
 from trino_rig import running_trino
 
 ROWS = 20_000
@@ -27,8 +25,6 @@ FILTERS = ["id >= 0", "id >= 17000 AND id <= 17500", f"id IN ({97 * 150}, {89 * 
 # These meet the bounds of columns that are not keys.
 VALUE_FILTERS = {"typed": ["ratio >= 4999.5", "day = DATE '2026-03-03' AND id < 500"]}
 SCALARS = {"typed": ["tiny", "price", "ratio"], "changed": ["new"], "pages": list(PAGE_COLUMNS)}
-# The vectorized reader of 1.7.1 crashes Spark 3.5.4 and later, which frees the vectors that it reuses.
-ICEBERG_RUNTIME = "org.apache.iceberg:iceberg-spark-runtime-3.5_2.12:1.8.1"
 
 
 def page_events(ids, seq):
@@ -121,14 +117,6 @@ def test_clickhouse(lake, monkeypatch):
         for statement in connect(lake, "parts", "clickhouse"):
             session.query(statement)
         compare(lake, lambda name, columns, where: rows(f"SELECT {columns} FROM tidegate.`shop.{name}` {where}"))
-
-
-def start_spark():
-    os.environ["PYSPARK_PYTHON"] = sys.executable
-    settings = {"spark.jars.packages": ICEBERG_RUNTIME, "spark.ui.enabled": "false"}
-    settings |= {"spark.driver.host": "127.0.0.1", "spark.driver.bindAddress": "127.0.0.1"}
-    settings |= {"spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"}
-    return SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
 
 
 @pytest.mark.parametrize("mapping", ["none", "name"])

@@ -229,6 +229,9 @@ pub struct TableSpec {
     /// Whether Iceberg metadata is published over the table's data files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub iceberg: bool,
+    /// The Iceberg format version: 2 (default), or 3, whose deletion vectors are much faster to read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iceberg_version: Option<u8>,
     /// The least time between two Iceberg publications of a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iceberg_interval: Option<Retention>,
@@ -304,6 +307,12 @@ pub struct TableSpec {
 }
 
 impl TableSpec {
+    /// Whether the table is published as Iceberg v3.
+    #[must_use]
+    pub fn is_iceberg_v3(&self) -> bool {
+        self.iceberg && self.iceberg_version == Some(3)
+    }
+
     /// The property in which a SQL flow stores the inferred columns of a directory.
     #[must_use]
     pub fn columns_property(path: &str) -> String {

@@ -311,6 +311,14 @@ impl TableSpec {
         if self.iceberg_interval.is_some_and(|own| own.ms().is_none()) {
             return Err(self.invalid("iceberg_interval must be a duration, such as 10s"));
         }
+        if let Some(version) = self.iceberg_version.filter(|own| !(2..=3).contains(own)) {
+            return Err(self.invalid(&format!(
+                "iceberg_version: expected 2 or 3, found {version}"
+            )));
+        }
+        if self.iceberg_version.is_some() && !self.iceberg {
+            return Err(self.invalid("iceberg_version requires iceberg: true"));
+        }
         if self.iceberg_location.is_some() && !self.iceberg {
             return Err(self.invalid("iceberg_location requires iceberg: true"));
         }

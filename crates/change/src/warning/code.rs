@@ -104,6 +104,9 @@ crate::codes::documented_codes! {
     HidingOverridden = "HIDING_OVERRIDDEN";
     /// An SCD 2 mirror was copied again or compared, so versions from that time may be missing or inexact.
     HistoryGap = "HISTORY_GAP";
+    /// The table went from `iceberg_version: 3` back to 2. Iceberg has no downgrade, so its readers get a new table
+    /// without the earlier snapshots.
+    IcebergReplaced = "ICEBERG_REPLACED";
     /// A topic's first records had expired before the pipeline read it. Snapshot the source table again.
     IncompleteHistory = "INCOMPLETE_HISTORY";
     /// A mirror's [filter](../mirrors.md#filters) may select other rows than the database would, because neither

@@ -48,6 +48,14 @@ pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> 
         None => table.by_location(arguments.engine),
     };
     let statements = statements.map_err(|e| e.context(format!("table {}", description.name)))?;
+    let reads_iceberg = arguments.catalog.is_some()
+        || matches!(arguments.engine, Engine::Athena | Engine::Snowflake);
+    if reads_iceberg && description.iceberg.is_some() {
+        context.say(&version_advice(
+            arguments.engine,
+            description.spec.spec.is_iceberg_v3(),
+        ));
+    }
     if context.format != OutputFormat::Table {
         return render::object(
             context,
@@ -58,6 +66,28 @@ pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> 
     writeln!(output, "{statements}")
         .and_then(|()| output.flush())
         .map_err(|e| Error::io("output", e))
+}
+
+/// Which `iceberg_version` suits an engine, and what was tested.
+fn version_advice(engine: Engine, is_v3: bool) -> String {
+    let tested = |reader: &str| {
+        format!("choose 3, which is faster on a table with many changes; tested with {reader}")
+    };
+    let advice = match engine {
+        Engine::Spark => {
+            "both read equally fast; tested with Iceberg 1.12, and 3 needs at least 1.10".to_owned()
+        }
+        Engine::Duckdb => tested("DuckDB 1.5"),
+        Engine::Pandas => tested("PyIceberg 0.12"),
+        Engine::Polars => tested("Polars 2.2"),
+        Engine::Clickhouse => tested("chDB 4.6"),
+        Engine::Athena => "choose 2, because Athena does not read 3".to_owned(),
+        Engine::Trino | Engine::Snowflake | Engine::Databricks | Engine::Bigquery => {
+            "choose 2 unless your release reads deletion vectors; 3 was not tested with this engine"
+                .to_owned()
+        }
+    };
+    format!("iceberg_version is {}: {advice}", if is_v3 { 3 } else { 2 })
 }
 
 struct Table<'a> {
@@ -263,6 +293,11 @@ impl<'a> Table<'a> {
     }
 
     fn athena(&self) -> Result<String> {
+        if self.description.spec.spec.is_iceberg_v3() {
+            let error = Error::new(Code::InvalidArgument, "Athena does not read Iceberg v3");
+            return Err(error
+                .with_hint("set `iceberg_version: 2`, which gives Iceberg readers a new table"));
+        }
         let (database, name) =
             self.glue_table().ok_or_else(|| {
                 let failure = self

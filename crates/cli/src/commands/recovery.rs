@@ -24,6 +24,11 @@ pub(crate) async fn restore(context: &Context, arguments: RestoreArguments) -> R
         .await?;
     if restored.spec_changed {
         context.say(&format!("the spec was also restored to version {version}; repeat any `table alter` that you still need"));
+        Box::pin(super::warnings::report_replaced_iceberg(
+            context,
+            &arguments.table,
+        ))
+        .await;
     }
     render::object(context, &restored)
 }

@@ -282,7 +282,12 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
             .await
             .map(|()| None);
     } else if let Some((spec, text)) = given {
-        return backend.alter_table(table, spec, &text).await.map(Some);
+        let is_v2 = spec.iceberg && !spec.is_iceberg_v3();
+        let version = backend.alter_table(table, spec, &text).await?;
+        if is_v2 {
+            Box::pin(warnings::report_replaced_iceberg(context, table)).await;
+        }
+        return Ok(Some(version));
     }
     // A spec that is derived here would undo an alter that is still queued.
     if let Some(client) = context.node()? {

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::Args;
-use tidegate_change::{Error, LastingWarning, Result};
+use tidegate_change::{Error, LastingWarning, Result, WarningCode};
 use tidegate_query::output::OutputFormat;
 
 use crate::context::Context;
@@ -36,4 +36,20 @@ pub(crate) fn acknowledged(context: &Context, warnings: &[LastingWarning]) -> Re
         context.say("no warnings to acknowledge");
     }
     print(context, "acknowledged ", warnings)
+}
+
+/// After a change of the spec: says if the table's Iceberg readers get a new table.
+pub(crate) async fn report_replaced_iceberg(context: &Context, table: &str) {
+    match context.backend().describe_table(table).await {
+        Ok(description) => {
+            let warnings = description.warnings.iter().map(|own| &own.warning);
+            for warning in warnings.filter(|own| own.is(WarningCode::IcebergReplaced)) {
+                context.say(&warning.to_string());
+            }
+        }
+        // The change itself has succeeded.
+        Err(error) => context.say(&format!(
+            "warning: failed to read the table's warnings: {error}"
+        )),
+    }
 }

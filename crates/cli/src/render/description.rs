@@ -28,10 +28,7 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
     }
     let mut summary = Vec::new();
     for (name, value) in Members::of(table)?.0 {
-        let text = match value.as_u64() {
-            Some(bytes) if name.ends_with("bytes") => HumanBytes(bytes).to_string(),
-            _ => cell(&value),
-        };
+        let text = field_text(&name, &value);
         let has_own_lines = [
             "spec",
             "warnings",
@@ -156,8 +153,15 @@ fn prefixed_fields(prefix: &str, status: &impl serde::Serialize) -> Result<Vec<V
     let fields = Members::of(status)?.0.into_iter();
     let known = fields.filter(|(name, value)| !value.is_null() && name != "name");
     Ok(known
-        .map(|(name, value)| vec![format!("{prefix}_{name}"), cell(&value)])
+        .map(|(name, value)| vec![format!("{prefix}_{name}"), field_text(&name, &value)])
         .collect())
+}
+
+fn field_text(name: &str, value: &serde_json::Value) -> String {
+    match value.as_u64() {
+        Some(bytes) if name.ends_with("bytes") => HumanBytes(bytes).to_string(),
+        _ => cell(value),
+    }
 }
 
 fn range_table(ranges: &[KeyRangeInfo]) -> String {

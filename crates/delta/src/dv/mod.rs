@@ -188,7 +188,7 @@ pub async fn read(
     root: &TableRoot,
     descriptor: &DeletionVectorDescriptor,
 ) -> Result<DeletionVector> {
-    let mut read = read_all(root, &[descriptor]).await?;
+    let mut read = read_all(root, &[descriptor], checked).await?;
     read.pop()
         .ok_or_else(|| Error::internal("a deletion vector was not read"))
 }
@@ -214,7 +214,7 @@ pub async fn of_files(root: &TableRoot, files: &[Arc<AddFile>]) -> Result<Vec<De
     let descriptors = files
         .iter()
         .filter_map(|file| file.deletion_vector.as_ref());
-    let read = read_all(root, &descriptors.collect::<Vec<_>>()).await;
+    let read = read_all(root, &descriptors.collect::<Vec<_>>(), checked).await;
     let read = read.map_err(|e| {
         let first = files.first().map_or("", |file| &file.path);
         e.context(format!("{} files starting at {first}", files.len()))
@@ -246,15 +246,34 @@ pub fn groups(mut files: &[Arc<AddFile>]) -> impl Iterator<Item = &[Arc<AddFile>
     })
 }
 
-async fn read_all(
+/// The bytes of vectors between their size and their checksum, as both Delta and Iceberg store them. See [`groups`].
+///
+/// # Errors
+/// As [`read`], but the count of a vector with a checksum is not checked.
+pub async fn framed(
     root: &TableRoot,
     descriptors: &[&DeletionVectorDescriptor],
-) -> Result<Vec<DeletionVector>> {
-    let mut vectors = vec![DeletionVector::default(); descriptors.len()];
+) -> Result<Vec<Vec<u8>>> {
+    let frame = |descriptor: &DeletionVectorDescriptor, data: &[u8]| {
+        if descriptor.storage_type == "i" {
+            checked(descriptor, data)?;
+        }
+        let (size, checksum) = (descriptor.size_in_bytes, crc32fast::hash(data));
+        Ok([&size.to_be_bytes(), data, &checksum.to_be_bytes()].concat())
+    };
+    read_all(root, descriptors, frame).await
+}
+
+async fn read_all<T: Clone + Default>(
+    root: &TableRoot,
+    descriptors: &[&DeletionVectorDescriptor],
+    convert: fn(&DeletionVectorDescriptor, &[u8]) -> Result<T>,
+) -> Result<Vec<T>> {
+    let mut vectors = vec![T::default(); descriptors.len()];
     let mut by_file = BTreeMap::<String, Vec<(usize, Range<u64>)>>::new();
     for (number, (descriptor, vector)) in descriptors.iter().zip(&mut vectors).enumerate() {
         match Place::of(descriptor)? {
-            Place::Inline(data) => *vector = checked(descriptor, &data)?,
+            Place::Inline(data) => *vector = convert(descriptor, &data)?,
             Place::File(file, range) => by_file.entry(file).or_default().push((number, range)),
         }
     }
@@ -268,7 +287,7 @@ async fn read_all(
             if let (Some(descriptor), Some(vector)) =
                 (descriptors.get(number), vectors.get_mut(number))
             {
-                *vector = checked(descriptor, &data_of(descriptor, &frame)?)?;
+                *vector = convert(descriptor, &data_of(descriptor, &frame)?)?;
             }
         }
     }

@@ -46,6 +46,19 @@ pub(super) fn some(value: Value) -> Value {
     Value::Union(1, Box::new(value))
 }
 
+/// The value of an optional field that may be absent.
+pub(super) fn option(value: Option<Value>) -> Value {
+    value.map_or_else(|| Value::Union(0, Box::new(Value::Null)), some)
+}
+
+/// A record with further fields.
+pub(super) fn extended<const N: usize>(mut record: Value, fields: [(&str, Value); N]) -> Value {
+    if let Value::Record(own) = &mut record {
+        own.extend(fields.map(|(name, value)| (name.to_owned(), value)));
+    }
+    record
+}
+
 /// The value of an optional map.
 pub(super) fn map(pairs: impl Iterator<Item = (i32, Value)>) -> Value {
     let pair = |(key, value)| record([("key", Value::Int(key)), ("value", value)]);

@@ -5,9 +5,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 use tidegate_change::{Error, Result};
 
-use super::avro::{self, long, map, map_type, optional, record, record_type, required, some};
+use super::avro::{
+    self, extended, long, map, map_type, option, optional, record, record_type, required, some,
+};
 use super::bounds::ColumnStats;
-use super::metadata::TableSchema;
+use super::metadata::{Format, TableSchema};
+use super::puffin::Blob;
 
 /// What the files of a manifest hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,10 @@ pub(crate) struct Entry {
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
     pub(crate) columns: Vec<ColumnStats>,
+    /// Of a data file in v3. Without one, it inherits the next id of its manifest.
+    pub(crate) first_row_id: Option<u64>,
+    /// Of a Puffin file: the URL of its data file, and the place of its vector.
+    pub(crate) vector: Option<(String, Blob)>,
 }
 
 /// A manifest in a manifest list.
@@ -53,13 +60,16 @@ pub(crate) struct Manifest {
     min_sequence: u64,
     /// Files and rows that are existing, added and deleted.
     counts: [(u32, u64); 3],
+    /// Set for the data manifests of v3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_row_id: Option<u64>,
 }
 
 impl Manifest {
     /// A manifest of the snapshot `origin`, and its bytes.
     pub(crate) fn encode(
         url: String,
-        (content, origin): (Content, Origin),
+        (format, content, origin): (Format, Content, Origin),
         schema: &TableSchema,
         entries: &[Entry],
     ) -> Result<(Self, Vec<u8>)> {
@@ -72,11 +82,13 @@ impl Manifest {
             ("schema-id", schema.schema_id.to_string()),
             ("partition-spec", "[]".into()),
             ("partition-spec-id", "0".into()),
-            ("format-version", "2".into()),
+            ("format-version", format.number().to_string()),
             ("content", kind.into()),
         ];
-        let records = entries.iter().map(|entry| entry.record(content, origin));
-        let bytes = avro::encode(&entry_type(), &metadata, records)?;
+        let records = entries
+            .iter()
+            .map(|entry| entry.record(format, content, origin));
+        let bytes = avro::encode(&entry_type(format), &metadata, records)?;
         let count = |status| {
             let own = entries.iter().filter(|entry| entry.status == status);
             own.fold((0, 0), |(files, rows), entry| {
@@ -99,14 +111,15 @@ impl Manifest {
                 EntryStatus::Deleted,
             ]
             .map(count),
+            first_row_id: None,
         };
         Ok((manifest, bytes))
     }
 
-    fn record(&self) -> Value {
+    fn record(&self, format: Format) -> Value {
         let [existing, added, deleted] = self.counts;
         let files = |(files, _): (u32, u64)| Value::Int(i32::try_from(files).unwrap_or(i32::MAX));
-        record([
+        let manifest = record([
             ("manifest_path", Value::String(self.url.clone())),
             ("manifest_length", long(self.bytes)),
             ("partition_spec_id", Value::Int(0)),
@@ -121,22 +134,30 @@ impl Manifest {
             ("existing_rows_count", long(existing.1)),
             ("deleted_rows_count", long(deleted.1)),
             ("partitions", some(Value::Array(Vec::new()))),
-        ])
+        ]);
+        match format {
+            Format::V2 => manifest,
+            Format::V3 => extended(
+                manifest,
+                [("first_row_id", option(self.first_row_id.map(long)))],
+            ),
+        }
     }
 }
 
 impl Entry {
-    fn record(&self, content: Content, manifest: Origin) -> Value {
+    fn record(&self, format: Format, content: Content, manifest: Origin) -> Value {
         let of_columns = |value: &dyn Fn(&ColumnStats) -> Option<Value>| {
             map(self
                 .columns
                 .iter()
                 .filter_map(|own| Some((own.field_id, value(own)?))))
         };
-        let file = record([
+        let file_format = self.vector.as_ref().map_or("PARQUET", |_| "PUFFIN");
+        let mut file = record([
             ("content", Value::Int(content as i32)),
             ("file_path", Value::String(self.url.clone())),
-            ("file_format", Value::String("PARQUET".into())),
+            ("file_format", Value::String(file_format.into())),
             ("partition", record([])),
             ("record_count", long(self.rows)),
             ("file_size_in_bytes", long(self.bytes)),
@@ -151,6 +172,19 @@ impl Entry {
                 of_columns(&|own| own.upper.clone().map(Value::Bytes)),
             ),
         ]);
+        if format == Format::V3 {
+            let (url, blob) = self.vector.clone().unzip();
+            let fields = [
+                ("first_row_id", option(self.first_row_id.map(long))),
+                ("referenced_data_file", option(url.map(Value::String))),
+                ("content_offset", option(blob.map(|own| long(own.offset)))),
+                (
+                    "content_size_in_bytes",
+                    option(blob.map(|own| long(own.length))),
+                ),
+            ];
+            file = extended(file, fields);
+        }
         let snapshot_id = match self.status {
             EntryStatus::Deleted => manifest.snapshot_id,
             EntryStatus::Added | EntryStatus::Existing => self.origin.snapshot_id,
@@ -165,8 +199,8 @@ impl Entry {
     }
 }
 
-fn entry_type() -> Json {
-    let file = [
+fn entry_type(format: Format) -> Json {
+    let mut file = vec![
         required("content", 134, "int"),
         required("file_path", 100, "string"),
         required("file_format", 101, "string"),
@@ -178,6 +212,14 @@ fn entry_type() -> Json {
         optional("lower_bounds", 125, map_type(126, "bytes")),
         optional("upper_bounds", 128, map_type(129, "bytes")),
     ];
+    if format == Format::V3 {
+        file.extend([
+            optional("first_row_id", 142, "long"),
+            optional("referenced_data_file", 143, "string"),
+            optional("content_offset", 144, "long"),
+            optional("content_size_in_bytes", 145, "long"),
+        ]);
+    }
     let entry = [
         required("status", 0, "int"),
         optional("snapshot_id", 1, "long"),
@@ -188,7 +230,7 @@ fn entry_type() -> Json {
     record_type("manifest_entry", &entry)
 }
 
-fn manifest_type() -> Json {
+fn manifest_type(format: Format) -> Json {
     let summary = [
         required("contains_null", 509, "boolean"),
         optional("contains_nan", 518, "boolean"),
@@ -197,7 +239,7 @@ fn manifest_type() -> Json {
     ];
     let summaries =
         json!({"type": "array", "element-id": 508, "items": record_type("r508", &summary)});
-    let manifest = [
+    let mut manifest = vec![
         required("manifest_path", 500, "string"),
         required("manifest_length", 501, "long"),
         required("partition_spec_id", 502, "int"),
@@ -213,23 +255,33 @@ fn manifest_type() -> Json {
         required("deleted_rows_count", 514, "long"),
         optional("partitions", 507, summaries),
     ];
+    if format == Format::V3 {
+        manifest.push(optional("first_row_id", 520, "long"));
+    }
     record_type("manifest_file", &manifest)
 }
 
-/// The manifest list of a snapshot.
+/// The manifest list of a snapshot, which has a `first_row_id` exactly in v3.
 pub(crate) fn encode_list<'a>(
     origin: Origin,
     parent_id: Option<i64>,
+    first_row_id: Option<u64>,
     manifests: impl Iterator<Item = &'a Manifest>,
 ) -> Result<Vec<u8>> {
     let parent_id = parent_id.map_or_else(|| "null".into(), |id| id.to_string());
-    let metadata = [
+    let format = first_row_id.map_or(Format::V2, |_| Format::V3);
+    let mut metadata = vec![
         ("snapshot-id", origin.snapshot_id.to_string()),
         ("parent-snapshot-id", parent_id),
         ("sequence-number", origin.sequence.to_string()),
-        ("format-version", "2".into()),
+        ("format-version", format.number().to_string()),
     ];
-    avro::encode(&manifest_type(), &metadata, manifests.map(Manifest::record))
+    metadata.extend(first_row_id.map(|id| ("first-row-id", id.to_string())));
+    avro::encode(
+        &manifest_type(format),
+        &metadata,
+        manifests.map(|own| own.record(format)),
+    )
 }
 
 /// The URLs in a manifest list, each with whether it is a manifest of delete files.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use tidegate_change::outcome::CommitOverhead;
 use tidegate_change::{Error, Result, TableVersion};
 use tidegate_delta::schema::FIELD_ID_MAX;
 
@@ -16,10 +17,27 @@ pub(crate) const DELTA_TIME: &str = "tidegate.delta-timestamp-ms";
 pub(crate) const ORDINARY: &str = "tidegate.ordinary-files";
 /// Key of a snapshot that is not the last of its publication.
 pub(crate) const INTERMEDIATE: &str = "tidegate.intermediate";
+/// Key of the bytes of the Puffin files and manifests that a v3 snapshot has written.
+pub(crate) const WRITTEN_BYTES: &str = "tidegate.written-bytes";
+/// Key of the number of its new Puffin files.
+pub(crate) const ADDED_VECTORS: &str = "added-dvs";
 /// Publications that a file lists at most. After an outage one has many snapshots, and streams need them all.
 const PUBLICATIONS_MAX: usize = 100;
 /// Snapshots that a file lists at most.
 const SNAPSHOTS_MAX: usize = 1_000;
+
+/// A version of the table spec.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    V2 = 2,
+    V3 = 3,
+}
+
+impl Format {
+    pub(crate) fn number(self) -> u8 {
+        self as u8
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename = "struct", rename_all = "kebab-case")]
@@ -39,6 +57,11 @@ pub(crate) struct Snapshot {
     pub(crate) timestamp_ms: i64,
     pub(crate) manifest_list: String,
     pub(crate) schema_id: u32,
+    /// In v3, the first row id that it has assigned, and their number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_row_id: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) added_rows: Option<u64>,
     /// A map of strings. It stays text, because a publication copies the summaries of all earlier snapshots.
     pub(crate) summary: Box<RawValue>,
 }
@@ -50,6 +73,14 @@ impl Snapshot {
 
     pub(crate) fn delta_time_ms(&self) -> Option<i64> {
         self.summarized(DELTA_TIME)?.parse().ok()
+    }
+
+    fn count(&self, key: &str) -> Option<u64> {
+        self.summarized(key)?.parse().ok()
+    }
+
+    fn is_intermediate(&self) -> bool {
+        self.summary.get().contains(INTERMEDIATE)
     }
 
     fn summarized(&self, key: &str) -> Option<String> {
@@ -68,6 +99,9 @@ pub(crate) struct TableMetadata {
     pub(crate) schemas: Vec<TableSchema>,
     /// Oldest first. The last one is current.
     pub(crate) snapshots: Vec<Snapshot>,
+    /// Set exactly in v3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) next_row_id: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -79,6 +113,25 @@ struct Document<'a> {
 }
 
 impl TableMetadata {
+    pub(crate) fn format(&self) -> Format {
+        self.next_row_id.map_or(Format::V2, |_| Format::V3)
+    }
+
+    /// What the snapshots of the last publication have written. None in v2, whose deletes are written only once.
+    pub(crate) fn last_overhead(&self) -> Option<CommitOverhead> {
+        let (last, earlier) = self.snapshots.split_last()?;
+        let stages = earlier.iter().rev().take_while(|own| own.is_intermediate());
+        let total = |key| {
+            stages
+                .clone()
+                .chain([last])
+                .filter_map(|own| own.count(key))
+                .sum()
+        };
+        self.next_row_id
+            .map(|_| CommitOverhead::new(total(WRITTEN_BYTES), total(ADDED_VECTORS)))
+    }
+
     /// The schema with these fields, under a new id unless a listed snapshot has it.
     pub(crate) fn schema_with(&self, fields: Vec<Value>) -> TableSchema {
         let known = self.schemas.iter().find(|own| own.fields == fields);
@@ -94,7 +147,7 @@ impl TableMetadata {
         }
         self.snapshots.push(snapshot);
         let latest = || self.snapshots.iter().rev();
-        let mut publications = latest().filter(|own| !own.summary.get().contains(INTERMEDIATE));
+        let mut publications = latest().filter(|own| !own.is_intermediate());
         let limits = [
             publications.nth(PUBLICATIONS_MAX - 1),
             latest().nth(SNAPSHOTS_MAX - 1),
@@ -119,7 +172,7 @@ impl TableMetadata {
         let current = current.ok_or_else(|| Error::internal("Iceberg metadata has no snapshot"))?;
         let logged = |own: &Snapshot| json!({"snapshot-id": own.snapshot_id, "timestamp-ms": own.timestamp_ms});
         let mut derived = json!({
-            "format-version": 2,
+            "format-version": self.format().number(),
             "last-sequence-number": current.sequence_number,
             "last-updated-ms": current.timestamp_ms,
             // ClickHouse rejects files with greater ids, which hidden columns have.
@@ -174,6 +227,8 @@ mod tests {
                 timestamp_ms: 0,
                 manifest_list: String::new(),
                 schema_id: 0,
+                first_row_id: None,
+                added_rows: None,
                 summary: serde_json::value::to_raw_value(&json!({label: "true"})).unwrap(),
             };
             metadata.push(snapshot, metadata.schema_with(Vec::new()));

@@ -1,4 +1,4 @@
-//! Turns changed deletion vectors into position delete files.
+//! Turns changed deletion vectors into position delete files, for v2.
 //!
 //! One new file holds the newly deleted rows of all data files, and absorbs files of similar size. A file that names a
 //! removed data file is rewritten without it, because dangling deletes can block Snowflake's refresh.
@@ -157,6 +157,7 @@ impl DeleteWriter<'_, '_> {
             bytes: bytes.len() as u64,
             targets: targets.ok_or_else(|| Error::internal("deleted rows have no data file"))?,
             bounds: (first.clone(), last.clone()),
+            blob: None,
         };
         self.draft.root.write(&file.path, bytes).await?;
         self.files.push(file);

@@ -10,6 +10,8 @@ use crate::names;
 pub(super) struct Draft<'a> {
     pub(super) root: &'a TableRoot,
     pub(super) origin: Origin,
+    /// The size of its Puffin files and manifests so far.
+    pub(super) written_bytes: u64,
     location: &'a str,
     files: u32,
 }
@@ -19,6 +21,7 @@ impl<'a> Draft<'a> {
         Self {
             root,
             origin,
+            written_bytes: 0,
             location,
             files: 0,
         }

@@ -1,6 +1,7 @@
 //! Finds the latest metadata file, and creates the next one.
 
 use bytes::Bytes;
+use tidegate_change::outcome::CommitOverhead;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::{CreateOutcome, TableRoot};
 
@@ -42,6 +43,12 @@ impl Published {
             self.metadata.location,
             names::metadata(self.number)
         )
+    }
+
+    /// What a v3 publication has written. It copies each changed vector whole, so fewer publications write less.
+    #[must_use]
+    pub fn overhead(&self) -> Option<CommitOverhead> {
+        self.metadata.last_overhead()
     }
 
     pub(super) fn new(number: u64, metadata: TableMetadata) -> Result<Self> {

@@ -11,7 +11,7 @@ use super::plan::{Plan, absorbed};
 use super::state::{DataFile, DataManifest, DeleteFile, State};
 use crate::format::bounds::{self, ColumnStats};
 use crate::format::manifest::{Content, Entry, EntryStatus, Manifest, Origin};
-use crate::format::metadata::TableSchema;
+use crate::format::metadata::{Format, TableSchema};
 use crate::format::positions::PATH_FIELD_ID;
 
 /// Entries of a manifest at most, which is what removing one data file may rewrite.
@@ -23,6 +23,8 @@ pub(super) struct ManifestWriter<'a, 'b> {
     /// The snapshot's columns with their field ids.
     pub(super) columns: &'a Schema,
     pub(super) schema: &'a TableSchema,
+    /// Set exactly in v3.
+    pub(super) next_row_id: Option<u64>,
 }
 
 impl ManifestWriter<'_, '_> {
@@ -45,7 +47,9 @@ impl ManifestWriter<'_, '_> {
         let mut manifests = Vec::new();
         for earlier in &before.data {
             let live = survivors(earlier);
-            match live.is_empty() || live.len() < earlier.files.len() {
+            let lacks_row_ids =
+                self.next_row_id.is_some() && earlier.manifest.first_row_id.is_none();
+            match live.is_empty() || live.len() < earlier.files.len() || lacks_row_ids {
                 true => files.extend(live),
                 false => manifests.push(DataManifest {
                     manifest: earlier.manifest.clone(),
@@ -68,15 +72,24 @@ impl ManifestWriter<'_, '_> {
             let live = files
                 .iter()
                 .filter(|file| plan.live.contains_key(&file.path));
-            manifests.push(DataManifest {
-                manifest,
-                files: live.cloned().collect(),
-            });
+            manifests.push(self.with_row_ids(manifest, live.cloned().collect()));
         }
         Ok(manifests)
     }
 
-    /// The one manifest of the delete files, which are few.
+    /// Assigns ids as readers derive them: the manifest gets the next one, and its files without an id follow in order.
+    fn with_row_ids(&mut self, mut manifest: Manifest, mut files: Vec<DataFile>) -> DataManifest {
+        manifest.first_row_id = self.next_row_id;
+        if let Some(next) = &mut self.next_row_id {
+            for file in files.iter_mut().filter(|file| file.first_row_id.is_none()) {
+                file.first_row_id = Some(*next);
+                *next += file.rows;
+            }
+        }
+        DataManifest { manifest, files }
+    }
+
+    /// The one manifest of the delete files.
     pub(super) async fn deletes(
         &mut self,
         before: &State,
@@ -102,6 +115,8 @@ impl ManifestWriter<'_, '_> {
                 lower: Some(file.bounds.0.clone().into()),
                 upper: Some(file.bounds.1.clone().into()),
             }],
+            first_row_id: None,
+            vector: file.blob.map(|blob| (file.bounds.0.clone(), blob)),
         };
         let entries: Vec<_> = live.iter().chain(removed).map(entry).collect();
         self.write(Content::Deletes, &entries).await.map(Some)
@@ -117,6 +132,8 @@ impl ManifestWriter<'_, '_> {
             rows: file.rows,
             bytes: file.bytes,
             columns: columns.transpose()?.unwrap_or_default(),
+            first_row_id: file.first_row_id,
+            vector: None,
         })
     }
 
@@ -130,9 +147,11 @@ impl ManifestWriter<'_, '_> {
 
     async fn write(&mut self, content: Content, entries: &[Entry]) -> Result<Manifest> {
         let path = self.draft.next_path("manifest.avro");
-        let kind = (content, self.draft.origin);
+        let format = self.next_row_id.map_or(Format::V2, |_| Format::V3);
+        let kind = (format, content, self.draft.origin);
         let (manifest, bytes) =
             Manifest::encode(self.draft.url(&path), kind, self.schema, entries)?;
+        self.draft.written_bytes += bytes.len() as u64;
         self.draft.root.write(&path, bytes).await?;
         Ok(manifest)
     }

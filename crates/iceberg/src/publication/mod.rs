@@ -2,8 +2,9 @@
 //!
 //! `latest` finds the last publication, and `state` is the record of its files. `plan` compares that with a Delta
 //! version and decides what to merge, and `stages` keeps compactions apart.
-//! `deletes` and `manifests` write the new files through a `draft`, and `publish`
-//! commits them by creating the next metadata file. `expiry` serves vacuum, and `status` reports the lag.
+//! `deletes` (v2) or `vectors` (v3), and `manifests` write the new files through a `draft`, and `publish` commits them by
+//! creating the next metadata file. `versions` decides how a table changes its format version. `expiry` serves vacuum,
+//! and `status` reports the lag.
 
 mod deletes;
 mod draft;
@@ -15,6 +16,8 @@ pub(crate) mod publish;
 mod stages;
 mod state;
 pub(crate) mod status;
+mod vectors;
+pub(crate) mod versions;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -9,6 +9,7 @@ use tidegate_delta::actions::{AddFile, DeletionVectorDescriptor};
 
 use super::state::{DataFile, DeleteFile, FileId, State};
 use crate::format::manifest::Origin;
+use crate::format::metadata::ADDED_VECTORS;
 
 /// The data files of a Delta version, compared with those of the last publication.
 #[derive(Debug, Default)]
@@ -42,6 +43,7 @@ impl Plan {
                         rows: add.num_records()?,
                         bytes: add.size.unsigned_abs(),
                         vector: None,
+                        first_row_id: None,
                     }
                 }
             };
@@ -54,6 +56,26 @@ impl Plan {
         plan.removed = published.into_values().cloned().collect();
         plan.changed.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
         Ok(plan)
+    }
+
+    /// The operation of the snapshot. `is_rewrite` says that its Delta versions change no row.
+    pub(super) fn operation(
+        &self,
+        before: &State,
+        after: &State,
+        is_rewrite: bool,
+    ) -> &'static str {
+        let keeps_rows = self.removed.is_empty() && self.changed.is_empty();
+        // Only an upgrade replaces the position deletes of unchanged vectors.
+        let has_vectors = |state: &State| state.deletes.iter().any(|own| own.blob.is_some());
+        let converts = !before.deletes.is_empty() && !has_vectors(before) && has_vectors(after);
+        let adds_files = self.live.len() > before.data_files().count();
+        match (keeps_rows, converts) {
+            (true, false) => "append",
+            (true, true) if !adds_files => "replace",
+            _ if is_rewrite => "replace",
+            _ => "overwrite",
+        }
     }
 
     pub(super) fn removed_ids(&self) -> BTreeSet<FileId> {
@@ -100,7 +122,18 @@ pub(super) fn summary(
         data(&mut after.data_files()),
         deletes(&mut after.deletes.iter()),
     );
+    let vectors = |state: &State, is_counted: &dyn Fn(&DeleteFile) -> bool| {
+        let files = state.deletes.iter();
+        files
+            .filter(|own| own.blob.is_some() && is_counted(own))
+            .count() as u64
+    };
     let counts = [
+        (ADDED_VECTORS, vectors(after, &|own| own.origin == origin)),
+        (
+            "removed-dvs",
+            vectors(before, &|own| !kept.contains(&own.path)),
+        ),
         ("added-data-files", added.files),
         ("added-records", added.rows),
         ("deleted-data-files", removed.files),

@@ -11,10 +11,11 @@ use super::manifests::ManifestWriter;
 use super::plan::{self, Plan};
 use super::stages::{self, Stage};
 use super::state::State;
-use super::{deletes, is_lost, read_json, retry_conflicts, write_json};
+use super::{deletes, is_lost, read_json, retry_conflicts, vectors, versions, write_json};
 use crate::format::manifest::{Origin, encode_list};
 use crate::format::metadata::{
-    DELTA_TIME, DELTA_VERSION, INTERMEDIATE, ORDINARY, Snapshot, TableMetadata,
+    DELTA_TIME, DELTA_VERSION, Format, INTERMEDIATE, ORDINARY, Snapshot, TableMetadata,
+    WRITTEN_BYTES,
 };
 use crate::format::schema::{fields_json, require_distinct_names};
 use crate::names;
@@ -44,6 +45,8 @@ struct Role {
     /// Whether it changes files, but no row.
     is_rewrite: bool,
     is_intermediate: bool,
+    /// That of the publication's last version.
+    format: Format,
 }
 
 impl Publisher<'_> {
@@ -76,6 +79,12 @@ impl Publisher<'_> {
             }
             return Ok(current.clone());
         }
+        let format = versions::format_of(snapshot)?;
+        let is_downgrade =
+            |own: &mut Published| format == Format::V2 && own.metadata.format() == Format::V3;
+        if previous.take_if(is_downgrade).is_some() {
+            tracing::warn!(location = self.location, "{}", versions::replaced().message);
+        }
         let reused = previous
             .as_ref()
             .filter(|own| self.fresh_from.is_none_or(|first| own.version >= first));
@@ -97,6 +106,7 @@ impl Publisher<'_> {
             let role = Role {
                 is_rewrite: stage.is_rewrite && is_whole,
                 is_intermediate: true,
+                format,
             };
             let next = self.add(base, &earlier, role).await?;
             (latest.number, is_whole) = (Some(next.number), true);
@@ -105,6 +115,7 @@ impl Publisher<'_> {
         let role = Role {
             is_rewrite: is_rewrite && is_whole,
             is_intermediate: false,
+            format,
         };
         self.add((&latest, previous, state), snapshot, role).await
     }
@@ -152,7 +163,14 @@ impl Publisher<'_> {
         let state_path = previous
             .as_ref()
             .map(|own| State::path(origin_of(&own.current)));
-        let metadata = previous.map_or_else(|| self.empty_metadata(snapshot), |own| own.metadata);
+        let mut metadata =
+            previous.map_or_else(|| self.empty_metadata(snapshot), |own| own.metadata);
+        if role.format == Format::V3 && metadata.next_row_id.is_none() {
+            metadata.next_row_id = Some(match metadata.snapshots.is_empty() {
+                true => versions::first_row_id(snapshot.version, number),
+                false => 0,
+            });
+        }
         let target = (snapshot, &columns, role);
         let metadata = match self.write(target, number, &metadata, state.as_ref()).await {
             Err(error) if is_lost(&error) && state.is_some() => {
@@ -256,35 +274,40 @@ impl Publisher<'_> {
         let plan = Plan::between(before, snapshot, origin)?;
         let schema = metadata.schema_with(fields_json(columns.fields())?);
         let mut draft = Draft::new(self.root, self.location, origin);
-        let deletes = deletes::write(&mut draft, &before.deletes, &plan).await?;
+        let deletes = match role.format {
+            Format::V2 => deletes::write(&mut draft, &before.deletes, &plan).await?,
+            Format::V3 => vectors::write(&mut draft, &before.deletes, &plan, snapshot).await?,
+        };
+        let first_row_id = metadata.next_row_id;
         let mut manifests = ManifestWriter {
             draft: &mut draft,
             snapshot,
             columns,
             schema: &schema,
+            next_row_id: first_row_id,
         };
         let after = State {
             data: manifests.data(before, &plan).await?,
             delete_manifest: manifests.deletes(before, &deletes).await?,
             deletes,
         };
+        let next_row_id = manifests.next_row_id;
         let parent_snapshot_id = parent.map(|own| own.snapshot_id);
-        let list = encode_list(origin, parent_snapshot_id, after.manifests())?;
+        let list = encode_list(origin, parent_snapshot_id, first_row_id, after.manifests())?;
         let (list_path, state_path) = (draft.next_path("list.avro"), State::path(origin));
         futures::try_join!(
             self.root.write(&list_path, list),
             write_json(self.root, &state_path, &after)
         )?;
 
-        let is_append = plan.removed.is_empty()
-            && plan.changed.is_empty()
-            && (state.is_some() || parent.is_none());
-        let operation = match is_append {
-            true => "append",
-            false if role.is_rewrite && state.is_some() => "replace",
+        let operation = match state.is_some() || parent.is_none() {
+            true => plan.operation(before, &after, role.is_rewrite),
             false => "overwrite",
         };
         let mut summary = plan::summary(before, &after, &plan, origin);
+        summary.extend(
+            next_row_id.map(|_| (WRITTEN_BYTES.to_owned(), draft.written_bytes.to_string())),
+        );
         summary.extend(labels(snapshot, operation, role));
         let current = Snapshot {
             snapshot_id: origin.snapshot_id,
@@ -293,10 +316,15 @@ impl Publisher<'_> {
             timestamp_ms: parent.map_or(self.now_ms, |own| self.now_ms.max(own.timestamp_ms + 1)),
             manifest_list: draft.url(&list_path),
             schema_id: schema.schema_id,
+            first_row_id,
+            added_rows: next_row_id
+                .zip(first_row_id)
+                .map(|(next, first)| next - first),
             summary: serde_json::value::to_raw_value(&summary)
                 .map_err(|e| Error::internal("failed to encode a summary").with_source(e))?,
         };
         let mut metadata = metadata.clone();
+        metadata.next_row_id = next_row_id;
         metadata.push(current, schema);
         Ok(metadata)
     }

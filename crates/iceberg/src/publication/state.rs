@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_delta::actions::DeletionVectorDescriptor;
 
 use crate::format::manifest::{Manifest, Origin};
+use crate::format::puffin::Blob;
 use crate::names;
 
 /// Identifies a data file within a state, more briefly than its path.
@@ -35,6 +36,9 @@ pub(super) struct DataFile {
     pub(super) bytes: u64,
     /// The positions that the delete files hold for it.
     pub(super) vector: Option<DeletionVectorDescriptor>,
+    /// Assigned by the first v3 snapshot that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) first_row_id: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -47,6 +51,9 @@ pub(super) struct DeleteFile {
     pub(super) targets: BTreeSet<FileId>,
     /// The first and the last of their URLs.
     pub(super) bounds: (String, String),
+    /// Set for a Puffin file, which names one data file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) blob: Option<Blob>,
 }
 
 impl State {

@@ -17,6 +17,10 @@ pub struct Status {
     pub metadata_location: Option<String>,
     /// The Delta version that it equals.
     pub version: Option<TableVersion>,
+    /// Its Iceberg format version.
+    pub format_version: Option<u8>,
+    /// In v3, the size of the vectors and manifests that its publication has written.
+    pub written_bytes: Option<u64>,
     /// The Glue entry as `database.table`, once it exists.
     pub glue_table: Option<String>,
     /// Delta versions that are not published yet, or not in an Iceberg catalog.
@@ -88,6 +92,11 @@ impl Status {
         let mut status = Self {
             metadata_location: published.as_ref().map(Published::url),
             version: published.as_ref().map(Published::version),
+            format_version: published.as_ref().map(|own| own.metadata.format().number()),
+            written_bytes: published
+                .as_ref()
+                .and_then(Published::overhead)
+                .map(|own| own.bytes),
             ..Self::default()
         };
         let mut visible = status.version;

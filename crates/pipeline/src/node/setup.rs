@@ -93,6 +93,7 @@ fn file_of(request: &MirrorRequest) -> Result<MirrorFile> {
         numeric: request.numeric.clone(),
         repair: request.repair,
         iceberg: request.iceberg,
+        iceberg_version: None,
         iceberg_location: None,
         max_interval: None,
     };

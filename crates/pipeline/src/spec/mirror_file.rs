@@ -29,6 +29,8 @@ pub struct MirrorOptions {
     pub repair: bool,
     /// Whether the tables get Iceberg metadata.
     pub iceberg: bool,
+    /// Its format version.
+    pub iceberg_version: Option<u8>,
     /// The directory of the lake for the metadata that Iceberg catalogs refer to.
     pub iceberg_location: Option<String>,
     /// The longest interval between expensive commits, such as `5m`.
@@ -318,7 +320,13 @@ impl MirrorFile {
         if let Some(directory) = &options.iceberg_location {
             file["defaults"]["iceberg_location"] = json!(directory);
         }
-        if options.iceberg || options.iceberg_location.is_some() {
+        if let Some(version) = options.iceberg_version {
+            file["defaults"]["iceberg_version"] = json!(version);
+        }
+        if options.iceberg
+            || options.iceberg_location.is_some()
+            || options.iceberg_version.is_some()
+        {
             file["defaults"]["iceberg"] = json!(true);
         }
         self.with_fields(&file)

@@ -14,6 +14,8 @@ use crate::error::{invalid, unknown_column, unsupported};
 pub(crate) use crate::syntax::statement::column_comment;
 use crate::syntax::statement::{ColumnDefinition, TableDefinition};
 
+const ICEBERG_V2: &str = "delta.enableicebergcompatv2";
+const ICEBERG_V3: &str = "delta.enableicebergcompatv3";
 /// Properties that every table has in effect, so that `true` asks for nothing new.
 const ALWAYS_ON: [&str; 3] = [
     "delta.enabledeletionvectors",
@@ -218,16 +220,29 @@ fn property_columns(spec: &TableSpec, value: &str) -> Vec<String> {
     names.into_iter().map(found).collect()
 }
 
+/// Delta's properties each switch one version. Databricks changes versions by setting both, in any order.
+fn with_iceberg(mut spec: TableSpec, property: &str, is_on: bool) -> TableSpec {
+    let is_v3 = spec.iceberg_version == Some(3);
+    (spec.iceberg, spec.iceberg_version) = match (property, is_on) {
+        (ICEBERG_V3, true) => (true, Some(3)),
+        (ICEBERG_V2, true) => (true, None),
+        (_, true) => (true, spec.iceberg_version),
+        (ICEBERG_V3, false) if !is_v3 => return spec,
+        (ICEBERG_V2, false) if is_v3 => return spec,
+        (_, false) => (false, None),
+    };
+    spec
+}
+
 fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpec> {
     let (name, word) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
     let interval = || json!(word.trim_start_matches("interval").trim());
     let (field, value) = match name.as_str() {
         CHANGE_FEED => ("change_data_feed", json!(word)),
-        "iceberg" | "delta.enableicebergcompatv2" => (
-            "iceberg",
-            word.parse::<bool>()
-                .map_or_else(|_| json!(value), Value::Bool),
-        ),
+        "iceberg" | ICEBERG_V2 | ICEBERG_V3 => match word.parse() {
+            Ok(is_on) => return Ok(with_iceberg(spec, &name, is_on)),
+            Err(_) => ("iceberg", json!(value)),
+        },
         "delta.universalformat.enabledformats" if word == "iceberg" => ("iceberg", json!(true)),
         "delta.deletedfileretentionduration" => ("deleted_file_retention", interval()),
         "delta.logretentionduration" => ("log_retention", interval()),

@@ -11,7 +11,7 @@ use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, TableVersion};
 use tidegate_engine::access::Permission;
-use tidegate_engine::{Embedded, Reader};
+use tidegate_engine::{Embedded, Reader, downgrade_warning};
 
 use crate::catalog::spec::{columns_of, parse_spec, without_effect};
 use crate::catalog::{alter_table, change_spec, check_no_view, exists, warn_of_dependents};
@@ -47,7 +47,9 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
     if statement.replace && exists(&reader, &table) {
         let stored = reader.resolved(&table).await?;
         let outcome = replace::replace(context, &writer, &stored, spec, statement.query);
-        return Ok(outcome.boxed().await?.with_notes(notes));
+        let outcome = outcome.boxed().await?;
+        warn_of_downgrade(context, &table, &stored.spec).await?;
+        return Ok(outcome.with_notes(notes));
     }
     let Some(query) = statement.query else {
         let columns = &statement.definition.cluster_by;
@@ -123,19 +125,55 @@ pub(crate) async fn manage(
     if !matches!(command, TableCommand::Edit(_)) {
         check_no_view(&reader, &table)?;
     }
+    let replaces_spec = matches!(
+        command,
+        TableCommand::Alter(_)
+            | TableCommand::RestoreVersion(_)
+            | TableCommand::RestoreTimestamp(_)
+    );
+    // A restore must also work on a table whose latest spec cannot be read.
+    let before = match replaces_spec {
+        true => reader.resolved(&table).await.ok(),
+        false => None,
+    };
+    let outcome = run_command(context, (&writer, &reader), table.clone(), command)
+        .boxed()
+        .await?;
+    if let Some(before) = before {
+        warn_of_downgrade(context, &table, &before.spec).await?;
+    }
+    Ok(outcome)
+}
+
+async fn warn_of_downgrade(context: &Context, table: &str, before: &TableSpec) -> Result<()> {
+    if before.is_iceberg_v3() {
+        let after = context.engine.host.reader().await?.resolved(table).await?;
+        if let Some(warning) = downgrade_warning(before, &after.spec) {
+            context.warnings.add_once(warning);
+        }
+    }
+    Ok(())
+}
+
+async fn run_command(
+    context: &Context,
+    (writer, reader): (&Embedded, &Reader),
+    table: String,
+    command: TableCommand,
+) -> Result<Outcome> {
     match command {
         TableCommand::Edit(edits) => {
-            columns::edit(context, &writer, &reader, &table, &edits)
+            columns::edit(context, writer, reader, &table, &edits)
                 .boxed()
                 .await
         }
         TableCommand::Alter(changes) => {
-            let outcome = alter_table(&writer, &table, &changes).await?;
+            let outcome = alter_table(writer, &table, &changes).await?;
             Ok(outcome.with_notes(without_effect(&changes)))
         }
         TableCommand::RenameColumn { from, to } => {
             let derive = |stored: &ResolvedSpec| stored.changing(&from, Some(&to));
-            change_spec(&writer, &table, &derive).await
+            change_spec(writer, &table, &derive).await
         }
         TableCommand::DropColumns { names, if_exists } => {
             let derive = |stored: &ResolvedSpec| {
@@ -147,12 +185,12 @@ pub(crate) async fn manage(
                 }
                 Ok(stored.spec)
             };
-            change_spec(&writer, &table, &derive).await
+            change_spec(writer, &table, &derive).await
         }
-        TableCommand::Drop { if_exists: true } if !exists(&reader, &table) => {
+        TableCommand::Drop { if_exists: true } if !exists(reader, &table) => {
             Outcome::status(format!("table {table} does not exist"))
         }
-        TableCommand::Drop { .. } => drop_table(context, &writer, &reader, &table).await,
+        TableCommand::Drop { .. } => drop_table(context, writer, reader, &table).await,
         TableCommand::AddPrimaryKey(columns) => {
             // The new spec is derived at the statement's turn, so that it keeps the changes of earlier writers.
             let table = table.as_str();
@@ -162,7 +200,7 @@ pub(crate) async fn manage(
             commit.await
         }
         TableCommand::ClusterBy(columns) => {
-            cluster_by(&writer, &reader.resolved(&table).await?.spec, &columns).await
+            cluster_by(writer, &reader.resolved(&table).await?.spec, &columns).await
         }
         TableCommand::Optimize { full, order } => {
             optimize(context, &reader.resolved(&table).await?, full, &order).await
@@ -180,7 +218,7 @@ pub(crate) async fn manage(
             .await
         }
         TableCommand::RestoreVersion(version) => {
-            restore(&writer, &table, TableVersion(version)).await
+            restore(writer, &table, TableVersion(version)).await
         }
         TableCommand::RestoreTimestamp(time) => {
             let mut planner = Planner::open(context).await?;
@@ -188,7 +226,7 @@ pub(crate) async fn manage(
                 .deadline
                 .bound(planner.version_at(&table, time.expression()?).boxed())
                 .await?;
-            restore(&writer, &table, version).await
+            restore(writer, &table, version).await
         }
     }
 }

@@ -16,12 +16,6 @@ use super::Session;
 use crate::host::FLOW_PREFIX;
 use crate::spec::Trigger;
 
-/// On S3, with seven days of retention, 4 MB a second cost about $56 a month.
-const BYTES_PER_MS: u64 = 4_000;
-/// A PUT costs as much as retaining this many bytes.
-const BYTES_PER_OBJECT: u64 = 1_000_000;
-/// Downloads are not retained, so they cost only their requests and bandwidth.
-const DOWNLOADED_BYTES_PER_MS: u64 = 40_000;
 /// The warning needs a wait of more than this many intervals, so that pacing saves most of the cost.
 const WARNING_INTERVALS: u32 = 5;
 /// A measurement spans at least this time and this many commits, so that a burst is not extrapolated to a day.
@@ -29,13 +23,6 @@ const WINDOW_MIN: Duration = Duration::from_secs(60);
 const WINDOW_COMMITS_MIN: u32 = 10;
 /// How often a waiting pipeline looks for requests to commit.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-
-fn wait_for(overhead: CommitOverhead) -> Duration {
-    let written = overhead.bytes + overhead.objects * BYTES_PER_OBJECT;
-    Duration::from_millis(
-        written / BYTES_PER_MS + overhead.downloaded_bytes / DOWNLOADED_BYTES_PER_MS,
-    )
-}
 
 /// The recent costs of a pipeline's tables.
 #[derive(Default)]
@@ -78,7 +65,7 @@ impl Pacer {
         trigger: Trigger,
         now: Duration,
     ) {
-        let length = wait_for(overhead).min(trigger.longest_interval());
+        let length = CommitOverhead::paced_interval(overhead).min(trigger.longest_interval());
         if length > trigger.interval {
             let expires = now + 2 * length;
             self.waits
@@ -106,7 +93,7 @@ impl Pacer {
         };
         window.commits += 1;
         window.bytes += overhead.bytes;
-        window.wait += wait_for(overhead);
+        window.wait += CommitOverhead::paced_interval(overhead);
         let elapsed = now.saturating_sub(window.start);
         if elapsed < WINDOW_MIN || window.commits < WINDOW_COMMITS_MIN {
             return None;
@@ -119,7 +106,7 @@ impl CostWindow {
     fn warning(&self, table: &str, interval: Duration, elapsed: Duration) -> Option<Warning> {
         let mean_wait = self.wait / self.commits;
         // The cost of a small table is its requests, which are the expected price of its interval.
-        let is_small = self.bytes / u64::from(self.commits) < BYTES_PER_OBJECT;
+        let is_small = self.bytes / u64::from(self.commits) < CommitOverhead::BYTES_PER_OBJECT;
         let commits_rarely = self.wait <= elapsed;
         if is_small || commits_rarely || mean_wait <= WARNING_INTERVALS * interval {
             return None;
@@ -295,7 +282,10 @@ mod tests {
     fn downloads_lengthen_the_wait() {
         let mut overhead = CommitOverhead::new(0, 4);
         overhead.downloaded_bytes = 200 * MB;
-        assert_eq!(wait_for(overhead), Duration::from_secs(6));
+        assert_eq!(
+            CommitOverhead::paced_interval(overhead),
+            Duration::from_secs(6)
+        );
     }
 
     #[test]

@@ -106,6 +106,8 @@ fn iceberg_status(status: v1::IcebergStatus) -> Result<IcebergStatus> {
     Ok(IcebergStatus {
         metadata_location: status.metadata_location,
         version: status.version.map(version_from).transpose()?,
+        format_version: status.format_version.and_then(|own| own.try_into().ok()),
+        written_bytes: status.written_bytes,
         glue_table: status.glue_table,
         lag_versions: status.lag_versions_count,
         lag_seconds: status.lag_seconds,

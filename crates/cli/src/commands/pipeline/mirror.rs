@@ -40,6 +40,10 @@ pub(crate) struct Mirror {
     /// Also write Iceberg metadata for the tables.
     #[arg(long)]
     iceberg: bool,
+    /// The Iceberg format version: 2, or 3, which is faster to read but not supported by Athena. Implies --iceberg. Later
+    /// runs keep this setting.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=3))]
+    iceberg_version: Option<u8>,
     /// Name of the pipeline, and namespace of its tables. Defaults to the database's name.
     #[arg(long)]
     name: Option<String>,
@@ -96,6 +100,7 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
         numeric: arguments.numeric.clone(),
         repair: arguments.repair,
         iceberg: arguments.iceberg,
+        iceberg_version: arguments.iceberg_version,
         iceberg_location: arguments.iceberg_location.clone(),
         max_interval: arguments.max_interval.clone(),
     })?;

@@ -7,7 +7,7 @@ use tidegate_change::{
 };
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
-use tidegate_iceberg::shared_location_warning;
+use tidegate_iceberg::{downgrade_warning, shared_location_warning};
 
 use super::{TableNotes, old_files};
 use crate::metadata::TableId;
@@ -38,16 +38,20 @@ pub(crate) fn of_batch(
     (stored != before).then(|| store(&stored)).transpose()
 }
 
-/// Adds to a commit's actions the warning that its spec raises or ends. A new table has no `previous` version and spec.
+/// Adds to a commit's actions the warnings that its spec raises or ends. A new table has no `previous` version and spec.
 pub(crate) fn follow_spec(
     actions: &mut Vec<Action>,
     previous: Option<(&TableSnapshot, &TableSpec)>,
     spec: &TableSpec,
     time_ms: i64,
 ) -> Result<()> {
-    let ended = previous.and_then(|(_, spec)| shared_location_warning(spec));
-    let raised = shared_location_warning(spec);
+    let mut ended = previous.and_then(|(_, spec)| shared_location_warning(spec));
+    let mut raised = shared_location_warning(spec);
     if ended == raised {
+        (ended, raised) = (None, None);
+    }
+    let downgrade = previous.and_then(|(_, earlier)| downgrade_warning(earlier, spec));
+    if ended.is_none() && raised.is_none() && downgrade.is_none() {
         return Ok(());
     }
     let is_warnings = |action: &Action| matches!(action, Action::Domain(domain) if domain.domain == Domain::Warnings);
@@ -64,8 +68,8 @@ pub(crate) fn follow_spec(
     if let Some(ended) = ended {
         stored.withdraw_if(|warning| warning.code == ended.code);
     }
-    if let Some(raised) = raised {
-        stored.record(&raised, time_ms);
+    for raised in raised.iter().chain(&downgrade) {
+        stored.record(raised, time_ms);
     }
     actions.push(store(&stored)?);
     Ok(())

@@ -125,6 +125,8 @@ impl Reconciler {
                 actions.extend(warnings::of_batch(&current, &[warning], &[], now_ms)?);
             }
         }
+        let stored = resolved_spec(name, &current)?.spec;
+        warnings::follow_spec(&mut actions, Some((&current, &stored)), &spec, now_ms)?;
         let count =
             |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;
         let files_added = count(|action| matches!(action, Action::Add(_)));

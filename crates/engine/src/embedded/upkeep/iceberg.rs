@@ -29,8 +29,9 @@ use crate::embedded::{Embedded, OpenOptions};
 use crate::lake::Lake;
 use crate::reader::Reader;
 
-/// The default of `iceberg_interval`.
+/// The default of `iceberg_interval`. After an expensive v3 publication, it is longer, up to the maximum.
 const INTERVAL: Duration = Duration::from_secs(10);
+const PACED_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// How long a publication is trusted to exist: Spark's `VACUUM` deletes the metadata of an idle table.
 const TRUSTED: Duration = Duration::from_secs(3_600);
 const CONCURRENT_PUBLICATIONS: usize = 4;
@@ -66,6 +67,8 @@ struct Progress {
     is_scheduled: bool,
     /// When the last one began, on the monotonic clock.
     started_ns: Option<u64>,
+    /// The interval that the cost of the last one asks for.
+    paced_interval: Duration,
     /// When one last found that the published files exist.
     checked_ns: Option<u64>,
     /// The version that the last one published, if it succeeded.
@@ -149,6 +152,8 @@ impl Publications {
         }
         self.with(table, |own| {
             update.checks |= own.pending.as_ref().is_some_and(|replaced| replaced.checks);
+            let overhead = update.published.as_ref().and_then(Published::overhead);
+            own.paced_interval = overhead.unwrap_or_default().paced_interval();
             own.pending = Some(update);
             own.done = None;
         });
@@ -374,8 +379,9 @@ impl Publications {
         let interval = spec_of(table, &snapshot)
             .ok()
             .and_then(|spec| spec.iceberg_interval?.ms());
-        let interval = interval.map_or(INTERVAL, |ms| Duration::from_millis(ms.unsigned_abs()));
         self.with(table, |own| {
+            let paced = own.paced_interval.clamp(INTERVAL, PACED_INTERVAL_MAX);
+            let interval = interval.map_or(paced, |ms| Duration::from_millis(ms.unsigned_abs()));
             let wait = interval.saturating_sub(self.since(own.started_ns));
             (!std::mem::replace(&mut own.is_scheduled, true)).then_some(wait)
         })

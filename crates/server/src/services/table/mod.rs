@@ -436,6 +436,8 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
         iceberg: table.iceberg.map(|status| v1::IcebergStatus {
             metadata_location: status.metadata_location,
             version: status.version.map(version_message),
+            format_version: status.format_version.map(u32::from),
+            written_bytes: status.written_bytes,
             glue_table: status.glue_table,
             lag_versions_count: status.lag_versions,
             lag_seconds: status.lag_seconds,

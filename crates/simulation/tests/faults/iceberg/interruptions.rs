@@ -26,13 +26,16 @@ enum Change {
     Batch,
     Compaction,
     Restore,
+    /// From v2 to v3.
+    Upgrade,
 }
 
-const CHANGES: [Change; 4] = [
+const CHANGES: [Change; 5] = [
     Change::Everything,
     Change::Batch,
     Change::Compaction,
     Change::Restore,
+    Change::Upgrade,
 ];
 
 fn prepare(directory: &Path, change: Change) {
@@ -48,6 +51,10 @@ fn prepare(directory: &Path, change: Change) {
         Change::Everything | Change::Batch => table.apply(5, |id| id % 7 == 0),
         Change::Compaction => table.compact(),
         Change::Restore => table.restore(2),
+        Change::Upgrade => {
+            table.upgrade();
+            table.apply(5, |id| id % 7 == 0);
+        }
     }
 }
 
@@ -103,24 +110,29 @@ fn child() {
 
 #[test]
 fn a_kill_at_any_step_leaves_only_whole_versions() {
-    let steps = until_done(
-        Change::Batch,
-        (0..).step_by(by_tier(3, 1)),
-        |directory, step| {
-            let child = "faults::iceberg::interruptions::child";
-            if !killed(child, directory, (step, Side::Before), false) {
-                return false;
-            }
-            let table = Table::open(directory, FaultHook::counting());
-            let published = check(&table);
-            // Maintenance continues while publication keeps failing.
-            table.compact();
-            table.vacuum();
-            assert_eq!(check(&table), published);
-            recover(&table);
-            true
-        },
-    );
+    kill_at_each_step(Change::Batch);
+}
+
+#[test]
+fn a_kill_during_or_after_an_upgrade_leaves_only_whole_versions() {
+    kill_at_each_step(Change::Upgrade);
+}
+
+fn kill_at_each_step(change: Change) {
+    let steps = until_done(change, (0..).step_by(by_tier(3, 1)), |directory, step| {
+        let child = "faults::iceberg::interruptions::child";
+        if !killed(child, directory, (step, Side::Before), false) {
+            return false;
+        }
+        let table = Table::open(directory, FaultHook::counting());
+        let published = check(&table);
+        // Maintenance continues while publication keeps failing.
+        table.compact();
+        table.vacuum();
+        assert_eq!(check(&table), published);
+        recover(&table);
+        true
+    });
     assert!(steps >= 30, "only {steps} steps");
 }
 
@@ -166,7 +178,7 @@ fn stall(table: &Table, point: usize, others_publish: bool) -> bool {
     true
 }
 
-/// In the default tier, each point is paired with one of the eight situations.
+/// In the default tier, each point is paired with one of the ten situations.
 #[test]
 fn a_stalled_publication_cannot_undo_what_happened_meanwhile() {
     let situations = CHANGES

@@ -11,6 +11,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use tidegate_change::TableVersion;
 use tidegate_delta::TableSnapshot;
+use tidegate_delta::dv::DeletionVector;
 use tidegate_query::ReadOptions;
 use tidegate_simulation::drivers::embedded::runtime;
 
@@ -63,6 +64,27 @@ fn longs(batch: &RecordBatch, name: &str) -> Vec<i64> {
     batch[name].as_primitive::<Int64Type>().values().to_vec()
 }
 
+/// The data file and the position of each row in a file of position deletes, or in a Puffin file.
+fn deleted_rows(table: &Table, file: &Value) -> Vec<(String, i64)> {
+    let mut rows = Vec::new();
+    if file["file_format"] == "PUFFIN" {
+        let number = |name: &str| usize::try_from(file[name].as_u64().unwrap()).unwrap();
+        let bytes = bytes(table, &file["file_path"]);
+        assert_eq!(file["file_size_in_bytes"], bytes.len());
+        let frame = &bytes[number("content_offset")..][..number("content_size_in_bytes")];
+        let vector = DeletionVector::from_bytes("", &frame[4..frame.len() - 4]).unwrap();
+        assert_eq!(file["record_count"], vector.len());
+        let url = file["referenced_data_file"].as_str().unwrap();
+        rows.extend(vector.iter().map(|at| (url.to_owned(), at.cast_signed())));
+        return rows;
+    }
+    for batch in batches(table, file) {
+        let urls = batch["file_path"].as_string::<i32>().iter().flatten();
+        rows.extend(urls.map(str::to_owned).zip(longs(&batch, "pos")));
+    }
+    rows
+}
+
 /// Checks that a snapshot has the rows of its Delta version and no dangling deletes, and returns that version.
 fn check_snapshot(table: &Table, snapshot: &Value) -> TableVersion {
     let mut entries = Vec::new();
@@ -75,19 +97,12 @@ fn check_snapshot(table: &Table, snapshot: &Value) -> TableVersion {
         .partition(|own| own["data_file"]["content"] == 0);
     let mut deleted = BTreeSet::new();
     for entry in deletes {
-        for batch in batches(table, &entry["data_file"]) {
-            let urls = batch["file_path"].as_string::<i32>().iter().flatten();
-            for (url, position) in urls.zip(longs(&batch, "pos")) {
-                let target = data.iter().find(|own| own["data_file"]["file_path"] == url);
-                assert!(
-                    target.unwrap()["sequence_number"].as_u64()
-                        <= entry["sequence_number"].as_u64()
-                );
-                assert!(
-                    deleted.insert((url.to_owned(), position)),
-                    "a row is deleted twice"
-                );
-            }
+        for (url, position) in deleted_rows(table, &entry["data_file"]) {
+            let target = data.iter().find(|own| own["data_file"]["file_path"] == url);
+            assert!(
+                target.unwrap()["sequence_number"].as_u64() <= entry["sequence_number"].as_u64()
+            );
+            assert!(deleted.insert((url, position)), "a row is deleted twice");
         }
     }
     let mut rows = Vec::new();

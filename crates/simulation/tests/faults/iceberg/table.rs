@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 use tidegate_change::clock::{SystemClock, SystemRandom};
-use tidegate_change::{Clock, Result, TableVersion};
+use tidegate_change::{Clock, Result, TableSpec, TableVersion};
 use tidegate_delta::store::{Step, StepHook, StepKind};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tidegate_iceberg::{Published, Publisher};
@@ -51,6 +51,16 @@ impl StepHook for IcebergSteps {
     }
 }
 
+fn spec(iceberg_version: Option<u8>) -> TableSpec {
+    let column = |name, kind| json!({"name": name, "type": kind});
+    let spec = json!({
+        "name": TABLE, "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'D'",
+        "schema": [column("id", "long"), column("seq", "long"), column("op", "string")],
+        "iceberg": true, "iceberg_version": iceberg_version, "maintenance": "manual",
+    });
+    serde_json::from_value(spec).unwrap()
+}
+
 pub(super) struct Table {
     pub(super) root: TableRoot,
     /// The URL of the root in Iceberg files.
@@ -64,18 +74,17 @@ pub(super) struct Table {
 impl Table {
     /// Creates the table. Until [`Self::set_outage`], only [`Self::publish`] publishes it.
     pub(super) fn create(directory: &Path) -> Self {
-        let column = |name, kind| json!({"name": name, "type": kind});
-        let spec = json!({
-            "name": TABLE, "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'D'",
-            "schema": [column("id", "long"), column("seq", "long"), column("op", "string")],
-            "iceberg": true, "maintenance": "manual",
-        });
         let table = Self::open(directory, FaultHook::counting());
-        let created = table
-            .embedded
-            .create_table(serde_json::from_value(spec).unwrap());
-        runtime().block_on(created).unwrap();
+        runtime()
+            .block_on(table.embedded.create_table(spec(None)))
+            .unwrap();
         table
+    }
+
+    pub(super) fn upgrade(&self) {
+        runtime()
+            .block_on(self.embedded.alter_table(TABLE, spec(Some(3))))
+            .unwrap();
     }
 
     /// Opens the table, with an outage.
