@@ -26,7 +26,7 @@ pub fn index_bytes() -> usize {
     BYTES.load(Ordering::Relaxed) / 4
 }
 
-/// What the results of concurrent lookups by key may take together. A result is held only until it is sent.
+/// What the results of concurrent lookups by key may take together. A result counts until it is encoded.
 #[must_use]
 pub fn lookup_bytes() -> usize {
     (BYTES.load(Ordering::Relaxed) / 4).max(16 << 20)

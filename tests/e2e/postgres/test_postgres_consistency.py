@@ -94,3 +94,28 @@ def test_a_view_reads_a_table_without_a_key_at_the_same_transaction(db, serve, e
     difference = "SELECT (SELECT sum(balance) FROM shop.a) - (SELECT sum(amount) FROM shop.payments) AS n"
     assert "REPLICA IDENTITY FULL" in node.run("sql", f"CREATE MATERIALIZED VIEW difference AS {difference}").stderr
     assert node.rows("difference") == [{"n": 0}]
+
+
+def test_a_current_read_sees_new_tables_and_columns(db, serve):
+    node = start_mirror(db, serve)
+    db.sql("CREATE TABLE fresh (id int PRIMARY KEY); INSERT INTO fresh VALUES (7)")
+    assert node.json("sql", f"{CURRENT} SELECT id FROM shop.fresh") == [{"id": 7}]
+
+    db.sql("ALTER TABLE a ADD COLUMN note text; UPDATE a SET note = 'new'")
+    with dbapi.connect(f"grpc://127.0.0.1:{node.port}", autocommit=True) as connection, connection.cursor() as cursor:
+        assert cursor.execute(f"{CURRENT} SELECT * FROM shop.a").fetchall() == [(1, 100, "new")]
+
+
+def test_a_variable_is_assigned_at_the_chosen_consistency(db, serve):
+    node = start_mirror(db, serve)
+    db.sql("UPDATE a SET balance = 5")
+    script = f"{CURRENT} DECLARE v INT; SET VAR v = (SELECT balance FROM shop.a); SELECT v AS n"
+    assert node.json("sql", script) == [{"n": 5}]
+
+
+def test_a_read_waits_for_the_point_after_an_erasure(db, serve, eventually):
+    node = start_mirror(db, serve)
+    db.sql("INSERT INTO a VALUES (2, 0)")
+    eventually(lambda: len(node.rows("shop.a")) == 2)
+    node.run("erase", "shop.a", "--where", "id = 2")
+    assert node.json("sql", TRANSACTION + TOTAL) == [{"n": 200}]

@@ -96,3 +96,9 @@ def test_a_warm_lookup_makes_no_request_to_the_store(cli, serve, tmp_path):
             store.take()
             assert lake.get_rows("t", [5, 4, 3]).rows["v"].to_pylist() == ["5@1", "3@2"]
         assert store.take() == []
+
+
+def test_a_repeated_key_counts_against_the_memory_limit(cli):
+    cli.create(SPEC)
+    cli.apply("t", [event(1, 1) | {"v": "x" * 200_000}])
+    assert "RESOURCE_EXHAUSTED" in cli.run("get", "t", *[1] * 10_000, code=None).stderr

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tidegate_change::{Code, Error, ReadConsistency, Result, TableVersion, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::State;
@@ -107,29 +109,75 @@ impl<'a> ConsistentRead<'a> {
                 None,
                 Some(format!("table {table} does not follow the database's log")),
             ),
-            Point::NotReady(reason) => {
-                self.require_running(&pipeline, &self.host.sink.local_state(), &reason)?;
-                self.may_retry = true;
-                return Err(timed_out(&pipeline, &reason));
-            }
+            Point::NotReady(reason) => return Err(self.not_ready(&pipeline, &reason)),
         };
         doubt.into_iter().for_each(|reason| self.warn(reason));
-        match version {
-            Some(version) => reader.recent_scan(table, version).await,
-            None => reader.scan(table, None).await,
+        let Some(version) = version else {
+            return reader.scan(table, None).await;
+        };
+        match reader.recent_scan(table, version).await {
+            // An erasure deletes earlier versions at once. The mirror's next point is after it.
+            Err(error) if error.code() == Code::Expired => {
+                let reason = format!("version {version} of table {table} was deleted");
+                Err(self.not_ready(&pipeline, &reason))
+            }
+            scan => scan,
         }
     }
 
+    /// The error for a table without a usable version. It is retried while the mirror runs.
+    fn not_ready(&mut self, pipeline: &str, reason: &str) -> Error {
+        if let Err(error) = self.require_running(pipeline, &self.host.sink.local_state(), reason) {
+            return error;
+        }
+        self.may_retry = true;
+        timed_out(pipeline, reason)
+    }
+
     /// After an error: whether the caller should choose all its versions again, because a table may be ready now.
-    pub async fn retry(&mut self) -> bool {
-        if !std::mem::take(&mut self.may_retry) || self.host.elapsed() + RETRY_PAUSE > self.deadline
-        {
+    pub async fn retry(&mut self, error: &Error) -> bool {
+        if std::mem::take(&mut self.may_retry) {
+            if self.host.elapsed() + RETRY_PAUSE > self.deadline {
+                return false;
+            }
+            sleep(RETRY_PAUSE).await;
+        } else if error.code() != Code::TableNotFound || !self.await_new_tables().await {
             return false;
         }
-        sleep(RETRY_PAUSE).await;
         self.states.clear();
         self.warnings.clear();
         true
+    }
+
+    /// A current read must see a table that was just created, and any mirror may bring it. So this waits for all mirrors
+    /// that are not failing. Returns whether one of them has caught up only now.
+    async fn await_new_tables(&mut self) -> bool {
+        if self.consistency != ReadConsistency::Current {
+            return false;
+        }
+        let state = self.host.sink.local_state();
+        let mut waits = FuturesUnordered::new();
+        for (pipeline, record) in &state.pipelines {
+            let follows_log = parse_head(&record.checkpoint).is_ok_and(|head| {
+                head.error.is_none() && head.completed.is_some_and(|point| point.position.is_some())
+            });
+            if follows_log && record.failure.is_none() && !self.caught_up.contains(pipeline) {
+                waits.push(self.catch_up(pipeline).map(move |state| (pipeline, state)));
+            }
+        }
+
+        let mut reached = Vec::new();
+        while let Some((pipeline, state)) = waits.next().await {
+            match state {
+                Ok(_) => reached.push(pipeline.clone()),
+                // The read fails anyway, unless another mirror has its table.
+                Err(error) => tracing::debug!(pipeline, %error, "failed to wait for new tables"),
+            }
+        }
+        drop(waits);
+        let has_news = !reached.is_empty();
+        self.caught_up.extend(reached);
+        has_news
     }
 
     /// The version for a read of only this table, and the warnings about it.
@@ -140,7 +188,7 @@ impl<'a> ConsistentRead<'a> {
         loop {
             let reader = self.host.sink.tables().current_reader().await?;
             match Box::pin(self.scan(&reader, table)).await {
-                Err(_) if self.retry().await => {}
+                Err(error) if Box::pin(self.retry(&error)).await => {}
                 scan => return Ok((scan?, self.warnings)),
             }
         }

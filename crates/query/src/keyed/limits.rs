@@ -36,15 +36,17 @@ impl Turn {
         })
     }
 
-    /// Counts rows twice, because the result copies them.
     pub(super) fn hold(&mut self, rows: &RecordBatch) -> Result<()> {
-        let sizes = rows
-            .columns()
-            .iter()
-            .map(|column| column.to_data().get_slice_memory_size());
-        let bytes = 2 * sizes
-            .sum::<Result<usize, _>>()
-            .map_err(super::arrow_error)?;
+        self.hold_copies(rows, 1)
+    }
+
+    /// Counts each copy twice, because the result copies the rows again.
+    pub(super) fn hold_copies(&mut self, rows: &RecordBatch, copies: usize) -> Result<()> {
+        let mut bytes = 0;
+        for column in rows.columns() {
+            let size = column.to_data().get_slice_memory_size();
+            bytes += 2 * copies * size.map_err(super::arrow_error)?;
+        }
         self.bytes += bytes;
         let limit = cache_budget::lookup_bytes();
         if HELD_BYTES.fetch_add(bytes, Ordering::Relaxed) + bytes <= limit {

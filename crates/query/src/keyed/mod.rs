@@ -155,7 +155,7 @@ pub trait Owners: Debug + Send + Sync {
 }
 
 /// The answer to a request for rows by key.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct KeyRows {
     /// The version that was read.
     pub version: TableVersion,
@@ -163,6 +163,8 @@ pub struct KeyRows {
     pub rows: RecordBatch,
     /// The positions in the request of the other keys.
     pub missing: Vec<u32>,
+    /// The rows count against the memory of lookups until the answer is dropped.
+    turn: Turn,
 }
 
 impl Scan {
@@ -178,6 +180,7 @@ impl Scan {
             version: self.snapshot.version,
             rows: RecordBatch::new_empty(Arc::clone(table)),
             missing: Vec::from_iter((0..).take(keys.len())),
+            turn: Turn::default(),
         };
         if keyed.key.columns.fields().is_empty() {
             return Ok(answer);
@@ -197,12 +200,12 @@ impl Scan {
         }
         let schema = find::projection(table, &read)?;
 
-        let mut turn = Turn::take(keys.num_rows(), keyed.has_index().await?).await?;
-        let found = self
-            .find(&keyed, &keys, &Wanted::Columns(read), &mut turn)
-            .await?;
+        answer.turn = Turn::take(keys.num_rows(), keyed.has_index().await?).await?;
+        let wanted = Wanted::Columns(read);
+        let found = self.find(&keyed, &keys, &wanted, &mut answer.turn).await?;
+        let found = found.unwrap_or_default();
         (answer.rows, answer.missing) =
-            order::as_asked(&keys, &schema, &found.unwrap_or_default(), shown.len())?;
+            order::as_asked(&keys, &schema, &found, shown.len(), &mut answer.turn)?;
         Ok(answer)
     }
 

@@ -1,4 +1,4 @@
-//! Puts the rows of a lookup in the order of its keys. Pure.
+//! Puts the rows of a lookup in the order of its keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 use tidegate_change::{CanonicalKeys, Result};
 
 use super::arrow_error;
+use super::limits::Turn;
 
 /// The keys of some rows, in the form in which the table compares them.
 pub(super) fn canonical(key: &Schema, rows: &RecordBatch) -> Result<CanonicalKeys> {
@@ -32,6 +33,7 @@ pub(super) fn as_asked(
     schema: &SchemaRef,
     found: &[RecordBatch],
     shown: usize,
+    turn: &mut Turn,
 ) -> Result<(RecordBatch, Vec<u32>)> {
     let rows = concat_batches(schema, found).map_err(arrow_error)?;
     let stored = canonical(keys.schema_ref(), &rows)?;
@@ -50,6 +52,19 @@ pub(super) fn as_asked(
     let rows = rows
         .project(&Vec::from_iter(0..shown))
         .map_err(arrow_error)?;
+
+    // The rows are counted already, but their repetitions are not.
+    let mut copies = vec![0; rows.num_rows()];
+    for row in &taken {
+        copies[*row as usize] += 1;
+    }
+    for (row, count) in copies
+        .into_iter()
+        .enumerate()
+        .filter(|(_, count)| *count > 1)
+    {
+        turn.hold_copies(&rows.slice(row, 1), count - 1)?;
+    }
     let rows = take_record_batch(&rows, &UInt32Array::from(taken)).map_err(arrow_error)?;
     Ok((rows, missing))
 }
@@ -67,7 +82,8 @@ mod tests {
             record_batch!(("v", Utf8, ["one"]), ("id", Int64, [1])).unwrap(),
             record_batch!(("v", Utf8, ["three"]), ("id", Int64, [3])).unwrap(),
         ];
-        let (rows, missing) = as_asked(&keys, &found[0].schema(), &found, 1).unwrap();
+        let (rows, missing) =
+            as_asked(&keys, &found[0].schema(), &found, 1, &mut Turn::default()).unwrap();
         assert_eq!(
             rows,
             record_batch!(("v", Utf8, ["three", "one", "three"])).unwrap()

@@ -14,12 +14,8 @@ use tidegate_change::{Code, Error, Result, json, types};
 /// `INVALID_ARGUMENT`, with the position of the key but without its value.
 pub fn key_rows(columns: &SchemaRef, keys: &[Value]) -> Result<RecordBatch> {
     let fields = columns.fields();
-    let invalid = |position: usize| {
-        let names = Vec::from_iter(fields.iter().map(|field| field.name().as_str()));
-        let message = format!(
-            "invalid key: expected a JSON object with values for {}",
-            names.join(", ")
-        );
+    let invalid = |position: usize, expected: String| {
+        let message = format!("invalid key: expected {expected}");
         let error = Error::new(Code::InvalidArgument, message);
         match keys.len() {
             1 => error,
@@ -39,7 +35,9 @@ pub fn key_rows(columns: &SchemaRef, keys: &[Value]) -> Result<RecordBatch> {
             value => vec![value],
         };
         if values.len() != fields.len() || values.iter().any(|value| value.is_null()) {
-            return Err(invalid(position));
+            let names = Vec::from_iter(fields.iter().map(|field| field.name().as_str()));
+            let expected = format!("a JSON object with values for {}", names.join(", "));
+            return Err(invalid(position, expected));
         }
         for (column, value) in cells.iter_mut().zip(values) {
             column.push(Some(value));
@@ -54,12 +52,9 @@ pub fn key_rows(columns: &SchemaRef, keys: &[Value]) -> Result<RecordBatch> {
         };
         let Some(array) = parse(values) else {
             let position = values.chunks(1).position(|value| parse(value).is_none());
-            let hint = format!(
-                "column {} has the type {}",
-                field.name(),
-                types::type_name(field.data_type())?
-            );
-            return Err(invalid(position.unwrap_or_default()).with_hint(hint));
+            let type_name = types::type_name(field.data_type())?;
+            let expected = format!("a value of type {type_name} for {}", field.name());
+            return Err(invalid(position.unwrap_or_default(), expected));
         };
         arrays.push(array);
     }

@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub(crate) deadline: Deadline,
     /// What the call asks for, unless its session has a setting.
     pub(crate) consistency: ReadConsistency,
+    /// Whether `current` needs no wait, because the columns are only a preview or an earlier call has waited.
+    pub(crate) skips_wait: bool,
     /// Set on a node.
     pub(crate) mirrors: Option<Arc<dyn Mirrors>>,
     /// Whether queries return their columns without running.
@@ -81,6 +83,7 @@ impl Engine {
             parameters: Vec::new(),
             deadline: Deadline::default(),
             consistency: ReadConsistency::default(),
+            skips_wait: false,
             mirrors: None,
             retry_key: None,
             plans_only: false,
@@ -97,10 +100,11 @@ impl Engine {
 impl Context {
     /// What chooses the versions of a query; None if it reads the latest ones.
     pub(crate) async fn consistent_read(&self) -> Result<Option<ConsistentRead<'_>>> {
-        let consistency = self.session.read_consistency()?.unwrap_or(self.consistency);
-        if consistency == ReadConsistency::Table || self.plans_only {
-            return Ok(None);
-        }
+        let consistency = match self.session.read_consistency()?.unwrap_or(self.consistency) {
+            ReadConsistency::Table => return Ok(None),
+            ReadConsistency::Current if self.skips_wait => ReadConsistency::Transaction,
+            consistency => consistency,
+        };
         let host = match self.engine.host.node() {
             Some(node) => tidegate_pipeline::Host::node(node),
             None => tidegate_pipeline::Host::embedded(self.engine.tables().await?),

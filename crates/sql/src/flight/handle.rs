@@ -33,6 +33,9 @@ pub(super) struct Handle {
     /// What the header of `GetFlightInfo` asked for, because a client need not repeat it with the ticket.
     #[prost(string, optional, tag = "3")]
     consistency: Option<String>,
+    /// Whether `GetFlightInfo` has planned the query, and so has made the wait of a current read.
+    #[prost(bool, tag = "4")]
+    is_planned: bool,
 }
 
 /// Values as JSON, whose decoded size is bounded by the size of the handle.
@@ -87,10 +90,11 @@ impl Handle {
         }
     }
 
-    pub(super) fn with_consistency(self, consistency: ReadConsistency) -> Self {
+    pub(super) fn planned_with(self, consistency: ReadConsistency) -> Self {
         let is_set = consistency != ReadConsistency::default();
         Self {
             consistency: is_set.then(|| consistency.name().to_owned()),
+            is_planned: true,
             ..self
         }
     }
@@ -145,7 +149,7 @@ impl Handle {
     ) -> Result<(Option<SchemaRef>, Option<SchemaRef>)> {
         let sql = self.sql.as_deref().unwrap_or_default();
         if !Fragment::of(sql)?.has_parameters() {
-            return Ok((None, self.describe(context).await?));
+            return Ok((None, self.preview(context).await?));
         }
         let parameters = Arc::new(super::parameters::schema(&context, sql).await?);
         let fields = parameters.fields().iter();
@@ -166,10 +170,24 @@ impl Handle {
             )]))
         };
         let result = trial
-            .describe(context)
+            .preview(context)
             .await
             .unwrap_or_else(|_| Some(unknown()));
         Ok((Some(parameters), result))
+    }
+
+    /// As [`Self::describe`], but a current read waits only if it lacks a table or a column. Its execution waits anyway.
+    async fn preview(&self, context: Context) -> Result<Option<SchemaRef>> {
+        let without_wait = Context {
+            skips_wait: true,
+            ..context.clone()
+        };
+        match self.describe(without_wait).await {
+            Err(error) if matches!(error.code(), Code::TableNotFound | Code::UnknownColumn) => {
+                self.describe(context).await
+            }
+            described => described,
+        }
     }
 
     /// One handle for each row of parameters, or this one if the client sends none.
@@ -213,10 +231,14 @@ impl Handle {
         {
             return Err(
                 unsupported("keeping USE or a temporary view between Flight SQL calls").with_hint(
-                    "send it in one call with the statements that need it, separated by semicolons",
+                    "send it in one call with the statements that need it, separated by semicolons; for \
+                     tidegate.readConsistency, you can also send the header tidegate-read-consistency",
                 ),
             );
         }
+        let asks_anew =
+            self.consistency.is_none() && context.consistency == ReadConsistency::Current;
+        context.skips_wait |= self.is_planned && !asks_anew;
         if let Some(name) = &self.consistency {
             context.consistency = name.parse()?;
         }

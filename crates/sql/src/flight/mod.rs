@@ -108,7 +108,7 @@ impl FlightSql for Service {
                 ),
                 Some(handle) => {
                     let (schema, handle) = match handle.describe(context.clone()).await? {
-                        Some(schema) => (schema, handle.with_consistency(context.consistency)),
+                        Some(schema) => (schema, handle.planned_with(context.consistency)),
                         None => {
                             let result = collect(handle.run(context).await?).await?;
                             (result.schema(), Handle::finished(&result)?)

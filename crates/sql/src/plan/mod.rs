@@ -125,6 +125,31 @@ impl<'a> Planner<'a> {
         })
     }
 
+    /// Plans a query that writes nothing, at the versions that `tidegate.readConsistency` chooses.
+    pub(crate) async fn for_reading(
+        context: &'a Context,
+        query: &Fragment,
+    ) -> Result<(Self, LogicalPlan)> {
+        let mut consistent = context.consistent_read().await?;
+        loop {
+            let mut planner = Self::open(context).await?;
+            planner.consistent = consistent;
+            let plan = planner.query(query).await;
+            consistent = planner.consistent.take();
+
+            // All tables of a mirror must come from one state, so one that was not ready starts the choice again.
+            if let (Err(error), Some(read)) = (&plan, &mut consistent)
+                && Box::pin(read.retry(error)).await
+            {
+                continue;
+            }
+            for warning in consistent.into_iter().flat_map(|read| read.warnings) {
+                context.warnings.add_once(warning);
+            }
+            return Ok((planner, plan?));
+        }
+    }
+
     pub(crate) fn query<'b>(
         &'b mut self,
         query: &'b Fragment,

@@ -75,8 +75,7 @@ pub(crate) async fn assign(context: &mut Context, assignment: Assignment) -> Res
             .between("SELECT CAST(", &format!(" AS {name})"))?,
         None => assignment.value.between("SELECT (", ")")?,
     };
-    let mut planner = Planner::open(context).await?;
-    let plan = planner.query(&query).await?;
+    let (planner, plan) = Planner::for_reading(context, &query).await?;
     let is_variant = *planner.result_schema(&plan)?.field(0).data_type() == VARIANT;
     let row = context
         .deadline

@@ -193,7 +193,8 @@ impl Script {
                 session.read_consistency(),
                 Ok(None | Some(tidegate_change::ReadConsistency::Table))
             );
-            part.is_consistent = part.is_query && !is_default;
+            let reads = part.is_query || matches!(statement, Statement::Variable(_));
+            part.is_consistent = reads && !is_default;
             part.is_retryable = !statement.writes() || matches!(statement, Statement::Dml(_));
             self.steps.push(Step {
                 part: part.clone(),

@@ -271,24 +271,7 @@ impl Context {
     }
 
     async fn query(&self, query: Fragment, explain: bool) -> Result<Outcome> {
-        let mut consistent = self.consistent_read().await?;
-        let (planner, plan) = loop {
-            let mut planner = Planner::open(self).await?;
-            planner.consistent = consistent;
-            let plan = planner.query(&query).await;
-            consistent = planner.consistent.take();
-            // All tables of a mirror must come from one state, so one that was not ready starts the choice again.
-            if plan.is_err()
-                && let Some(read) = &mut consistent
-                && read.retry().await
-            {
-                continue;
-            }
-            break (planner, plan?);
-        };
-        for warning in consistent.into_iter().flat_map(|read| read.warnings) {
-            self.warnings.add_once(warning);
-        }
+        let (planner, plan) = Planner::for_reading(self, &query).await?;
         let rows = if explain {
             planner.explain(&plan).await?
         } else if self.plans_only {

@@ -129,6 +129,15 @@ impl Session {
         let is_known = FIXED.iter().any(|(own, _)| *own == key)
             || OF_DEFINITIONS.iter().any(|(name, _)| *name == key)
             || [EVOLVES_SCHEMA, SUBSTITUTES, CHECKS_RETENTION].contains(&key);
+        if key != READ_CONSISTENCY
+            && key
+                .replace(['_', '-'], "")
+                .eq_ignore_ascii_case(READ_CONSISTENCY)
+        {
+            return format!(
+                "warning: the setting {key} has no effect; did you mean {READ_CONSISTENCY}?"
+            );
+        }
         match key.starts_with("spark.") || key.starts_with("pipelines.") {
             true if !is_known => format!("warning: the setting {key} has no effect"),
             _ => format!("set {key}"),
