@@ -9,6 +9,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata};
 use tidegate_delta::stored::OnReplacement;
 use tidegate_delta::{Domain, TableDefinition, TableSnapshot, properties};
+use tidegate_iceberg::downgrade_warning;
 
 use super::submit::{BatchRequest, resolved_spec};
 use super::watermark;
@@ -120,21 +121,26 @@ impl Coordinator {
         Ok(base)
     }
 
-    /// Adds the [`RewriteFeed`] of a batch that replaces its table's files.
+    /// Adds the [`RewriteFeed`] of a batch that replaces its table's files, and the warning about its new definition.
     pub(crate) async fn add_replacement_feed(
         &self,
         open: &OpenTry<'_>,
         base: &StartingVersion,
         manifest: &mut Manifest,
     ) -> Result<()> {
-        if !base
-            .actions
-            .iter()
-            .any(|action| matches!(action, Action::Remove(_)))
-        {
+        if base.actions.is_empty() || open.table.head.is_none() {
             return Ok(());
         }
         let before = self.cluster.head_snapshot(open.id, open.table).await?;
+        let earlier = resolved_spec(&open.table.name, &before)?.spec;
+        let later = resolved_spec(&open.table.name, &base.snapshot)?.spec;
+        manifest
+            .warnings
+            .extend(downgrade_warning(&earlier, &later));
+        if before.files.is_empty() {
+            return Ok(());
+        }
+
         let after = base
             .snapshot
             .advance(base.snapshot.version.next(), &manifest.actions)?;
