@@ -263,13 +263,36 @@ impl Client {
         spec: &str,
         sources: &[String],
     ) -> Result<v1::DiscoverPipelineResponse> {
+        self.inspect_source(&v1::DiscoverPipelineRequest {
+            spec: spec.to_owned(),
+            sources: sources.to_vec(),
+            sample: false,
+        })
+        .await
+    }
+
+    /// As [`Self::plan_pipeline`], but from the latest records of a Kafka source.
+    ///
+    /// # Errors
+    /// As for [`Self::discover_pipeline`].
+    pub async fn sample_pipeline(&self, spec: &str) -> Result<v1::DiscoverPipelineResponse> {
+        self.inspect_source(&v1::DiscoverPipelineRequest {
+            spec: spec.to_owned(),
+            sources: Vec::new(),
+            sample: true,
+        })
+        .await
+    }
+
+    async fn inspect_source(
+        &self,
+        message: &v1::DiscoverPipelineRequest,
+    ) -> Result<v1::DiscoverPipelineResponse> {
         let response = self.call(Repeat::WhenNotDone, |channel| async move {
-            let message = v1::DiscoverPipelineRequest {
-                spec: spec.to_owned(),
-                sources: sources.to_vec(),
-            };
             let mut service = pipeline_service(channel);
-            service.discover_pipeline(self.request(message)).await
+            service
+                .discover_pipeline(self.request(message.clone()))
+                .await
         });
         Ok(response.await?.into_inner())
     }

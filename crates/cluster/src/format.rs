@@ -372,6 +372,24 @@ impl Feature {
         protocol: 11,
     };
 
+    /// An older node cannot parse these settings.
+    pub const KAFKA_TOKENS: Self = Self {
+        name: "Kafka sources with OAuth, MSK IAM or Glue's schema registry",
+        protocol: 11,
+    };
+
+    /// An older node would quarantine the records, and an older worker would ignore their types.
+    pub const PROTOBUF: Self = Self {
+        name: "Protobuf records",
+        protocol: 11,
+    };
+
+    /// An older worker fails on the events, and skips their tombstones.
+    pub const DOCUMENTS: Self = Self {
+        name: "tables of MongoDB documents",
+        protocol: 11,
+    };
+
     /// Checks that a cluster with this active protocol has all features that a spec uses.
     ///
     /// # Errors
@@ -400,6 +418,9 @@ impl Feature {
         }
         if !spec.mask.is_empty() || spec.mask_secret.is_some() {
             Self::ERASURES.require(active)?;
+        }
+        if spec.holds_documents() || spec.source.shard_key.is_some() {
+            Self::DOCUMENTS.require(active)?;
         }
         if !spec.cluster_by.is_empty() {
             Self::CLUSTER_BY.require(active)?;

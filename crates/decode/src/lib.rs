@@ -40,6 +40,7 @@ mod sample;
 mod scan;
 mod seen;
 mod syntax;
+pub mod transcode;
 mod type_text;
 
 pub use avro::{AvroSchema, avro_lines};

@@ -18,7 +18,7 @@ use crate::metadata::MetadataField;
 use crate::names::{ColumnNames, UnnamedField, same_name};
 use crate::options::FileOptions;
 use crate::order::OrderRules;
-use crate::{Findings, avro, debezium, flat, parquet_file};
+use crate::{Findings, debezium, flat, parquet_file, transcode};
 
 /// How the events of a table are decoded.
 #[derive(Debug)]
@@ -212,7 +212,10 @@ impl DecodePlan {
         }
         match (&chunk.content, self.envelope) {
             (Content::Lines(bytes) | Content::Records(bytes), Envelope::Flat)
-                if avro::is_transcoded(bytes, matches!(chunk.content, Content::Records(_))) =>
+                if transcode::is_transcoded(
+                    bytes,
+                    matches!(chunk.content, Content::Records(_)),
+                ) =>
             {
                 debezium::decode_lines(self, chunk, bytes)
             }

@@ -58,7 +58,7 @@ pub use reader::key_ranges::KeyRangeInfo;
 pub use reader::tickets::{Opened, open as open_ticket};
 pub use spool::{RangeReader, RangeWriter, StagedRange};
 pub use storage::StorageMeter;
-pub use stores::RemoteStores;
+pub use stores::{Presigning, RemoteStores};
 pub use tidegate_apply::Guard;
 pub use tidegate_apply::erasure::Search as ErasureSearch;
 pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Limits, TableCheck};
@@ -67,6 +67,7 @@ pub use tidegate_cluster::coordinator::RefreshMetrics;
 pub use tidegate_cluster::metadata::ProducerSequence;
 pub use tidegate_cluster::{ConflictCounts, Restored, VacuumReport};
 pub use tidegate_decode::FileFormat;
+pub use tidegate_iceberg::Glue;
 pub use tidegate_iceberg::{
     CatalogKind, CatalogStatus, Status as IcebergStatus, downgrade_warning,
     rest::split as iceberg_name,

@@ -23,7 +23,7 @@ use tidegate_change::Result;
 use tidegate_engine::RangeWriter;
 
 pub use commands::clean::clean;
-pub use commands::discover::{discover, discover_with_plan};
+pub use commands::discover::{discover, discover_with_plan, sample_with_plan};
 pub use commands::manage::{create, create_caught_up, names, remove, stored_names};
 pub use commands::notify::send_test_alert;
 pub use commands::run::{run, run_once};

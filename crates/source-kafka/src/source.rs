@@ -47,8 +47,8 @@ impl KafkaSource {
         }
     }
 
-    fn connect(&self, session: &Session) -> Result<Kafka> {
-        Kafka::connect(&session.host, &session.spec, &self.spec)
+    fn connect<'a>(&'a self, host: &'a Host, spec: &'a StreamSpec) -> BoxFuture<'a, Result<Kafka>> {
+        Box::pin(Kafka::connect(host, spec, &self.spec))
     }
 
     /// Two connectors can give their tables the same names, so only the same topic is the same source.
@@ -66,7 +66,7 @@ impl KafkaSource {
 
     async fn follow(&self, session: &mut Session) -> Result<()> {
         session.set_origin(self.origin());
-        let kafka = self.connect(session)?;
+        let kafka = self.connect(&session.host, &session.spec).await?;
         Box::pin(log::run(session, &kafka)).await
     }
 
@@ -74,7 +74,10 @@ impl KafkaSource {
         let mut kept = self.lag_broker.lock().await;
         let broker = match kept.take() {
             Some(broker) => broker,
-            None => self.connect(session)?.into_broker(),
+            None => self
+                .connect(&session.host, &session.spec)
+                .await?
+                .into_broker(),
         };
         let extent = kafka::probe(&session.host, &broker).await?;
         *kept = Some(broker);
@@ -89,7 +92,7 @@ impl KafkaSource {
         request: &v1::SeekPipelineRequest,
         by: Option<&str>,
     ) -> Result<Vec<v1::PipelineMove>> {
-        let kafka = self.connect(session)?;
+        let kafka = self.connect(&session.host, &session.spec).await?;
         let moves = Box::pin(log::seek(session, &kafka, request)).await?;
         session.note(history::seek(session.host.now_ms(), request, &moves, by));
         session.save_events().await?;
@@ -110,6 +113,10 @@ impl Section for KafkaSource {
         check_event_format(format)?;
         self.spec.validate()
     }
+
+    fn uses_tokens(&self) -> bool {
+        self.spec.uses_tokens()
+    }
 }
 
 impl Source for KafkaSource {
@@ -129,7 +136,15 @@ impl Source for KafkaSource {
         host: &'a Host,
         spec: &'a StreamSpec,
     ) -> BoxFuture<'a, Result<Inventory>> {
-        Box::pin(kafka::inventory(host, spec, &self.spec))
+        Box::pin(async move { self.connect(host, spec).await?.inventory().await })
+    }
+
+    fn sample<'a>(
+        &'a self,
+        host: &'a Host,
+        spec: &'a StreamSpec,
+    ) -> BoxFuture<'a, Result<Inventory>> {
+        Box::pin(async move { self.connect(host, spec).await?.sample().await })
     }
 
     fn measure<'a>(

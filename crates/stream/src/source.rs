@@ -35,6 +35,15 @@ pub trait Source: Section {
         spec: &'a StreamSpec,
     ) -> BoxFuture<'a, Result<Inventory>>;
 
+    /// As [`Self::discover`], but a source with many records may read only its latest ones.
+    fn sample<'a>(
+        &'a self,
+        host: &'a Host,
+        spec: &'a StreamSpec,
+    ) -> BoxFuture<'a, Result<Inventory>> {
+        self.discover(host, spec)
+    }
+
     /// Measures the lag of a paused pipeline, without reading any records.
     ///
     /// It sets each table's lag in the session, which is read-only. `updated` is the checkpoint that will be saved, and

@@ -1,7 +1,9 @@
-"""A mock Kafka cluster, and pipelines that run in the background."""
+"""A mock Kafka cluster and schema registry, and pipelines that run in the background."""
 
 import json
 import subprocess
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from pipeline_events import Database
@@ -33,6 +35,26 @@ class MockKafka:
 @pytest.fixture
 def kafka():
     return MockKafka()
+
+
+@pytest.fixture
+def registry():
+    """Serves `schemas` by path, to the requests whose headers it `admits`."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            server.requests.append(self.path)
+            found = 200 if self.path in server.schemas else 404
+            self.send_response(503 if server.is_down else found if server.admits(self.headers) else 401)
+            self.end_headers()
+            self.wfile.write(json.dumps(server.schemas.get(self.path, {"error_code": 40403})).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.url, server.requests, server.is_down = f"http://127.0.0.1:{server.server_port}", [], False
+        server.schemas, server.admits = {}, lambda headers: True
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        yield server
+        server.shutdown()
 
 
 @pytest.fixture

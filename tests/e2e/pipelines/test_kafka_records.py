@@ -3,9 +3,7 @@
 import io
 import itertools
 import json
-import threading
 import uuid
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import fastavro
 import pytest
@@ -25,7 +23,7 @@ SCHEMAS = {
     "/schemas/ids/1": {"schema": json.dumps(KEY)},
     "/schemas/ids/2": {"schema": json.dumps(ENVELOPE)},
     "/schemas/ids/3": {"schema": '{"type":"object"}', "schemaType": "JSON"},
-    "/schemas/ids/4": {"schema": "message Value {}", "schemaType": "PROTOBUF"},
+    "/schemas/ids/4": {"schema": "<schema/>", "schemaType": "XML"},
     f"/schemas/guids/{KEY_GUID}": {"schema": json.dumps(KEY)},
     f"/schemas/guids/{VALUE_GUID}": {"schema": json.dumps(ENVELOPE)},
 }
@@ -33,19 +31,9 @@ KEYED = [{"keys": ["id"]}]
 
 
 @pytest.fixture
-def registry():
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self):
-            server.requests.append(self.path)
-            self.send_response(503 if server.is_down else 200 if self.path in SCHEMAS else 404)
-            self.end_headers()
-            self.wfile.write(json.dumps(SCHEMAS.get(self.path, {"error_code": 40403})).encode())
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.url, server.requests, server.is_down = f"http://127.0.0.1:{server.server_port}", [], False
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        yield server
-        server.shutdown()
+def registry(registry):
+    registry.schemas |= SCHEMAS
+    return registry
 
 
 def avro(schema, datum):
@@ -68,7 +56,7 @@ def framed(change):
         (prefix(7) + b"\x02\x04hi", False, "set source.kafka.schema_registry"),
         (prefix(7) + b"\x02\x04hi", True, "the registry has no schema 7"),
         (prefix(2) + b"\x02", True, "schema 2: invalid Avro record"),
-        (prefix(4) + b"\x00\x08\x01", True, "found PROTOBUF"),
+        (prefix(4) + b"\x00\x08\x01", True, "found XML"),
     ],
 )
 def test_an_unreadable_value_is_an_invalid_event_of_its_topic(cli, kafka, db, registry, poison, has_registry, cause):

@@ -2,78 +2,23 @@
 
 import contextlib
 import json
-import os
-import shutil
 import subprocess
-import tempfile
 import time
-from pathlib import Path
 
-import pytest
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import (
     AclBinding,
     AclOperation,
     AclPermissionType,
-    AdminClient,
     NewPartitions,
     NewTopic,
     ResourcePatternType,
     ResourceType,
 )
+from kafka_servers import spawn, start_connector, start_postgres
 from pipeline_events import Database, events_applied, once, pipeline, rows, status
 
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "1000", "min.cleanable.dirty.ratio": "0"}
-
-
-class Broker:
-    def __init__(self, directory, ports):
-        self.directory, self.ports = directory, ports
-        self.settings = {"bootstrap.servers": f"127.0.0.1:{ports[0]}", "log_level": 0, "reconnect.backoff.max.ms": 500}
-
-    def start(self):
-        self.process = subprocess.Popen([Path(__file__).with_name("broker"), self.directory, *map(str, self.ports)])
-        self.admin = AdminClient(self.settings)
-        self.admin.list_topics(timeout=240)
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-
-    def send(self, topic, records, partition=0, producer=None, **options):
-        producer = Producer(self.settings) if producer is None else producer
-        for key, value in records:
-            producer.produce(topic, value and json.dumps(value), json.dumps(key), partition, **options)
-        assert producer.flush(120) == 0
-
-    def read(self, topic, partitions):
-        """The records that a topic still holds."""
-        options = {"group.id": "reader", "enable.partition.eof": True, "enable.auto.commit": False}
-        with contextlib.closing(Consumer(self.settings | options)) as consumer:
-            consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(partitions)])
-            records, ended = [], set()
-            while len(ended) < partitions:
-                record = consumer.poll(120)
-                if error := record.error():
-                    assert error.code() == KafkaError._PARTITION_EOF, error
-                    ended.add(record.partition())
-                else:
-                    records.append(record)
-            return records
-
-    def source(self, topic, **options):
-        kafka = {"brokers": [self.settings["bootstrap.servers"]], "topics": [topic]}
-        return {"format": "debezium", "kafka": kafka | options}
-
-
-@pytest.fixture(scope="module")
-def broker(tmp_path_factory, free_port):
-    broker = Broker(tmp_path_factory.mktemp("kafka"), [free_port() for _ in range(3)])
-    try:
-        broker.start()
-        yield broker
-    finally:
-        broker.kill()
 
 
 def test_aborted_and_open_transactions_are_not_read_and_markers_are_passed(cli, broker, eventually):
@@ -172,43 +117,6 @@ def test_a_table_that_was_behind_the_retention_of_deletes_is_warned(cli, broker,
     eventually(is_compacted, 300)
     once(cli, file)
     assert "COMPACTED_DELETES" in [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
-
-
-@pytest.fixture
-def stack():
-    with contextlib.ExitStack() as stack:
-        yield stack
-
-
-def spawn(stack, *command):
-    process = stack.enter_context(subprocess.Popen(command))
-    stack.callback(process.kill)
-    return process
-
-
-def start_postgres(stack, port):
-    directory = stack.enter_context(tempfile.TemporaryDirectory())
-    # PostgreSQL does not run as root.
-    user = "nobody" if os.geteuid() == 0 else None
-    if user:
-        shutil.chown(directory, user)
-    options = dict(user=user, cwd=directory, check=True, stdout=subprocess.DEVNULL)
-    subprocess.run(["initdb", "-N", "-A", "trust", "-U", "postgres", "-E", "UTF8", "data"], **options)
-    settings = f"-F -h 127.0.0.1 -p {port} -k {directory} -c wal_level=logical -c wal_sender_timeout=0"
-    subprocess.run(["pg_ctl", "-D", "data", "-l", "log", "-o", settings, "start"], **options)
-    stack.callback(subprocess.run, ["pg_ctl", "-D", "data", "-m", "immediate", "stop"], **options)
-    return f"postgresql://postgres@127.0.0.1:{port}/postgres"
-
-
-def start_connector(stack, broker, name, database_port, directory):
-    settings = (
-        f"name={name} topic.prefix={name} connector.class=io.debezium.connector.postgresql.PostgresConnector "
-        f"plugin.name=pgoutput database.hostname=127.0.0.1 database.port={database_port} database.user=postgres "
-        f"database.dbname=postgres provide.transaction.metadata=true offset.storage.file.filename={directory}/offsets "
-        "offset.flush.interval.ms=3000"
-    )
-    java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "KafkaConnector"]
-    return spawn(stack, *java, broker.settings["bootstrap.servers"], *settings.split())
 
 
 def test_pgbench_tables_equal_the_database_after_owner_kills_and_a_broker_restart(

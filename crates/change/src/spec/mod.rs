@@ -6,6 +6,7 @@
 
 pub mod alter;
 mod column_changes;
+pub mod documents;
 mod duration;
 mod expectations;
 pub mod layout;

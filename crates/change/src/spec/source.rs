@@ -100,6 +100,10 @@ impl TableSpec {
             ])
         {
             "operation_field, timestamp_field, before_field and after_field require source.format envelope"
+        } else if source.shard_key.is_some() && source.format != SourceFormat::Debezium {
+            "source.shard_key requires source.format debezium"
+        } else if source.shard_key.as_ref().is_some_and(Vec::is_empty) {
+            "source.shard_key is an empty list"
         } else if source.on_resnapshot.is_some() && !is_debezium {
             "source.on_resnapshot requires source.format debezium or debezium-flat"
         } else if source.on_resnapshot == Some(OnResnapshot::Sync)
@@ -150,6 +154,9 @@ pub struct SourceSpec {
     /// False to accept PostgreSQL deletes whose key looks like a filler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check_delete_keys: Option<bool>,
+    /// MongoDB: the fields of the collection's shard key, if an `_id` is unique only together with them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard_key: Option<Vec<String>>,
     /// DMS: the operation column, `Op` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub op_column: Option<String>,

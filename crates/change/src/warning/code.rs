@@ -163,6 +163,9 @@ crate::codes::documented_codes! {
     /// it, so its updates and deletes are not mirrored. It ends when the table is copied with an identity, or
     /// compared.
     NoReplicaIdentity = "NO_REPLICA_IDENTITY";
+    /// Debezium's Protobuf schema cannot express NULL, so NULL arrives as 0, false or an empty string. Set
+    /// `optional.for.nullables=true` on the connector's converters, and snapshot the table again.
+    NullsLost = "NULLS_LOST";
     /// A PostgreSQL `numeric` column without a precision is stored as a string, which sorts and compares as text. Choose
     /// its type with `mirror --numeric` or `source.postgres.numeric`.
     NumericAsString = "NUMERIC_AS_STRING";
@@ -209,7 +212,7 @@ crate::codes::documented_codes! {
     /// removal there can delete the Delta log. The warning ends when `iceberg_location` is set.
     SharedIcebergLocation = "SHARED_ICEBERG_LOCATION";
     /// Several source tables share a key without `_source_table`, so rows with equal keys overwrite each other. See
-    /// tenants.
+    /// tenants. For a MongoDB collection, one `_id` was inserted twice without a delete.
     SharedKey = "SHARED_KEY";
     /// A declared column is missing, and an undeclared one has almost its name.
     SimilarColumn = "SIMILAR_COLUMN";

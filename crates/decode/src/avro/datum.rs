@@ -1,12 +1,9 @@
 //! Avro's binary encoding, written out as JSON.
 
 use tidegate_change::json::write_string;
-use tidegate_change::text::{binary, time};
 
 use super::schema::Encoding;
-
-/// Longest record as JSON. An array of nulls takes no input, so the input's length is no bound.
-const JSON_BYTES_MAX: usize = 64 << 20;
+use crate::transcode::{JSON_BYTES_MAX, close, write_bytes, write_float, write_instant};
 
 /// Why bytes are not a value of their schema.
 #[derive(Debug)]
@@ -76,7 +73,10 @@ impl<'a> Datum<'a> {
             Encoding::Boolean if self.array()? == [0] => out.extend(b"false"),
             Encoding::Boolean => out.extend(b"true"),
             Encoding::Long => out.extend(self.long()?.to_string().as_bytes()),
-            Encoding::Instant(per_second) => write_instant(self.long()?, *per_second, out),
+            Encoding::Instant(per_second) => {
+                let unit = i128::from(1_000_000_000 / per_second);
+                write_instant(i128::from(self.long()?) * unit, out);
+            }
             Encoding::Float => write_float(f32::from_le_bytes(self.array()?), out),
             Encoding::Double => write_float(f64::from_le_bytes(self.array()?), out),
             Encoding::Bytes => write_bytes(self.sized()?, out),
@@ -142,38 +142,4 @@ impl<'a> Datum<'a> {
         close(if is_map { b'}' } else { b']' }, out);
         Ok(())
     }
-}
-
-fn close(bracket: u8, out: &mut Vec<u8>) {
-    out.pop_if(|last| *last == b',');
-    out.push(bracket);
-}
-
-fn write_float(value: impl std::fmt::Debug, out: &mut Vec<u8>) {
-    match format!("{value:?}").as_str() {
-        "NaN" => write_string("NaN", out),
-        "inf" => write_string("Infinity", out),
-        "-inf" => write_string("-Infinity", out),
-        number => out.extend(number.as_bytes()),
-    }
-}
-
-fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
-    out.push(b'"');
-    binary::write_base64(bytes, out);
-    out.push(b'"');
-}
-
-fn write_instant(value: i64, per_second: i64, out: &mut Vec<u8>) {
-    let nanos = i128::from(value) * i128::from(1_000_000_000 / per_second);
-    let Ok(Ok(micros)) = i64::try_from(nanos.div_euclid(1000)).map(time::timestamp_in_range) else {
-        // Read as unrepresentable (R-K9).
-        return write_string(if value < 0 { "-infinity" } else { "infinity" }, out);
-    };
-    out.push(b'"');
-    time::write_timestamp(micros, false, out);
-    if let rest @ 1.. = nanos.rem_euclid(1000) {
-        out.extend(format!("{rest:03}").as_bytes());
-    }
-    out.extend(b"Z\"");
 }

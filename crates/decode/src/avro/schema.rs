@@ -6,11 +6,8 @@ use serde_json::{Value, json};
 use tidegate_change::{Code, Error, Result};
 
 use super::datum::{Datum, Invalid};
+use crate::transcode::{BinaryFormat, TYPES_MAX};
 
-/// The start of every transcoded record.
-pub(super) const LINE_START: &str = r#"{"schema":{"origin":"avro","#;
-/// Most types in a schema after named types are expanded.
-const TYPES_MAX: usize = 1 << 16;
 /// Deepest nesting of a schema.
 const NESTING_MAX: usize = 64;
 
@@ -72,11 +69,9 @@ impl AvroSchema {
             .chain([&schema])
             .for_each(|schema| parser.define(schema, ""));
         let root = parser.parse(&schema, "", 0)?;
-        let connect = root.connect.to_string();
-        let members = connect.strip_prefix('{').unwrap_or(&connect);
         Ok(Self {
             encoding: root.encoding,
-            prefix: format!("{LINE_START}{members},\"payload\":"),
+            prefix: BinaryFormat::Avro.line_prefix(&root.connect),
         })
     }
 

@@ -3,6 +3,7 @@ use std::io::{Cursor, Read as _};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::transcode::is_transcoded;
 
 const SCHEMA: &str = r#"{"type":"array","items":"long"}"#;
 /// A block with its size, then one without.

@@ -16,6 +16,9 @@ mod object;
 mod table_filter;
 mod tabular;
 
+use std::sync::Arc;
+
+use tidegate_change::Error;
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::{OnInvalid, ResolvedSpec, SourceFormat, SourceSpec};
 use tidegate_change::text::time;
@@ -41,6 +44,10 @@ pub(crate) struct ChangeFormat {
     pub(crate) sequence_by: Vec<String>,
     /// Whether invalid events are quarantined.
     pub(crate) quarantines: bool,
+    /// Whether the table has the key of a MongoDB collection.
+    pub(crate) holds_documents: bool,
+    /// Why the table cannot take the events of a MongoDB collection.
+    pub(crate) documents_refusal: Option<Arc<Error>>,
     /// The cells of a DMS change file without a header; empty for other formats.
     dms_cells: Vec<String>,
 }
@@ -55,6 +62,8 @@ impl ChangeFormat {
                 .as_ref()
                 .map(|tables| TableFilter::new(tables.names())),
             quarantines: spec.spec.on_invalid == OnInvalid::Quarantine,
+            holds_documents: spec.spec.holds_documents(),
+            documents_refusal: spec.spec.check_documents().err().map(Arc::new),
             dms_cells: Vec::new(),
             rules: OrderRules::default(),
             sequence_by: spec

@@ -11,6 +11,7 @@ use super::avro_json::{is_flattened_avro_json, plain_line};
 use super::folding::Shapes;
 use super::image::is_document;
 use super::key_change::FirstHalf;
+use super::mongodb::Inserts;
 use super::record::{Known, Record};
 use super::schema::{Described, Schemas};
 use super::source_block::{SourceBlock, plain, whole};
@@ -58,6 +59,7 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         tracker: Tracker::new(&plan.change.rules, &file),
         rewrites_deletes: false,
         has_checked_key: false,
+        inserts: Inserts::default(),
     };
     let has_wrappers = format == SourceFormat::DebeziumFlat
         && memchr::memmem::find(bytes, b"{\"string\"").is_some();
@@ -130,11 +132,12 @@ pub(crate) struct Decoder<'p> {
     /// Topic, partition and next offset.
     offsets: Vec<(String, i64, i64)>,
     pub(super) partitions: Partitions,
-    tables: Tables<'p>,
+    pub(super) tables: Tables<'p>,
     pub(crate) tracker: Tracker<'p>,
     /// Whether flattened rows have `__deleted`, so that tombstones are redundant.
     pub(crate) rewrites_deletes: bool,
     pub(super) has_checked_key: bool,
+    pub(super) inserts: Inserts,
 }
 
 impl Decoder<'_> {
@@ -179,7 +182,10 @@ impl Decoder<'_> {
         }
         self.note_offset(&record);
         if record.is_null {
-            return self.add_null(&record, place);
+            return match self.plan.change.holds_documents {
+                true => self.add_document_tombstone(record, place),
+                false => self.add_null(&record, place),
+            };
         }
         if record.is_avro_json() {
             return self.add_avro_json(line, place);
@@ -205,6 +211,9 @@ impl Decoder<'_> {
             );
             return Ok(());
         };
+        if plain(source.connector) == Some("mongodb") {
+            return self.add_document(record, operation, place);
+        }
         let entry = record.entry(operation);
         if entry.is_none() && self.tables.select(source).is_taken() {
             self.check_connector(source, place)?;
@@ -239,22 +248,14 @@ impl Decoder<'_> {
 
     /// Reports a connector none of whose events can be applied.
     fn check_connector(&mut self, source: &SourceBlock<'_>, place: Place) -> Result<()> {
-        let (connector, code, hint) = match plain(source.connector) {
-            Some(name @ "mongodb") => (
-                name,
-                Code::InvalidRecord,
-                "flatten its events with ExtractNewDocumentState, and use format debezium-flat with sequence_by",
-            ),
-            Some(name) if self.plan.change.sequence_by.is_empty() => (
-                name,
-                Code::NullSequence,
-                "positions are known for postgresql, mysql, mariadb, sqlserver, db2 and oracle; for other connectors \
-                 set sequence_by, for example to _source_offset",
-            ),
-            _ => return Ok(()),
+        let connector = plain(source.connector).filter(|_| self.plan.change.sequence_by.is_empty());
+        let Some(connector) = connector else {
+            return Ok(());
         };
+        let hint = "positions are known for postgresql, mysql, mariadb, sqlserver, db2, oracle and mongodb; for other \
+            connectors set sequence_by, for example to _source_offset";
         let problem = format!("unsupported Debezium connector {connector:?}");
-        if code == Code::NullSequence && self.plan.change.quarantines {
+        if self.plan.change.quarantines {
             self.warn(
                 WarningCode::UnknownConnector,
                 &format!("{problem}; {hint}"),
@@ -266,7 +267,7 @@ impl Decoder<'_> {
             "{} {place}, field source: {problem}",
             self.rows.source().file
         );
-        Err(Error::new(code, message).with_hint(hint))
+        Err(Error::new(Code::NullSequence, message).with_hint(hint))
     }
 
     pub(crate) fn warn(&mut self, code: WarningCode, message: &str, place: Place) {

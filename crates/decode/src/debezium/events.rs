@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use tidegate_change::source::{Place, SourceOperation};
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, WarningCode};
 
 use super::decoder::Decoder;
 use super::envelope::{envelope_value, source_table};
@@ -18,6 +18,9 @@ use crate::order::{LogEntry, Position};
 use crate::plan::DecodePlan;
 use crate::rows::{Cell, Event};
 use crate::scan::{Malformed, Raw, Scanned};
+
+const NULLS_LOST: &str = "the Protobuf schema has neither optional fields nor wrappers, so NULL arrives as 0, false or \
+    an empty string; set optional.for.nullables=true on the connector's converters, and snapshot the table again";
 
 /// What is common to the events of a record.
 struct Context<'r, 'a> {
@@ -69,7 +72,7 @@ impl Decoder<'_> {
         if !is_own {
             return Ok(());
         }
-        let Ok(binding) = self.binding(record) else {
+        let Ok(binding) = self.binding(record, place) else {
             self.rows
                 .refuse_field(place, Some("schema"), "failed to parse the row's schema");
             return Ok(());
@@ -145,7 +148,7 @@ impl Decoder<'_> {
     }
 
     /// The types of a record's row, where it has a schema that tells them.
-    fn binding(&mut self, record: &Record<'_>) -> Scanned<Option<Arc<Binding>>> {
+    fn binding(&mut self, record: &Record<'_>, place: Place) -> Scanned<Option<Arc<Binding>>> {
         let Some(schema) = self.values.current().filter(|_| record.has_schema) else {
             return Ok(None);
         };
@@ -156,7 +159,11 @@ impl Decoder<'_> {
         };
         if !schema.reported {
             schema.reported = true;
+            let lacks_nulls = schema.lacks_nulls();
             binding.report(&mut self.fields);
+            if lacks_nulls && self.plan.change.source.format != SourceFormat::Flat {
+                self.warn(WarningCode::NullsLost, NULLS_LOST, place);
+            }
         }
         Ok(Some(binding))
     }

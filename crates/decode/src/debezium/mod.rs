@@ -6,6 +6,7 @@
 //!   `image`: rows and keys by column.
 //! - `envelope`: metadata columns; `tombstone`: records without a value; `avro_json`: Avro printed as JSON.
 //! - `tables`: `source.table`; `identity`: keys that deletes lack; `placeholder`: unavailable values (R-K6).
+//! - `mongodb`: the events of MongoDB's connector, which hold documents as text.
 
 mod avro_json;
 mod decoder;
@@ -15,6 +16,7 @@ mod folding;
 mod identity;
 mod image;
 mod key_change;
+mod mongodb;
 mod placeholder;
 mod record;
 mod schema;

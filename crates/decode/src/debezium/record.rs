@@ -24,6 +24,9 @@ pub(crate) struct Record<'a> {
     pub(crate) op: Option<Raw<'a>>,
     pub(crate) before: Option<RowFields<'a>>,
     pub(crate) after: Option<RowFields<'a>>,
+    /// The values of `before` and `after`, if they are neither objects nor null.
+    pub(crate) before_text: Option<Raw<'a>>,
+    pub(crate) after_text: Option<Raw<'a>>,
     pub(crate) source: Option<SourceBlock<'a>>,
     pub(crate) transaction: Option<Raw<'a>>,
     pub(crate) ts_ms: Option<Raw<'a>>,

@@ -12,6 +12,7 @@ use crate::column::{Column, TextRules};
 use crate::findings::FieldOrder;
 use crate::plan::DecodePlan;
 use crate::scan::{Raw, Scanned, Scanner};
+use crate::transcode::BinaryFormat;
 
 /// Most schemas that are remembered; a mixed source has a few per table.
 const SCHEMAS_MAX: usize = 64;
@@ -119,6 +120,14 @@ pub(crate) struct KnownSchema {
     pub(crate) row: RowSchema,
     /// Whether what it says beyond the plan was told.
     pub(crate) reported: bool,
+}
+
+impl KnownSchema {
+    /// Whether its producer writes NULL as a type's zero value.
+    pub(crate) fn lacks_nulls(&self) -> bool {
+        self.text
+            .starts_with(BinaryFormat::ProtobufWithoutNulls.schema_start())
+    }
 }
 
 /// The schemas met so far, the last one used first.

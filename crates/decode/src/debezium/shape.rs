@@ -56,8 +56,8 @@ pub(super) enum Step {
     RowStart,
     /// The open row ends, and is this one.
     RowEnd(RowPlace),
-    /// No object where a row would be.
-    NoRow(RowPlace),
+    /// No object where a row would be. MongoDB's connector has the document as text there, which is kept.
+    NoRow(RowPlace, RecordPlace),
     /// The source block opens.
     SourceStart,
     /// No object where the value would be: null, or text that holds it.
@@ -158,9 +158,9 @@ impl Shape {
                     }
                     scanner.value().ok()?;
                 }
-                Step::NoRow(_) | Step::Wrapped if scanner.peek() == Some(b'{') => return None,
-                Step::NoRow(place) => {
-                    scanner.value().ok()?;
+                Step::NoRow(..) | Step::Wrapped if scanner.peek() == Some(b'{') => return None,
+                Step::NoRow(place, text) => {
+                    *text(record) = unless_null(scanner.value().ok()?);
                     *place(record) = None;
                 }
                 Step::Wrapped => record.take_wrapped(scanner.value().ok()?),
@@ -246,13 +246,16 @@ impl<'l> Learner<'l> {
             let step = match name {
                 "schema" if is_object => Step::Schema,
                 "before" | "after" => {
-                    let place: RowPlace = match name {
-                        "before" => |record| &mut record.before,
-                        _ => |record| &mut record.after,
+                    let (place, text): (RowPlace, RecordPlace) = match name {
+                        "before" => (
+                            |record| &mut record.before,
+                            |record| &mut record.before_text,
+                        ),
+                        _ => (|record| &mut record.after, |record| &mut record.after_text),
                     };
                     match is_object {
                         true => return self.row(scanner, place),
-                        false => Step::NoRow(place),
+                        false => Step::NoRow(place, text),
                     }
                 }
                 "source" if is_object => return self.source(scanner),

@@ -33,6 +33,8 @@ pub(crate) struct SourceBlock<'a> {
     pub(crate) ssn: Option<Raw<'a>>,
     pub(crate) rs_id: Option<Raw<'a>>,
     pub(crate) server_id: Option<Raw<'a>>,
+    /// MongoDB: the number of the operation within its second.
+    pub(crate) ord: Option<Raw<'a>>,
     /// Number of the change in its transaction.
     pub(crate) ordinal: Option<Raw<'a>>,
 }
@@ -93,6 +95,7 @@ impl<'a> SourceBlock<'a> {
             "event_serial_no" => |block| &mut block.event_serial_no,
             "commit_scn" => |block| &mut block.commit_scn,
             "scn" => |block| &mut block.scn,
+            "ord" => |block| &mut block.ord,
             "ssn" => |block| &mut block.ssn,
             _ => return None,
         };

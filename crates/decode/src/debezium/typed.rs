@@ -22,6 +22,8 @@ pub(crate) fn append_typed(column: &mut Column, raw: Raw<'_>, source: &SourceTyp
         return Ok(());
     }
     match source {
+        // Its natural type is text too, so the next case would never end.
+        SourceType::Struct(members) if members.is_empty() => column.append_json(raw),
         SourceType::List(_) | SourceType::Map(_) | SourceType::Struct(_) if column.is_text() => {
             let natural = single(&source.natural(), |column| {
                 append_typed(column, raw, source)

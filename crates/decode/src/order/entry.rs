@@ -47,6 +47,8 @@ pub(crate) struct LogEntry<'a> {
     /// When the connector processed the event, by the connector's clock.
     pub(crate) processed_ms: Option<i64>,
     pub(crate) server: Option<i64>,
+    /// Whether the position is the producer's clock, which can go back.
+    pub(crate) is_clock: bool,
 }
 
 impl<'a> LogEntry<'a> {
@@ -63,6 +65,7 @@ impl<'a> LogEntry<'a> {
             commit_micros: None,
             processed_ms: None,
             server: None,
+            is_clock: false,
         }
     }
 

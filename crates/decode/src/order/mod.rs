@@ -5,6 +5,7 @@
 //! [`SourceState::advance`] derives the next rules. A batch that changes the rules is read again.
 
 mod deliveries;
+mod document_copies;
 mod entry;
 mod epochs;
 mod loads;

@@ -1,6 +1,7 @@
 //! Sources that date a change when its statement starts: Canal, and Maxwell without binlog positions.
 //!
-//! A statement that waits for a row lock then arrives after a change with a later date, and loses to it.
+//! A statement that waits for a row lock then arrives after a change with a later date, and loses to it. So does a change
+//! from Debezium's MongoDB connector after its clock was set back.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -36,6 +37,7 @@ impl DatedChange {
             (PositionKind::Maxwell, [Null, _, Number(ts), Number(xid), _]) => [ts, xid],
             (PositionKind::Maxwell, [Null, _, Number(time), ..])
             | (PositionKind::Canal, [Number(time), ..]) => [time, 0],
+            (_, [Number(time), ..]) if entry.is_clock => [time, 0],
             _ => return None,
         };
         Some(Self {

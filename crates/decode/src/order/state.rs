@@ -6,6 +6,7 @@ use tidegate_change::spec::{OnReset, OnResnapshot, OneOrMany, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 
 use super::deliveries::{Continuation, Recent};
+use super::document_copies::DocumentCopies;
 use super::entry::{Offset, stored_offset};
 use super::epochs::{Boundary, Epoch, Point, Span, is_large_fall};
 use super::loads::Loads;
@@ -94,6 +95,8 @@ pub struct SourceState {
     full_load_ms: Option<i64>,
     #[serde(skip_serializing_if = "is_default")]
     segments: Loads,
+    #[serde(skip_serializing_if = "is_default")]
+    copies: DocumentCopies,
 }
 
 /// The outcome of reading a batch.
@@ -222,6 +225,8 @@ impl SourceState {
             state.rules.exact_table.clone_from(&spec.source.table);
         }
         let mut warnings = Vec::from_iter(state.add_loads(batch));
+        let is_accepted = spec.source.on_resnapshot == Some(OnResnapshot::Upsert);
+        warnings.extend(state.copies.advance(&batch.copies).filter(|_| !is_accepted));
         for rows in &batch.snapshots {
             if state.rules.snapshot(rows.snapshot.offset).is_none() {
                 warnings.extend(state.add_snapshot(spec, rows, &self.early)?);

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::source::Place;
 
 use super::deliveries::{Deliveries, Delivery, Digests, Exception, StreamPlace};
+use super::document_copies::DocumentCopies;
 use super::entry::{LastCommit, LogEntry, Offset, Role};
 use super::epochs::{Point, Span};
 use super::loads::{Loads, name_of};
@@ -46,6 +47,8 @@ pub struct Observed {
     /// The earliest commit time of any event.
     #[serde(default)]
     pub(crate) earliest_ms: Option<i64>,
+    #[serde(default)]
+    pub(super) copies: DocumentCopies,
 }
 
 impl Observed {
@@ -59,6 +62,7 @@ impl Observed {
         self.add_time(next.earliest_ms);
         self.full_load_ms = self.full_load_ms.max(next.full_load_ms);
         self.loads.extend(&next.loads);
+        self.copies.extend(&next.copies);
         self.segments.extend(&next.segments);
         let between = self.dated.extend(next.dated);
         self.overtaken = self.overtaken.take().or(between).or(next.overtaken);
@@ -179,6 +183,9 @@ impl<'p> Tracker<'p> {
         'p: 'a,
     {
         self.observed.add_time(entry.time_ms());
+        if entry.is_clock {
+            self.observed.copies.extend(&DocumentCopies::of(entry));
+        }
         let mut position = self.log_position(entry, place);
         if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
             let delivery = self.delivery(entry, place, digests());

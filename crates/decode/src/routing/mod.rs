@@ -13,7 +13,7 @@ use std::fmt;
 use memchr::memmem::Finder;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
-use tidegate_change::spec::SourceFormat;
+use tidegate_change::spec::{SourceFormat, documents};
 
 pub use tombstones::{DumpedTombstones, Owners, TopicTables, is_delete};
 
@@ -281,6 +281,9 @@ pub fn key_columns(format: SourceFormat, record: &[u8]) -> Option<Vec<String>> {
                     .collect(),
             )
         }),
+        SourceFormat::Debezium if is_mongodb(&value) == Some(true) => {
+            Some(documents::KEYS.map(str::to_owned).into())
+        }
         // Debezium's topic router adds a field of its own to the key.
         _ => Some(
             in_key()?
@@ -289,6 +292,14 @@ pub fn key_columns(format: SourceFormat, record: &[u8]) -> Option<Vec<String>> {
                 .collect(),
         ),
     }
+}
+
+/// Whether an envelope, with or without its schema, comes from MongoDB's connector.
+fn is_mongodb(value: &str) -> Option<bool> {
+    let outer = members(value)?;
+    let envelope = members(wrapped(&outer).unwrap_or(value))?;
+    let source = members(envelope.get("source")?.get())?;
+    Some(text(&source, "connector")? == "mongodb")
 }
 
 /// Collects the member names of an object in order.

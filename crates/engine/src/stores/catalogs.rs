@@ -87,7 +87,7 @@ impl RemoteStores {
     pub(crate) fn catalog(&self, kind: CatalogKind) -> Result<Arc<dyn Catalog>> {
         let (iceberg, unity) = (&self.catalogs.iceberg, &self.catalogs.unity);
         Ok(match kind {
-            CatalogKind::Glue => Arc::new(self.glue()?),
+            CatalogKind::Glue => Arc::new(self.glue(None)?),
             CatalogKind::Iceberg => Arc::new(IcebergRest::new(api(
                 iceberg,
                 kind,
@@ -97,13 +97,19 @@ impl RemoteStores {
         })
     }
 
-    /// A client of AWS Glue, with the region and credentials of S3.
-    fn glue(&self) -> Result<Glue> {
-        let (credentials, region) = self.aws_identity()?;
-        let region = region.ok_or_else(|| {
-            invalid("Glue: no AWS region is configured".into())
-                .with_hint("set AWS_REGION or stores.s3.region")
-        })?;
+    /// A client of AWS Glue, with the credentials of S3 and by default its region.
+    ///
+    /// # Errors
+    /// If the configuration is invalid, or has no region.
+    pub fn glue(&self, region: Option<&str>) -> Result<Glue> {
+        let (credentials, default_region) = self.aws_identity()?;
+        let region = region
+            .map(str::to_owned)
+            .or(default_region)
+            .ok_or_else(|| {
+                invalid("Glue: no AWS region is configured".into())
+                    .with_hint("set AWS_REGION or stores.s3.region")
+            })?;
         let variables = ["AWS_ENDPOINT_URL_GLUE", "AWS_ENDPOINT_URL"].map(std::env::var);
         let custom = variables.into_iter().flatten().find(|url| !url.is_empty());
         let suffix = if region.starts_with("cn-") { ".cn" } else { "" };

@@ -17,6 +17,7 @@ mod endpoint;
 mod keys;
 mod metered;
 mod objects;
+mod presign;
 mod quirks;
 mod remote;
 mod settings;
@@ -30,6 +31,7 @@ pub use keys::{intended_name, path_of_key};
 pub(crate) use metered::{metered, metered_for_table};
 pub use objects::ListedObject;
 pub(crate) use objects::objects_at;
+pub use presign::Presigning;
 pub use remote::RemoteStores;
 
 /// Commands log the warnings of this target too.

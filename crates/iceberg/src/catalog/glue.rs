@@ -89,7 +89,11 @@ impl Glue {
         }
     }
 
-    async fn call(&self, action: &str, body: &Value) -> Result<Value> {
+    /// Calls an action of the API.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `PERMISSION_DENIED`, `COMMIT_CONFLICT` or `UNAVAILABLE`.
+    pub async fn call(&self, action: &str, body: &Value) -> Result<Value> {
         let credential = self.credentials.get_credential().await.map_err(|e| {
             Error::new(
                 Code::PermissionDenied,

@@ -10,6 +10,7 @@ use tidegate_rpc::v1;
 use tidegate_stream::host::Host;
 use tidegate_stream::run::Failure;
 use tidegate_stream::session::Session;
+use tidegate_stream::source::Inventory;
 use tidegate_stream::spec::{StreamSpec, Target};
 
 use super::plan::Planner;
@@ -23,7 +24,25 @@ pub async fn discover_with_plan(
     host: &Host,
     spec: &PipelineSpec,
 ) -> Result<v1::DiscoverPipelineResponse> {
-    let inventory = source_of(spec).discover(host, spec).await?;
+    plan(host, spec, source_of(spec).discover(host, spec).await?).await
+}
+
+/// As [`discover_with_plan`], but from the latest records of a Kafka source.
+///
+/// # Errors
+/// As for that function.
+pub async fn sample_with_plan(
+    host: &Host,
+    spec: &PipelineSpec,
+) -> Result<v1::DiscoverPipelineResponse> {
+    plan(host, spec, source_of(spec).sample(host, spec).await?).await
+}
+
+async fn plan(
+    host: &Host,
+    spec: &PipelineSpec,
+    inventory: Inventory,
+) -> Result<v1::DiscoverPipelineResponse> {
     let checkpoint = Box::pin(Session::starting_checkpoint(host, spec, empty_checkpoint())).await?;
     let mut spec = StreamSpec::clone(spec).keeping_names(checkpoint.created_tables());
     spec.note_sources(inventory.tables.keys());

@@ -87,10 +87,20 @@ fn check_protocol(spec: &StreamSpec, protocol: u32) -> Result<()> {
     if file.get("views").is_some() {
         Feature::TRIGGERED_VIEWS.require(protocol)?;
     }
-    let mut settings = file["tables"].as_array().into_iter().flatten();
-    let is_clustered = |fields: &Value| fields.get("cluster_by").is_some();
-    if is_clustered(&file["defaults"]) || settings.any(is_clustered) {
-        Feature::CLUSTER_BY.require(protocol)?;
+    if spec.source.uses_tokens() {
+        Feature::KAFKA_TOKENS.require(protocol)?;
+    }
+    let entries = file["tables"].as_array().into_iter().flatten();
+    for settings in entries.chain([&file["defaults"]]) {
+        for (field, feature) in [
+            ("/cluster_by", Feature::CLUSTER_BY),
+            ("/iceberg_version", Feature::ICEBERG_VERSIONS),
+            ("/source/shard_key", Feature::DOCUMENTS),
+        ] {
+            if settings.pointer(field).is_some() {
+                feature.require(protocol)?;
+            }
+        }
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use tidegate_stream::status::history;
 use tonic::{Request, Response, Status};
 
 use crate::commands::clean::clean;
-use crate::commands::discover::discover_with_plan;
+use crate::commands::discover::{discover_with_plan, sample_with_plan};
 use crate::commands::run::run;
 use crate::commands::seek::seek;
 use crate::commands::{manage, record, selection, verification, warnings};
@@ -341,7 +341,11 @@ impl PipelineApi {
         request: Request<v1::DiscoverPipelineRequest>,
     ) -> Reply<v1::DiscoverPipelineResponse> {
         let spec = parse(&request.get_ref().spec, &request.get_ref().sources)?;
-        let discovered = discover_with_plan(&self.host, &spec).await;
+        let discovered = if request.get_ref().sample {
+            Box::pin(sample_with_plan(&self.host, &spec)).await
+        } else {
+            Box::pin(discover_with_plan(&self.host, &spec)).await
+        };
         self.diagnostics.reply(discovered)
     }
 }

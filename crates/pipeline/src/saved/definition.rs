@@ -9,7 +9,7 @@ use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_engine::config::SecretPlace;
 use tidegate_stream::checkpoint::{parts, published};
 use tidegate_stream::host::Host;
-use tidegate_stream::spec::is_secret;
+use tidegate_stream::spec::{is_bare_login_module, is_secret};
 use url::Url;
 
 const MASK: &str = "REDACTED";
@@ -74,6 +74,7 @@ fn mask(name: &str, value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(|item| mask(name, item)),
         Value::Null => {}
         Value::String(text) if SecretPlace::parse(text).is_ok() => {}
+        Value::String(text) if is_bare_login_module(name, text) => {}
         _ if is_secret(name) || name == "token" => *value = MASK.into(),
         Value::String(text) => {
             if let Some(masked) = masked_url(text) {

@@ -15,9 +15,10 @@ use tidegate_stream::spec::pattern;
 
 pub(super) use crate::log::Partition;
 
-use super::client::{Client, REQUEST_TIMEOUT, Settings, topic_error};
+use super::client::{Client, Settings, topic_error};
 use super::native;
 use crate::log::{Extent, Offsets, Ranges};
+use crate::login::http::REQUEST_TIMEOUT;
 use crate::spec::KafkaSpec;
 
 /// How long the topics' compaction settings are cached.

@@ -12,10 +12,9 @@ use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 use tidegate_change::{Code, Error, Result};
 use tidegate_stream::spec::{invalid, is_secret, resolve};
 
-use crate::spec::{KafkaSpec, text_of};
+use super::sasl::{Renewal, TokenLogin};
+use crate::spec::KafkaSpec;
 
-/// Timeout of a request to a broker or a schema registry.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long dropping a client waits for it to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// What librdkafka allocates for a queued record besides its value, about.
@@ -59,10 +58,11 @@ fn default_to_system_cas(
 pub(super) struct Settings {
     config: ClientConfig,
     secrets: Vec<String>,
+    login: Option<Arc<TokenLogin>>,
 }
 
 impl Settings {
-    pub(super) fn new(pipeline: &str, spec: &KafkaSpec) -> Result<Self> {
+    pub(super) async fn new(pipeline: &str, spec: &KafkaSpec) -> Result<Self> {
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", spec.brokers.join(","))
@@ -76,9 +76,9 @@ impl Settings {
             .set("fetch.wait.max.ms", "100")
             .set("socket.keepalive.enable", "true");
         let mut secrets = Vec::new();
-        for (name, value) in &spec.properties {
-            let value = resolve(&text_of(value))
-                .map_err(|e| e.context(format!("Kafka property {name}")))?;
+        let (properties, login) = spec.split_properties()?;
+        for (name, value) in &properties {
+            let value = resolve(value).map_err(|e| e.context(format!("Kafka property {name}")))?;
             if is_secret(name) {
                 secrets.push(value.clone());
             }
@@ -87,7 +87,15 @@ impl Settings {
         let is_variable_set =
             |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         default_to_system_cas(&mut config, is_variable_set, Path::new(OPENSSL_DIRECTORY));
-        Ok(Self { config, secrets })
+        let login = match login {
+            Some(login) => Some(Arc::new(Box::pin(TokenLogin::start(login, spec)).await?)),
+            None => None,
+        };
+        Ok(Self {
+            config,
+            secrets,
+            login,
+        })
     }
 
     /// The settings of a reader that may hold so many bytes of fetched records, unless the user chose sizes.
@@ -117,7 +125,9 @@ impl Settings {
     pub(super) fn connect(&self) -> Result<Client> {
         let context = Context {
             secrets: self.secrets.clone(),
+            login: self.login.clone(),
             last_error: Mutex::default(),
+            login_error: Mutex::default(),
         };
         let consumer = self
             .config
@@ -133,6 +143,10 @@ impl Settings {
             })?;
         let consumer = Arc::new(consumer);
         Ok(Client {
+            _renewal: self
+                .login
+                .clone()
+                .map(|login| Renewal::start(login, &consumer)),
             _closer: Closer(Some(Arc::clone(&consumer))),
             consumer,
         })
@@ -160,13 +174,34 @@ fn redact(text: &str, secrets: &[String]) -> String {
 
 pub(super) struct Context {
     secrets: Vec<String>,
+    login: Option<Arc<TokenLogin>>,
     /// Why the last connection failed. Requests themselves only report a timeout.
     last_error: Mutex<Option<String>>,
+    /// Why the client has no valid token.
+    login_error: Mutex<Option<Error>>,
+}
+
+impl Context {
+    pub(super) fn note_login(&self, error: Option<Error>) {
+        *self
+            .login_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = error;
+    }
+
+    /// A broker's error can quote the token that it has refused.
+    fn redact(&self, text: &str) -> String {
+        let text = redact(text, &self.secrets);
+        match self.login.as_ref().and_then(|login| login.tokens.latest()) {
+            Some(token) => text.replace(&token.value, "***"),
+            None => text,
+        }
+    }
 }
 
 impl ClientContext for Context {
     fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
-        tracing::debug!(facility, "{}", redact(message, &self.secrets));
+        tracing::debug!(facility, "{}", self.redact(message));
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
@@ -174,7 +209,7 @@ impl ClientContext for Context {
             *self
                 .last_error
                 .lock()
-                .unwrap_or_else(PoisonError::into_inner) = Some(redact(reason, &self.secrets));
+                .unwrap_or_else(PoisonError::into_inner) = Some(self.redact(reason));
         }
     }
 }
@@ -189,6 +224,7 @@ impl ConsumerContext for Context {
 
 pub(super) struct Client {
     consumer: Arc<BaseConsumer<Context>>,
+    _renewal: Option<Renewal>,
     /// Declared last, so that it holds the last reference.
     _closer: Closer,
 }
@@ -225,20 +261,37 @@ impl Client {
 
     /// An error with the last connection failure that was polled as its cause.
     pub(super) fn described(&self, action: &str, error: impl std::fmt::Display) -> Error {
+        let context = self.context();
+        if let Some(error) = context
+            .login_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+        {
+            return error.context(format!("Kafka: failed to {action}"));
+        }
         let error = Error::new(
             Code::Unavailable,
             format!("Kafka: failed to {action}: {error}"),
         )
         .with_hint("check source.kafka.brokers, and the TLS and SASL properties");
-        match self
-            .context()
+        let Some(cause) = context
             .last_error
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take()
+        else {
+            return error;
+        };
+        match context
+            .login
+            .as_ref()
+            .and_then(|login| login.tokens.latest())
         {
-            Some(cause) => error.with_source(cause),
-            None => error,
+            Some(token) if cause.contains("SASL") => {
+                error.with_hint(&token.advice).with_source(cause)
+            }
+            _ => error.with_source(cause),
         }
     }
 }

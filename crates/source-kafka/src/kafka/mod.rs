@@ -3,26 +3,26 @@
 mod broker;
 mod client;
 mod events;
+mod inventory;
 mod native;
 mod reader;
 mod records;
-mod registry;
+mod sasl;
 mod spool;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use rdkafka::Offset;
 use rdkafka::consumer::CommitMode;
 use tidegate_change::Result;
+use tidegate_cluster::format::Feature;
 use tidegate_stream::host::{Host, blocking};
-use tidegate_stream::source::Inventory;
 use tidegate_stream::spec::StreamSpec;
 
 pub(crate) use broker::Broker;
 
-use crate::log::{Assignment, Extent, Log, Offsets, Partition, Reader};
+use crate::log::{Extent, Log, Offsets, Partition, Reader};
 use crate::spec::{KafkaSpec, Start};
 use client::Settings;
 use reader::KafkaReader;
@@ -35,55 +35,16 @@ pub(crate) struct Kafka {
     broker: Arc<Broker>,
 }
 
-/// Reads all retained records, and counts them by source table.
-pub(crate) async fn inventory(
-    host: &Host,
-    spec: &StreamSpec,
-    kafka: &KafkaSpec,
-) -> Result<Inventory> {
-    let mut kafka = Kafka::connect(host, spec, kafka)?;
-    // Counting needs no spool.
-    kafka.pipeline.trigger.max_interval = None;
-    let whole = |(partition, range)| {
-        let assignment = Assignment {
-            range,
-            anchor: None,
-            sources: BTreeSet::new(),
-        };
-        (partition, assignment)
-    };
-    let Extent {
-        ranges,
-        unavailable,
-        ..
-    } = kafka.probe().await?;
-    if let Some(failure) = unavailable.values().next() {
-        return Err(failure.into());
-    }
-    let mut reader = kafka.reader()?;
-    reader.assign(ranges.into_iter().map(whole).collect())?;
-    let mut inventory = Inventory::default();
-    loop {
-        let batch;
-        (reader, batch) = reader.read(None).await?;
-        for read in batch.partitions.values() {
-            if let Some(failure) = &read.failure {
-                return Err(failure.into());
-            }
-            for (source, events) in &read.sources {
-                let count = Some(events.count() as u64);
-                inventory.add(source, events.keys(spec.format), count);
-            }
-        }
-        if batch.is_last {
-            return Ok(inventory);
-        }
-    }
-}
-
 impl Kafka {
-    pub(crate) fn connect(host: &Host, pipeline: &StreamSpec, spec: &KafkaSpec) -> Result<Self> {
-        let settings = Settings::new(pipeline.name(), spec)?;
+    pub(crate) async fn connect(
+        host: &Host,
+        pipeline: &StreamSpec,
+        spec: &KafkaSpec,
+    ) -> Result<Self> {
+        if spec.uses_tokens() {
+            Feature::KAFKA_TOKENS.require(host.sink.local_state().protocol)?;
+        }
+        let settings = Settings::new(pipeline.name(), spec).await?;
         Ok(Self {
             host: host.clone(),
             pipeline: pipeline.clone(),

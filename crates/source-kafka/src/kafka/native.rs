@@ -1,14 +1,17 @@
-//! What rdkafka has no safe wrapper for on a consumer: topic ids and topic settings.
+//! What rdkafka has no safe wrapper for on a consumer: topic ids, topic settings and tokens.
 #![expect(unsafe_code, reason = "calls librdkafka directly")]
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char};
 
 use rdkafka::bindings as sys;
-use rdkafka::consumer::Consumer;
+use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::RDKafkaErrorCode;
+use tidegate_change::{Code, Error};
 
-use super::client::{Client, REQUEST_TIMEOUT};
+use super::client::{Client, Context};
+use crate::login::Token;
+use crate::login::http::REQUEST_TIMEOUT;
 
 /// A librdkafka object with its destructor.
 pub(super) struct Owned<T>(pub(super) *mut T, unsafe extern "C" fn(*mut T));
@@ -166,6 +169,37 @@ pub(super) fn topic_ids(
         }
     }
     Ok(ids)
+}
+
+/// Gives a client the token for its next logins.
+pub(super) fn set_token(
+    consumer: &BaseConsumer<Context>,
+    token: &Token,
+    extensions: &[CString],
+) -> Result<(), Error> {
+    let refused = |reason: &str| {
+        Error::new(
+            Code::Unavailable,
+            format!("Kafka's client refused the token: {reason}"),
+        )
+    };
+    let value = CString::new(token.value.as_str()).map_err(|_| refused("it has a zero byte"))?;
+    let mut extensions = Vec::from_iter(extensions.iter().map(|part| part.as_ptr()));
+    let mut reason = [0; 256];
+    // SAFETY: `consumer` keeps the handle alive. librdkafka copies the strings, and terminates the reason.
+    unsafe {
+        let code = sys::rd_kafka_oauthbearer_set_token(
+            consumer.client().native_ptr(),
+            value.as_ptr(),
+            token.expires_ms,
+            c"tidegate".as_ptr(),
+            extensions.as_mut_ptr(),
+            extensions.len(),
+            reason.as_mut_ptr(),
+            reason.len(),
+        );
+        check(code.into()).map_err(|_| refused(&CStr::from_ptr(reason.as_ptr()).to_string_lossy()))
+    }
 }
 
 fn check(code: RDKafkaErrorCode) -> Result<(), RDKafkaErrorCode> {

@@ -22,6 +22,7 @@ use super::records::{Encoder, PartitionBuffer};
 use super::spool::{self, PartitionSpool};
 use crate::log::{Assignments, Batch, Partition, PartitionBatch, Reader, Reading};
 use crate::progress::Anchor;
+use crate::registry::Schemas;
 use crate::spec::KafkaSpec;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
@@ -180,7 +181,7 @@ impl KafkaReader {
             client: settings.prefetching(prefetch_bytes).connect()?,
             _prefetch: prefetch,
             host: host.clone(),
-            encoder: Encoder::new(spec.format, kafka)?,
+            encoder: Encoder::new(spec.format, Schemas::new(host, kafka)?),
             max_events: spec.trigger.max_events.get(),
             format: spec.format,
             is_paced: spec.trigger.is_paced(),

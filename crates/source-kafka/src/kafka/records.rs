@@ -18,9 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::broker::Partition;
 use super::events::Record;
-use super::registry::{Converted, Part, Registry, convert};
 use crate::log::{Events, SelectedLines};
-use crate::spec::KafkaSpec;
+use crate::registry::{Converted, Part, Schemas};
 
 /// The only header that decoding uses.
 const OLD_KEY_HEADER: &CStr = c"__debezium.oldkey";
@@ -246,24 +245,19 @@ impl Line<'_> {
 pub(super) struct Encoder {
     format: SourceFormat,
     router: Router,
-    registry: Option<Registry>,
+    schemas: Schemas,
     /// The source tables that were read, by topic.
     tables: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Encoder {
-    pub(super) fn new(format: SourceFormat, spec: &KafkaSpec) -> Result<Self> {
-        let registry = spec
-            .schema_registry
-            .as_ref()
-            .map(Registry::new)
-            .transpose()?;
-        Ok(Self {
+    pub(super) fn new(format: SourceFormat, schemas: Schemas) -> Self {
+        Self {
             format,
             router: Router::new(format),
-            registry,
+            schemas,
             tables: BTreeMap::new(),
-        })
+        }
     }
 
     /// Adds a record to the lines of its source table, and returns the bytes that it takes. A record that cannot be
@@ -350,18 +344,16 @@ impl Encoder {
             .sum()
     }
 
-    /// The key and the value, converted to JSON if they are in Confluent's wire format. A key that cannot be
+    /// The key and the value, converted to JSON if they name their schema. A key that cannot be
     /// converted is empty.
     fn unframe<'a>(
         &mut self,
         message: &'a Record<'_>,
         buffer: &mut PartitionBuffer,
     ) -> Result<(Part<'a>, Converted<'a>)> {
-        let (bytes, id) = (
-            message.payload().unwrap_or_default(),
-            message.header(VALUE_SCHEMA_HEADER),
-        );
-        let value = convert(self.registry.as_mut(), bytes, id)?;
+        let value = self
+            .schemas
+            .convert(message.payload(), message.header(VALUE_SCHEMA_HEADER))?;
         let (bytes, id) = (
             message.key().unwrap_or_default(),
             message.header(KEY_SCHEMA_HEADER),
@@ -371,7 +363,7 @@ impl Encoder {
         if may_be_integer && buffer.has_framed_keys == Some(false) {
             return Ok((Part::default(), value));
         }
-        let mut key = convert(self.registry.as_mut(), bytes, id)?.ok();
+        let mut key = self.schemas.convert(message.key(), id)?.ok();
         match (&key, &value) {
             (Some(_), _) if is_prefixed && !may_be_integer => buffer.has_framed_keys = Some(true),
             _ if !may_be_integer || buffer.has_framed_keys.is_some() => {}
@@ -386,7 +378,7 @@ impl Encoder {
     }
 }
 
-/// Whether a value has the fields of a short Avro key, which shows that the key is not a binary integer.
+/// Whether a value has the fields of a short encoded key, which shows that the key is not a binary integer.
 fn repeats_key(value: &[u8], key: &[u8]) -> bool {
     let key = String::from_utf8_lossy(key);
     let fields = key

@@ -1,284 +1,210 @@
-//! Converts Confluent's wire format to JSON, fetching each schema from the registry once.
+//! Converts records that name their schema to JSON, fetching each schema from the registry once.
+//!
+//! `framing` finds the schema's id in a record. `confluent` and `glue` are the two kinds of registry.
+
+mod confluent;
+mod framing;
+mod glue;
 
 use std::borrow::Cow;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::collections::BTreeMap;
 
-use reqwest::StatusCode;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::format::Feature;
 use tidegate_decode::AvroSchema;
-use tidegate_engine::config::SecretPlace;
-use tidegate_stream::spec::{invalid, resolve};
+use tidegate_stream::host::Host;
 use tokio::runtime::Handle;
-use url::Url;
 
-use super::client::REQUEST_TIMEOUT;
-use crate::spec::RegistrySpec;
-
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
-const REFERENCES_MAX: usize = 256;
+use crate::protobuf::ProtobufSchema;
+use crate::spec::{KafkaSpec, RegistrySpec};
+use confluent::ConfluentRegistry;
+use framing::{Framed, SchemaId};
+use glue::GlueRegistry;
 
 /// A record's key or value.
-pub(super) type Part<'a> = Cow<'a, [u8]>;
+pub(crate) type Part<'a> = Cow<'a, [u8]>;
 
 /// JSON, or why a key or value cannot be converted to it.
-pub(super) type Converted<'a> = Result<Part<'a>, String>;
+pub(crate) type Converted<'a> = Result<Part<'a>, String>;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum SchemaId {
-    Number(u32),
-    Guid(u128),
-}
-
-impl SchemaId {
-    /// The id at the start of some bytes, and the rest.
-    fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
-        match bytes.split_first()? {
-            (0, rest) => rest
-                .split_first_chunk()
-                .map(|(id, rest)| (Self::Number(u32::from_be_bytes(*id)), rest)),
-            (1, rest) => rest
-                .split_first_chunk()
-                .map(|(id, rest)| (Self::Guid(u128::from_be_bytes(*id)), rest)),
-            _ => None,
-        }
-    }
-}
-
-impl fmt::Display for SchemaId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Number(number) => write!(f, "{number}"),
-            Self::Guid(guid) => {
-                let hex = format!("{guid:032x}");
-                f.write_str(
-                    &[0..8, 8..12, 12..16, 16..20, 20..32]
-                        .map(|range| &hex[range])
-                        .join("-"),
-                )
-            }
-        }
-    }
+/// A schema as a registry returns it.
+struct Definition {
+    /// `AVRO`, `JSON` or `PROTOBUF`.
+    format: String,
+    text: String,
+    /// The names and texts of the schemas that it uses, each after those that it uses itself.
+    references: Vec<(String, String)>,
 }
 
 enum Schema {
     Avro(AvroSchema),
     Json,
+    Protobuf(Box<ProtobufSchema>),
     /// With the reason.
     Unusable(String),
 }
 
-/// The JSON of a key or value, whose schema id is in `header` or in a prefix. Bytes without an id are unchanged.
-///
-/// Blocks while a schema is fetched, and fails only if the registry is unavailable or refuses the credentials.
-pub(super) fn convert<'a>(
-    registry: Option<&mut Registry>,
-    bytes: &'a [u8],
-    header: Option<&[u8]>,
-) -> Result<Converted<'a>> {
-    let in_header = header
-        .and_then(SchemaId::split)
-        .filter(|_| !bytes.is_empty());
-    let framed = in_header
-        .map(|(id, _)| (id, bytes))
-        .or_else(|| SchemaId::split(bytes));
-    let Some((id, datum)) = framed else {
-        return Ok(Ok(bytes.into()));
-    };
-    match registry {
-        Some(registry) => registry.convert(id, datum),
-        None if is_json_object(datum) => Ok(Ok(datum.into())),
-        None => Ok(Err(
-            "expected JSON, found Confluent's wire format; set source.kafka.schema_registry"
-                .to_owned(),
-        )),
+impl Schema {
+    fn parse(definition: Definition) -> Self {
+        let parsed = match definition.format.as_str() {
+            "AVRO" => {
+                let texts = Vec::from_iter(definition.references.into_iter().map(|(_, text)| text));
+                AvroSchema::parse(&definition.text, &texts).map(Self::Avro)
+            }
+            "JSON" => Ok(Self::Json),
+            "PROTOBUF" => ProtobufSchema::parse(&definition.text, &definition.references)
+                .map(|schema| Self::Protobuf(Box::new(schema))),
+            other => Ok(Self::Unusable(format!(
+                "expected Avro, JSON Schema or Protobuf, found {other}"
+            ))),
+        };
+        parsed.unwrap_or_else(|error| Self::Unusable(error.to_string()))
+    }
+
+    fn convert<'a>(&mut self, framed: &Framed<'a>) -> Converted<'a> {
+        let (datum, mut json) = (framed.datum()?, Vec::new());
+        let converted = match self {
+            Self::Protobuf(schema) => schema.transcode(&datum, framed.numbering),
+            // Only a Protobuf message can be empty beside a header. Any other empty value is a tombstone.
+            _ if framed.is_empty_beside_header() => return Ok(datum),
+            Self::Avro(schema) => schema.write_json(&datum, &mut json).map(|()| json),
+            Self::Json => return Ok(datum),
+            Self::Unusable(reason) => return Err(reason.clone()),
+        };
+        converted.map(Part::from).map_err(|e| e.to_string())
+    }
+}
+
+enum Server {
+    Confluent(Box<ConfluentRegistry>),
+    Glue(GlueRegistry),
+}
+
+/// The schemas of a source. Without a registry, it has none.
+pub(crate) struct Schemas {
+    host: Host,
+    server: Option<Server>,
+    known: BTreeMap<SchemaId, Schema>,
+}
+
+impl Schemas {
+    pub(crate) fn new(host: &Host, spec: &KafkaSpec) -> Result<Self> {
+        let connect = |registry: &RegistrySpec| match &registry.glue {
+            Some(glue) => GlueRegistry::new(glue.region.as_deref().or(spec.aws_region.as_deref()))
+                .map(Server::Glue),
+            None => ConfluentRegistry::new(registry).map(|own| Server::Confluent(Box::new(own))),
+        };
+        let server = spec.schema_registry.as_ref().map(connect).transpose();
+        Ok(Self {
+            host: host.clone(),
+            server: server.map_err(|e| e.context("schema_registry"))?,
+            known: BTreeMap::new(),
+        })
+    }
+
+    /// Checks that the registry answers, and accepts the credentials.
+    pub(crate) async fn check(&self) -> Result<()> {
+        let answer = match &self.server {
+            Some(Server::Confluent(registry)) => Box::pin(registry.check()).await,
+            Some(Server::Glue(registry)) => Box::pin(registry.definition(SchemaId::Guid(0)))
+                .await
+                .map(drop),
+            None => Ok(()),
+        };
+        answer.or_else(|error| {
+            if error.code() == Code::NotFound {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
+    }
+
+    /// The JSON of a key or value, whose schema id is in `header` or in a prefix. Bytes without an id are unchanged.
+    ///
+    /// Blocks while a schema is fetched. Fails only if the record may be readable later, so that it is not lost.
+    pub(crate) fn convert<'a>(
+        &mut self,
+        bytes: Option<&'a [u8]>,
+        header: Option<&'a [u8]>,
+    ) -> Result<Converted<'a>> {
+        let Some(bytes) = bytes else {
+            return Ok(Ok(Part::default()));
+        };
+        let advice = |format: &str, setting: &str| {
+            Ok(Err(format!(
+                "expected JSON, found {format} wire format; set source.kafka.schema_registry{setting}"
+            )))
+        };
+        let framed = match (
+            &self.server,
+            Framed::confluent(bytes, header),
+            Framed::glue(bytes),
+        ) {
+            (Some(Server::Confluent(_)), Some(framed), _)
+            | (Some(Server::Glue(_)), _, Some(framed)) => framed,
+            (_, Some(framed), _)
+                if framed.is_empty_beside_header() || is_json_object(framed.bytes) =>
+            {
+                return Ok(Ok(framed.bytes.into()));
+            }
+            (_, Some(_), _) => return advice("Confluent's", " to the registry's URL"),
+            (_, None, Some(_)) => return advice("AWS Glue's", ".glue"),
+            (_, None, None) => return Ok(Ok(bytes.into())),
+        };
+
+        let id = framed.id;
+        if !self.known.contains_key(&id) {
+            match Handle::current().block_on(Box::pin(self.fetch(id))) {
+                Ok(schema) => drop(self.known.insert(id, schema)),
+                // Not remembered: the schema may be registered later.
+                Err(error) if error.code() == Code::NotFound => return Ok(Err(self.unknown(id))),
+                Err(error) => return Err(error.context(format!("schema {id}"))),
+            }
+        }
+        let converted = self
+            .known
+            .get_mut(&id)
+            .map(|schema| schema.convert(&framed));
+        let converted = converted.ok_or_else(|| Error::internal("a schema was not kept"))?;
+        Ok(converted.map_err(|reason| format!("schema {id}: {reason}")))
+    }
+
+    fn unknown(&self, id: SchemaId) -> String {
+        let registry = match &self.server {
+            Some(Server::Glue(registry)) => {
+                format!("Glue's registry in region {}", registry.region())
+            }
+            _ => "the registry".to_owned(),
+        };
+        format!(
+            "{registry} has no schema {id}; check the producer and source.kafka.schema_registry"
+        )
+    }
+
+    async fn fetch(&self, id: SchemaId) -> Result<Schema> {
+        let definition = match &self.server {
+            // Registries count from 1.
+            Some(Server::Confluent(registry)) if id != SchemaId::Number(0) => {
+                registry.definition(id).await
+            }
+            Some(Server::Glue(registry)) => registry.definition(id).await,
+            _ => Err(Error::new(Code::NotFound, "no such schema")),
+        };
+        let definition = match definition {
+            Err(error) if error.code() == Code::Unsupported => {
+                return Ok(Schema::Unusable(error.to_string()));
+            }
+            definition => definition?,
+        };
+        if definition.format == "PROTOBUF" {
+            Feature::PROTOBUF.require(self.host.sink.local_state().protocol)?;
+        }
+        Ok(Schema::parse(definition))
     }
 }
 
 fn is_json_object(bytes: &[u8]) -> bool {
     bytes.starts_with(b"{") && serde_json::from_slice::<IgnoredAny>(bytes).is_ok()
-}
-
-pub(super) struct Registry {
-    api: Api,
-    schemas: BTreeMap<SchemaId, Schema>,
-}
-
-struct Api {
-    http: reqwest::Client,
-    base: Url,
-    spec: RegistrySpec,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Registered {
-    schema: String,
-    schema_type: Option<String>,
-    references: Option<Vec<Reference>>,
-}
-
-#[derive(Clone, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct Reference {
-    subject: String,
-    version: i64,
-}
-
-impl Registry {
-    pub(super) fn new(spec: &RegistrySpec) -> Result<Self> {
-        let unusable = |e| invalid("schema_registry: invalid TLS settings").with_source(e);
-        let mut http = reqwest::Client::builder()
-            .timeout(REQUEST_TIMEOUT)
-            .redirect(reqwest::redirect::Policy::none());
-        if let Some(path) = &spec.ca_certificate {
-            let pem = std::fs::read(path).map_err(|e| Error::io(path, e))?;
-            for certificate in reqwest::Certificate::from_pem_bundle(&pem).map_err(unusable)? {
-                http = http.add_root_certificate(certificate);
-            }
-        }
-        let api = Api {
-            http: http.build().map_err(unusable)?,
-            base: spec.base_url()?,
-            spec: spec.clone(),
-        };
-        Ok(Self {
-            api,
-            schemas: BTreeMap::new(),
-        })
-    }
-
-    fn convert<'a>(&mut self, id: SchemaId, datum: &'a [u8]) -> Result<Converted<'a>> {
-        let unknown = || {
-            Ok(Err(format!(
-                "the registry has no schema {id}; check the producer and source.kafka.schema_registry"
-            )))
-        };
-        let schema = match self.schemas.entry(id) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            // Registries count from 1.
-            Entry::Vacant(_) if id == SchemaId::Number(0) => return unknown(),
-            Entry::Vacant(entry) => match Handle::current().block_on(self.api.schema(id)) {
-                Ok(schema) => entry.insert(schema),
-                Err(error) => match error.code() {
-                    // Not remembered: the schema may be registered later.
-                    Code::NotFound => return unknown(),
-                    Code::Unsupported | Code::InvalidRecord => {
-                        entry.insert(Schema::Unusable(error.to_string()))
-                    }
-                    _ => return Err(error.context(format!("schema {id}"))),
-                },
-            },
-        };
-        let mut json = Vec::new();
-        let converted = match schema {
-            Schema::Avro(schema) => schema
-                .write_json(datum, &mut json)
-                .map(|()| json.into())
-                .map_err(|e| e.to_string()),
-            Schema::Json => Ok(datum.into()),
-            Schema::Unusable(reason) => Err(reason.clone()),
-        };
-        Ok(converted.map_err(|reason| format!("schema {id}: {reason}")))
-    }
-}
-
-impl Api {
-    async fn schema(&self, id: SchemaId) -> Result<Schema> {
-        let collection = match id {
-            SchemaId::Number(_) => "ids",
-            SchemaId::Guid(_) => "guids",
-        };
-        let registered = self.get(&["schemas", collection, &id.to_string()]).await?;
-        match registered.schema_type.as_deref() {
-            None | Some("AVRO") => {}
-            Some("JSON") => return Ok(Schema::Json),
-            Some(kind) => {
-                return Ok(Schema::Unusable(format!(
-                    "expected Avro or JSON Schema, found {kind}"
-                )));
-            }
-        }
-        let mut texts = Vec::new();
-        self.collect(registered, &mut BTreeSet::new(), &mut texts)
-            .await?;
-        let own = texts.pop().unwrap_or_default();
-        AvroSchema::parse(&own, &texts).map(Schema::Avro)
-    }
-
-    /// Appends a schema after the schemas that it references.
-    async fn collect(
-        &self,
-        registered: Registered,
-        seen: &mut BTreeSet<Reference>,
-        texts: &mut Vec<String>,
-    ) -> Result<()> {
-        for reference in registered.references.unwrap_or_default() {
-            if seen.len() >= REFERENCES_MAX {
-                return Err(Error::new(
-                    Code::Unsupported,
-                    "the schema has more than 256 references",
-                ));
-            }
-            if seen.insert(reference.clone()) {
-                let path = [
-                    "subjects",
-                    &reference.subject,
-                    "versions",
-                    &reference.version.to_string(),
-                ];
-                let referenced = self.get(&path).await?;
-                Box::pin(self.collect(referenced, seen, texts)).await?;
-            }
-        }
-        texts.push(registered.schema);
-        Ok(())
-    }
-
-    async fn get(&self, path: &[&str]) -> Result<Registered> {
-        let mut url = self.base.clone();
-        url.path_segments_mut()
-            .map_err(|()| invalid("schema_registry: invalid URL"))?
-            .pop_if_empty()
-            .extend(path);
-        let mut request = self.http.get(url);
-        if let Some(token) = &self.spec.token {
-            request = request.bearer_auth(token.read()?);
-        } else if let Some(username) = &self.spec.username {
-            let password = self
-                .spec
-                .password
-                .as_ref()
-                .map(SecretPlace::read)
-                .transpose()?;
-            request = request.basic_auth(resolve(username)?, password);
-        }
-        let error =
-            |code, what: &str| Error::new(code, format!("schema registry {}: {what}", self.base));
-        let failed = |e| error(Code::Unavailable, "the request failed").with_source(e);
-        let mut response = request.send().await.map_err(failed)?;
-        if !response.status().is_success() {
-            let code = match response.status() {
-                StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => Code::NotFound,
-                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Code::PermissionDenied,
-                _ => Code::Unavailable,
-            };
-            return Err(error(code, &format!("HTTP {}", response.status()))
-                .with_hint("check source.kafka.schema_registry"));
-        }
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(failed)? {
-            body.extend_from_slice(&chunk);
-            if body.len() > RESPONSE_BYTES_MAX {
-                return Err(error(
-                    Code::Unsupported,
-                    "the response is larger than 16 MiB",
-                ));
-            }
-        }
-        serde_json::from_slice(&body)
-            .map_err(|e| error(Code::Unavailable, "invalid response").with_source(e))
-    }
 }

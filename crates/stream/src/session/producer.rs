@@ -5,6 +5,8 @@ use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 
 const DEBEZIUM: &str = "Debezium omits truncates by default, so truncated rows would remain; if the source truncates \
     tables, check that the connector has skipped.operations=none";
+const MONGODB: &str = "Debezium sends no event when a MongoDB collection is dropped or renamed, so its documents would \
+    remain; its events also lack the shard key, so if an _id can repeat on several shards, set source.shard_key";
 const FLATTENED: &str = "Debezium's ExtractNewRecordState drops truncates, so truncated rows would remain; if the source \
     truncates tables, send the whole envelope with skipped.operations=none, or resync a table after each truncate";
 const DMS_TRUNCATES: &str = "DMS writes no record of a truncate to CSV or Parquet files, so truncated rows would \
@@ -19,6 +21,7 @@ pub(super) fn omissions(spec: &TableSpec, is_kafka: bool) -> Vec<&'static str> {
     let has_keys = spec.mode != TableMode::Append;
     let truncates = has_keys && spec.truncate_policy() != OnTruncate::Ignore;
     let omissions = match spec.source.format {
+        SourceFormat::Debezium if spec.holds_documents() => vec![(MONGODB, true)],
         SourceFormat::Debezium => vec![(DEBEZIUM, truncates)],
         SourceFormat::DebeziumFlat => vec![(FLATTENED, truncates)],
         SourceFormat::Dms => vec![

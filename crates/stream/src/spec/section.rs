@@ -47,6 +47,11 @@ pub trait Section: Any + Debug + Send + Sync {
         &[]
     }
 
+    /// Whether it logs in with tokens that it must request or sign.
+    fn uses_tokens(&self) -> bool {
+        false
+    }
+
     /// Rejects table settings that contradict what the source supplies.
     ///
     /// # Errors

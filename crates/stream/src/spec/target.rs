@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tidegate_change::spec::{
-    ColumnSpec, OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, TableMode,
+    ColumnSpec, OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, SourceFormat, TableMode, documents,
 };
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_decode::routing::names_its_table;
@@ -135,7 +135,12 @@ impl Target {
     /// merges sources if they include [`SOURCE_TABLE`].
     pub fn spec(&self, existing: Option<&TableSpec>, source_keys: &[String]) -> Result<TableSpec> {
         let merges = source_keys.iter().any(|key| key == SOURCE_TABLE);
-        self.complete(self.over(existing)?, source_keys, merges)
+        let mut spec = self.complete(self.over(existing)?, source_keys, merges)?;
+        if spec.source.format == SourceFormat::Debezium && ends_with_document_keys(source_keys) {
+            spec.declare_documents()?;
+            spec.check_documents()?;
+        }
+        Ok(spec)
     }
 
     /// As [`Self::spec`] for an existing table. The settings may call a renamed column by a former name.
@@ -202,6 +207,11 @@ impl Target {
         spec.validate()?;
         Ok(spec)
     }
+}
+
+fn ends_with_document_keys(keys: &[String]) -> bool {
+    keys.last_chunk::<2>()
+        .is_some_and(|last| *last == documents::KEYS)
 }
 
 /// Whether a table has each row's source in a column.

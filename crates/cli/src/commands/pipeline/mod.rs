@@ -45,8 +45,8 @@ pub(crate) enum Noun {
     Apply(Input),
     /// Check a pipeline file, and print what it would create, copy, rewrite or retire.
     ///
-    /// The plan needs a source database, or sources as arguments. The command does not check values.
-    Validate(Input),
+    /// The plan needs a source database, a connection to Kafka, or sources as arguments. The command does not check values.
+    Validate(validate::Validate),
     /// List the tables in the source, with their keys and targets.
     ///
     /// It reads all records and writes nothing.

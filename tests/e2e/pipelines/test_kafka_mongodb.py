@@ -1,0 +1,125 @@
+"""The events of Debezium's MongoDB connector."""
+
+import itertools
+import json
+from pathlib import Path
+
+import pytest
+from mongodb_documents import documents
+from pipeline_events import dump, once, pipeline
+
+CLOCK = itertools.count(1_790_000_000_000)
+ANN = {"_id": 1, "email": "ann@example.com", "total": 1.5}
+
+
+def event(op, key, after=None, before=None, **source):
+    """A record as the connector sends it now."""
+    now = next(CLOCK)
+    source = {"connector": "mongodb", "ts_ms": now, "db": "shop", "collection": "a", "ord": 1} | source
+    images = {"before": before and json.dumps(before), "after": after and json.dumps(after)}
+    return {"id": json.dumps(key)}, images | {"source": source, "op": op, "ts_ms": now}
+
+
+def stored(cli, table="a"):
+    return [json.loads(row["doc"]) for row in cli.rows(table)]
+
+
+def codes(cli):
+    return [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
+
+
+@pytest.fixture
+def feed(cli, kafka):
+    def send(*records, code=0, **settings):
+        kafka.send("shop.a", records, 0)
+        return once(cli, pipeline(cli, kafka.source(), defaults=settings), code=code)["a"]
+
+    return send
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("is_file", [False, True])
+def test_a_capture_gives_the_documents_of_its_collection(cli, kafka, is_file):
+    capture = json.loads(Path(__file__).with_name("captures").joinpath("debezium-mongodb.json").read_text())
+    records = enumerate(capture["records"])
+    if is_file:
+        lines = [dict(topic="kinds.shop.things", partition=p, offset=n, key=k, value=v) for n, (p, k, v) in records]
+        cli.write("landing/1.jsonl", lines)
+        source = {"format": "debezium", "path": "landing", "settle": "0s"}
+    else:
+        for _, (partition, *parts) in records:
+            kafka.send("shop.things", [[part and part.encode() for part in parts]], partition)
+        source = kafka.source()
+    once(cli, pipeline(cli, source))
+    assert documents(stored(cli, "things")) == documents(capture["documents"])
+
+
+def test_a_view_derives_typed_columns(cli, feed):
+    feed(event("c", 1, ANN))
+    cli.run("sql", "CREATE MATERIALIZED VIEW totals AS SELECT _id::bigint AS id, doc:total::double AS total FROM a")
+    assert cli.rows("totals") == [{"id": 1, "total": 1.5}]
+
+
+def test_the_order_is_the_connectors_whatever_the_clock_of_the_primary(cli, feed):
+    feed(event("c", 1, ANN))
+    feed(event("u", 1, {"_id": 1}, ts_ms=1))
+    assert (stored(cli), codes(cli)) == ([{"_id": 1}], [])
+
+
+def test_a_connector_whose_clock_went_back_is_reported(cli, feed):
+    earlier = event("u", 1, {"_id": 1})
+    feed(event("c", 1, ANN), earlier)
+    assert codes(cli) == ["MISORDERED"]
+
+
+def test_a_lone_tombstone_deletes_its_document(cli, feed):
+    feed(event("c", 1, ANN), event("c", "1", {"_id": "1"}))
+    feed(({"id": "1.0"}, None))
+    assert stored(cli) == [{"_id": "1"}]
+
+
+def test_an_update_without_its_document_names_the_setting(cli, feed):
+    assert "capture.mode" in feed(event("c", 1, ANN), event("u", 1), code=1)["error"]["message"]
+    assert feed(on_invalid="quarantine")["quarantined"] == 1
+    assert stored(cli) == [ANN]
+
+
+def test_a_second_snapshot_warns(cli, feed):
+    feed(event("r", 1, ANN, snapshot="true"), event("u", 1, ANN))
+    assert codes(cli) == []
+    feed(event("r", 1, {"_id": 1}, snapshot="true"))
+    assert (stored(cli), codes(cli)) == ([{"_id": 1}], ["RESNAPSHOT"])
+
+
+def test_a_shard_key_tells_equal_ids_apart(cli, feed):
+    eu, us, moved = ({"_id": 1, "home": {"region": region}} for region in ("eu", "us", "za"))
+    source = {"shard_key": ["home.region"]}
+    feed(event("c", 1, eu), event("c", 1, us), source=source)
+    assert stored(cli) == [eu, us]
+    feed(event("u", 1, moved, us), event("d", 1, None, eu), ({"id": "1"}, None), source=source)
+    assert (stored(cli), codes(cli)) == ([moved], [])
+    assert "with_pre_image" in feed(event("d", 1), source=source, code=1)["error"]["message"]
+
+
+def test_an_id_that_is_inserted_twice_is_reported(cli, feed):
+    first = event("c", 1, ANN)
+    feed(first, first)
+    assert codes(cli) == []
+    feed(event("c", 2, {"_id": 2}), event("c", 2, {"_id": 2}))
+    assert codes(cli) == ["SHARED_KEY"]
+
+
+@pytest.mark.parametrize("hiding", [{"mask": {"email": "null"}}, {"except_column_list": ["email"]}])
+def test_a_field_cannot_be_hidden(cli, feed, hiding):
+    assert "field.exclude.list" in feed(event("c", 1, ANN), code=1, **hiding)["error"]["hint"]
+    cli.create({"name": "b", "keys": ["_id", "_id_type"], "source": {"format": "debezium"}} | hiding)
+    done = cli.run("apply", "b", cli.write("events.jsonl", dump([event("c", 1, ANN)])), code=None)
+    assert "field.exclude.list" in done.stderr
+
+
+def test_a_whole_document_can_be_hidden(cli, feed):
+    key, partial = event("u", 1, None, ANN)
+    partial["updateDescription"] = {"updatedFields": json.dumps(ANN)}
+    feed(event("c", 1, ANN), (key, partial), mask={"doc": "null"}, on_invalid="quarantine")
+    assert cli.rows("a") == [{"_id": "1", "_id_type": "number", "doc": None}]
+    assert "ann@" not in str(cli.json("rejects", "a"))
