@@ -1,4 +1,4 @@
-"""Applies the batches of `benches/run steady` with delta-rs. `_steady_peers.py` describes the interface."""
+"""Applies the batches of `benches/run steady` with delta-rs. `harness/steady/peers.py` describes the interface."""
 
 import json
 import sys

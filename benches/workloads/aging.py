@@ -9,10 +9,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from _aged import CHECKPOINT_INTERVAL, age, last_checkpoint
-from _node import node
-from _orders import Tidegate
-from _small import SPEC, SmallTable
+from harness.aged import CHECKPOINT_INTERVAL, age, last_checkpoint
+from harness.node import node
+from harness.orders import Tidegate
+from harness.small import SPEC, SmallTable
 
 MEASURED_COMMITS_MIN = 300
 PAUSE_SECONDS = 0.1

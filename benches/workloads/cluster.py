@@ -12,12 +12,12 @@ import tempfile
 from contextlib import nullcontext
 from pathlib import Path
 
-from _cluster_curve import WORKLOADS, run_curve
-from _cluster_inputs import Inputs
-from _cluster_large import run_large
-from _cluster_report import CURVE_NOTE, IO_NOTE
-from _cluster_stores import LocalStore, find_weed, seaweedfs
-from _report import add_record_option, publish
+from harness.cluster.curve import WORKLOADS, run_curve
+from harness.cluster.inputs import Inputs
+from harness.cluster.large import run_large
+from harness.cluster.report import CURVE_NOTE, IO_NOTE
+from harness.cluster.stores import LocalStore, find_weed, seaweedfs
+from harness.report import add_record_option, publish
 from shapes import subset_of
 
 STORES = ["local", "s3"]

@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 import deltalake
-from _orders import COLUMNS, Tidegate, arguments, cpu_seconds, export, orders
+from harness.orders import COLUMNS, Tidegate, arguments, cpu_seconds, export, orders
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import open_duckdb

@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import median
 
 import duckdb
-from _report import table
+from harness.report import table
 
 BENCHES = Path(__file__).resolve().parents[1]
 TESTS = BENCHES.parent / "tests"

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import deltalake
 import duckdb
-from _orders import Tidegate, argument_parser, cpu_seconds, export, orders
-from _report import add_record_option, publish, table
+from harness.orders import Tidegate, argument_parser, cpu_seconds, export, orders
+from harness.report import add_record_option, publish, table
 
 
 def main() -> None:

@@ -11,9 +11,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from _node import Node, node
-from _orders import Tidegate, export, require_equal
-from _report import table
+from harness.node import Node, node
+from harness.orders import Tidegate, export, require_equal
+from harness.report import table
 
 HOT_FILES, HOT_ROWS, COLD_FILE_ROWS = 100, 1_000_000, 10
 CHANGES, LOADED_FILES = 10_000, 10_000

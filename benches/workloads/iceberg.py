@@ -10,9 +10,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from _node import node
-from _orders import Tidegate, argument_parser, cpu_seconds, export
-from _report import add_record_option, publish, table
+from harness.node import node
+from harness.orders import Tidegate, argument_parser, cpu_seconds, export
+from harness.report import add_record_option, publish, table
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import open_duckdb

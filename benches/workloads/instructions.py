@@ -12,9 +12,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from _engines import TidegateCommand
-from _payments import WORKLOADS, batches, payments, write
-from _report import table
+from harness.engines import TidegateCommand
+from harness.payments import WORKLOADS, batches, payments, write
+from harness.report import table
 
 BASELINE = Path(__file__).resolve().parents[2] / "tests/full/instructions/baseline.json"
 COUNTED = ["load_parquet", "load_csv", "update", "partial", "history", "bulk_parquet", "bulk_debezium"]

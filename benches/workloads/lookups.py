@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from _cluster_nodes import COORDINATOR
-from _cluster_stores import TESTS, LocalStore
-from _report import add_record_option, publish, table
-from _steady_stream import Shape, Stream
-from _steady_targets import LocalCluster
 from adbc_driver_flightsql import dbapi
 from cluster import isolate_environment
+from harness.cluster.nodes import COORDINATOR
+from harness.cluster.stores import TESTS, LocalStore
+from harness.report import add_record_option, publish, table
+from harness.steady.stream import Shape, Stream
+from harness.steady.targets import LocalCluster
 
 sys.path.insert(0, str(TESTS.parent / "crates" / "client" / "python" / "src"))
 import tidegate

@@ -17,8 +17,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from _mirror_tools import PEER_COPY, prepare
-from _report import add_record_option, publish, table
+from harness.mirror_tools import PEER_COPY, prepare
+from harness.report import add_record_option, publish, table
 
 TABLES = ["accounts", "tellers", "branches", "history"]
 SCHEMA = """

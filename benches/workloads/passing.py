@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import duckdb
-from _cluster_nodes import Cluster
-from _cluster_stores import LocalStore
-from _report import add_record_option, publish, table
+from harness.cluster.nodes import Cluster
+from harness.cluster.stores import LocalStore
+from harness.report import add_record_option, publish, table
 
 FILES = 16
 SMALL_BATCH_ROWS = 200

@@ -23,13 +23,13 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from _cluster_processes import wait_for
-from _cluster_stores import TESTS, SeaweedStore, find_weed, seaweedfs
-from _privacy_in_production import SECRET, Customers
-from _production_cluster import METADATA_NODES, Cluster, CommandFailed, Faults
-from _production_tables import LAYOUTS, EventTable, MirroredTable
-from _report import publish, table
-from _views_in_production import AccountViews, BrokenViews
+from harness.cluster.processes import wait_for
+from harness.cluster.stores import TESTS, SeaweedStore, find_weed, seaweedfs
+from harness.production.cluster import METADATA_NODES, Cluster, CommandFailed, Faults
+from harness.production.privacy import SECRET, Customers
+from harness.production.tables import LAYOUTS, EventTable, MirroredTable
+from harness.production.views import AccountViews, BrokenViews
+from harness.report import publish, table
 
 SCHEDULERS = 2
 SMALL_BATCH_EVENTS = 50

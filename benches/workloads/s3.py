@@ -11,9 +11,9 @@ from pathlib import Path
 import deltalake
 import duckdb
 import pyarrow.parquet
-from _narrow import CHECKSUM, SPEC, base, changes, require_expected
-from _node import node
-from _orders import Tidegate, arguments
+from harness.narrow import CHECKSUM, SPEC, base, changes, require_expected
+from harness.node import node
+from harness.orders import Tidegate, arguments
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import deltalake_rows

@@ -11,9 +11,9 @@ import time
 from pathlib import Path
 from statistics import median
 
-from _narrow import CHECKSUM, SPEC, base, changes, require_expected
-from _node import Node, node
-from _orders import Tidegate, arguments
+from harness.narrow import CHECKSUM, SPEC, base, changes, require_expected
+from harness.node import Node, node
+from harness.orders import Tidegate, arguments
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import open_duckdb

@@ -3,7 +3,7 @@
 import tempfile
 from pathlib import Path
 
-from _orders import COLUMNS, Tidegate, arguments, export, orders, require_equal
+from harness.orders import COLUMNS, Tidegate, arguments, export, orders, require_equal
 
 STORED = [*COLUMNS, "valid_from", "valid_to"]
 MEMORY_MIB = 256

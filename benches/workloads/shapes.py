@@ -13,9 +13,19 @@ from pathlib import Path
 from statistics import median
 
 import duckdb
-from _engines import DeltaRs, DuckDb, Engine, Sail, TidegateCommand
-from _payments import SMALL_BATCH, SMALL_BATCHES, WORKLOADS, Checksum, Workload, batches, checksum, payments, write
-from _report import add_record_option, publish, record_chart, shown, table
+from harness.engines import DeltaRs, DuckDb, Engine, Sail, TidegateCommand
+from harness.payments import (
+    SMALL_BATCH,
+    SMALL_BATCHES,
+    WORKLOADS,
+    Checksum,
+    Workload,
+    batches,
+    checksum,
+    payments,
+    write,
+)
+from harness.report import add_record_option, publish, record_chart, shown, table
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import open_duckdb

@@ -9,9 +9,9 @@ from collections import Counter
 from pathlib import Path
 
 import boto3
-from _node import node
-from _orders import Tidegate
-from _small import SPEC, SmallTable
+from harness.node import node
+from harness.orders import Tidegate
+from harness.small import SPEC, SmallTable
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from recorded_s3 import RecordedS3, recorded_s3

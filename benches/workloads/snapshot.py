@@ -3,7 +3,7 @@
 import tempfile
 from pathlib import Path
 
-from _orders import COLUMNS, Tidegate, arguments, cpu_seconds, export, orders, require_equal
+from harness.orders import COLUMNS, Tidegate, arguments, cpu_seconds, export, orders, require_equal
 
 
 def run(tidegate: Tidegate, rows: int) -> None:

@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from _orders import Tidegate, arguments, cpu_seconds, export, orders
+from harness.orders import Tidegate, arguments, cpu_seconds, export, orders
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import open_duckdb

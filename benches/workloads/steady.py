@@ -18,15 +18,15 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import asdict, fields
 from pathlib import Path
 
-from _cluster_stores import LocalStore, find_weed, seaweedfs
-from _report import DOCS, add_record_option, publish, shown
-from _steady_lookups import CheckedLookups
-from _steady_meters import Costs
-from _steady_peers import DeltaRs, Paimon
-from _steady_report import Measurements, Sample, plot, progress, summary
-from _steady_stream import KEY_COLUMNS, LAYOUTS, Batch, Model, Shape, Stream
-from _steady_targets import ExistingCluster, LocalCluster, Target
 from cluster import isolate_environment
+from harness.cluster.stores import LocalStore, find_weed, seaweedfs
+from harness.report import DOCS, add_record_option, publish, shown
+from harness.steady.lookups import CheckedLookups
+from harness.steady.meters import Costs
+from harness.steady.peers import DeltaRs, Paimon
+from harness.steady.report import Measurements, Sample, plot, progress, summary
+from harness.steady.stream import KEY_COLUMNS, LAYOUTS, Batch, Model, Shape, Stream
+from harness.steady.targets import ExistingCluster, LocalCluster, Target
 
 # A sample costs the coordinator CPU time, so only slow batches get one each.
 SAMPLE_BATCHES, SAMPLE_SECONDS = 10, 5

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import deltalake
-from _node import Node, node
-from _orders import Tidegate
-from _report import add_record_option, publish, table
+from harness.node import Node, node
+from harness.orders import Tidegate
+from harness.report import add_record_option, publish, table
 
 TESTS = Path(__file__).resolve().parents[2] / "tests/e2e"
 MEMORY_LIMIT_MIB = 1024

@@ -5,9 +5,9 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-from _node import Node, node
-from _orders import Tidegate, export
-from _report import table
+from harness.node import Node, node
+from harness.orders import Tidegate, export
+from harness.report import table
 
 ROUNDS = 5
 # The keys of the small files are below this one, and those of the large file start at it.

@@ -4,11 +4,11 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from _orders import Tidegate
-from _report import DOCS, add_record_option, machine, publish, record_section, shown, table
-from _tpch import generate
-from _tpch_lakes import BATCHES, Comparison, Lakes
-from _tpch_mirror import MirrorRuns, measure_mirror
+from harness.orders import Tidegate
+from harness.report import DOCS, add_record_option, machine, publish, record_section, shown, table
+from harness.tpch.data import generate
+from harness.tpch.lakes import BATCHES, Comparison, Lakes
+from harness.tpch.mirror import MirrorRuns, measure_mirror
 
 COPY = "Copy from PostgreSQL"
 BATCH = "A batch that changes 0.1% of the orders"

@@ -6,10 +6,10 @@ import time
 from pathlib import Path
 from statistics import median
 
-from _narrow import CHECKSUM, SPEC, base, changes, require_expected
-from _node import node
-from _orders import Tidegate, arguments, cpu_seconds
-from _report import table
+from harness.narrow import CHECKSUM, SPEC, base, changes, require_expected
+from harness.node import node
+from harness.orders import Tidegate, arguments, cpu_seconds
+from harness.report import table
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import deltalake_rows, open_duckdb

@@ -12,8 +12,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from _orders import Tidegate
-from _report import add_record_option, publish, table
+from harness.orders import Tidegate
+from harness.report import add_record_option, publish, table
 from tables import TESTS, Mirror
 
 # The start of a run reads the whole catalog, and verification begins with a burst.

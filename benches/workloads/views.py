@@ -13,11 +13,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from _node import Node, node
-from _orders import Tidegate
-from _report import add_record_option, publish, shown, table
-from _tpch import ALL_KEYS, generate
 from duckdb import DuckDBPyConnection
+from harness.node import Node, node
+from harness.orders import Tidegate
+from harness.report import add_record_option, publish, shown, table
+from harness.tpch.data import ALL_KEYS, generate
 
 CHANGED_ORDERS = 1000
 CHANGES = {"recent": "Recent orders", "scattered": "Scattered orders", "customer": "One customer"}

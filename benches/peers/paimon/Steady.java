@@ -1,7 +1,7 @@
 // Applies the batches of `benches/run steady` to a primary-key table of Apache Paimon, without Flink or Spark.
 //
-// benches/workloads/_steady_peers.py describes the interface. The partition columns become part of the primary key,
-// which spares Paimon a global index. No row of the stream changes its partition.
+// benches/workloads/harness/steady/peers.py describes the interface. The partition columns become part of the
+// primary key, which spares Paimon a global index. No row of the stream changes its partition.
 
 import java.io.BufferedReader;
 import java.io.IOException;

@@ -3,8 +3,8 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from _cluster_measure import Measurement, Phase
-from _report import shown, table
+from harness.cluster.measure import Measurement, Phase
+from harness.report import shown, table
 
 MIB = 1 << 20
 IO_NOTE = (

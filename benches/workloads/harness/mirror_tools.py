@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[2] / "tests/e2e"
+TESTS = Path(__file__).resolve().parents[3] / "tests/e2e"
 APITAP = "apitap==0.63.0"
 # Arguments: the database's URL, the directory for the Delta tables, and the names of the tables.
 PEER_COPY = """

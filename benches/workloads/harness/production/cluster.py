@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from _cluster_processes import free_ports, wait_for
+from harness.cluster.processes import free_ports, wait_for
 
 METADATA_NODES = ["meta-1", "meta-2", "meta-3"]
 WORKERS = ["worker-1", "worker-2", "worker-3"]

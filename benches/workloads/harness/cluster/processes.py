@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from _node import Node
+from harness.node import Node
 
 START_TIMEOUT, STOP_TIMEOUT = 120, 15
 

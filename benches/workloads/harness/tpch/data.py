@@ -3,10 +3,11 @@
 import sys
 from pathlib import Path
 
-from _mirror_tools import install
 from duckdb import DuckDBPyConnection
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
+from harness.mirror_tools import install
+
+sys.path.append(str(Path(__file__).resolve().parents[4] / "tests" / "interop"))
 from readers import open_duckdb
 
 # It has the generator and all 22 queries. Its version must be DuckDB's.

@@ -4,7 +4,8 @@ import sys
 from pathlib import Path
 
 import duckdb
-from _orders import export
+
+from harness.orders import export
 
 SPEC: dict[str, object] = {
     "sequence_by": "seq",

@@ -7,7 +7,8 @@ from functools import cached_property
 from pathlib import Path
 
 import duckdb
-from _payments import Checksum, checksum, debezium, payments, write
+
+from harness.payments import Checksum, checksum, debezium, payments, write
 
 FILES = 32
 # One row in so many differs between the two snapshots.

@@ -13,11 +13,12 @@ from urllib.parse import urlsplit
 from uuid import uuid4
 
 import duckdb
-from _cluster_nodes import COORDINATOR, Cluster
-from _cluster_processes import free_ports, stop, wait_for
-from _cluster_stores import SeaweedStore, Store
-from _orders import cpu_seconds
-from _steady_meters import (
+
+from harness.cluster.nodes import COORDINATOR, Cluster
+from harness.cluster.processes import free_ports, stop, wait_for
+from harness.cluster.stores import SeaweedStore, Store
+from harness.orders import cpu_seconds
+from harness.steady.meters import (
     CPU,
     MEMORY,
     NODE_REQUESTS,
@@ -29,7 +30,7 @@ from _steady_meters import (
     TableFiles,
     fetch,
 )
-from _steady_stream import Shape, checksum_query
+from harness.steady.stream import Shape, checksum_query
 
 EXIT_UNAVAILABLE = 4
 # Long enough for a restart or a failover.

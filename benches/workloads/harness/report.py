@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from pathlib import Path
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCS = Path(__file__).resolve().parents[3] / "docs"
 COLORS = ["#0b6e99", "#9aa5ad"]
 LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT = 90, 520, 18
 

@@ -18,11 +18,12 @@ from pathlib import Path
 from typing import IO
 
 import duckdb
-from _node import Node
-from _report import shown
-from _steady_stream import KEY_COLUMNS, Model, Shape, Stream, checksum_query
 
-ROOT = Path(__file__).resolve().parents[2]
+from harness.node import Node
+from harness.report import shown
+from harness.steady.stream import KEY_COLUMNS, Model, Shape, Stream, checksum_query
+
+ROOT = Path(__file__).resolve().parents[4]
 PEERS = ROOT / "benches/peers"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).absolute()
 PAIMON_TYPES = {"long": "BIGINT", "integer": "INT", "timestamp": "TIMESTAMP(6) WITH LOCAL TIME ZONE"}

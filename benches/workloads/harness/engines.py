@@ -1,4 +1,4 @@
-"""The engines that run the workloads of `_payments`. Each keeps one table in a directory of its own."""
+"""The engines that run the workloads of `payments`. Each keeps one table in a directory of its own."""
 
 import json
 import os
@@ -13,10 +13,11 @@ import pyarrow
 import pyarrow.csv
 import pyarrow.dataset
 import pyarrow.parquet
-from _orders import Tidegate, cpu_seconds
-from _payments import COLUMNS, TYPES, Workload
 
-ROOT = Path(__file__).resolve().parents[2]
+from harness.orders import Tidegate, cpu_seconds
+from harness.payments import COLUMNS, TYPES, Workload
+
+ROOT = Path(__file__).resolve().parents[3]
 ON_KEY, IS_NEWER = "t.id = s.id", "s.seq > t.seq"
 # Each change of an SCD type 2 table is staged twice: with its key to close the current version, and without it to
 # insert the next one.

@@ -13,11 +13,12 @@ from pathlib import Path
 
 import boto3
 import duckdb
-from _cluster_processes import Server, free_ports, wait_for
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-TESTS = Path(__file__).resolve().parents[2] / "tests"
+from harness.cluster.processes import Server, free_ports, wait_for
+
+TESTS = Path(__file__).resolve().parents[4] / "tests"
 sys.path.append(str(TESTS / "interop"))
 from readers import open_duckdb  # noqa: E402
 

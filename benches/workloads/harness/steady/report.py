@@ -7,9 +7,10 @@ from html import escape
 from itertools import cycle, pairwise
 
 import numpy as np
-from _report import shown, table
-from _steady_meters import Costs
-from _steady_stream import Shape
+
+from harness.report import shown, table
+from harness.steady.meters import Costs
+from harness.steady.stream import Shape
 
 COLORS = ["#0b6e99", "#e08a00", "#2e9e5b", "#c8402f", "#8659b5", "#7a5c47", "#d36bb0", "#7d8890"]
 PANEL_WIDTH, PANEL_HEIGHT, PLOT_WIDTH, PLOT_HEIGHT = 480, 215, 290, 135

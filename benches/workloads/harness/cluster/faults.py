@@ -4,7 +4,7 @@ import signal
 import time
 from collections.abc import Callable, Sequence
 
-from _cluster_processes import Server
+from harness.cluster.processes import Server
 
 POLL_SECONDS = 0.01
 SLOWDOWN = 10

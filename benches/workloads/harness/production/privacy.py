@@ -5,7 +5,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from _cluster_stores import SeaweedStore
+from harness.cluster.stores import SeaweedStore
 
 CUSTOMERS = 200
 HIDDEN = "zqhidden"

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from _cluster_faults import Fault, SlowWorker, kill_after
-from _cluster_inputs import FILES, Input, Inputs
-from _cluster_measure import Measurement, measure
-from _cluster_nodes import Cluster, Deployment
-from _cluster_report import curve, print_details
-from _cluster_stores import Store
-from _payments import TYPES, checksum
+from harness.cluster.faults import Fault, SlowWorker, kill_after
+from harness.cluster.inputs import FILES, Input, Inputs
+from harness.cluster.measure import Measurement, measure
+from harness.cluster.nodes import Cluster, Deployment
+from harness.cluster.report import curve, print_details
+from harness.cluster.stores import Store
+from harness.payments import TYPES, checksum
 
 # A worker is killed once the workers have used this fraction of the embedded process's CPU time.
 KILLED_AT = 2 / 3

@@ -11,10 +11,11 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from _mirror_tools import PEER_COPY, prepare
-from _orders import Tidegate
-from _tpch import ALL_KEYS, CHANGED_COLUMNS
 from duckdb import DuckDBPyConnection
+
+from harness.mirror_tools import PEER_COPY, prepare
+from harness.orders import Tidegate
+from harness.tpch.data import ALL_KEYS, CHANGED_COLUMNS
 
 # A transaction of the backlog covers this many order keys, of which TPC-H uses a quarter.
 TRANSACTION_KEYS = 1000

@@ -13,8 +13,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from _cluster_processes import Server
-from _cluster_stores import SeaweedStore, Store
+from harness.cluster.processes import Server
+from harness.cluster.stores import SeaweedStore, Store
 
 CPU = "tidegate_process_cpu_seconds_total"
 MEMORY = "tidegate_memory_resident_bytes"

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from _cluster_processes import Server, free_ports, stop, wait_for
-from _cluster_stores import LocalStore, Store
+from harness.cluster.processes import Server, free_ports, stop, wait_for
+from harness.cluster.stores import LocalStore, Store
 
 COORDINATOR = "coordinator"
 NODE_VARIABLES = {"TIDEGATE_LOG": "warn,openraft=error,tidegate_apply::job=debug", "TIDEGATE_LOG_FORMAT": "json"}

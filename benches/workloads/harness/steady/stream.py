@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-import _steady_facts as facts
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
-from _steady_facts import Integers, scramble
 from numpy.typing import NDArray
+
+from harness.steady import facts
+from harness.steady.facts import Integers, scramble
 
 KEY_COLUMNS = {"int": {"id": "long"}, "uuid": {"id": "string"}, "composite": {"tenant": "long", "id": "long"}}
 TENANTS = 1000

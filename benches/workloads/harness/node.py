@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from _orders import Tidegate
+from harness.orders import Tidegate
 
 
 @dataclass

@@ -13,11 +13,12 @@ from pathlib import Path
 import duckdb
 import numpy as np
 import pyarrow as pa
-from _steady_facts import Integers
-from _steady_stream import Model, digest_sql, key_columns
-from _steady_targets import RETRY_SECONDS
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "crates" / "client" / "python" / "src"))
+from harness.steady.facts import Integers
+from harness.steady.stream import Model, digest_sql, key_columns
+from harness.steady.targets import RETRY_SECONDS
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[4] / "crates" / "client" / "python" / "src"))
 import tidegate
 
 # The model has only the latest rows, so earlier versions are kept for this many keys.

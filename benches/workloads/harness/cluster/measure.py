@@ -8,9 +8,9 @@ from contextlib import closing
 from dataclasses import dataclass
 from itertools import pairwise
 
-from _cluster_faults import Fault, KilledWorker
-from _cluster_nodes import COORDINATOR, Deployment
-from _cluster_processes import Command, Server, Usage
+from harness.cluster.faults import Fault, KilledWorker
+from harness.cluster.nodes import COORDINATOR, Deployment
+from harness.cluster.processes import Command, Server, Usage
 
 FIRST_PHASE, PHASE_MESSAGE = "submit", "phase started"
 

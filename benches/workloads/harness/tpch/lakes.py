@@ -11,9 +11,10 @@ from typing import Any
 import deltalake
 import pandas  # noqa: F401 (PyArrow would import it during the first measurement)
 import pyarrow.parquet
-from _orders import Tidegate, cpu_seconds
-from _tpch import ALL_KEYS, CHANGED_COLUMNS
 from duckdb import DuckDBPyConnection
+
+from harness.orders import Tidegate, cpu_seconds
+from harness.tpch.data import ALL_KEYS, CHANGED_COLUMNS
 
 BATCHES = 50
 TYPES = {"BIGINT": "long", "VARCHAR": "string", "TIMESTAMP": "timestamp_ntz"}

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from _production_cluster import CommandFailed
+from harness.production.cluster import CommandFailed
 
 ACCOUNTS = 1_000
 BALANCE = 100

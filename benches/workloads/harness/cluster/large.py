@@ -6,17 +6,18 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import duckdb
-from _cluster_faults import KilledWorker
-from _cluster_inputs import FILES, split
-from _cluster_measure import measure
-from _cluster_nodes import COORDINATOR, Cluster
-from _cluster_relay import Relay, relay
-from _cluster_report import MIB, print_details
-from _cluster_stores import SeaweedStore
-from _narrow import CHECKSUM
-from _orders import export
-from _payments import Checksum
-from _report import table
+
+from harness.cluster.faults import KilledWorker
+from harness.cluster.inputs import FILES, split
+from harness.cluster.measure import measure
+from harness.cluster.nodes import COORDINATOR, Cluster
+from harness.cluster.relay import Relay, relay
+from harness.cluster.report import MIB, print_details
+from harness.cluster.stores import SeaweedStore
+from harness.narrow import CHECKSUM
+from harness.orders import export
+from harness.payments import Checksum
+from harness.report import table
 
 TABLE, MEMORY_LIMIT = "accounts", "1GiB"
 SCHEMA = [{"name": "id", "type": "string"}, {"name": "seq", "type": "long"}, {"name": "amount", "type": "long"}]

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from _node import Node
+from harness.node import Node
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "crates" / "client" / "python" / "src"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "crates" / "client" / "python" / "src"))
 import tidegate
 
 ROWS = 2_000

@@ -1,0 +1,1 @@
+"""Clusters on this machine, their stores, and the measurements of `cluster`."""

@@ -1,0 +1,1 @@
+"""The stream of `steady`, its targets and its report."""

@@ -1,0 +1,1 @@
+"""TPC-H's data, and the comparisons of `tpch`."""
