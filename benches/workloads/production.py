@@ -23,9 +23,10 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from harness.cluster.nodes import Cluster, CommandFailed
 from harness.cluster.processes import wait_for
 from harness.cluster.stores import TESTS, SeaweedStore, find_weed, seaweedfs
-from harness.production.cluster import METADATA_NODES, Cluster, CommandFailed, Faults
+from harness.production.cluster import METADATA_NODES, WORKERS, Faults
 from harness.production.privacy import SECRET, Customers
 from harness.production.tables import LAYOUTS, EventTable, MirroredTable
 from harness.production.views import AccountViews, BrokenViews
@@ -342,8 +343,17 @@ def main() -> None:
             settings["TIDEGATE_CLUSTER_BYTES_PER_WORKER"] = "16KiB"
             # The index exceeds an eighth of such a cache, so that the smallest batches go to the owners too.
             settings["TIDEGATE_STORES_CACHE_SIZE"] = f"{max(1, arguments.rows // 64)}KiB"
-        cluster = Cluster(arguments.bin.resolve(), directory, store.create("lake"), store.variables | settings | SECRET)
-        stack.callback(cluster.stop)
+        cluster = Cluster(
+            arguments.bin.resolve(),
+            store,
+            directory,
+            len(WORKERS),
+            variables=settings | SECRET,
+            metadata_names=METADATA_NODES,
+            lake_name="lake",
+            is_measured=False,
+        )
+        stack.callback(cluster.kill_all)
         cluster.start()
         load = Load(cluster, store, postgres, hook, arguments)
         load.create_tables()

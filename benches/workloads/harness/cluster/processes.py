@@ -68,9 +68,9 @@ def wait_for(what: str, is_ready: Callable[[], bool]) -> None:
 class Log:
     """Reads a process's stderr in a thread, passes each line to a listener, and keeps the last lines."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: "subprocess.Popen[str]", listener: Callable[[str], None] | None = None) -> None:
         self.process, self.lines = process, deque[str](maxlen=20)
-        self.listener: Callable[[str], None] | None = None
+        self.listener = listener
         self.thread = threading.Thread(target=self.read, daemon=True)
         self.thread.start()
 
@@ -91,7 +91,14 @@ class Log:
 class Server:
     """A process that runs until it is stopped."""
 
-    def __init__(self, name: str, command: Sequence[str], variables: Mapping[str, str], directory: Path) -> None:
+    def __init__(
+        self,
+        name: str,
+        command: Sequence[str],
+        variables: Mapping[str, str],
+        directory: Path,
+        listener: Callable[[str], None] | None = None,
+    ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.process = subprocess.Popen(
             command,
@@ -102,7 +109,7 @@ class Server:
             text=True,
             errors="replace",
         )
-        self.name, self.log, self.counters = name, Log(self.process), Node([], self.process.pid)
+        self.name, self.log, self.counters = name, Log(self.process, listener), Node([], self.process.pid)
         # Set if the process was killed on purpose.
         self.final: Usage | None = None
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from harness.production.cluster import CommandFailed
+from harness.cluster.nodes import CommandFailed
 
 ACCOUNTS = 1_000
 BALANCE = 100
