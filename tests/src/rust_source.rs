@@ -146,24 +146,6 @@ pub fn without_tests(code: &str) -> String {
     kept
 }
 
-/// The modules in files of their own that only tests see, as the start of their paths, told by the file
-/// that declares them.
-#[must_use]
-pub fn test_modules(path: &str, code: &str) -> Vec<String> {
-    let stem = path.trim_end_matches(".rs");
-    let folder = match stem.rsplit_once('/') {
-        Some((folder, "lib" | "mod" | "main")) => folder,
-        _ => stem,
-    };
-    let declared = code.split("#[cfg(test)]").skip(1).filter_map(|rest| {
-        let (declaration, _) = rest.split_once([';', '{'])?;
-        let is_file = rest.get(declaration.len()..)?.starts_with(';');
-        let name = declaration.trim().rsplit_once("mod ")?.1;
-        is_file.then(|| format!("{folder}/{name}"))
-    });
-    declared.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,18 +165,5 @@ mod tests {
         let code = "use crate::{a, b::{x, y}, c::z};\nfn f() { crate::d::e(); }\n";
         let found = Vec::from_iter(first_segments(code, "crate::"));
         assert_eq!(found, ["a", "b", "c", "d"]);
-    }
-
-    #[test]
-    fn modules_of_tests_are_told_by_their_declaration() {
-        let code = "mod a;\n#[cfg(test)]\nmod b_test;\n#[cfg(test)]\nmod inline {}\n";
-        assert_eq!(
-            test_modules("crates/x/src/lib.rs", code),
-            ["crates/x/src/b_test"]
-        );
-        assert_eq!(
-            test_modules("crates/x/src/y.rs", code),
-            ["crates/x/src/y/b_test"]
-        );
     }
 }

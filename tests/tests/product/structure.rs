@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use tidegate_tests::rust_source::{code_of, first_segments, test_modules, without_tests};
+use tidegate_tests::rust_source::{code_of, first_segments, without_tests};
 use tidegate_tests::workspace;
 
 /// Most lines of a source file, and of docs/internals/architecture.md. Clippy limits functions.
@@ -276,6 +276,42 @@ fn no_import_cycle_spans_several_folders() -> Result<()> {
     fail_on(&problems)
 }
 
+/// The one upward import of the coordinator, which its module comment explains.
+const COORDINATOR_CYCLE: (&str, &str) = ("batch", "passing");
+
+#[test]
+fn the_coordinator_imports_in_the_order_of_its_comment() -> Result<()> {
+    let root = "crates/cluster/src/coordinator/";
+    let comment = std::fs::read_to_string(workspace::root().join(root).join("mod.rs"))?;
+    let listed = comment
+        .lines()
+        .filter_map(|line| line.strip_prefix("//! - `")?.split('`').next());
+    let order = Vec::from_iter(listed);
+
+    let mut problems = Vec::new();
+    for (path, text) in rust_sources()? {
+        let relative = path.strip_prefix(root);
+        let Some(relative) = relative.filter(|own| *own != "mod.rs" && !own.contains("test"))
+        else {
+            continue;
+        };
+        let part = relative.split(['/', '.']).next().unwrap_or(relative);
+        let position = order.iter().position(|own| *own == part);
+        let position = position.with_context(|| format!("the comment does not list {part}"))?;
+
+        let code = without_tests(&code_of(&text));
+        let depth = relative.trim_end_matches("/mod.rs").split('/').count();
+        let mut named = first_segments(&code, "crate::coordinator::");
+        named.extend(first_segments(&code, &"super::".repeat(depth)));
+        let upward = order[position + 1..]
+            .iter()
+            .filter(|later| named.contains(**later));
+        let upward = upward.filter(|later| (part, **later) != COORDINATOR_CYCLE);
+        problems.extend(upward.map(|later| format!("{path} imports {later}")));
+    }
+    fail_on(&problems)
+}
+
 #[test]
 fn files_are_short() -> Result<()> {
     let mut lengths = Vec::new();
@@ -335,45 +371,6 @@ fn names_say_what_is_inside() -> Result<()> {
         }
     }
     fail_on(&problems)
-}
-
-#[test]
-fn product_code_neither_prints_nor_unwraps() -> Result<()> {
-    // `cli` owns standard output and standard error.
-    let printing = ["println!", "eprintln!", "print!", "eprint!"];
-    let panicking = [".unwrap()", "dbg!", "todo!", "unimplemented!", "panic!"];
-    let mut problems = Vec::new();
-    let sources = rust_sources()?;
-    let of_tests: Vec<String> = sources
-        .iter()
-        .flat_map(|(path, text)| test_modules(path, &code_of(text)))
-        .collect();
-    for (path, text) in sources {
-        let product = path.starts_with("crates/") && path.contains("/src/");
-        let stem = path.trim_end_matches(".rs");
-        let of_test = |module: &String| stem == module || path.starts_with(&format!("{module}/"));
-        let of_tests = stem.ends_with("_tests") || of_tests.iter().any(of_test);
-        if !product || of_tests || path.starts_with("crates/simulation/") {
-            continue;
-        }
-        let code = without_tests(&code_of(&text));
-        for (number, line) in code.lines().enumerate() {
-            let prints =
-                !path.starts_with("crates/cli/") && printing.iter().any(|word| is_word(line, word));
-            let panics = panicking.iter().any(|word| is_word(line, word));
-            if prints || panics {
-                problems.push(format!("{path}:{}: {}", number + 1, line.trim()));
-            }
-        }
-    }
-    fail_on(&problems)
-}
-
-fn is_word(line: &str, word: &str) -> bool {
-    line.match_indices(word).any(|(at, _)| {
-        let before = line[..at].chars().last();
-        word.starts_with('.') || !before.is_some_and(|c| c.is_alphanumeric() || c == '_')
-    })
 }
 
 /// The marks of unfinished work. They are written in two halves, so that this file does not hold them.

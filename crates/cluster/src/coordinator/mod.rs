@@ -1,14 +1,26 @@
 //! Drives batches and schema changes through the commit protocol.
 //!
-//! Each part calls only the parts before it:
+//! Each part imports only the parts before it. A test of the workspace reads this list, and checks that.
 //!
-//! - `access`: the metadata, the epoch and the cached snapshots; `jobs`: long work that another coordinator can take over.
+//! - `log`: what a commit records in the Delta log, and how to read that back.
+//! - `access`: the metadata, the epoch and the cached snapshots.
+//! - `jobs`: long work that another coordinator can take over.
 //! - `writers`: the locks, turns and places by which one writer at a time gets a table.
 //! - `commit`: the steps that all commits share, from an open attempt to its publication or cleanup.
-//! - `reconcile`: commits of other engines, stale metadata and quarantine; `restore`: back to an earlier version.
-//! - `schema`: create, alter and drop; `recovery`: what dead coordinators left.
-//! - `compaction`, `vacuum`: maintenance; `notes`: warnings and sources; `privacy`: erasures and hidden columns.
-//! - `batch`: a batch from its key to its result; `passing`: small batches that commit before a job.
+//! - `reconcile`: commits of other engines, stale metadata and quarantine.
+//! - `notes`: warnings and sources.
+//! - `restore`: back to an earlier version.
+//! - `batch`: a batch from its key to its result.
+//! - `schema`: create, alter and drop.
+//! - `recovery`: what dead coordinators left.
+//! - `privacy`: erasures and hidden columns.
+//! - `compaction`: merging files.
+//! - `passing`: small batches that commit before a job.
+//! - `vacuum`: checkpoints, and deleting what no version needs.
+//! - `assembly`: connects the parts.
+//!
+//! One cycle remains, because three later parts add steps to a batch, as methods of [`Coordinator`]. `batch` calls
+//! `schema` to change columns, `privacy` to hide them, and `passing` to ask whether it may commit before a job.
 //!
 //! A coordinator holds no state that a decision needs: another one on the same log can continue at any
 //! point. Its locks only keep its own tasks from working against each other on one table.
@@ -19,6 +31,7 @@ mod batch;
 mod commit;
 mod compaction;
 mod jobs;
+mod log;
 mod notes;
 mod passing;
 mod privacy;
@@ -50,15 +63,16 @@ pub use batch::replacement::{Replacement, changes_key};
 pub use batch::replay::CommittedBatch;
 pub use batch::submit::BatchRequest;
 pub use batch::view_counts::ViewCounts;
-pub use commit::answer;
 pub use commit::clean_up::FileCollector;
 pub use commit::conflicts::ConflictCounts;
 pub use commit::observer::CommitObserver;
 pub use commit::publish::Publisher;
-pub use commit::references::files_of_version;
-pub use commit::refresh_metrics::RefreshMetrics;
 pub use compaction::{Compacted, CompactionJob, Compactor};
 pub use jobs::{JobRegistry, JobRun};
+pub use log::answer;
+pub use log::references::files_of_version;
+pub use log::refresh_metrics::RefreshMetrics;
+pub use log::restores::{is_undone, restore_versions};
 pub use notes::TableNotes;
 pub use notes::sources::sources_of;
 pub use passing::PASSING_BYTES_MAX;
@@ -66,7 +80,7 @@ pub use privacy::PrivacyCommits;
 pub use reconcile::Reconciler;
 pub use recovery::Recovery;
 pub use recovery::take_over::Watch;
-pub use restore::{Restored, is_undone, restore_versions};
+pub use restore::Restored;
 pub use schema::{DeriveSpec, STATE_PREFIX, TableDefinitions};
 pub use vacuum::{Retention, VacuumReport};
 pub use writers::WriterQueue;

@@ -9,7 +9,7 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::ClusterAccess;
 use super::locks::TableLocks;
-use crate::coordinator::commit::draft::CommitDraft;
+use crate::coordinator::log::draft::CommitDraft;
 use crate::metadata::{Refusal, TableId, TableState};
 
 /// Commits up to which a cached snapshot is advanced instead of read anew.

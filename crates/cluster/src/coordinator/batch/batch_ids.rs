@@ -17,7 +17,7 @@ use tidegate_delta::{DeltaLog, Domain, SidePath};
 use super::replay::{CommittedBatch, committed_between, committed_in};
 use crate::coordinator::ClusterAccess;
 use crate::coordinator::commit::attempt::OpenTry;
-use crate::coordinator::restore::Restores;
+use crate::coordinator::log::restores::Restores;
 use crate::metadata::limits::BATCH_MARKS_MAX;
 use crate::metadata::{TableId, TableState};
 

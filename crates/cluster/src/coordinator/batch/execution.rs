@@ -12,12 +12,13 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::replacement::StartingVersion;
-use super::submit::{BatchRequest, Submitted, Try, resolved_spec};
+use super::submit::{BatchRequest, Submitted, Try};
 use super::watermark;
 use crate::coordinator::Coordinator;
-use crate::coordinator::commit::answer::stored_answer;
 use crate::coordinator::commit::attempt::{OpenTry, Progress};
-use crate::coordinator::commit::draft::{CommitDraft, Draft};
+use crate::coordinator::log::answer::stored_answer;
+use crate::coordinator::log::draft::{CommitDraft, Draft};
+use crate::coordinator::log::resolved_spec;
 use crate::coordinator::notes::warnings;
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::Writer;

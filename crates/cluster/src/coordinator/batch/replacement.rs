@@ -11,11 +11,13 @@ use tidegate_delta::stored::OnReplacement;
 use tidegate_delta::{Domain, TableDefinition, TableSnapshot, properties};
 use tidegate_iceberg::downgrade_warning;
 
-use super::submit::{BatchRequest, resolved_spec};
+use super::submit::BatchRequest;
 use super::watermark;
 use crate::coordinator::Coordinator;
 use crate::coordinator::commit::attempt::OpenTry;
 use crate::coordinator::commit::rewrite_feed::RewriteFeed;
+use crate::coordinator::log::domain;
+use crate::coordinator::log::resolved_spec;
 use crate::metadata::TableState;
 
 type SharedDeriveSpec = Arc<dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Send + Sync>;
@@ -73,7 +75,7 @@ impl StartingVersion {
     pub(crate) fn followed_by(self, batch: Vec<Action>) -> Vec<Action> {
         let mut actions = self.actions;
         actions.retain(|action| match action {
-            Action::Domain(own) => watermark::domain(&batch, &own.domain).is_none(),
+            Action::Domain(own) => domain(&batch, &own.domain).is_none(),
             _ => true,
         });
         actions.extend(batch);

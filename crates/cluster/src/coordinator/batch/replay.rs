@@ -6,23 +6,20 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
-use tidegate_apply::SourceFile;
 use tidegate_change::{BatchId, BatchResult, Digest, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::CommitInfo;
 use tidegate_delta::{DeltaLog, names};
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::commit::answer::stored_answer;
-use crate::coordinator::reconcile::foreign;
-use crate::coordinator::restore::Restores;
+use crate::coordinator::log::answer::stored_answer;
+use crate::coordinator::log::presence;
+use crate::coordinator::log::restores::Restores;
 use crate::metadata::{BatchKey, Standing, TableId, TableState};
 
 /// Commits that are read concurrently.
 const CONCURRENT_READS: usize = 16;
 /// Commits in one page of a search through the history.
 const HISTORY_PAGE: usize = 256;
-/// Bytes of source names above which a commit does not record them.
-const NAMES_BYTES_MAX: usize = 64 << 10;
 
 /// A batch as its commit records it.
 #[derive(Clone, Debug, Deserialize)]
@@ -186,7 +183,7 @@ impl Coordinator {
         if table.pending.is_some() || table.require_active().is_err() {
             return Ok(false);
         }
-        foreign::is_there(
+        presence::is_there(
             &self.cluster.log(table)?,
             &names::commit(table.next_version()),
         )
@@ -209,17 +206,6 @@ impl Coordinator {
             Err(error) if error.kind() == Kind::Conflict => self.cluster.table(id).await,
             followed => followed,
         }
-    }
-}
-
-/// Records the source names of a commit's batch, so that a retry with renamed files can be recognised.
-pub(crate) fn note_sources(info: &mut CommitInfo, sources: &[SourceFile]) {
-    let names = sources.iter().map(|source| source.name.as_str());
-    let own = info.other.get_mut(CommitInfo::OWN_FIELD);
-    if let Some(batch) = own.and_then(|own| own.pointer_mut("/batches/0"))
-        && names.clone().map(str::len).sum::<usize>() <= NAMES_BYTES_MAX
-    {
-        batch["sources"] = names.collect();
     }
 }
 

@@ -7,16 +7,14 @@ use futures::future::BoxFuture;
 use tidegate_apply::job::Activity;
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, is_index_damage};
-use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{BatchResult, Code, Digest, Error, Kind, Result, TableSpec, Warning};
-use tidegate_delta::TableSnapshot;
-use tidegate_delta::actions::SPEC_DOMAIN;
 
 use super::execution::Executed;
 use crate::cancellation::Cancellation;
 use crate::coordinator::access::right::LOSSES_MAX;
-use crate::coordinator::commit::attempt::{TRIES_MAX, contended};
+use crate::coordinator::commit::attempt::contended;
 use crate::coordinator::passing::Clearance;
+use crate::coordinator::writers::TRIES_MAX;
 use crate::coordinator::writers::writer::{MemoryShare, Stake, Writer};
 use crate::coordinator::{Coordinator, Replacement, ViewCounts};
 use crate::metadata::limits::ATTEMPT_AGE_MS_MAX;
@@ -294,18 +292,4 @@ impl Coordinator {
             .await;
         Box::pin(self.end_try(batch, &ready, prepared, seen_ns)).await
     }
-}
-
-/// The spec that a version of a table stores.
-pub(crate) fn resolved_spec(table: &str, snapshot: &TableSnapshot) -> Result<ResolvedSpec> {
-    crate::format::check_table(table, snapshot)?;
-    let text = snapshot.domains.get(SPEC_DOMAIN).ok_or_else(|| {
-        Error::corrupt(format!(
-            "table {table}: version {} holds no spec",
-            snapshot.version
-        ))
-    })?;
-    serde_json::from_str(text).map_err(|e| {
-        Error::corrupt(format!("table {table}: failed to parse the stored spec")).with_source(e)
-    })
 }

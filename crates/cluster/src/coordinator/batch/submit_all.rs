@@ -216,7 +216,7 @@ impl Coordinator {
                         .part
                         .check(state, proposed_ms)
                         .map_err(|refusal| refusal.into_error(&open.table.name)),
-                    Err(error) => Err(open.unknown(Error::new(error.code(), error.to_string()))),
+                    Err(error) => Err(open.unknown(error.duplicate())),
                 };
                 let Err(error) = checked else { return true };
                 failures.insert(*position, error);

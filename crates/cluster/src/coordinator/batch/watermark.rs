@@ -6,9 +6,10 @@ use tidegate_change::Result;
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_delta::TableSnapshot;
-use tidegate_delta::actions::{Action, DomainMetadata, SPEC_DOMAIN};
+use tidegate_delta::actions::{Action, SPEC_DOMAIN};
 
-use super::submit::resolved_spec;
+use crate::coordinator::log::domain;
+use crate::coordinator::log::resolved_spec;
 use crate::metadata::Refusal;
 
 /// Rejects the actions of a batch if they store a lower watermark than the version that they build on.
@@ -34,13 +35,4 @@ pub(crate) fn check(table: &str, base: &TableSnapshot, actions: &[Action]) -> Re
         return Err(Refusal::WatermarkLower.into_error(table));
     }
     Ok(())
-}
-
-/// The action that sets a domain.
-pub(crate) fn domain(actions: &[Action], name: impl AsRef<str>) -> Option<&DomainMetadata> {
-    let name = name.as_ref();
-    actions.iter().find_map(|action| match action {
-        Action::Domain(domain) if domain.domain == name => Some(domain),
-        _ => None,
-    })
 }

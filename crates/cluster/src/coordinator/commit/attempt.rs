@@ -11,7 +11,8 @@ use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::{Action, SPEC_DOMAIN};
 
-use super::draft::{CommitDraft, Draft};
+use crate::coordinator::log::draft::{CommitDraft, Draft};
+use crate::coordinator::writers::TRIES_MAX;
 use crate::coordinator::writers::writer::{NO_SHARE, Stake, Writer};
 use crate::coordinator::{ClusterAccess, FileCollector, Publisher, WriterQueue};
 use crate::format::Feature;
@@ -19,9 +20,6 @@ use crate::metadata::{
     Abort, BatchKey, CommitKind, Entry, LogProgress, OffsetRange, OpenAttempt, Outcome, Prepare,
     PreparePart, Refusal, SpecSummary, TableId, TableState, Watermark, WriterPlace,
 };
-
-/// Maximum attempts of one batch before it fails with a conflict.
-pub(crate) const TRIES_MAX: u32 = 32;
 
 /// What a commit does to the table's progress.
 #[derive(Debug, Default)]

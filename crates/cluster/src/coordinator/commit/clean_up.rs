@@ -13,7 +13,7 @@ use tidegate_delta::{DeltaLog, names};
 
 use super::attempt::OpenTry;
 use crate::coordinator::ClusterAccess;
-use crate::coordinator::reconcile::catch_up::is_replaced;
+use crate::coordinator::log::presence::is_replaced;
 use crate::metadata::{Collected, Entry, TableId, TableState, TableStatus};
 
 /// Retained versions up to which the files of an aborted attempt are deleted at once.

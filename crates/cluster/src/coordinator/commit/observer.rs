@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use tidegate_change::TableVersion;
 use tidegate_delta::actions::{Action, CommitInfo};
 
-use super::draft::CommitDraft;
 use crate::coordinator::Publisher;
+use crate::coordinator::log::draft::CommitDraft;
 
 /// Sees each commit that a coordinator finalizes. During a failover, two coordinators can report the same one.
 pub trait CommitObserver: Debug + Send + Sync {

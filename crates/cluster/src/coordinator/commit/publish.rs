@@ -18,12 +18,12 @@ use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
 use tidegate_delta::{CreateOutcome, DeltaLog, names};
 
 use super::conflicts::{ConflictCounts, Conflicts};
-use super::draft::{CommitDraft, fence, rebased, time_of};
-use super::references::files_of_attempt;
 use crate::coordinator::ClusterAccess;
-use crate::coordinator::batch::submit::resolved_spec;
-use crate::coordinator::reconcile::catch_up::is_obsolete;
-use crate::coordinator::reconcile::foreign;
+use crate::coordinator::log::draft::{CommitDraft, fence, rebased, time_of};
+use crate::coordinator::log::presence::is_obsolete;
+use crate::coordinator::log::references::files_of_attempt;
+use crate::coordinator::log::resolved_spec;
+use crate::coordinator::log::{presence, references};
 use crate::metadata::{
     Abort, CommitBytes, Entry, Finalize, Outcome, Pending, Rebase, SlotEvidence, TableId,
     TableState,
@@ -155,7 +155,7 @@ impl Publisher {
     ) -> Result<bool> {
         match (classify(commit), table.head) {
             (CommitOrigin::Harmless, _) => Ok(true),
-            (CommitOrigin::Foreign { .. }, Some(head)) if foreign::is_append(commit) => {
+            (CommitOrigin::Foreign { .. }, Some(head)) if references::is_append(commit) => {
                 let head = (head, table.head_digest);
                 let snapshot = self.cluster.snapshots.at(id, log, head).await?;
                 let resolved = resolved_spec(&table.name, &snapshot)?;
@@ -190,7 +190,7 @@ impl Publisher {
         };
         let looks: Vec<_> = named
             .iter()
-            .map(|path| foreign::is_there(log, path))
+            .map(|path| presence::is_there(log, path))
             .collect();
         let looks = stream::iter(looks).buffer_unordered(LOOKS_AT_ONCE);
         let are_there = looks.try_all(std::future::ready);
@@ -236,7 +236,7 @@ impl Publisher {
             // Neither answer says whose commit it is, only the slot does.
             if let Some(slot) = log.read_slot(version).await? {
                 if slot != *bytes {
-                    foreign::read_again(log, version, &slot).await?;
+                    presence::read_again(log, version, &slot).await?;
                 }
                 return Ok(Some(slot));
             }

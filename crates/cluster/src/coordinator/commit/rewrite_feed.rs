@@ -11,7 +11,7 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::feed::write_inferred_changes;
 use tidegate_delta::{DeltaLog, TableSnapshot, properties};
 
-use crate::coordinator::batch::submit::resolved_spec;
+use crate::coordinator::log::resolved_spec;
 
 /// The most data that is copied to change files. The coordinator copies it alone, while the table's writers wait.
 const COPIED_BYTES_MAX: u64 = 1 << 30;

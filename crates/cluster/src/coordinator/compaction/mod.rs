@@ -22,13 +22,13 @@ use tidegate_change::{AttemptId, Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 
-use super::batch::submit::resolved_spec;
 use super::commit::attempt::{Committer, OpenTry};
-use super::passing::branches;
-use super::restore::Restores;
 use super::writers::background::{OpenAttempt, Turn};
 use super::writers::writer::{NO_SHARE, Stake, Writer};
 use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
+use crate::coordinator::log::branches;
+use crate::coordinator::log::resolved_spec;
+use crate::coordinator::log::restores::Restores;
 use crate::metadata::{CommitKind, TableId, TableState, WriterPlace};
 use crate::workers::{JobKind, JobSize, with_range_pool};
 

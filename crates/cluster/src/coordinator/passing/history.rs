@@ -8,9 +8,9 @@ use tidegate_delta::stored::OnBranch;
 use tidegate_delta::{Domain, names};
 
 use super::rules::OrderEffect;
-use crate::coordinator::batch::watermark::domain;
-use crate::coordinator::commit::references::attempt_of_commit;
 use crate::coordinator::compaction;
+use crate::coordinator::log::domain;
+use crate::coordinator::log::references::attempt_of_commit;
 use crate::metadata::JobNumber;
 
 /// The domain of [`PassingNote`]. Only the commit that sets it is read.

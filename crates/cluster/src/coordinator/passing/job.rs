@@ -15,13 +15,15 @@ use tidegate_change::{
 };
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
+use super::PASSING_BYTES_MAX;
 use super::history::{BranchPlan, Change, PassingBatch, group_len};
 use super::rules::{OrderEffect, allows_branch};
-use super::{PASSING_BYTES_MAX, branches};
 use crate::coordinator::batch::execution::Executed;
 use crate::coordinator::batch::replacement::StartingVersion;
-use crate::coordinator::batch::submit::{Submitted, Try, resolved_spec};
+use crate::coordinator::batch::submit::{Submitted, Try};
 use crate::coordinator::commit::attempt::OpenTry;
+use crate::coordinator::log::branches;
+use crate::coordinator::log::resolved_spec;
 use crate::coordinator::schema::removal::CONCURRENT_READS;
 use crate::coordinator::writers::writer::{Stake, Writer};
 use crate::coordinator::{Coordinator, JobRun};

@@ -8,7 +8,6 @@
 //! The waits of [`State::job_ahead`](crate::metadata::State::job_ahead) only keep a job from starting again. Its commit is
 //! safe because it has examined every version since its branch began, and `Prepare` expects the last of them.
 
-pub(crate) mod branches;
 mod history;
 mod job;
 mod rules;
@@ -20,8 +19,9 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 
 use self::history::PassingNote;
 use super::Coordinator;
-use super::batch::submit::{Submitted, resolved_spec};
+use super::batch::submit::Submitted;
 use super::commit::attempt::OpenTry;
+use crate::coordinator::log::resolved_spec;
 use crate::metadata::{Entry, JobChange, JobNumber, Passage, TableState, WriterPlace};
 
 /// The most input of a batch that passes a job. It is held in memory to be encrypted and replayed.

@@ -7,8 +7,9 @@ use tidegate_change::{Result, TableVersion};
 
 use super::PrivacyCommits;
 use crate::coordinator::Coordinator;
-use crate::coordinator::batch::submit::{Submitted, Try, resolved_spec};
-use crate::coordinator::commit::marks;
+use crate::coordinator::batch::submit::{Submitted, Try};
+use crate::coordinator::log::marks;
+use crate::coordinator::log::resolved_spec;
 use crate::format::{self, Feature};
 use crate::metadata::{BatchMark, Entry, Job, JobChange, LogProgress, TableState};
 use crate::workers::with_pool;

@@ -9,9 +9,9 @@ use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::{DeltaLog, Domain, TableSnapshot};
 
 use super::{Reconciler, foreign};
-use crate::coordinator::batch::submit::resolved_spec;
-use crate::coordinator::commit::marks::read_marks;
-use crate::coordinator::notes::sources;
+use crate::coordinator::log::marks::read_marks;
+use crate::coordinator::log::resolved_spec;
+use crate::coordinator::log::sources;
 use crate::metadata::{Adopt, Entry, LogProgress, TableId, Watermark};
 
 /// Domain whose field `watermark` holds the table's.
@@ -99,7 +99,7 @@ pub(crate) fn progress_of(snapshot: &TableSnapshot) -> Result<LogProgress> {
     Ok(LogProgress {
         batches_count,
         marks,
-        producers: sources::domains::read(snapshot)?,
+        producers: sources::read(snapshot)?,
         offsets,
         watermark: watermark_of(snapshot)?,
     })

@@ -5,14 +5,14 @@
 
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use tidegate_change::{AttemptId, Code, Digest, Error, Kind, Result, TableVersion};
+use tidegate_change::{AttemptId, Code, Error, Result, TableVersion};
 use tidegate_delta::error::storage;
 use tidegate_delta::{DeltaLog, names};
 
 use super::Reconciler;
-use crate::coordinator::commit::references::attempt_of_commit;
+use crate::coordinator::log::references::attempt_of_commit;
 use crate::coordinator::writers::writer::{NO_SHARE, Writer};
-use crate::metadata::{CatchUp, Entry, Pending, TableId, TableState};
+use crate::metadata::{CatchUp, Entry, TableId, TableState};
 
 impl Reconciler {
     /// Brings a table's metadata up to date with its Delta log, as the next batch would, and returns its version.
@@ -120,44 +120,4 @@ pub(crate) async fn last_own_commit(
         }
     }
     Ok(None)
-}
-
-/// Whether the Delta log contains the commit that the metadata records as the head.
-pub(crate) async fn has_head(table: &TableState, log: &DeltaLog) -> Result<bool> {
-    let Some(head) = table.head else {
-        return Ok(false);
-    };
-    let slot = log.read_slot(head).await?;
-    Ok(slot.is_some_and(|slot| {
-        table
-            .head_digest
-            .is_none_or(|known| known == Digest::of(&slot))
-    }))
-}
-
-/// Whether the location holds a table with another id. A corrupt log is no evidence of that.
-pub(crate) async fn is_replaced(id: &TableId, log: &DeltaLog) -> Result<bool> {
-    match Box::pin(log.snapshot(None)).await {
-        Ok(snapshot) => Ok(snapshot.metadata.id != id.0),
-        Err(error) if error.kind() == Kind::Unavailable => Err(error),
-        Err(_) => Ok(false),
-    }
-}
-
-/// Whether a prepared commit must not be published: its version has expired, or its table was replaced.
-pub(crate) async fn is_obsolete(
-    id: &TableId,
-    table: &TableState,
-    pending: &Pending,
-    log: &DeltaLog,
-) -> Result<bool> {
-    if has_head(table, log).await? {
-        return Ok(false);
-    }
-    // ORDER: a slot that is empty after a later version was listed has been cleaned up.
-    let is_passed = log.latest_version().await? > Some(pending.version);
-    if is_passed && log.read_slot(pending.version).await?.is_none() {
-        return Ok(true);
-    }
-    is_replaced(id, log).await
 }

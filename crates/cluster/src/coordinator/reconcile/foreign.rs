@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use object_store::ObjectStoreExt;
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
@@ -11,7 +10,8 @@ use tidegate_delta::{DeltaLog, Domain, TableDefinition, TableSnapshot, names};
 
 use super::Reconciler;
 use super::remedy::Remedy;
-use crate::coordinator::commit::draft::time_of;
+use crate::coordinator::log::draft::time_of;
+use crate::coordinator::log::presence::{is_there, read_again};
 use crate::metadata::limits::REASON_BYTES_MAX;
 use crate::metadata::{
     Entry, Outcome, Quarantine, REMEDY_SEPARATOR, Refusal, SyncForeign, TableId, TableState,
@@ -237,18 +237,6 @@ async fn require_gone(table: &TableState, log: &DeltaLog) -> Result<()> {
     }
 }
 
-/// Refuses bytes of a slot that a second look does not show: damage on the way is no evidence.
-pub(crate) async fn read_again(log: &DeltaLog, version: TableVersion, seen: &[u8]) -> Result<()> {
-    match log.read_slot(version).await? {
-        Some(again) if again == seen => Ok(()),
-        _ => {
-            let message =
-                format!("version {version}: two reads of its commit returned different bytes");
-            Err(Error::new(Code::Io, message))
-        }
-    }
-}
-
 /// What lies between the head and the newest own commit.
 #[derive(Debug)]
 pub(crate) enum Tail {
@@ -343,16 +331,6 @@ pub(crate) fn check_declared(
     }
 }
 
-/// Whether a commit only adds files.
-pub(crate) fn is_append(commit: &TableCommit) -> bool {
-    commit.actions.iter().all(|action| {
-        matches!(
-            action,
-            Action::CommitInfo(_) | Action::Add(_) | Action::Cdc(_)
-        )
-    })
-}
-
 /// What a stranger's commit did, with the first file that it names.
 fn foreign_change(commit: &TableCommit, what: &str, engine: Option<String>) -> String {
     let version = commit.version;
@@ -364,17 +342,4 @@ fn foreign_change(commit: &TableCommit, what: &str, engine: Option<String>) -> S
     });
     let file = file.map_or_else(String::new, |path| format!(" of file {path}"));
     format!("version {version} by {engine} contains {what}{file}")
-}
-
-/// Whether a file of the table is there.
-pub(crate) async fn is_there(log: &DeltaLog, relative: &str) -> Result<bool> {
-    let location = log.root().location(relative)?;
-    match log.root().store().head(&location).await {
-        Ok(_) => Ok(true),
-        Err(object_store::Error::NotFound { .. }) => Ok(false),
-        Err(e) => Err(tidegate_delta::error::failed(
-            format!("failed to check {location}"),
-            e,
-        )),
-    }
 }

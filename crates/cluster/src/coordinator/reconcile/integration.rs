@@ -9,9 +9,9 @@ use tidegate_delta::TableSnapshot;
 
 use super::Reconciler;
 use super::foreign::{self, Tail};
-use crate::coordinator::batch::submit::resolved_spec;
 use crate::coordinator::commit::attempt::OpenTry;
 use crate::coordinator::commit::conflicts::Conflicts;
+use crate::coordinator::log::resolved_spec;
 use crate::metadata::{CommitKind, TableId, TableState};
 
 /// What history shows.

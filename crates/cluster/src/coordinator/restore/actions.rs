@@ -7,8 +7,8 @@ use tidegate_delta::actions::{Action, AddFile, Txn};
 use tidegate_delta::stored::OnRestore;
 use tidegate_delta::{Domain, TableDefinition, TableSnapshot};
 
-use super::history::Restores;
-use crate::coordinator::notes::sources;
+use crate::coordinator::log::restores::Restores;
+use crate::coordinator::log::sources;
 use crate::coordinator::reconcile::adopt::{NO_OFFSET, progress_of};
 use crate::metadata::{LogProgress, Producers};
 
@@ -27,8 +27,8 @@ pub(super) fn plan(
     let mut actions = TableDefinition::rewind(current, target);
     actions.extend(offsets(current, target, now_ms));
     actions.extend(domains(current, target));
-    let stored = sources::domains::read(current)?;
-    actions.extend(sources::domains::actions(&stored, &progress.producers)?);
+    let stored = sources::read(current)?;
+    actions.extend(sources::actions(&stored, &progress.producers)?);
     actions.push(Restores::of(current)?.record(current.version.next(), target.version)?);
     actions
         .extend(only_in(current, target).map(|file| Action::Remove(file.to_remove(now_ms, true))));

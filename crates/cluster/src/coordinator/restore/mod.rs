@@ -1,10 +1,9 @@
 //! Restore: a new version with the rows, hidden state and progress of an earlier one.
 //!
-//! No data file is copied. `actions` builds the commit, `history` records which versions it undoes, and
+//! No data file is copied. `actions` builds the commit, `log::restores` records which versions it undoes, and
 //! `target` decides whether a version can be restored and recognises the `RESTORE` of another engine.
 
 mod actions;
-mod history;
 mod target;
 
 use futures::future::BoxFuture;
@@ -16,14 +15,11 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::feed::record_changes;
 
 use super::Reconciler;
-use super::batch::submit::resolved_spec;
 use super::commit::attempt::{OpenTry, Progress};
 use super::commit::rewrite_feed::RewriteFeed;
 use super::notes::warnings;
+use crate::coordinator::log::resolved_spec;
 use crate::metadata::{CommitKind, TableId, TableState};
-
-pub(crate) use history::{Restores, target_of};
-pub use history::{is_undone, restore_versions};
 
 /// The operation in the table's history; other engines use the same name.
 const OPERATION: &str = "RESTORE";

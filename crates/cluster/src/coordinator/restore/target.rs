@@ -9,8 +9,9 @@ use tidegate_delta::{DeltaLog, TableDefinition, TableSnapshot};
 use super::OPERATION;
 use super::actions::only_in;
 use crate::coordinator::Reconciler;
-use crate::coordinator::batch::submit::resolved_spec;
-use crate::coordinator::commit::references::files_of_version;
+use crate::coordinator::log::presence;
+use crate::coordinator::log::references::files_of_version;
+use crate::coordinator::log::resolved_spec;
 use crate::coordinator::reconcile::foreign::{self, Tail};
 use crate::metadata::{TableId, TableState};
 
@@ -136,7 +137,7 @@ async fn require_files(log: &DeltaLog, target: &TableSnapshot) -> Result<()> {
 }
 
 async fn require_file(log: &DeltaLog, version: TableVersion, path: &str) -> Result<()> {
-    if foreign::is_there(log, path).await? {
+    if presence::is_there(log, path).await? {
         return Ok(());
     }
     Err(Error::new(

@@ -17,11 +17,11 @@ use tidegate_delta::{DeltaLog, TableDefinition, names};
 
 use super::access::hold::Hold;
 use super::access::right::LOSSES_MAX;
-use super::batch::submit::resolved_spec;
 use super::commit::attempt::Committer;
 use super::notes::warnings;
-use super::reconcile::catch_up::is_replaced;
 use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
+use crate::coordinator::log::presence::is_replaced;
+use crate::coordinator::log::resolved_spec;
 use crate::format::Feature;
 use crate::metadata::{
     CreateTable, DropStage, DropTable, Entry, Refusal, State, TableId, TableState, TableStatus,

@@ -7,10 +7,10 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tidegate_change::{Code, Error, Result, TableVersion};
-use tidegate_delta::actions::Action;
-use tidegate_delta::{DeltaLog, names, path};
+use tidegate_delta::{DeltaLog, names};
 
 use crate::coordinator::access::hold::Hold;
+use crate::coordinator::log::references::files_named_by;
 
 /// Digits of a version in the names of the log's files.
 const VERSION_DIGITS: usize = 20;
@@ -236,22 +236,6 @@ async fn named_files(log: &DeltaLog) -> BTreeSet<String> {
         }
     }
     named
-}
-
-/// Files that the actions of a commit name, with their deletion vectors.
-pub(crate) fn files_named_by(actions: &[Action]) -> BTreeSet<String> {
-    let mut named = BTreeSet::new();
-    actions.iter().for_each(|a| note_action(&mut named, a));
-    named
-}
-
-fn note_action(named: &mut BTreeSet<String>, action: &Action) {
-    match action {
-        Action::Add(add) => named.extend(add.named_files()),
-        Action::Remove(remove) => named.extend(remove.to_add().named_files()),
-        Action::Cdc(cdc) => named.extend(path::decode(&cdc.path).ok()),
-        _ => {}
-    }
 }
 
 #[cfg(test)]

@@ -7,9 +7,10 @@ use tidegate_change::{AttemptId, Result, TableVersion, Warning, WarningCode};
 use tidegate_delta::TableSnapshot;
 
 use super::TableDefinitions;
-use crate::coordinator::batch::submit::{Submitted, resolved_spec};
+use crate::coordinator::batch::submit::Submitted;
 use crate::coordinator::commit::attempt::OpenTry;
 use crate::coordinator::commit::rewrite_feed::RewriteFeed;
+use crate::coordinator::log::resolved_spec;
 use crate::coordinator::notes::warnings;
 use crate::metadata::{TableId, TableState};
 use crate::workers::{JobKind, JobSize, with_pool};

@@ -13,8 +13,8 @@ use tidegate_delta::names;
 
 use super::races::lake;
 use super::support::{Lake, TABLE, parts, request, spec};
-use crate::coordinator::batch::submit::resolved_spec;
 use crate::coordinator::commit::attempt::OpenTry;
+use crate::coordinator::log::resolved_spec;
 use crate::metadata::CommitKind;
 use crate::{CompactionJob, Coordinator, CoordinatorOptions, LocalWorkers};
 

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::overlapping_jobs::counts;
 use super::races::lake;
 use super::support::{Lake, TABLE, parts, request};
-use crate::coordinator::passing::branches;
+use crate::coordinator::log::branches;
 use crate::metadata::{JobRequest, JobType, Passable};
 use crate::{Coordinator, CoordinatorOptions, JobRun, Workers, WriterContext};
 

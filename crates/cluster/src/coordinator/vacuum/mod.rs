@@ -33,15 +33,15 @@ use tidegate_iceberg::Expiry;
 use self::pace::Pace;
 use self::rules::Rules;
 use super::access::hold::Hold;
-use super::batch::submit::resolved_spec;
 use super::commit::attempt::Committer;
-use super::passing::branches;
 use super::privacy::erasure::erased_before;
 use super::reconcile::foreign::{self, Tail};
-use super::restore::Restores;
 use super::schema::removal::{FILES_AT_ONCE_MAX, below, delete_all};
 use super::writers::writer::{NO_SHARE, Writer};
 use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
+use crate::coordinator::log::branches;
+use crate::coordinator::log::resolved_spec;
+use crate::coordinator::log::restores::Restores;
 use crate::metadata::{Entry, Expire, GcFloor, Job, Refusal, TableId, TableState};
 
 /// Files that a dry run lists at most.

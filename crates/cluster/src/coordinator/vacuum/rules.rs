@@ -20,7 +20,7 @@ use tidegate_delta::stored::OnVacuum;
 use tidegate_delta::{DeltaLog, SidePath, TableSnapshot, names, path};
 use tidegate_iceberg::Expiry;
 
-use crate::coordinator::commit::references::files_of_version;
+use crate::coordinator::log::references::files_of_version;
 
 /// Decides for each file of a table. Its memory does not grow with the files that Tidegate removed.
 #[derive(Debug)]

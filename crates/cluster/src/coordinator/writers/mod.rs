@@ -16,6 +16,9 @@ use self::writer::Tickets;
 use super::access::locks::TableLocks;
 use super::{ClusterAccess, WriterContext};
 
+/// Maximum attempts of one batch before it fails with a conflict.
+pub(crate) const TRIES_MAX: u32 = 32;
+
 /// While it is held, this coordinator does not drop the table.
 #[derive(Debug)]
 pub struct KeptPlace(#[expect(dead_code, reason = "held, not read")] OwnedMutexGuard<()>);

@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error, Kind, Result};
 use tokio::sync::OwnedMutexGuard;
 
 use super::WriterQueue;
-use crate::coordinator::commit::attempt::TRIES_MAX;
+use crate::coordinator::writers::TRIES_MAX;
 use crate::format::Feature;
 use crate::metadata::{
     Arrival, Entry, NodeId, Outcome, Passage, Refusal, Role, State, TableId, Ticket, Turn,

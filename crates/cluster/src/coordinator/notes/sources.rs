@@ -1,6 +1,4 @@
-//! Lists and forgets the sources of a table's numbered batches. `domains` stores them in the Delta log.
-
-pub(crate) mod domains;
+//! Lists and forgets the sources of a table's numbered batches. `log::sources` stores them in the Delta log.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +9,8 @@ use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1::TableSource;
 
 use super::TableNotes;
-use crate::coordinator::commit::marks;
+use crate::coordinator::log::marks;
+use crate::coordinator::log::sources;
 use crate::format::Feature;
 use crate::metadata::{LogProgress, PIPELINE_PREFIX, State, TableId};
 
@@ -23,7 +22,7 @@ const OPERATION: &str = "FORGET SOURCES";
 /// # Errors
 /// `CORRUPT` if its domains are invalid.
 pub fn sources_of(snapshot: &TableSnapshot) -> Result<Vec<TableSource>> {
-    let producers = domains::read(snapshot)?;
+    let producers = sources::read(snapshot)?;
     let mut sources: Vec<_> = producers
         .iter()
         .map(|(name, producer)| TableSource {
@@ -82,7 +81,7 @@ impl TableNotes {
             return Ok(Some(Vec::new()));
         }
         let remaining = LogProgress::without_sources(&table, sources);
-        let mut actions = domains::actions(&table.producers, &remaining.producers)?;
+        let mut actions = sources::actions(&table.producers, &remaining.producers)?;
         actions.extend(marks::edit_actions(&table, &remaining.marks)?);
         let version = self
             .committer

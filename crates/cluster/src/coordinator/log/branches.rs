@@ -8,7 +8,7 @@ use tidegate_change::{Result, TableVersion};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{DeltaLog, Domain, TableSnapshot};
 
-use crate::coordinator::batch::watermark::domain;
+use crate::coordinator::log::domain;
 
 /// The domain of [`Branches`]. It describes the log, so a restore or a replacement keeps it.
 const DOMAIN: Domain = Domain::Branches;
@@ -22,7 +22,7 @@ struct Branches {
 }
 
 /// The action that records a branch from `base`, which the version after `head` commits.
-pub(super) fn record(base: TableVersion, head: &TableSnapshot) -> Result<Action> {
+pub(crate) fn record(base: TableVersion, head: &TableSnapshot) -> Result<Action> {
     let mut branches: Branches = head.domain(DOMAIN)?;
     branches.spans.push((base, head.version.next()));
     let excess = branches.spans.len().saturating_sub(LISTED_MAX);

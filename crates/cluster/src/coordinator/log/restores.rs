@@ -5,7 +5,7 @@ use tidegate_change::{Result, TableVersion};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
 
-use crate::coordinator::batch::watermark::domain;
+use crate::coordinator::log::domain;
 
 /// The domain of [`Restores`]. A restore does not rewind it.
 const DOMAIN: Domain = Domain::Restores;
@@ -47,7 +47,7 @@ impl Restores {
     }
 
     /// The action that records one more restore.
-    pub(super) fn record(mut self, version: TableVersion, target: TableVersion) -> Result<Action> {
+    pub(crate) fn record(mut self, version: TableVersion, target: TableVersion) -> Result<Action> {
         self.restores.push(Restore { version, target });
         DomainMetadata::of(DOMAIN, &self).map(Action::Domain)
     }

@@ -12,11 +12,11 @@ use tidegate_change::{AttemptId, BatchResult, Digest, Result, TableVersion};
 use tidegate_delta::actions::{Action, CommitInfo, DomainMetadata, Txn, parse_commit, to_bytes};
 use tidegate_delta::names;
 
-use super::{answer, marks, refresh_metrics};
-use crate::coordinator::batch::replay;
-use crate::coordinator::notes::sources;
-use crate::coordinator::restore;
+use super::{answer, marks, refresh_metrics, restores, sources};
 use crate::metadata::{BatchKey, CommitKind, TableId, TableState};
+
+/// Bytes of source names above which a commit does not record them.
+const NAMES_BYTES_MAX: usize = 64 << 10;
 
 /// Who writes the commits.
 const ENGINE_INFO: &str = concat!("Tidegate/", env!("CARGO_PKG_VERSION"));
@@ -91,7 +91,7 @@ impl Draft<'_> {
             .map(|batch| batch.mark(version, self.time_ms))
             .collect();
         actions.extend(marks::mark_actions(self.table, &new)?);
-        actions.extend(sources::domains::batch_actions(self.table, &new)?);
+        actions.extend(sources::batch_actions(self.table, &new)?);
         actions.extend(self.actions);
         date_removals(&mut actions, self.time_ms);
         if let [batch] = self.batches {
@@ -152,8 +152,8 @@ impl Draft<'_> {
             .insert("isBlindAppend".into(), Value::from(false));
         let own = answer::own_field(self.kind, self.batches, self.result, (added, removed));
         answer::put(&mut info, own);
-        replay::note_sources(&mut info, self.sources);
-        if let Some(version) = restore::target_of(&self.actions)? {
+        note_sources(&mut info, self.sources);
+        if let Some(version) = restores::target_of(&self.actions)? {
             info.operation_parameters
                 .insert("version".into(), version.to_string());
         }
@@ -224,6 +224,17 @@ pub(crate) fn fence(attempt: AttemptId, time_ms: i64) -> Result<CommitDraft> {
 /// When a commit says that it was made, milliseconds.
 pub(crate) fn time_of(info: Option<&CommitInfo>) -> Option<i64> {
     info.and_then(|info| info.in_commit_timestamp.or(info.timestamp))
+}
+
+/// Records the source names of a commit's batch, so that a retry with renamed files can be recognised.
+fn note_sources(info: &mut CommitInfo, sources: &[SourceFile]) {
+    let names = sources.iter().map(|source| source.name.as_str());
+    let own = info.other.get_mut(CommitInfo::OWN_FIELD);
+    if let Some(batch) = own.and_then(|own| own.pointer_mut("/batches/0"))
+        && names.clone().map(str::len).sum::<usize>() <= NAMES_BYTES_MAX
+    {
+        batch["sources"] = names.collect();
+    }
 }
 
 #[cfg(test)]
