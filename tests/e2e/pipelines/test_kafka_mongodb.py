@@ -123,3 +123,14 @@ def test_a_whole_document_can_be_hidden(cli, feed):
     feed(event("c", 1, ANN), (key, partial), mask={"doc": "null"}, on_invalid="quarantine")
     assert cli.rows("a") == [{"_id": "1", "_id_type": "number", "doc": None}]
     assert "ann@" not in str(cli.json("rejects", "a"))
+
+
+@pytest.mark.parametrize("first_batch", range(1, 6))
+def test_equal_changes_within_one_millisecond_are_all_applied(cli, feed, first_batch):
+    insert, delete = event("c", 1, ANN), event("d", 1)
+    delete[1]["ts_ms"] = insert[1]["ts_ms"]
+    records = [insert, delete] * 3
+    feed(*records[:first_batch])
+    assert stored(cli) == [ANN] * (first_batch % 2)
+    feed(*records[first_batch:])
+    assert (stored(cli), codes(cli)) == ([], [])

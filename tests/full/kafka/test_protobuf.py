@@ -46,7 +46,7 @@ message Outer {
 def registry(free_port, eventually, tmp_path_factory):
     port, (jar,) = free_port(), Path(os.environ["APICURIO"]).rglob("quarkus-run.jar")
     options = {"http.host": "127.0.0.1", "http.port": port, "management.host": "127.0.0.1"}
-    options |= {"management.port": free_port(), "otel.sdk.disabled": "true", "log.level": "WARN"}
+    options |= {"management.port": free_port(), "otel.sdk.disabled": "true"}
     java = [f"{os.environ['APICURIO_JAVA']}/bin/java", "-Xmx700m", "-XX:TieredStopAtLevel=1"]
     command = [*java, *(f"-Dquarkus.{name}={value}" for name, value in options.items()), "-jar", jar]
     url = f"http://127.0.0.1:{port}/apis/ccompat/v7"
@@ -57,7 +57,7 @@ def registry(free_port, eventually, tmp_path_factory):
         except requests.ConnectionError:
             return False
 
-    with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("apicurio")) as process:
+    with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("apicurio"), stdout=subprocess.DEVNULL) as process:
         try:
             eventually(answers, 300)
             yield url
@@ -147,7 +147,9 @@ def test_debezium(cli, serve, broker, registry, stack, free_port, eventually, nu
     start_connector(stack, broker, nulls, port, cli.cwd, settings)
     eventually(lambda: topic in broker.admin.list_topics().topics, 180)
     tables = [{"schema": [{"name": "paid", "type": "timestamp"}, {"name": "id", "type": "integer"}]}]
-    node.run("pipeline", "create", "-f", pipeline(cli, broker.source(topic, schema_registry=registry), tables))
+    # Without NULLs, `paid` has empty strings.
+    file = pipeline(cli, broker.source(topic, schema_registry=registry), [{}] if nulls == "plain" else tables)
+    node.run("pipeline", "create", "-f", file)
     sql(CHANGES)
     eventually(lambda: (rows(node, "items") or [{}])[-1].get("stock") == 0)
 

@@ -338,7 +338,12 @@ impl<'p> Tracker<'p> {
         if !rules.shares_positions && !entry.kind.is_coarse() {
             return Ok(None);
         }
-        match rules.continuation.exception(delivery) {
+        // A resent change has a later clock, so an equal change at one position is a second one.
+        match rules
+            .continuation
+            .exception(delivery)
+            .filter(|_| !entry.is_clock)
+        {
             Some(Exception::Superseded) => Err(Superseded),
             Some(Exception::Original(place)) => {
                 Ok(place.as_ref().map(|place| (place.0.as_deref(), place.1)))

@@ -127,10 +127,15 @@ impl DocumentRows {
             columns.add(DOCUMENT, &document.to_relaxed());
             columns
         };
+        // The order of a key's changes is tracked through its row, so a delete needs one too.
         let before = before.filter(|_| is_delete || shard_key.is_some());
+        let before = before
+            .as_ref()
+            .map(row)
+            .or_else(|| is_delete.then(|| id.clone()));
         Ok(Self {
             key: id.to_object(),
-            before: before.as_ref().map(row),
+            before,
             after: after.as_ref().map(row),
         })
     }
