@@ -110,6 +110,42 @@ def test_row_ids_never_fall_after_a_loss(cli, lost):
     assert metadata(cli)["snapshots"][-1]["first-row-id"] >= before
 
 
+def test_a_lost_vector_among_many_is_published_again(cli):
+    properties = "TBLPROPERTIES ('delta.enableIcebergCompatV3' = 'true')"
+    cli.run("sql", f"CREATE TABLE t PARTITIONED BY (p) {properties} AS SELECT id, id % 40 AS p FROM range(800)")
+    cli.run("sql", "DELETE FROM t WHERE id < 40; INSERT INTO t VALUES (900, 1)")
+    assert len(metadata(cli)["snapshots"]) > 1
+    vectors = list(Path(cli.location("t")).glob("_tidegate/iceberg/*.puffin"))
+    assert len(vectors) == 40
+    vectors[0].unlink()
+    cli.run("sql", "INSERT INTO t VALUES (901, 1)")
+    check(cli)
+
+
+@pytest.mark.parametrize(
+    ("kind", "source"), [("MATERIALIZED VIEW", "b"), ("STREAMING TABLE", "STREAM(b)")], ids=["view", "flow"]
+)
+def test_a_definition_that_goes_back_warns(cli, kind, source):
+    def define(version):
+        properties = f"TBLPROPERTIES ('iceberg' = 'true', 'tidegate.iceberg_version' = '{version}')"
+        return cli.run("sql", f"CREATE OR REFRESH {kind} t {properties} AS SELECT id FROM {source}").stderr
+
+    cli.run("sql", "CREATE TABLE b AS SELECT id FROM range(5)")
+    assert ["readers get a new table" in define(version) for version in (3, 3, 2)] == [False, False, True]
+
+
+def test_a_pipeline_goes_back_with_a_warning_and_turns_iceberg_off(cli):
+    def run(number, defaults):
+        cli.write(f"landing/t/{number}.jsonl", [{"id": number}])
+        file = {"name": "p", "source": {"path": "landing", "settle": "0s"}, "defaults": {"mode": "append"} | defaults}
+        return cli.run("pipeline", "run", "--once", "-f", cli.write("p.yaml", json.dumps(file))).stderr
+
+    run(1, {"iceberg": True, "iceberg_version": 3})
+    assert "readers get a new table" in run(2, {"iceberg": True, "iceberg_version": 2})
+    run(3, {"iceberg": False})
+    assert [row["id"] for row in cli.rows("t")] == [1, 2, 3]
+
+
 @pytest.mark.parametrize("way", ["alter", "restore", "sql restore", "replace"])
 def test_going_back_warns_and_starts_a_new_history(any_cli, eventually, way):
     cli, properties = any_cli, "TBLPROPERTIES ('iceberg' = 'true', 'tidegate.iceberg_interval' = '1ms')"
@@ -133,6 +169,8 @@ def test_going_back_warns_and_starts_a_new_history(any_cli, eventually, way):
     table = metadata(cli)
     assert table["format-version"] == 2
     assert not any("first-row-id" in snapshot for snapshot in table["snapshots"])
+    if way == "alter":
+        assert "new table" not in alter(cli, earlier["spec"]["spec"] | {"iceberg_interval": "2ms"}).stderr
 
 
 def test_properties_select_the_version(cli):
@@ -145,7 +183,7 @@ def test_properties_select_the_version(cli):
     assert version_after(f"{v2} = 'false'") == 3
     assert version_after(f"{v3} = 'false', {v2} = 'true'") == 2
     assert version_after(f"{v3} = 'true', {v2} = 'false'") == 3
-    assert version_after("'iceberg' = 'false'") is None
+    assert version_after("'tidegate.iceberg' = 'false'") is None
     assert version_after("'tidegate.iceberg_version' = '3', 'iceberg' = 'true'") == 3
 
 

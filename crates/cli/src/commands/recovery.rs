@@ -18,12 +18,19 @@ pub(crate) struct RestoreArguments {
 
 pub(crate) async fn restore(context: &Context, arguments: RestoreArguments) -> Result<()> {
     let version = TableVersion(arguments.version);
+    let was_v3 = Box::pin(super::warnings::may_be_iceberg_v3(
+        context,
+        &arguments.table,
+    ))
+    .await;
     let restored = context
         .writing_backend()?
         .restore(&arguments.table, version)
         .await?;
     if restored.spec_changed {
         context.say(&format!("the spec was also restored to version {version}; repeat any `table alter` that you still need"));
+    }
+    if restored.spec_changed && was_v3 {
         Box::pin(super::warnings::report_replaced_iceberg(
             context,
             &arguments.table,

@@ -38,9 +38,19 @@ pub(crate) fn acknowledged(context: &Context, warnings: &[LastingWarning]) -> Re
     print(context, "acknowledged ", warnings)
 }
 
+/// Before a change of the spec: whether [`report_replaced_iceberg`] may have something to report, such as a failure to
+/// describe the table.
+pub(crate) async fn may_be_iceberg_v3(context: &Context, table: &str) -> bool {
+    match context.backend().describe_table(table).await {
+        Ok(description) => description.spec.spec.is_iceberg_v3(),
+        Err(_) => true,
+    }
+}
+
 /// After a change of the spec: says if the table's Iceberg readers get a new table.
 pub(crate) async fn report_replaced_iceberg(context: &Context, table: &str) {
     match context.backend().describe_table(table).await {
+        Ok(description) if description.spec.spec.is_iceberg_v3() => {}
         Ok(description) => {
             let warnings = description.warnings.iter().map(|own| &own.warning);
             for warning in warnings.filter(|own| own.is(WarningCode::IcebergReplaced)) {

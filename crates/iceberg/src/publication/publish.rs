@@ -1,5 +1,7 @@
 //! Publishes a Delta version as an Iceberg snapshot.
 
+use std::collections::HashSet;
+
 use arrow::datatypes::Schema;
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::{Code, Error, Random, Result};
@@ -21,6 +23,8 @@ use crate::format::schema::{fields_json, require_distinct_names};
 use crate::names;
 
 const CONCURRENT_CHECKS: usize = 16;
+/// Up to this many files are checked with one request each.
+const SINGLE_CHECKS_MAX: usize = 32;
 
 /// Publishes the versions of one table. Any number of publishers may run concurrently.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +37,7 @@ pub struct Publisher<'a> {
     pub random: &'a dyn Random,
     /// The time, ms since the epoch.
     pub now_ms: i64,
-    /// Whether to check that the files of the latest snapshot exist, at one request for each, and replace it if not.
+    /// Whether to check that the files of the latest snapshot exist, and replace it if not.
     pub checks_files: bool,
     /// A snapshot of this version or a later one reuses no file of an earlier one, which may name erased partitions.
     pub fresh_from: Option<tidegate_change::TableVersion>,
@@ -167,7 +171,10 @@ impl Publisher<'_> {
             previous.map_or_else(|| self.empty_metadata(snapshot), |own| own.metadata);
         if role.format == Format::V3 && metadata.next_row_id.is_none() {
             metadata.next_row_id = Some(match metadata.snapshots.is_empty() {
-                true => versions::first_row_id(snapshot.version, number),
+                true => versions::first_row_id(
+                    snapshot.version,
+                    self.now_ms - snapshot.metadata.created_time.unwrap_or(0),
+                ),
                 false => 0,
             });
         }
@@ -200,6 +207,15 @@ impl Publisher<'_> {
             .chain(deletes)
             .chain([&published.current.manifest_list]);
         let paths: Vec<_> = files.map(|url| names::file_of_url(url)).collect();
+        // Version 3 has a file for each vector, and one page of a listing has a thousand names.
+        if paths.len() > SINGLE_CHECKS_MAX {
+            let listed = self.root.list(names::FILES_DIRECTORY).await?;
+            let listed: HashSet<_> = listed
+                .iter()
+                .map(|file| names::file_of_url(file.location.as_ref()))
+                .collect();
+            return Ok(paths.iter().all(|path| listed.contains(path)));
+        }
         let checks: Vec<_> = paths.iter().map(|path| self.root.exists(path)).collect();
         let checks = stream::iter(checks).buffer_unordered(CONCURRENT_CHECKS);
         checks.try_all(std::future::ready).await

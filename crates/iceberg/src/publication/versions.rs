@@ -10,8 +10,8 @@ use tidegate_delta::actions::SPEC_DOMAIN;
 
 use crate::format::metadata::Format;
 
-/// One snapshot is expected to assign fewer than two to the power of this many row ids.
-const ROW_ID_BITS: u32 = 34;
+/// Far more rows than a table can publish in a millisecond. The ids still fit a `long` for 139 years.
+const ROW_IDS_PER_MS: u64 = 1 << 20;
 
 pub(super) fn format_of(snapshot: &TableSnapshot) -> Result<Format> {
     let resolved: Option<ResolvedSpec> = snapshot.domain(SPEC_DOMAIN)?;
@@ -23,11 +23,13 @@ pub(super) fn format_of(snapshot: &TableSnapshot) -> Result<Format> {
 
 /// The first row id of a history without an earlier metadata file, which may have been lost.
 ///
-/// Ids must not be assigned twice. Each snapshot advances both the Delta version and the number of the metadata file, so
-/// the ids of a lost history are below this one. A new table starts at 0.
-pub(super) fn first_row_id(version: TableVersion, metadata_number: u64) -> u64 {
-    let steps = version.0 + metadata_number.saturating_sub(1);
-    steps.min(u64::MAX >> (ROW_ID_BITS + 2)) << ROW_ID_BITS
+/// Ids must not be assigned twice, and only the clock survives every loss. They follow the table's age faster than
+/// snapshots can use them, so the ids of a lost history are below this one. A table's first version starts at 0.
+pub(super) fn first_row_id(version: TableVersion, age_ms: i64) -> u64 {
+    match version {
+        TableVersion(0) => 0,
+        _ => age_ms.clamp(0, 1 << 42).cast_unsigned() * ROW_IDS_PER_MS,
+    }
 }
 
 /// The warning for a change of the spec that goes back from v3 to v2.
@@ -50,9 +52,9 @@ mod tests {
 
     #[test]
     fn a_rebuilt_history_starts_above_the_lost_ids_and_within_a_long() {
-        assert_eq!(first_row_id(TableVersion(0), 1), 0);
-        let lost = first_row_id(TableVersion(7), 3) + 10_000_000_000;
-        assert!(first_row_id(TableVersion(8), 3) > lost);
-        assert!(first_row_id(TableVersion(1 << 40), 1) < 1 << 62);
+        assert_eq!(first_row_id(TableVersion(0), 500), 0);
+        let lost = first_row_id(TableVersion(7), 5_000) + 10_000_000_000;
+        assert!(first_row_id(TableVersion(7), 65_000) > lost);
+        assert!(first_row_id(TableVersion(7), i64::MAX) <= 1 << 62);
     }
 }

@@ -239,8 +239,13 @@ fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpe
     let interval = || json!(word.trim_start_matches("interval").trim());
     let (field, value) = match name.as_str() {
         CHANGE_FEED => ("change_data_feed", json!(word)),
-        "iceberg" | ICEBERG_V2 | ICEBERG_V3 => match word.parse() {
+        "iceberg" | "tidegate.iceberg" | ICEBERG_V2 | ICEBERG_V3 => match word.parse() {
             Ok(is_on) => return Ok(with_iceberg(spec, &name, is_on)),
+            Err(_) if name == ICEBERG_V3 => {
+                return Err(invalid(format!(
+                    "table property {key}: expected true or false, found {value}"
+                )));
+            }
             Err(_) => ("iceberg", json!(value)),
         },
         "delta.universalformat.enabledformats" if word == "iceberg" => ("iceberg", json!(true)),

@@ -145,7 +145,12 @@ pub(crate) async fn manage(
     Ok(outcome)
 }
 
-async fn warn_of_downgrade(context: &Context, table: &str, before: &TableSpec) -> Result<()> {
+/// Warns if a statement has taken a table from Iceberg v3 back to v2.
+pub(crate) async fn warn_of_downgrade(
+    context: &Context,
+    table: &str,
+    before: &TableSpec,
+) -> Result<()> {
     if before.is_iceberg_v3() {
         let after = context.engine.host.reader().await?.resolved(table).await?;
         if let Some(warning) = downgrade_warning(before, &after.spec) {

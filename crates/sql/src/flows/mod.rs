@@ -50,6 +50,10 @@ pub(crate) async fn declare(
         .session
         .declared
         .insert(table.to_ascii_lowercase(), definition);
+    let before = match exists(&reader, &table) {
+        true => Some(reader.resolved(&table).await?),
+        false => None,
+    };
     let outcome = match flow {
         Some(flow) => run(context, *flow, true).boxed().await,
         None if exists(&reader, &table) => {
@@ -59,8 +63,11 @@ pub(crate) async fn declare(
         None => Outcome::status(format!(
             "declared streaming table {table}; its first flow creates it"
         )),
-    };
-    Ok(outcome?.with_notes(notes))
+    }?;
+    if let Some(before) = before {
+        crate::ddl::warn_of_downgrade(context, &table, &before.spec).await?;
+    }
+    Ok(outcome.with_notes(notes))
 }
 
 pub(crate) async fn create(context: &Context, flow: Flow) -> Result<Outcome> {

@@ -233,6 +233,9 @@ pub(crate) async fn create(
         spec,
         replaces: existing.is_some(),
     };
+    let downgrade = existing
+        .as_ref()
+        .and_then(|old| tidegate_engine::downgrade_warning(&old.spec, &new.spec));
     let mut altered = None;
     let new_table = if let Some(old) = existing {
         let is_view = old.spec.properties.contains_key(VIEW_DEFINITION);
@@ -261,7 +264,11 @@ pub(crate) async fn create(
     if let Some((old, new)) = altered.filter(|_| outcome.is_err()) {
         restore_definition(&writer, &old, &new).boxed().await?;
     }
-    Ok(outcome?.with_notes(notes))
+    let outcome = outcome?;
+    if let Some(warning) = downgrade {
+        context.warnings.add_once(warning);
+    }
+    Ok(outcome.with_notes(notes))
 }
 
 /// Takes back a definition whose query has failed, unless another statement has replaced it since.

@@ -205,6 +205,9 @@ impl Session {
             sink.alter(table, &|stored| target.altering(stored, source_keys))
                 .await
                 .map_err(|error| self.spec.source.explain_alter(error, &existing, &spec))?;
+            if let Some(warning) = tidegate_engine::downgrade_warning(&existing.spec, &spec) {
+                self.notify(Event::Warned(&format!("table {table}: {warning}")));
+            }
             let kept = target.kept_fields(&spec)?;
             Box::pin(self.check_kept_hiding(&existing)).await?;
             if applied.is_some() && !kept.is_empty() {

@@ -164,6 +164,12 @@ impl Target {
         let mut fields = json!(existing).as_object().cloned().unwrap_or_default();
         let stored_history = fields.get("history_columns").cloned();
         overlay(&mut fields, &self.fields);
+        // Turning Iceberg off also drops its settings, which the table or `defaults` may still have.
+        if self.fields.get("iceberg") == Some(&Value::Bool(false)) {
+            for name in ["iceberg_version", "iceberg_location", "iceberg_catalog"] {
+                fields.remove(name);
+            }
+        }
         // A table that has gained commit times records when, which the file does not repeat.
         if let (Some(Value::Object(wanted)), Some(Value::Object(stored))) =
             (fields.get_mut("history_columns"), stored_history)
