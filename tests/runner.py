@@ -131,12 +131,13 @@ def main() -> int:
     parser.add_argument("filters", nargs="*", help="run tests whose label contains one of these")
     parser.add_argument("--package")
     parser.add_argument("--ignored", action="store_true", help="run only ignored tests")
+    parser.add_argument("--partial", action="store_true", help="only some crates were built")
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--timeout", type=int, default=600, help="seconds per test")
     options = parser.parse_args()
     seed = int(subprocess.check_output([Path(__file__).with_name("seed")]))
     discovered = list(discover(options.package, options.ignored))
-    is_partial = options.package or options.ignored or options.filters
+    is_partial = options.partial or options.package or options.ignored or options.filters
     problems = [] if is_partial else stale_prefixes(discovered)
     tests = [
         test

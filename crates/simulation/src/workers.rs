@@ -24,7 +24,7 @@ use tidegate_cluster::worker::{
 };
 use tidegate_cluster::{JobSize, Workers};
 use tidegate_delta::store::StepHook;
-use tidegate_server::Lake;
+use tidegate_engine::Lake;
 use tokio::sync::watch;
 
 use crate::Dice;

@@ -13,8 +13,8 @@ use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
 use tidegate_change::clock::SystemClock;
 use tidegate_change::{BatchResult, Clock, Code, Error, Kind, Snapshot, TableVersion};
 use tidegate_cluster::{CompactionJob, LocalWorkers, Workers};
+use tidegate_engine::{ApplyOptions, Embedded, OpenOptions, SourceArgument, VerifyOptions};
 use tidegate_query::{FeedBounds, ReadOptions, Rows};
-use tidegate_server::{ApplyOptions, Embedded, OpenOptions, SourceArgument, VerifyOptions};
 use tokio::runtime::{Builder, Runtime};
 
 use super::arrow_rows::value_at;

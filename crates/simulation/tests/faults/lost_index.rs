@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use tidegate_server::{BatchObserver, BatchProgress};
+use tidegate_engine::{BatchObserver, BatchProgress};
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
 
 use crate::faults::table::{

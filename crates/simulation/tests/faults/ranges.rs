@@ -11,7 +11,7 @@ use serde_json::json;
 use tidegate_apply::TableRanges;
 use tidegate_change::Result;
 use tidegate_delta::store::StepHook;
-use tidegate_server::{Embedded, OpenOptions, VerifyOptions};
+use tidegate_engine::{Embedded, OpenOptions, VerifyOptions};
 use tidegate_simulation::Scenario;
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
 use tidegate_simulation::faults::{Fault, FaultHook, Side};

@@ -12,10 +12,10 @@ use tidegate_change::{BatchResult, Clock, Error, TableVersion};
 use tidegate_cluster::LocalWorkers;
 use tidegate_delta::names;
 use tidegate_delta::store::StepHook;
-use tidegate_query::ReadOptions;
-use tidegate_server::{
+use tidegate_engine::{
     ApplyOptions, BatchObserver, Embedded, OpenOptions, Optimized, SourceArgument,
 };
+use tidegate_query::ReadOptions;
 use tidegate_simulation::drivers::arrow_rows::value_at;
 use tidegate_simulation::drivers::embedded::{SetClock, runtime};
 use tidegate_simulation::drivers::files::write_batch;

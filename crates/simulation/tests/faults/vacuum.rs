@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate_server::VacuumReport;
+use tidegate_engine::VacuumReport;
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
 use tidegate_simulation::faults::{Fault, FaultHook, Side};
 
@@ -33,7 +33,7 @@ fn vacuum(directory: &Path, hook: Option<Arc<FaultHook>>) -> VacuumReport {
 /// The newest rows as the table's files hold them, and whether all of them are there.
 fn check(directory: &Path, what: &str) -> BTreeSet<String> {
     let embedded = open_later(directory, None).unwrap();
-    let options = tidegate_server::VerifyOptions {
+    let options = tidegate_engine::VerifyOptions {
         with_index: true,
         memory_bytes: 1 << 20,
         spill: directory.join("verify"),
