@@ -11,6 +11,7 @@ use crate::commands::{
     apply, batch, changes, cluster, completions, config, demo, explain, maintenance, read, rejects,
     serve, table, token,
 };
+use crate::edition;
 
 const COMMON: &str = "Common options";
 const MEMORY: &str = "Memory";
@@ -132,10 +133,10 @@ pub(crate) enum Command {
     /// Run an example: two days of changes to a customers table.
     Demo(demo::Arguments),
     /// Copy the tables of a PostgreSQL or MySQL database, and keep them in sync.
-    Mirror(crate::commands::pipeline::Mirror),
+    Mirror(edition::Mirror),
     /// Keep many tables in sync with Kafka, PostgreSQL, MySQL, a landing zone or a Delta table.
-    #[command(subcommand)]
-    Pipeline(crate::commands::pipeline::Noun),
+    #[cfg_attr(feature = "full", command(subcommand))]
+    Pipeline(edition::Pipeline),
     /// Detect the format of a file, and print a table spec for it.
     Init(crate::commands::init::Arguments),
     /// Create, list, describe, alter and drop tables.
@@ -150,7 +151,7 @@ pub(crate) enum Command {
     /// Write the rows of a table as a directory of plain Parquet files.
     Export(crate::commands::export::Arguments),
     /// Run SQL: queries, MERGE, AUTO CDC flows and table definitions.
-    Sql(crate::commands::sql::Arguments),
+    Sql(edition::Sql),
     /// Print the changes of a table.
     Changes(changes::Arguments),
     /// List or replay quarantined events.
@@ -218,6 +219,7 @@ impl Command {
             | Self::Serve(_)
             | Self::Later(_) => Role::Definition,
             Self::Read(_) | Self::Get(_) | Self::Sql(_) => Role::Query,
+            #[cfg(feature = "full")]
             Self::Pipeline(noun) if noun.is_definition() => Role::Definition,
             _ => Role::Data,
         }

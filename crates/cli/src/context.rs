@@ -14,6 +14,7 @@ use tidegate_server::{Config, Embedded, LocalSocket, OpenOptions, Reader, Remote
 
 use crate::arguments::GlobalOptions;
 use crate::backend::{Backend, Local, Remote};
+use crate::edition;
 use crate::terminal::Escaping;
 
 /// Environment variable that fixes the clock, unix seconds.
@@ -164,30 +165,27 @@ impl Context {
     /// Opens the directory for writing and takes its lock.
     pub(crate) async fn writer(&self) -> Result<Embedded> {
         let opened = Embedded::open(&self.local, self.open_options()).await;
-        opened.map_err(|error| {
-            match error.code() {
-Code::DirectoryHeld if LocalSocket::find(&self.local).is_some() => error.with_hint(
-"stop the running mirror or pipeline, or add a pipeline to it with `tidegate pipeline create`"),
-_ => error,
-}
-        })
+        let tables = opened.map_err(|error| {
+            if error.code() != Code::DirectoryHeld || LocalSocket::find(&self.local).is_none() {
+                return error;
+            }
+            error.with_hint("stop the running mirror or pipeline, or add a pipeline to it with `tidegate pipeline create`")
+        })?;
+        Box::pin(edition::check_writable(&tables)).await?;
+        Ok(tables)
     }
 
     /// How a directory is opened for writing.
     pub(crate) fn open_options(&self) -> OpenOptions {
         let default = OpenOptions::default().with_memory(self.memory.plan());
-        OpenOptions {
+        edition::with_hooks(OpenOptions {
             clock: Arc::clone(&self.clock),
             random: Arc::new(SystemRandom),
             wait_lock: self.wait_lock,
             lake: self.lake.clone(),
             stores: self.stores.clone(),
-            range_reader: Some(tidegate_pipeline::read_range),
-            checkpoint_reader: Some(tidegate_pipeline::table_inputs),
-            plan_check: Some(tidegate_sql::has_outdated_plan),
-            mirror_probe: Some(tidegate_pipeline::probe_mirror),
             ..default
-        }
+        })
     }
 
     /// Where data goes.

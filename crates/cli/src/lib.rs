@@ -3,12 +3,17 @@
 //! Data goes to standard output in the form of `--output`, talk to standard error. A failure prints
 //! `error[CODE]: sentence`, one hint and the causes; `failure` holds the exit codes. Commands decide
 //! nothing about tables: they read arguments, call `tidegate_server` or `tidegate_query` and print.
+#![cfg_attr(
+    not(feature = "full"),
+    expect(dead_code, reason = "the commands that are left out use the rest")
+)]
 
 mod allocator;
 mod arguments;
 mod backend;
 mod commands;
 mod context;
+mod edition;
 mod failure;
 mod logging;
 mod position;
@@ -48,6 +53,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
 
 fn dispatch(context: &Context, command: Command) -> Result<Served> {
     let is_node = matches!(command, Command::Serve(_));
+    edition::admit(&command)?;
     logging::start(&command)?;
     allow_many_files();
     let memory = context.memory.plan();
@@ -75,7 +81,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Read(arguments) => commands::read::run(context, arguments).await,
             Command::Get(arguments) => commands::get::run(context, &arguments).await,
             Command::Export(arguments) => commands::export::run(context, arguments).await,
-            Command::Sql(arguments) => commands::sql::run(context, arguments).await,
+            Command::Sql(arguments) => edition::sql(context, arguments).await,
             Command::Changes(arguments) => commands::changes::run(context, arguments).await,
             Command::Explain(arguments) => commands::explain::run(context, &arguments).await,
             Command::Rejects(arguments) => commands::rejects::run(context, &arguments).await,
@@ -87,10 +93,8 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Recover => commands::recovery::recover(context).await,
             Command::Vacuum(arguments) => commands::maintenance::vacuum(context, arguments).await,
             Command::Verify(arguments) => commands::maintenance::verify(context, arguments).await,
-            Command::Mirror(arguments) => {
-                Box::pin(commands::pipeline::mirror(context, arguments)).await
-            }
-            Command::Pipeline(noun) => Box::pin(commands::pipeline::run(context, noun)).await,
+            Command::Mirror(arguments) => Box::pin(edition::mirror(context, arguments)).await,
+            Command::Pipeline(noun) => Box::pin(edition::pipeline(context, noun)).await,
             Command::Batch(noun) => commands::batch::run(context, noun).await,
             Command::Job(noun) => commands::job::run(context, noun).await,
             Command::Cluster(noun) => commands::cluster::run(context, noun).await,

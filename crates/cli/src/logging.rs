@@ -6,7 +6,7 @@ use tidegate_change::{Code, Error, Result};
 use tracing_subscriber::EnvFilter;
 
 use crate::arguments::Command;
-use crate::commands::pipeline::{Mirror, Noun};
+use crate::edition;
 
 /// openraft warns during every ordinary election.
 const NODE_FILTER: &str = "warn,openraft=error,tidegate::commit=info,tidegate::node=info";
@@ -29,13 +29,10 @@ const SPLIT_CRATES: &[(&str, &str)] = &[
 /// Unless `TIDEGATE_LOG` is set, commands other than `serve` log only failures of background work.
 pub(crate) fn start(command: &Command) -> Result<()> {
     let is_node = matches!(command, Command::Serve(_));
-    let default = match command {
-        Command::Mirror(Mirror { mode, .. }) | Command::Pipeline(Noun::Run { mode, .. })
-            if !mode.once =>
-        {
-            HOST_FILTER
-        }
-        _ => COMMAND_FILTER,
+    let default = if edition::hosts_pipelines(command) {
+        HOST_FILTER
+    } else {
+        COMMAND_FILTER
     };
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let filter = variable("TIDEGATE_LOG").or_else(|| is_node.then(|| NODE_FILTER.to_owned()));

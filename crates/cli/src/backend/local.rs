@@ -14,8 +14,6 @@ use tidegate_client::SubmitOptions;
 use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1::BatchState;
 use tidegate_client::v1::TableSource;
-use tidegate_engine::privacy::Eraser;
-use tidegate_pipeline::derived::local_feed_position;
 use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
 use tidegate_server::access::Caller;
 use tidegate_server::{
@@ -26,6 +24,7 @@ use tidegate_server::{
 
 use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
 use crate::context::Context;
+use crate::edition;
 use crate::progress::BatchBars;
 
 /// The tables of a local data directory.
@@ -81,7 +80,7 @@ impl Backend for Local<'_> {
         Box::pin(async move {
             let reader = self.context.reader()?;
             let feeds = |pipeline: &str, table: &str| {
-                local_feed_position(&self.context.local, pipeline, table)
+                edition::local_feed_position(&self.context.local, pipeline, table)
             };
             let caller = Caller::unrestricted();
             let mut described = reader.describe_for(table, &[], &caller).await?;
@@ -92,12 +91,7 @@ impl Backend for Local<'_> {
                 self.context.clock.now_ms(),
             );
             meter.complete(&mut described).await;
-            let mut survey = tidegate_pipeline::derived::local_view_survey(
-                &self.context.local,
-                reader,
-                tidegate_sql::has_outdated_plan,
-                self.context.clock.now_ms(),
-            );
+            let mut survey = edition::view_survey(self.context, reader);
             described.view = survey.status(table).await?;
             Ok(described)
         })
@@ -126,9 +120,8 @@ impl Backend for Local<'_> {
         bars.finish();
         let mut result = result?;
         if !options.dry_run && Some(result.version) > version_before {
-            let host = tidegate_pipeline::Host::embedded(embedded.into());
             // The batch is committed, so this check must not fail it.
-            match Box::pin(tidegate_sql::modification_warning(&host, &request.table)).await {
+            match edition::modification_warning(embedded, &request.table).await {
                 Ok(warning) => result.warnings.extend(warning),
                 Err(error) => self.context.say(&format!(
                     "warning: failed to check whether the table is a view: {error}"
@@ -229,18 +222,7 @@ impl Backend for Local<'_> {
         erasure: &tidegate_client::v1::ErasureJob,
         dry_run: bool,
     ) -> Result<Value> {
-        let options = self.context.open_options();
-        let eraser_of =
-            |tables| Eraser::new(tables, options.checkpoint_reader, options.mirror_probe);
-        if erasure.cascade {
-            let engine = tidegate_sql::Engine::local(self.context.local.clone(), options.clone())?;
-            let engine = Arc::new(engine);
-            let eraser = eraser_of(engine.tables().await?);
-            eraser.refresh_views_with(&engine);
-            return Ok(eraser.erase(table, erasure, dry_run).await?.into_json());
-        }
-        let eraser = eraser_of(Arc::new(self.context.writer().await?));
-        Ok(eraser.erase(table, erasure, dry_run).await?.into_json())
+        edition::erase(self.context, table, erasure, dry_run).await
     }
 
     async fn verify_erasures(&self, table: &str) -> Result<tidegate_server::ErasureSearch> {

@@ -86,7 +86,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         no_wait: arguments.no_wait,
         timeout: arguments.timeout,
     };
-    if let Some(result) = Box::pin(super::pipeline::apply_feed(context, &request)).await? {
+    if let Some(result) = Box::pin(crate::edition::apply_feed(context, &request)).await? {
         return batch::report(
             context,
             &BatchStatus::Done(Box::new(result)),

@@ -9,12 +9,11 @@ use tidegate_change::{ReadConsistency, Result, TableVersion, Warning};
 use tidegate_client::{Client, GetRowsOptions};
 use tidegate_engine::Embedded;
 use tidegate_engine::reader::require_version;
-use tidegate_pipeline::Host;
-use tidegate_pipeline::derived::ConsistentRead;
 use tidegate_query::Rows;
 
 use crate::commands;
 use crate::context::Context;
+use crate::edition;
 
 /// Arguments of `get`.
 #[derive(Debug, Args)]
@@ -97,12 +96,7 @@ async fn in_directory(context: &Context, arguments: &Arguments) -> Result<Found>
     let Arguments { table, keys, .. } = arguments;
     let (scan, warnings) = match arguments.consistency {
         ReadConsistency::Table => (context.reader()?.scan(table, None).await?, Vec::new()),
-        consistency => {
-            let tables = Embedded::open(&context.local, context.open_options()).await?;
-            let read =
-                ConsistentRead::new(Host::embedded(Arc::new(tables)), None, consistency, None)?;
-            Box::pin(read.scan_alone(table)).await?
-        }
+        consistency => Box::pin(edition::consistent_scan(context, table, consistency)).await?,
     };
     require_version(table, scan.snapshot.version, arguments.min_version)?;
 

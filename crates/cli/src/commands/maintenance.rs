@@ -229,7 +229,10 @@ async fn compare_view(context: &Context, table: &str) -> Result<Option<VerifiedV
     }
     let compare = async {
         let sql = format!("SELECT row_count, missing, unexpected FROM verify_view('`{table}`')");
-        let row = super::sql::query(context, sql).await?.next_batch().await?;
+        let row = crate::edition::query(context, sql)
+            .await?
+            .next_batch()
+            .await?;
         let no_result = || Error::internal("the comparison has no result");
         let row = row.ok_or_else(no_result)?;
         let count = |column| -> Result<u64> {

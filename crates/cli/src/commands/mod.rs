@@ -15,6 +15,7 @@ pub(crate) mod get;
 pub(crate) mod init;
 pub(crate) mod job;
 pub(crate) mod maintenance;
+#[cfg(feature = "full")]
 pub(crate) mod pipeline;
 pub(crate) mod privacy;
 pub(crate) mod read;
@@ -24,6 +25,7 @@ pub(crate) mod rejects;
 mod scratch;
 pub(crate) mod serve;
 mod sources;
+#[cfg(feature = "full")]
 pub(crate) mod sql;
 pub(crate) mod table;
 pub(crate) mod token;

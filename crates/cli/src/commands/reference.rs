@@ -3,11 +3,11 @@
 use clap::{Arg, Args, Command, CommandFactory, ValueEnum};
 use serde_json::{Value, json};
 use tidegate_change::{BatchResult, Code, Result, TableSpec, WarningCode, json_schema};
-use tidegate_pipeline::PipelineSpec;
 use tidegate_server::config::{ALIASES, Config};
 
 use crate::arguments::Cli;
 use crate::context::Context;
+use crate::edition;
 use crate::{failure, render};
 
 /// Arguments of `schema`.
@@ -28,7 +28,7 @@ enum FileKind {
 pub(crate) fn schema(context: &Context, arguments: &SchemaArguments) -> Result<()> {
     let schema = match arguments.kind {
         FileKind::Spec => json_schema::of::<TableSpec>(),
-        FileKind::Pipeline => PipelineSpec::json_schema(),
+        FileKind::Pipeline => edition::pipeline_schema()?,
     };
     render::text(context, &format!("{schema:#}\n"))
 }

@@ -11,9 +11,7 @@ use tidegate_server::{Config, Node, NodeEnd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::context::Context;
-
-/// What the layers above the server add to a node.
-const EXTENSIONS: &[Install] = &[super::pipeline::install, tidegate_sql::install];
+use crate::edition::EXTENSIONS;
 
 /// Arguments of `serve`.
 #[derive(Debug, Args)]

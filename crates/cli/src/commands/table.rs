@@ -12,13 +12,12 @@ use tidegate_change::{BatchId, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::v1;
 use tidegate_client::v1::column_change::Change;
 use tidegate_client::v1::submit_job_request::Work;
-use tidegate_pipeline::Host;
-use tidegate_pipeline::derived::Dependents;
 use tidegate_server::{HistoryLine, with_column_change};
 
 use super::privacy::hide;
 use super::{connect, sources, warnings};
 use crate::context::Context;
+use crate::edition;
 use crate::render;
 
 /// What can be done with tables.
@@ -282,9 +281,11 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
             .await
             .map(|()| None);
     } else if let Some((spec, text)) = given {
-        let is_v2 = spec.iceberg && !spec.is_iceberg_v3();
+        let goes_back = spec.iceberg
+            && !spec.is_iceberg_v3()
+            && Box::pin(warnings::may_be_iceberg_v3(context, table)).await;
         let version = backend.alter_table(table, spec, &text).await?;
-        if is_v2 {
+        if goes_back {
             Box::pin(warnings::report_replaced_iceberg(context, table)).await;
         }
         return Ok(Some(version));
@@ -390,17 +391,10 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
 async fn drop_table(context: &Context, arguments: &DropArguments) -> Result<()> {
     let table = &arguments.table;
     let Some(client) = context.node()? else {
-        let host = Host::embedded(Arc::new(context.writer().await?));
-        confirm_drop(
-            context,
-            arguments,
-            Dependents::load(&host).await?.warning(table),
-        )?;
-        return host
-            .sink
-            .tables()
-            .drop_table(table, arguments.keep_files)
-            .await;
+        let tables = Arc::new(context.writer().await?);
+        let warning = edition::dependents_warning(&tables, table).await?;
+        confirm_drop(context, arguments, warning)?;
+        return tables.drop_table(table, arguments.keep_files).await;
     };
     let warning = match client.get_table_dependents(table).await {
         // An older node lacks the call, and the drop reports a missing role itself.

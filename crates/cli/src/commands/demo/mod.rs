@@ -235,15 +235,20 @@ impl Tour<'_> {
                 false => String::new(),
             };
         let again = directory.join("day-2.jsonl");
+        // The light build is not on the PATH.
+        let tidegate = match std::env::args().next() {
+            Some(path) if !cfg!(feature = "full") => path,
+            _ => "tidegate".to_owned(),
+        };
         self.print(&format!(
             "Watermark: {watermark}, the greatest updated_at; an incremental extract resumes from there.\n\n\
              The table is a plain Delta table in {}. Try next:\n\
-             \x20 tidegate read {TABLE} --order --where \"tier = 'Gold'\"{local}\n\
-             \x20 tidegate read {TABLE} --version 1 --order{local}\n\
-             \x20 tidegate read {HISTORY_TABLE} --as-of {AS_OF}{local}\n\
-             \x20 tidegate changes {TABLE} --from 2{local}\n\
-             \x20 tidegate apply {TABLE} {} --force{local}    # again: nothing changes\n\
-             \x20 tidegate table describe {TABLE}{local}\n",
+             \x20 {tidegate} read {TABLE} --order --where \"tier = 'Gold'\"{local}\n\
+             \x20 {tidegate} read {TABLE} --version 1 --order{local}\n\
+             \x20 {tidegate} read {HISTORY_TABLE} --as-of {AS_OF}{local}\n\
+             \x20 {tidegate} changes {TABLE} --from 2{local}\n\
+             \x20 {tidegate} apply {TABLE} {} --force{local}    # again: nothing changes\n\
+             \x20 {tidegate} table describe {TABLE}{local}\n",
             self.context.local.join("lake").join(TABLE).display(),
             again.display()
         ))
