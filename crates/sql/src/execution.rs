@@ -11,6 +11,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 /// Planning recurses over the statement. Only the touched part of a stack uses memory.
 const STACK_BYTES: usize = 128 << 20;
@@ -39,7 +40,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     work: BoxFuture<'static, Result<T>>,
 ) -> BoxFuture<'static, Result<T>> {
     let mut task = JoinSet::new();
-    let started = threads().map(|threads| task.spawn_on(work, threads));
+    let started = threads().map(|threads| task.spawn_on(work.in_current_span(), threads));
     Box::pin(async move {
         started?;
         let ended = task

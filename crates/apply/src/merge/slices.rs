@@ -2,6 +2,7 @@
 
 use tidegate_change::Result;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::merged::Merged;
 use super::slice::{self, SliceMeans, Sliced};
@@ -89,10 +90,13 @@ impl Merging<'_> {
         let mut tasks = JoinSet::new();
         for (number, slice) in slices.into_iter().enumerate() {
             let means = self.alone.clone();
-            tasks.spawn(async move {
-                let done = dispatch::run(&means, slice, stored_bytes).await;
-                (number, done)
-            });
+            tasks.spawn(
+                async move {
+                    let done = dispatch::run(&means, slice, stored_bytes).await;
+                    (number, done)
+                }
+                .in_current_span(),
+            );
         }
         for done in self.in_order(tasks, share).await? {
             self.take(done, merged).await?;
@@ -106,10 +110,13 @@ impl Merging<'_> {
         let mut tasks = JoinSet::new();
         for (number, slice) in slices.into_iter().enumerate() {
             let means = self.alone.clone();
-            tasks.spawn(async move {
-                let done = slice::merge_slice(&means, slice, stored_bytes).await;
-                (number, done)
-            });
+            tasks.spawn(
+                async move {
+                    let done = slice::merge_slice(&means, slice, stored_bytes).await;
+                    (number, done)
+                }
+                .in_current_span(),
+            );
         }
         let (mut whole, mut cut) = (Vec::new(), Vec::new());
         // Their share is told when all is written.
@@ -141,7 +148,10 @@ impl Merging<'_> {
             let mut tasks = JoinSet::new();
             for (number, part) in parts.by_ref().take(self.limits.at_once()) {
                 let means = self.means.clone();
-                tasks.spawn(async move { (number, history::merge_whole(&means, part).await) });
+                tasks.spawn(
+                    async move { (number, history::merge_whole(&means, part).await) }
+                        .in_current_span(),
+                );
             }
             if tasks.is_empty() {
                 return Ok(());

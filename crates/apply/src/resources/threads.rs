@@ -2,6 +2,7 @@
 
 use tidegate_change::Error;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 /// Starts work that goes on while its caller does other things without a pause.
 ///
@@ -10,7 +11,7 @@ pub(crate) fn start<T: Send + 'static>(
     tasks: &mut JoinSet<T>,
     work: impl Future<Output = T> + Send + 'static,
 ) {
-    tasks.spawn(work);
+    tasks.spawn(work.in_current_span());
     tokio::spawn(async {});
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tidegate_change::{Error, Result};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::batch::Share;
 use super::driver::{Driver, Wakeup};
@@ -244,17 +245,20 @@ impl<'a, P: Poller> Driver<'a, P> {
             let has_result = Arc::clone(&self.polls.has_result);
             let (sender, result) = mpsc::channel(1);
             let mut task = JoinSet::new();
-            task.spawn(async move {
-                let found = poll.await;
-                let ended = clock();
-                if sender
-                    .send((found, ended + ended.saturating_sub(now)))
-                    .await
-                    .is_ok()
-                {
-                    has_result.notify_one();
+            task.spawn(
+                async move {
+                    let found = poll.await;
+                    let ended = clock();
+                    if sender
+                        .send((found, ended + ended.saturating_sub(now)))
+                        .await
+                        .is_ok()
+                    {
+                        has_result.notify_one();
+                    }
                 }
-            });
+                .in_current_span(),
+            );
             tracing::debug!(table, start = start.0, "started a poll");
             self.polls.running.insert(
                 table.clone(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tidegate_change::{Error, Result};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::driver::Driver;
 use super::members::MirrorName;
@@ -134,24 +135,27 @@ impl Reads {
     ) {
         let ((sender, chunks), has_chunk) = (mpsc::channel(1), Arc::clone(&self.has_chunk));
         let mut task = JoinSet::new();
-        task.spawn(async move {
-            if let Some(comparer) = comparer {
-                if sender.send(compare(copy, comparer).await).await.is_ok() {
+        task.spawn(
+            async move {
+                if let Some(comparer) = comparer {
+                    if sender.send(compare(copy, comparer).await).await.is_ok() {
+                        has_chunk.notify_one();
+                    }
+                    return;
+                }
+                while let Ok(permit) = sender.reserve().await {
+                    let chunk = copy.next_chunk().await;
+                    let continues = chunk.as_ref().is_ok_and(|chunk| !chunk.is_last);
+                    permit.send(chunk);
                     has_chunk.notify_one();
+                    if !continues {
+                        break;
+                    }
                 }
-                return;
+                copy.close().await;
             }
-            while let Ok(permit) = sender.reserve().await {
-                let chunk = copy.next_chunk().await;
-                let continues = chunk.as_ref().is_ok_and(|chunk| !chunk.is_last);
-                permit.send(chunk);
-                has_chunk.notify_one();
-                if !continues {
-                    break;
-                }
-            }
-            copy.close().await;
-        });
+            .in_current_span(),
+        );
         let running = Running {
             chunks,
             is_exact,

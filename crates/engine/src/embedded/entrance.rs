@@ -13,6 +13,7 @@ use tidegate_cluster::coordinator::PASSING_BYTES_MAX;
 use tidegate_cluster::metadata::{Passage, TableId};
 use tidegate_cluster::{BatchRequest, Cancellation, MemoryShare};
 use tokio::sync::OwnedMutexGuard;
+use tracing::{Instrument, Span};
 
 use super::Embedded;
 use crate::batches::Records;
@@ -138,7 +139,8 @@ impl Embedded {
         mut requests: Vec<BatchRequest>,
         origin: Origin<'a>,
     ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
-        Box::pin(async move {
+        let span = self.batch_span(&requests);
+        let batch = async move {
             let arrival = self.member().with_state(|state| state.last_applied);
             for request in &mut requests {
                 request.arrival.get_or_insert(arrival);
@@ -165,7 +167,7 @@ impl Embedded {
                     results
                 }
                 Err(error) => {
-                    let refused = |_| Err(Error::new(error.code(), error.to_string()));
+                    let refused = |_| Err(error.duplicate());
                     requests.iter().map(refused).collect()
                 }
             };
@@ -185,7 +187,19 @@ impl Embedded {
                 Box::pin(self.maintain_after_batch(table)).await;
             }
             results
-        })
+        };
+        Box::pin(batch.instrument(span))
+    }
+
+    /// The span of a batch. A commit of several tables is named after the first.
+    fn batch_span(&self, requests: &[BatchRequest]) -> Span {
+        let first = requests.first();
+        tracing::debug_span!(
+            "batch",
+            table = first.map(|request| request.table.as_str()),
+            batch_id = first.map(|request| request.key.id.0.as_str()),
+            job = self.coordinator.context().run().map(|run| run.job.0),
+        )
     }
 
     /// Runs work that reads a table before it writes, or that commits several times, at one place among the table's jobs.

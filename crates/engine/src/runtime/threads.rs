@@ -8,6 +8,7 @@ use tidegate_change::{Error, Result};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 
 /// Threads of their own, that outlive a caller who goes away.
 #[derive(Debug)]
@@ -66,6 +67,7 @@ impl WorkThreads {
             drop(counted);
             done.unwrap_or_else(|_| Err(Error::internal("the request's task panicked")))
         };
+        let work = work.in_current_span();
         match &self.runtime {
             Some(runtime) => runtime.spawn(work),
             None => tokio::spawn(work),

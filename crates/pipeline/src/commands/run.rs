@@ -9,6 +9,7 @@ use tidegate_stream::host::{Host, Lookups, PendingViews, backoff};
 use tidegate_stream::run::{Event, Failure, Report, RunOptions};
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::StreamSpec;
+use tracing::Instrument;
 
 use super::single_run;
 use crate::derived::{Dependents, declared, states};
@@ -62,6 +63,7 @@ pub fn run(
         }
         report
     }
+    .instrument(tracing::debug_span!("pipeline", name = spec.name()))
     .boxed()
 }
 

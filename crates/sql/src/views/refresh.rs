@@ -10,6 +10,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::{Lineage, LineageInput, RefreshStart, trigger};
 use tidegate_query::Scan;
+use tracing::Instrument;
 
 use super::commit::{Refresh, no_new_input};
 use super::compare::compare;
@@ -59,7 +60,7 @@ pub(crate) fn run<'a>(
     table: &'a str,
     request: Request,
 ) -> BoxFuture<'a, Result<Outcome>> {
-    Box::pin(async move {
+    let refresh = async move {
         let _turn = turn_of(table).lock_owned().await;
         let mut first_wanted = None;
         let mut result = attempt(context, table, &request, &mut first_wanted)
@@ -81,7 +82,8 @@ pub(crate) fn run<'a>(
                 .await?;
         }
         result
-    })
+    };
+    Box::pin(refresh.instrument(tracing::debug_span!("refresh", view = table)))
 }
 
 /// The lock that keeps this process from computing the same refresh twice.

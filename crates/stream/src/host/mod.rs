@@ -200,7 +200,8 @@ where
     T: Send + 'static,
     F: FnOnce() -> Result<T> + Send + 'static,
 {
-    let task = tokio::task::spawn_blocking(work);
+    let span = tracing::Span::current();
+    let task = tokio::task::spawn_blocking(move || span.in_scope(work));
     async {
         task.await
             .map_err(|e| Error::internal("a source reader panicked").with_source(e))?

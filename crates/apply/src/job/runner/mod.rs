@@ -24,6 +24,7 @@ use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tokio::sync::OnceCell;
+use tracing::Instrument;
 
 pub(super) use self::lookups::add_stored_rows;
 use super::copy::{Copied, CopyTask};
@@ -199,7 +200,8 @@ impl Runner {
         table: Option<&'a JobTable>,
         means: &'a PhaseMeans,
     ) -> BoxFuture<'a, Called<(Outcome, Stage)>> {
-        Box::pin(self.dispatch(order, table, means))
+        let span = tracing::debug_span!("task", table = order.table.as_ref().map(|table| table.id.as_str()), attempt = %order.attempt, number = order.number);
+        Box::pin(self.dispatch(order, table, means).instrument(span))
     }
 
     async fn dispatch(

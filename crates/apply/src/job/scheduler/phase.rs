@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidegate_change::{Code, Error, Result};
 use tokio::task::{AbortHandle, JoinSet};
+use tracing::Instrument;
 
 use super::board::Board;
 use super::calls::Call;
@@ -190,10 +191,13 @@ impl<'a> Phase<'a> {
             let call = self.call(task, self.tasks[task].for_worker()?)?;
             let rows = self.job.stage();
             let key = (task, worker.clone());
-            let handle = self.tries.spawn(async move {
-                let done = call.run_at(&*pool, &worker, rows).await;
-                (task, worker, done)
-            });
+            let handle = self.tries.spawn(
+                async move {
+                    let done = call.run_at(&*pool, &worker, rows).await;
+                    (task, worker, done)
+                }
+                .in_current_span(),
+            );
             let is_served = self.tasks[task].is_served();
             self.running.insert(key, Running { handle, is_served });
         }
