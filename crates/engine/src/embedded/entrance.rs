@@ -1,4 +1,27 @@
-//! The one way by which batches reach the coordinator.
+//! Admits the batches of this process, and passes them to the coordinator.
+//!
+//! Clients, statements and pipelines submit batches concurrently, but a table commits one batch at a time, and the
+//! memory of the process is limited. Every batch therefore goes through `Embedded::run_batch`, in which it:
+//!
+//! 1. waits until it is first in the queue of each of its tables;
+//! 2. waits for up to a minute if compaction has a backlog of small files in those tables;
+//! 3. waits for a share of memory;
+//! 4. runs on the coordinator, records its result, and triggers the maintenance that is due.
+//!
+//! For example, three batches arrive in this order:
+//!
+//! ```text
+//! A (orders)      is first in the queue of orders, gets memory, and runs
+//! B (orders)      waits in the queue behind A, and holds no memory
+//! C (customers)   has another queue, gets memory, and runs concurrently with A
+//! ```
+//!
+//! If A must then wait for an earlier job of `orders`, the coordinator reserves its position in Raft. A returns its
+//! memory and leaves the local queue, and the reservation keeps B behind it.
+//!
+//! Invariant: a batch enters the queues by ascending table id and before it requests memory, and it holds no memory
+//! while it waits for a table. Batches therefore cannot deadlock, and a busy table cannot take the memory that other
+//! tables need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -21,30 +44,32 @@ use crate::embedded::tracked::Tracked;
 use crate::memory::{Demand, Grant};
 use crate::monitoring::BatchTimer;
 
-/// The batches of a process.
+/// The queues and the status records of this process's batches.
 #[derive(Debug, Default)]
 pub struct Entrance {
     pub records: Records,
-    /// Batches of one table run in the order of their arrival, and hold no memory while they wait.
+    /// One first-in, first-out lock for each table, so that its batches run in the order of their arrival.
     queues: Mutex<BTreeMap<TableId, Arc<tokio::sync::Mutex<()>>>>,
     closed: Cancellation,
 }
 
-/// Who submits a batch.
+/// The kind of submitter of a batch, which determines what interrupts the batch while it waits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Origin<'a> {
-    /// A client, a command or a statement.
+    /// A client, a command or a statement. Its batch stops waiting when the entrance closes.
     Caller,
-    /// A pipeline, which gives up its place in the queue when it is stopped.
+    /// A pipeline. Its batch stops waiting when the pipeline is stopped.
     Pipeline { stop: &'a Cancellation },
 }
 
 impl Entrance {
-    /// Fails the batches that are waiting, or would have to.
+    /// Closes the entrance. A caller's batch then fails if it is waiting, or as soon as it has to wait.
     pub fn close(&self) {
         self.closed.cancel();
     }
 
+    /// Checks that the process still accepts batches.
+    ///
     /// # Errors
     /// `UNAVAILABLE` once the entrance is closed.
     pub fn require_open(&self) -> Result<()> {
@@ -56,13 +81,14 @@ impl Entrance {
         drop(self.closed.guard(pending::<Result<()>>()).await);
     }
 
+    /// Returns the queue of a table, and removes the queues that no batch uses.
     fn queue_of(&self, table: &TableId) -> Arc<tokio::sync::Mutex<()>> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         queues.retain(|_, queue| Arc::strong_count(queue) > 1);
         Arc::clone(queues.entry(table.clone()).or_default())
     }
 
-    /// Completes when a batch must stop waiting.
+    /// Completes when a batch must stop waiting, and returns the error with which the batch then fails.
     async fn interruption(&self, origin: Origin<'_>) -> Error {
         match origin {
             Origin::Pipeline { stop } => {
@@ -77,13 +103,17 @@ impl Entrance {
     }
 }
 
-/// The share of memory of one batch, which it returns while it waits for another writer.
+/// The memory and the queue positions that one batch holds.
+///
+/// The coordinator releases them through `MemoryShare`: the memory while the batch waits for another writer, and the
+/// queue positions too while it waits for a job.
 struct Share<'a> {
     embedded: &'a Embedded,
     origin: Origin<'a>,
     demand: Demand,
+    /// The granted memory. It is `None` before admission, and while the batch waits for another writer.
     grant: Mutex<Option<Grant>>,
-    /// Its places at the head of its tables' queues.
+    /// The guards that keep this batch first in the queue of each of its tables.
     queues: Mutex<Vec<OwnedMutexGuard<()>>>,
 }
 
@@ -96,6 +126,7 @@ impl Share<'_> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Runs `wait` until it completes or the batch is interrupted. A result that is ready takes precedence.
     async fn unless_interrupted<T>(&self, wait: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
@@ -141,12 +172,15 @@ impl Embedded {
     ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
         let span = self.batch_span(&requests);
         let batch = async move {
+            // The current Raft log index orders the batch among jobs: those up to this index were submitted earlier.
             let arrival = self.member().with_state(|state| state.last_applied);
             for request in &mut requests {
                 request.arrival.get_or_insert(arrival);
             }
             let track = |request| Tracked::new(self, request);
             let tracked: Vec<_> = requests.iter_mut().map(track).collect();
+
+            // The batch waits for its tables and for memory.
             let share = Share {
                 embedded: self,
                 origin,
@@ -155,6 +189,8 @@ impl Embedded {
                 queues: Mutex::default(),
             };
             let admitted = self.admit(&requests, &share).await;
+
+            // The timers start after admission. If admission failed, every request fails with its error.
             let time = |request| BatchTimer::attach(request, &self.options.clock);
             let timers: Vec<_> = requests.iter_mut().map(time).collect();
             let results = match admitted {
@@ -171,6 +207,8 @@ impl Embedded {
                     requests.iter().map(refused).collect()
                 }
             };
+
+            // Each request records its own result, because some tables may commit while others fail.
             let mut committed = Vec::new();
             let outcomes = requests.iter().zip(&results);
             for ((request, result), (timer, tracked)) in outcomes.zip(timers.iter().zip(tracked)) {
@@ -180,6 +218,8 @@ impl Embedded {
                     committed.push(request.table.as_str());
                 }
             }
+
+            // Maintenance starts only after the batch has released its memory and its queues.
             if !committed.is_empty() {
                 self.note_heads();
             }
@@ -202,11 +242,14 @@ impl Embedded {
         )
     }
 
-    /// Runs work that reads a table before it writes, or that commits several times, at one place among the table's jobs.
-    /// The work must write through the handle that it is given.
+    /// Runs work that reads a table before it writes, or that commits several times, at a single position in the order
+    /// of the table's writers.
+    ///
+    /// The work must write through the handle that it receives. Otherwise its writes may wait behind its own
+    /// reservation.
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND`, or those of the work.
+    /// `TABLE_NOT_FOUND`, or any error of the work.
     pub fn in_order<'a, T: Send + 'a>(
         &'a self,
         table: &'a str,
@@ -225,7 +268,9 @@ impl Embedded {
         })
     }
 
-    /// Waits for the tables and their compaction, then for a turn and a share of memory.
+    /// Waits for the queues of the batch's tables, for their compaction, and then for a share of memory.
+    ///
+    /// Returns the guards of the queues, which the batch holds while it runs.
     async fn admit(
         &self,
         requests: &[BatchRequest],
@@ -239,14 +284,19 @@ impl Embedded {
                 let queued = self.entrance.queue_of(id).lock_owned();
                 tables.push(Activity::wait_for_table(queued).await);
             }
-            // A job only follows the batches before it. Its coordinator decides which later ones may pass.
+
+            // A job waits for the batches that were queued before it, but does not hold the queues while it runs. The
+            // coordinator decides which later batches may pass it.
             if self.coordinator.context().run().is_some() {
                 tables.clear();
             }
+
             Box::pin(self.wait_for_compaction(requests)).await;
             share.acquire().await?;
             Ok(tables)
         });
+
+        // All requests of a batch share one cancellation.
         match requests.first() {
             Some(first) => first.cancellation.guard(waiting).await,
             None => waiting.await,
@@ -264,18 +314,21 @@ impl Embedded {
         }
     }
 
+    /// Describes a batch to the memory admission, which chooses the size of its share.
     fn demand(&self, requests: &[BatchRequest], origin: Origin<'_>) -> Demand {
         let sources = requests.iter().flat_map(|request| &request.sources);
         let bytes = |source: &SourceFile| source.input.bytes().unwrap_or_default();
         let input_bytes = sources.map(bytes).sum();
         let scans = |request: &BatchRequest| request.editor.is_some() || request.snapshot.is_some();
-        // A batch that may pass a job takes a small share, because the job may hold the only large one.
+
+        // A batch that may pass a job requests a small share, because the job may hold the only large one.
         let may_pass = input_bytes <= PASSING_BYTES_MAX
             && self.coordinator.context().run().is_none()
             && self.member().with_state(|state| {
                 let mut tables = requests.iter().flat_map(|request| &request.table_id);
                 tables.any(|table| state.passing_key(table).is_some())
             });
+
         Demand {
             input_bytes: if may_pass { 0 } else { input_bytes },
             scans_table: requests.iter().any(scans),
