@@ -1,12 +1,42 @@
-//! Small batches that commit before an earlier batch job, with the result of submission order.
+//! Lets a small batch commit before an earlier batch job, with the same result as in the order of submission.
 //!
-//! - this file: the side of the small batch, which keeps its input and leaves a note in its commit;
+//! A backfill can run for hours, and the stream of the same table should not stop for that long. But order can matter,
+//! for example in a tie, so the stream's batches cannot simply be applied first. Instead, the job works on a *branch*,
+//! a private version of the table that no reader sees. A later batch *passes* the job: it commits to the table as
+//! usual, and also stores an encrypted copy of its input. The job replays that input on its branch, after its own
+//! events.
+//!
+//! ```text
+//! table                                   branch of the job
+//! v10                                     starts from v10, and applies the backfill
+//! v11 = v10 + batch A, which passes
+//! v12 = v11 + batch B, which passes       replays A, and then B
+//!                                         takes a turn, so that the stream pauses, and replays any remaining batches
+//! v13 = v10 + backfill + A + B            commits the difference between v12 and the branch
+//! ```
+//!
+//! A batch waits for the job instead if it exceeds `PASSING_BYTES_MAX`, is a snapshot, a statement or a job, truncates
+//! the table, changes columns, or shares a numbered source or a partition with the job. It also waits behind an earlier
+//! writer that is waiting, and if the table's spec allows no branch. A job that cannot replay a commit restarts and
+//! holds the table. It then applies last, and warns with `REORDERED` if that can affect the rows.
+//!
+//! `Passage` classifies a writer by the jobs that it may pass, and `Clearance` is the resulting decision for one try.
+//! On a table whose rules depend on arrival order, a batch passes only if a single batch job is ahead of it. Where
+//! order cannot matter, a batch that is not replayed may still commit between two jobs, while neither works on a
+//! branch.
+//!
+//! Invariant: a job commits its branch only after it has examined every version since the branch began, and its
+//! `Prepare` expects the last of them, so it cannot overwrite a batch. The waits of
+//! [`State::job_ahead`](crate::metadata::State::job_ahead) are not needed for that: they only keep the job from
+//! restarting.
+//!
+//! The parts of this module are:
+//!
+//! - this file: the side of the small batch, which stores its input and leaves a note in its commit;
 //! - `job`: the side of the job, which replays those batches on its [branch](tidegate_apply::passing);
-//! - `history`: which commits a job replays; `rules`: what a table's spec allows;
+//! - `history`: which commits a job replays;
+//! - `rules`: what a table's spec allows;
 //! - `branches`: the versions that a job's commit has replaced, for vacuum and compaction.
-//!
-//! The waits of [`State::job_ahead`](crate::metadata::State::job_ahead) only keep a job from starting again. Its commit is
-//! safe because it has examined every version since its branch began, and `Prepare` expects the last of them.
 
 mod history;
 mod job;
@@ -24,27 +54,31 @@ use super::commit::attempt::OpenTry;
 use crate::coordinator::log::resolved_spec;
 use crate::metadata::{Entry, JobChange, JobNumber, Passage, TableState, WriterPlace};
 
-/// The most input of a batch that passes a job. It is held in memory to be encrypted and replayed.
+/// The largest input of a batch that may pass a job. The input is held in memory to be encrypted and replayed.
 pub const PASSING_BYTES_MAX: u64 = 64 << 20;
 
-/// What a table's unfinished jobs mean for one try of a batch.
+/// The decision whether one try of a batch may run, given the unfinished jobs of its table.
 #[derive(Debug)]
 pub(crate) enum Clearance {
-    /// It commits as if there were none.
+    /// The batch commits normally, and no job has to replay it.
     Free,
-    /// It keeps its input for them, under this key.
+    /// The batch commits before the jobs, and stores its input for their replay, encrypted with this key.
     Passing(Digest),
-    /// It must wait.
+    /// The batch must wait at this position, for a job or for an earlier writer that has a reservation.
     Blocked(WriterPlace),
 }
 
 impl Submitted<'_> {
+    /// Returns the total size of the input, or `None` if the size of a source is unknown.
     fn input_bytes(&self) -> Option<u64> {
         let sources = self.request.sources.iter();
         sources.map(|source| source.input.bytes()).sum()
     }
 
-    /// Its place among the jobs of its table.
+    /// Returns the position of this batch among the jobs of its table.
+    ///
+    /// The position names the batch's numbered source and partitions, because it may not pass a job that has any of
+    /// them.
     pub(crate) fn place(&self, passage: Passage, job: Option<JobNumber>) -> WriterPlace {
         let key = &self.request.key;
         let numbered = key.sequence.iter().map(|sequence| &sequence.source);
@@ -61,6 +95,9 @@ impl Submitted<'_> {
 }
 
 impl Coordinator {
+    /// Decides whether a batch runs normally, passes the table's jobs, or waits.
+    ///
+    /// The result reflects the Raft state that this node knows, so a try asks again after it has opened its attempt.
     pub(crate) async fn clearance(
         &self,
         batch: &Submitted<'_>,
@@ -71,6 +108,8 @@ impl Coordinator {
         if request.dry_run || !consensus.known_state().has_order(&batch.id, batch.arrival) {
             return Ok(Clearance::Free);
         }
+
+        // The passage specifies which jobs this kind of batch may pass on this table.
         let passage = if self.writers.context.run().is_some() {
             Passage::Queued
         } else if request.editor.is_some() || request.replacement.is_some() {
@@ -84,6 +123,8 @@ impl Coordinator {
                 .is_some_and(|bytes| bytes <= PASSING_BYTES_MAX);
             rules::passage(&resolved_spec(&table.name, &snapshot)?.spec, is_small)
         };
+
+        // The Raft state determines whether the actual jobs allow that.
         let place = batch.place(passage, self.writers.context.job());
         let state = consensus.known_state();
         if state.must_wait(&place) {
@@ -95,7 +136,9 @@ impl Coordinator {
         })
     }
 
-    /// Keeps the input of a batch that was executed at `now_ms`, and returns the note for its commit.
+    /// Stores the input of a passing batch that was executed at `now_ms`, and returns the note for its commit.
+    ///
+    /// A job finds the batches to replay by these notes, and replays each with its original clock.
     pub(crate) async fn leave_note(
         &self,
         open: &OpenTry<'_>,
@@ -106,6 +149,8 @@ impl Coordinator {
     ) -> Result<Action> {
         let attempt = self.cluster.attempt_id(open.attempt);
         keep_input(open.log.root(), attempt, &batch.request.sources, key).await?;
+
+        // When a job is passed for the first time, Raft records the first version that may hold a passing batch.
         let unpassed = self
             .cluster
             .known_state()
@@ -119,6 +164,7 @@ impl Coordinator {
                 .require(&open.table.name, Entry::Job(pass))
                 .await?;
         }
+
         let note = PassingNote {
             arrival: batch.arrival.index,
             now_ms,

@@ -1,7 +1,27 @@
-//! The right to write tables: their locks in this process, and a [turn](crate::metadata::Turn) in the cluster.
+//! Acquires the right to write tables: their locks in this process, and a [turn](crate::metadata::Turn) in the cluster.
 //!
-//! Long work takes a turn before it starts, so that no other commit can make it start again. Short work tries without
-//! one, and takes a turn if it loses the race or finds one ahead of it.
+//! Any coordinator may write any table, and the first `Prepare` for a version wins. Without further ordering, a stream
+//! of small batches could make a long batch restart forever. A `Writer` therefore uses three mechanisms:
+//!
+//! - A *lock* excludes the other writers of a table in this process.
+//! - A *turn* excludes the writers of other coordinators. Raft grants turns in the order of the requests, which costs
+//!   extra log entries. Long work takes a turn before it starts. Short work tries without one, and takes a turn only if
+//!   it has lost a race or another node has requested one. `Stake` distinguishes the two.
+//! - A *reservation* keeps later writers behind a writer that waits for a job. That writer releases its locks and its
+//!   turn, because the job needs them.
+//!
+//! For example, two nodes write the table `orders`:
+//!
+//! ```text
+//! node 1, 10 kB batch   low stake, and no turn exists: commits without a turn
+//! node 2, 5 GB batch    high stake: takes a turn, and starts
+//! node 1, 10 kB batch   low stake, but node 2 has a turn: requests the next turn, and waits
+//! node 2                commits and releases its turn, so that node 1 continues
+//! ```
+//!
+//! Invariant: a writer takes its locks by ascending table id and before its turn, and holds no memory while it waits
+//! for either, so writers cannot deadlock. These mechanisms only decide who makes progress: `Prepare` still checks the
+//! table's version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,10 +48,11 @@ pub trait MemoryShare: Send + Sync {
     /// Waits for the share unless it is held, and returns its size in bytes.
     fn acquire(&self) -> BoxFuture<'_, Result<u64>>;
 
-    /// Returns the share until the next [`Self::acquire`].
+    /// Releases the share until the next [`Self::acquire`].
     fn release(&self) {}
 
-    /// Lets the batches behind this one leave its node's queue. It has a place in the cluster, and waits for a job.
+    /// Removes the batch from its node's local queue, so that the batches behind it can proceed. The caller is about to
+    /// wait for a job, and Raft already records its position.
     fn leave_queue(&self) {}
 
     /// Completes when the batch must stop waiting, for example because its node shuts down.
@@ -40,28 +61,28 @@ pub trait MemoryShare: Send + Sync {
     }
 }
 
-/// A share of so many bytes that nobody else needs.
+/// A fixed number of bytes is a share that is always available, and never has to be released.
 impl MemoryShare for u64 {
     fn acquire(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(ready(Ok(*self)))
     }
 }
 
-/// The share of work that is not admitted as a batch.
+/// The empty share, for work that is not admitted as a batch.
 pub(crate) const NO_SHARE: &dyn MemoryShare = &0_u64;
 
-/// What it would cost to lose a race.
+/// How much work a writer would waste if another writer committed first. It determines whether the writer takes a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stake {
-    /// Nothing, because the work does not commit.
+    /// The work does not commit, so it never takes a turn.
     None,
-    /// A short execution.
+    /// The work is short, so it takes a turn only if another node holds or awaits one for its tables.
     Low,
-    /// A long execution, or a second lost race.
+    /// The work is long or is being retried, so it takes a turn unless this node is the only possible coordinator.
     High,
 }
 
-/// The numbers of the turns that this coordinator's writers hold or wait for.
+/// Issues the numbers that identify turns and reservations, and tracks those that this coordinator's writers still use.
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
     next: AtomicU64,
@@ -83,10 +104,11 @@ impl Tickets {
 pub(crate) struct Writer<'a> {
     queue: &'a WriterQueue,
     memory: &'a dyn MemoryShare,
-    /// A paused writer holds none of them.
+    /// The writer's tables, each with its lock if that is held. A paused writer holds no lock.
     locks: BTreeMap<TableId, Option<OwnedMutexGuard<()>>>,
+    /// The ticket of the turn that the writer holds or waits for.
     ticket: Option<Ticket>,
-    /// Keeps later writers behind this one while it waits for a job.
+    /// The ticket of the reservation that keeps later writers behind this one, from its first wait until it finishes.
     reservation: Option<Ticket>,
 }
 
@@ -101,7 +123,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Adds a table that the next try locks. It locks them by ascending id, so writers cannot deadlock.
+    /// Adds a table that the next try locks. A try locks its tables by ascending id, so writers cannot deadlock.
     pub(crate) fn add_table(&mut self, table: &TableId) {
         self.locks.insert(table.clone(), None);
     }
@@ -120,7 +142,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Releases the tables until the next try.
+    /// Releases the turn and the locks until the next try. The reservation remains.
     pub(crate) async fn pause(&mut self) {
         if let Some(ticket) = self.forget_turn() {
             self.queue.release_turn(ticket).await;
@@ -128,7 +150,7 @@ impl<'a> Writer<'a> {
         self.locks.values_mut().for_each(|guard| *guard = None);
     }
 
-    /// Takes the locks that it does not hold.
+    /// Takes the locks of the writer's tables that it does not hold, by ascending id.
     pub(crate) async fn relock(&mut self) -> Result<()> {
         let released = self.locks.iter().filter(|(_, guard)| guard.is_none());
         let released: Vec<TableId> = released.map(|(table, _)| table.clone()).collect();
@@ -138,7 +160,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Waits until this writer may commit to some of its tables.
+    /// Takes all the writer's locks, and then a turn for `tables` if the stake requires one.
     pub(crate) async fn take_tables(
         &mut self,
         tables: &BTreeSet<TableId>,
@@ -151,7 +173,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Like [`Self::take_tables`] for one table, once no job is ahead of this writer.
+    /// Waits until no job is ahead of this writer, and then takes one table like [`Self::take_tables`].
     pub(crate) fn take_table_in_order<'b>(
         &'b mut self,
         place: &'b WriterPlace,
@@ -165,7 +187,8 @@ impl<'a> Writer<'a> {
                     self.wait_for_jobs(place).await?;
                 }
                 self.take_tables(&tables, stake).await?;
-                // A later job may have started a branch meanwhile.
+
+                // A later job may have started a branch while this writer waited for the table.
                 if !consensus.known_state().must_wait(place) {
                     return Ok(());
                 }
@@ -173,20 +196,24 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Keeps later writers of all its tables behind this one, until it finishes.
+    /// Records a reservation in Raft, which keeps later writers of all this writer's tables behind it until it
+    /// finishes.
     pub(crate) async fn reserve(&mut self, place: &WriterPlace) -> Result<()> {
-        // A job has its place already, and a compaction has none.
+        // A job needs no reservation, because Raft already records its position. A compaction has no position to keep.
         if self.reservation.is_some() || place.job.is_some() || place.arrival == Arrival::default()
         {
             return Ok(());
         }
+
         let ticket = self.new_ticket().await?;
         self.reservation = Some(ticket);
         let tables = self.locks.keys().cloned().collect();
         self.request(ticket, tables, Some(place.arrival)).await
     }
 
-    /// Waits until no job is ahead of this writer. It holds nothing meanwhile that those jobs need.
+    /// Waits until no job or earlier reservation is ahead of this writer.
+    ///
+    /// The writer first releases its queue position, turn, locks and memory, because the jobs may need them.
     pub(crate) async fn wait_for_jobs(&mut self, place: &WriterPlace) -> Result<()> {
         self.reserve(place).await?;
         self.memory.leave_queue();
@@ -194,6 +221,7 @@ impl<'a> Writer<'a> {
         self.without_memory(self.watch_jobs(place)).await
     }
 
+    /// Follows the Raft state until the writer may start, and reports each job that it waits for.
     async fn watch_jobs(&self, place: &WriterPlace) -> Result<()> {
         let queue = self.queue;
         let mut reported = None;
@@ -202,12 +230,13 @@ impl<'a> Writer<'a> {
             if !state.must_wait(place) {
                 return Ok(());
             }
-            // A reservation ahead of this writer waits for the first job.
+
+            // If only a reservation is ahead of this writer, the table's first job is reported as the cause.
             let first_job = || state.writing_jobs(&place.table).next();
             let job = state.job_ahead(place).or_else(first_job).cloned();
             if let Some(job) = job.filter(|job| Some(job.number) != place.job) {
                 let request = &job.request;
-                // A batch without a job needs the workers too, so it fails immediately if there are none.
+                // A batch that is not a job needs the workers too, so it fails immediately if they are unavailable.
                 if place.job.is_none()
                     && place.passage != Passage::Edit
                     && let Some(outage) = state.batch_outage(&place.table)
@@ -216,6 +245,7 @@ impl<'a> Writer<'a> {
                     let context = format!("the earlier job {} cannot run", request.id);
                     return Err(outage.failure.to_error().context(context));
                 }
+
                 if reported.replace(job.number) != Some(job.number) {
                     Activity::note_job_ahead(job.number.0);
                     tracing::info!(
@@ -226,14 +256,15 @@ impl<'a> Writer<'a> {
                 }
             }
             drop(state);
-            // Nothing else releases an abandoned reservation of a node without peers.
+
+            // On a node without peers, no periodic task releases abandoned reservations, so the waiting writer does.
             queue.release_abandoned_turns().await;
             let may_start = |state: &State| !state.must_wait(place);
             queue.cluster.consensus.pause_until(&may_start).await;
         }
     }
 
-    /// Waits until a try on these locked tables may start, and returns its memory in bytes.
+    /// Takes the locks, a turn if needed, and the memory for one try. Returns the size of that memory in bytes.
     pub(crate) fn begin_try<'b>(
         &'b mut self,
         tables: &'b BTreeSet<TableId>,
@@ -245,14 +276,17 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Runs a step that brings a locked table's state up to date. That needs no turn, unless a commit of another node
-    /// comes between its reads. The turn ends with the step.
+    /// Runs a step that brings the state of a locked table up to date.
+    ///
+    /// The step first runs without a turn. If a commit of another node causes a conflict, it is retried with a turn,
+    /// which is released before this function returns.
     pub(crate) async fn refresh<T, F>(&mut self, table: &TableId, step: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
         let tables = BTreeSet::from([table.clone()]);
         let mut result = Box::pin(step()).await;
+
         for _ in 1..TRIES_MAX {
             if !matches!(&result, Err(error) if error.kind() == Kind::Conflict) {
                 break;
@@ -262,13 +296,14 @@ impl<'a> Writer<'a> {
                 Err(error) => Err(error),
             };
         }
+
         if let Some(ticket) = self.forget_turn() {
             self.queue.release_turn(ticket).await;
         }
         result
     }
 
-    /// Ends the work, so that the next writer can start.
+    /// Releases the reservation, the turn and the locks, so that the next writer can start.
     pub(crate) async fn finish(mut self) {
         if let Some(ticket) = &self.reservation {
             self.queue.release_turn(*ticket).await;
@@ -276,6 +311,7 @@ impl<'a> Writer<'a> {
         self.pause().await;
     }
 
+    /// Returns whether the writer must request a turn: its own turn is not first, or it has none and needs one.
     fn lacks_turn(&self, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
         let state = self.queue.cluster.known_state();
         match self.ticket.and_then(|ticket| state.turn(ticket)) {
@@ -294,6 +330,7 @@ impl<'a> Writer<'a> {
         Ok(ticket)
     }
 
+    /// Proposes a turn to Raft, or a reservation if `reserved_at` is set.
     async fn request(
         &self,
         ticket: Ticket,
@@ -312,12 +349,14 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Requests a new turn, and waits until no earlier turn has any of its tables.
     async fn take_turn(&mut self, tables: &BTreeSet<TableId>) -> Result<()> {
         let queue = self.queue;
         self.forget_turn();
         let ticket = self.new_ticket().await?;
         self.ticket = Some(ticket);
         self.request(ticket, tables.clone(), None).await?;
+
         let consensus = &queue.cluster.consensus;
         if is_waiting(&consensus.known_state(), ticket) {
             tracing::debug!(turn = ticket.number, "waiting for another writer");
@@ -330,12 +369,15 @@ impl<'a> Writer<'a> {
             };
             self.without_memory(granted).await?;
         }
+
+        // The wait also ends if the turn has disappeared, which means that this coordinator's epoch was fenced.
         if consensus.known_state().turn(ticket).is_none() {
             return Err(turn_refused(&Refusal::EpochDead));
         }
         Ok(())
     }
 
+    /// Releases the writer's memory, and runs `wait` until it completes or the writer is interrupted.
     async fn without_memory<T>(&self, wait: impl Future<Output = Result<T>>) -> Result<T> {
         self.memory.release();
         tokio::select! {
@@ -345,6 +387,7 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Marks the turn as unused, and returns its ticket. Unless the caller releases it, the turn counts as abandoned.
     fn forget_turn(&mut self) -> Option<Ticket> {
         let ticket = self.ticket.take()?;
         self.queue.tickets.in_use().remove(&ticket.number);
@@ -362,11 +405,12 @@ impl Drop for Writer<'_> {
 }
 
 impl WriterQueue {
-    /// Releases this coordinator's turns that no writer uses: their work was dropped, or their release was lost. Other
-    /// coordinators wait until then, so a node of a cluster calls this regularly.
+    /// Releases this coordinator's turns and reservations that no writer uses, because their work was dropped or their
+    /// release was lost. They block other coordinators, so a node of a cluster calls this regularly.
     pub fn release_abandoned_turns(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let epoch = *self.cluster.right.0.lock().await;
+
             // The state is read first, because a writer marks its ticket as used before it requests the turn.
             let abandoned: Vec<Ticket> = {
                 let state = self.cluster.known_state();
@@ -377,13 +421,17 @@ impl WriterQueue {
                     .filter(|ticket| !in_use.contains(&ticket.number))
                     .collect()
             };
+
             for ticket in abandoned {
                 self.release_turn(ticket).await;
             }
         })
     }
 
-    /// A failure does not fail the work, which may have committed: the turn is released later as an abandoned one.
+    /// Releases a turn or a reservation in Raft.
+    ///
+    /// A failure is only logged, because the work may have committed. The turn is then released later as an abandoned
+    /// one.
     async fn release_turn(&self, ticket: Ticket) {
         let release = Entry::Turn(TurnChange::Release(ticket));
         if let Err(error) = self.cluster.propose(release).await {
@@ -392,11 +440,12 @@ impl WriterQueue {
     }
 }
 
-/// Whether work on `node` must take a turn before it starts.
+/// Returns whether work on `node` must take a turn before it starts.
 fn needs_turn(state: &State, node: NodeId, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
     if !Feature::TURNS.is_in(state.protocol) {
         return false;
     }
+
     match stake {
         Stake::None => false,
         Stake::Low => state
@@ -415,6 +464,7 @@ fn needs_turn(state: &State, node: NodeId, tables: &BTreeSet<TableId>, stake: St
     }
 }
 
+/// Returns whether the turn with this ticket is queued behind another turn.
 fn is_waiting(state: &State, ticket: Ticket) -> bool {
     let turn = state.turn(ticket);
     turn.is_some_and(|turn| state.turn_before(turn).is_some())
