@@ -1,11 +1,29 @@
-//! What all table modes share when they merge one slice of a batch.
+//! Merges one slice of a batch, and defines the types that all table modes share for that.
+//!
+//! A batch, together with the stored rows that it changes, may exceed memory, and should use all cores. Its events are
+//! therefore divided by key into *slices*, which are merged independently. For each slice, the merge groups the events
+//! by key, finds the keys in the index, reads the stored rows that it needs, resolves each key, and writes the result.
+//!
+//! The size of a slice's events does not predict the size of its stored rows, which only the index lookup reveals. A
+//! slice that needs too many of them is cut into smaller slices before they are read:
+//!
+//! ```text
+//! slice: 1,000 small updates of keys 1 to 1000; limit for stored rows: 64 MiB
+//! lookup: the stored rows of these keys take about 100 MiB
+//! result: Sliced::Cut, with slices of consecutive keys whose stored rows fit; the caller merges each of them
+//! ```
+//!
+//! Invariant: all events of a key are in the same slice, and all slices read the same table version. The rows of the
+//! table therefore do not depend on how a batch is sliced, or on the order in which its slices run.
+//!
+//! The parts of this module are:
 //!
 //! - `merge`: groups, finds and resolves the events of a table without history;
 //! - `output`: writes the result;
-//! - `report`: the rejects, the watermark and an example of a tie;
-//! - `unseen`: the keys of the rows that no slice has touched.
+//! - `report`: computes the rejects, the watermark and an example of a tie;
+//! - `unseen`: finds the keys of the rows that no slice has touched.
 //!
-//! `history` and `snapshot` build on this module, and `merging::dispatch` chooses among the three.
+//! The sibling modules `history` and `snapshot` build on this one, and `dispatch` chooses among the three.
 
 mod merge;
 mod output;
@@ -32,27 +50,28 @@ use crate::read::matches::Matches;
 use crate::resources::limits::Limits;
 use crate::table::TableView;
 
-/// What the slices of an attempt have in common.
+/// The table version, rules and resources that all slices of an attempt share.
 #[derive(Clone, Debug)]
 pub(crate) struct SliceMeans {
-    /// The version that they change.
+    /// The table version that the slices read and change.
     pub table: Arc<TableView>,
-    /// How events are merged.
+    /// The rules by which events are merged.
     pub rules: Arc<MergeRules>,
-    /// Where their rows go.
+    /// The open data files to which the slices write their rows.
     pub files: Arc<OpenFiles>,
-    /// Set for SCD 2 tables.
+    /// The rules for row versions, if the table is of SCD type 2.
     pub history: Option<Arc<HistoryRules>>,
-    /// Set if the batch is a snapshot: the sequence of its rows.
+    /// The sequence of the snapshot's rows, if the batch is a snapshot.
     pub snapshot: Option<SequenceBytes>,
-    /// The rows of a snapshot that were dropped while it was read.
+    /// The stored rows that matched rows of a snapshot, which were therefore dropped while the snapshot was read.
     pub matches: Arc<Matches>,
-    /// Memory and temporary space.
+    /// The limits of memory and temporary space.
     pub limits: Limits,
 }
 
 impl SliceMeans {
-    /// The means of a batch, with files that end with the rows they were opened for.
+    /// Creates the context for the slices of a batch. By default, a data file ends with the rows that it was opened
+    /// for.
     ///
     /// # Errors
     /// `CORRUPT` if the plan contradicts the table.
@@ -82,7 +101,8 @@ impl SliceMeans {
         Ok(())
     }
 
-    /// Whether slices can be merged first and written later, see [`merge_slice`].
+    /// Returns whether slices can be merged first and written later, as [`merge_slice`] does. That excludes SCD type 2
+    /// tables and snapshots.
     pub(crate) fn writes_separately(&self) -> bool {
         self.history.is_none() && self.snapshot.is_none()
     }
@@ -98,20 +118,20 @@ fn history_rules(
     table.layout.history.as_ref().map(history).transpose()
 }
 
-/// What a slice did.
+/// The result of a slice that has been merged and written.
 #[derive(Debug)]
 pub(crate) struct SliceOutput {
-    /// What it wrote.
+    /// The output that the slice wrote.
     pub output: Output,
-    /// Events that the merge did not take.
+    /// The events that the merge rejected.
     pub rejects: Vec<InvalidEvent>,
-    /// Greatest sequence of the events that were taken (R-W1).
+    /// The greatest sequence of the accepted events, which advances the watermark (R-W1).
     pub max_sequence: Option<SequenceBytes>,
     /// The position of an event whose key has a tie.
     pub tie_example: Option<String>,
 }
 
-/// A slice that is merged, and not written yet.
+/// A slice that has been merged, but not written yet.
 #[derive(Debug)]
 pub(crate) struct MergedSlice {
     found: Found,
@@ -121,11 +141,12 @@ pub(crate) struct MergedSlice {
     tie_example: Option<String>,
 }
 
-/// What became of a slice.
+/// The outcome of trying to merge a slice within a limit for its stored rows.
 #[derive(Debug)]
 pub(crate) enum Sliced<T = SliceOutput> {
-    /// It is merged.
+    /// The slice was merged.
     Merged(Box<T>),
-    /// The stored rows of its keys do not fit into memory together: these are to be merged in its place.
+    /// The stored rows of the slice's keys do not fit into memory together, so the caller must merge these smaller
+    /// slices instead.
     Cut(Vec<Slice>),
 }

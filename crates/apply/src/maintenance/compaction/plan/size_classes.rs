@@ -1,4 +1,25 @@
-//! Groups files by size, and finds the class that has enough files to be merged.
+//! Groups data files by size, and finds the size class that has enough files to be merged.
+//!
+//! Every batch adds small files, which slow down readers. Merging them into a large file after each batch would rewrite
+//! the large file's rows again and again. Compaction therefore waits until one size class is *crowded*, which means
+//! that it has `files_due` files (16 by default). It then merges that class and all classes of smaller files.
+//!
+//! For example, with a target size of 512 MiB, and with each file from a different batch:
+//!
+//! ```text
+//! class   file size           files
+//! 0       64 MiB or more      2       never merged because of their size
+//! 1       8 to 64 MiB         3
+//! 2       1 to 8 MiB          16      crowded
+//! 3       128 KiB to 1 MiB    5
+//! 4       below 128 KiB       20      crowded
+//! ```
+//!
+//! A regular job (`Due`) merges the 41 files of classes 2 to 4. A short job (`Young`) merges only the 20 files of class
+//! 4. A requested job, such as `optimize`, merges classes 1 to 4.
+//!
+//! Invariant: an automatic job never selects a file for its size unless its own class, or a class of larger files, is
+//! crowded. A row is therefore rewritten only a few times on its way into a large file.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +27,17 @@ use tidegate_change::AttemptId;
 
 use super::CompactionScope;
 
-/// How many times larger the files of one size class may be than those of the next.
+/// The factor between the size limits of two neighbouring classes.
 const CLASS_RATIO: u64 = 8;
-/// Size classes; the last holds everything smaller.
+/// The number of size classes. The last class has no lower size limit.
 const CLASSES: u32 = 5;
-/// How many files of one attempt count at least: no key is in two of them, so that nobody looks into all for one.
+/// The most files that one attempt counts as. Its files have disjoint keys, so a lookup does not read all of them.
 const SAME_ATTEMPT_MAX: usize = 4;
-/// How many files count as one where nearly all are of one attempt: too many are a burden to every commit.
+/// Every this many files count as at least one, even within one attempt, because each file adds to the cost of a
+/// commit.
 const APART_PER_CROWDED: usize = 4;
 
-/// The size class of a file: 0 for those that need no company, greater for smaller ones.
+/// Returns the size class of a file. Class 0 is large enough to be left alone, and higher classes hold smaller files.
 pub(super) fn class_of(bytes: u64, target_bytes: u64) -> u32 {
     let mut bound = target_bytes / CLASS_RATIO;
     let mut class = 0;
@@ -26,17 +48,23 @@ pub(super) fn class_of(bytes: u64, target_bytes: u64) -> u32 {
     class
 }
 
-/// The class of the largest files that are many, or of the smallest for a short job; all smaller ones are merged with them.
+/// Returns the class whose files should be merged, together with those of all higher classes, or `None` if none is
+/// crowded.
+///
+/// `classes` and `attempts` have one item for each file. If several classes are crowded, a regular job takes the one
+/// with the largest files, and a short job the one with the smallest.
 pub(super) fn crowded_class(
     classes: &[u32],
     attempts: impl Iterator<Item = Option<AttemptId>>,
     files_due: usize,
     scope: CompactionScope,
 ) -> Option<u32> {
+    // A requested job treats all files outside class 0 as one class.
     if !matches!(scope, CompactionScope::Due | CompactionScope::Young) {
         let small = classes.iter().filter(|class| **class > 0).count();
         return (small >= files_due).then_some(1);
     }
+
     let mut by_class: BTreeMap<u32, BTreeMap<Option<AttemptId>, usize>> = BTreeMap::new();
     for (class, attempt) in classes.iter().zip(attempts) {
         *by_class
@@ -45,6 +73,7 @@ pub(super) fn crowded_class(
             .entry(attempt)
             .or_default() += 1;
     }
+
     let is_crowded = |class: &u32| {
         let own = by_class.get(class);
         own.is_some_and(|own| crowd(own) >= files_due)
@@ -55,7 +84,10 @@ pub(super) fn crowded_class(
     }
 }
 
-/// How many files it is to a reader that looks for a key.
+/// Estimates how many files a lookup of one key must consider, given the number of files of each attempt.
+///
+/// The files of one attempt have disjoint keys, so they count as at most `SAME_ATTEMPT_MAX`. Files of an unknown
+/// attempt count individually.
 fn crowd(by_attempt: &BTreeMap<Option<AttemptId>, usize>) -> usize {
     let all: usize = by_attempt.values().sum();
     let apart = by_attempt.iter().map(|(attempt, files)| match attempt {
