@@ -1,7 +1,25 @@
-//! Writes the runs of commits and merges, one for each key range.
+//! Writes the changes of a commit to the key index, and merges index runs.
 //!
-//! A merge keeps the union of its spans, and never passes a run that may share a key with it. It drops the entries of
-//! removed keys only if no older run overlaps it.
+//! The index is a list of immutable sorted files, called *runs*, in which the latest run that has a key decides. A
+//! commit therefore only adds a run for each key range that it touches. Lookups slow down as runs accumulate, so a
+//! commit may also merge its changes with the latest small runs of a range. Maintenance merges the large ones.
+//!
+//! The tasks of a commit write concurrently. Each returns an `IndexEdit`, which `IndexManifest::with_edit` applies to
+//! the list. `MergePermits` allow only one task to merge the runs of a range. For example, in one range, from oldest to
+//! latest:
+//!
+//! ```text
+//! before    A (large): k1, k2, k3     B: k1 in file 7     C: k2 removed
+//! changes   k1 in file 9
+//! edit      D replaces B and C
+//! after     A (large): k1, k2, k3     D: k1 in file 9, k2 removed
+//! ```
+//!
+//! D must keep the entry "k2 removed", or a lookup would find the outdated entry in A.
+//!
+//! Invariant: merging runs never changes the result of a lookup. The key span of a merged run is the union of its
+//! inputs' spans, and the merge never moves an entry past another run that may have the same key. It drops the entries
+//! of removed keys only if no older run overlaps it.
 
 use std::collections::BTreeMap;
 
@@ -19,30 +37,35 @@ use crate::manifest::{IndexManifest, MergedRuns, RunDescriptor, RunNames};
 use crate::merge::Merger;
 use crate::writer::{Order, RangeChanges, RunWriter, write_merged};
 
-/// Small runs that are written concurrently, so that a commit to many ranges takes few round trips.
+/// The maximum number of runs that are written concurrently, so that a commit to many ranges takes few round trips.
 const CONCURRENT_SMALL_WRITES: u64 = 32;
-/// Entries of the runs that are written concurrently. A large merge holds tens of megabytes of buffers.
+/// The approximate total of entries in the runs that are written concurrently. It limits the concurrency of large
+/// merges, each of which holds tens of megabytes of buffers.
 const CONCURRENT_ENTRIES: u64 = 1 << 20;
 
-/// The ranges whose small runs one task of a commit merges. Each has the number of its oldest runs that must stay.
+/// The key ranges whose small runs one task of a commit may merge.
+///
+/// Each pair is the number of a range, and the number of its oldest runs that must not be merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergePermits(Vec<(usize, usize)>);
 
 /// The runs that a task has written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexEdit {
-    /// Changes that were merged with older runs.
+    /// The runs that combine changes with older runs, together with the runs that they replace.
     pub merged: Vec<MergedRuns>,
-    /// Runs that hold only changes.
+    /// The runs that hold only changes, and replace no run.
     pub added: Vec<RunDescriptor>,
 }
 
 /// The inputs of one new run.
 #[derive(Default)]
 pub(crate) struct RunPlan {
-    /// The positions of the runs that it replaces, ascending.
+    /// The positions in the manifest of the runs that the new run replaces, in ascending order.
     pub(crate) replaced: Vec<usize>,
+    /// The commit's changes in this range. A merge by maintenance has none.
     pub(crate) changes: Option<RangeChanges>,
+    /// The size up to which the run is stored in the manifest instead of a file.
     pub(crate) inline_bytes_max: u64,
 }
 
@@ -55,13 +78,13 @@ impl MergePermits {
 }
 
 impl IndexEdit {
-    /// Adds the edit of a task with other keys.
+    /// Adds the edit of another task, whose keys must be disjoint from this edit's.
     pub fn extend(&mut self, other: Self) {
         self.merged.extend(other.merged);
         self.added.extend(other.added);
     }
 
-    /// All runs that were written.
+    /// Returns all runs that were written.
     pub fn runs(&self) -> impl Iterator<Item = &RunDescriptor> {
         let merged = self.merged.iter().flat_map(|merged| &merged.runs);
         merged.chain(&self.added)
@@ -69,7 +92,7 @@ impl IndexEdit {
 }
 
 impl IndexManifest {
-    /// The index after a commit, given the edits that its tasks made of this version.
+    /// Returns the manifest after a commit, given the combined edit that its tasks made to this version.
     ///
     /// # Errors
     /// `INTERNAL` if two tasks merged the same run, or a task had another version.
@@ -87,7 +110,10 @@ impl IndexManifest {
 }
 
 impl Index {
-    /// Lets one task merge the small runs of some ranges, except those under a [`Mark`](crate::Mark) of this process.
+    /// Creates the permits with which one task may merge the small runs of `ranges`.
+    ///
+    /// The permits exclude the runs under a [`Mark`](crate::Mark) of this process, and those up to the last run that
+    /// crosses a boundary.
     #[must_use]
     pub fn merge_permits(&self, ranges: impl IntoIterator<Item = usize>) -> MergePermits {
         let all = self.manifest().by_range(self.boundaries());
@@ -98,18 +124,21 @@ impl Index {
         MergePermits(ranges.into_iter().filter_map(permit).collect())
     }
 
-    /// Whether a commit may add large runs to every range, so that maintenance merges them long before a commit has to.
+    /// Returns whether every range has few enough runs for a commit to add large ones. This limit lets maintenance
+    /// merge them long before a commit would have to.
     #[must_use]
     pub fn has_room_for_runs(&self) -> bool {
         let ranges = self.manifest().by_range(self.boundaries());
         ranges.iter().all(RangeRuns::has_room)
     }
 
-    /// Writes the changes of one task of a commit. Where a permitted range has many small runs, the newest are merged
-    /// with its changes. `presence` speaks for the new version.
+    /// Writes the changes of one task of a commit. If a permitted range has many small runs, the latest ones are merged
+    /// with its changes.
+    ///
+    /// `presence` reports whether a file is part of the version that the commit creates.
     ///
     /// # Errors
-    /// As [`Index::locate`], and `INTERNAL` when two changes are of one key.
+    /// The same as [`Index::locate`], and `INTERNAL` if two changes have the same key.
     pub async fn write_edit(
         &self,
         changes: RunWriter,
@@ -122,9 +151,11 @@ impl Index {
         self.write_runs(plans, names, Some(presence)).await
     }
 
+    /// Plans one new run for each range that has changes, and chooses the existing runs that it replaces.
     fn plan_commit(&self, changes: RunWriter, permits: &MergePermits) -> Vec<RunPlan> {
         let ranges = self.manifest().by_range(self.boundaries());
         let permits: BTreeMap<usize, usize> = permits.0.iter().copied().collect();
+
         let mut plans = Vec::new();
         for part in changes.into_ranges() {
             let mut plan = RunPlan::default();
@@ -133,7 +164,8 @@ impl Index {
             {
                 let first = runs.first_to_merge(part.entries(), *kept);
                 plan.replaced = runs.positions[first..].to_vec();
-                // Tasks cannot share the budget of inline bytes.
+                // Only an undivided index stores runs inline, because concurrent tasks cannot share the budget for
+                // that.
                 if !self.boundaries().is_divided() {
                     plan.inline_bytes_max = self.manifest().inline_bytes_max(first);
                 }
@@ -144,10 +176,10 @@ impl Index {
         plans
     }
 
-    /// Writes all changes of a commit and returns the index of the version that the commit makes.
+    /// Writes all changes of a commit, and returns the manifest of the version that the commit creates.
     ///
-    /// Runs that the new manifest no longer names serve older versions and may go when those do. Nothing is visible
-    /// before the manifest is committed.
+    /// Nothing is visible until that manifest is committed. The runs that it no longer lists still serve older
+    /// versions, and may be deleted with those.
     ///
     /// # Errors
     /// As [`Self::write_edit`].
@@ -157,19 +189,21 @@ impl Index {
         names: &mut RunNames,
         presence: &(dyn Fn(&FileRef) -> Presence + Sync),
     ) -> Result<IndexManifest> {
-        // Changes from workers of an older release have no ranges, and must be merged nevertheless.
+        // Changes from workers of an older release are not divided into ranges, so they are merged as if the index had
+        // none.
         let undivided = (self.boundaries().is_divided() && !changes.has_ranges())
             .then(|| self.clone().with_boundaries(Default::default()));
         let index = undivided.as_ref().unwrap_or(self);
+
         let permits = index.merge_permits(0..index.boundaries().count());
         let edit = index.write_edit(changes.uncovered(), &permits, names, presence);
         self.manifest().with_edit(&edit.await?)
     }
 
-    /// Merges runs that are due ([`IndexManifest::job_due`]).
+    /// Merges a group of runs that is due for maintenance ([`IndexManifest::job_due`]).
     ///
-    /// Commits may come meanwhile: [`IndexManifest::with_merged`] puts the result into the index of whatever
-    /// version is the newest. `presence` speaks for the version of this index.
+    /// Other commits may happen concurrently, because [`IndexManifest::with_merged`] applies the result to the latest
+    /// version. `presence` reports whether a file is part of this index's version.
     ///
     /// # Errors
     /// As [`Index::locate`].
@@ -188,7 +222,7 @@ impl Index {
             .await
     }
 
-    /// Merges all runs into one and returns the index that has it.
+    /// Merges all runs into one, and returns the manifest that lists it.
     ///
     /// # Errors
     /// As [`Index::locate`].
@@ -203,6 +237,7 @@ impl Index {
         Ok(manifest)
     }
 
+    /// Writes the planned runs concurrently, and collects them into one edit.
     pub(crate) async fn write_runs(
         &self,
         plans: Vec<RunPlan>,
@@ -215,6 +250,7 @@ impl Index {
             largest = largest.max(self.entries_of(&plan));
             writes.push(self.write_run(plan, names.next_path(), presence).boxed());
         }
+
         let at_once = (CONCURRENT_ENTRIES / largest).clamp(2, CONCURRENT_SMALL_WRITES);
         // All writes finish before a failure is returned, so that cleanup finds their files.
         let results: Vec<Result<MergedRuns>> = stream::iter(writes)
@@ -222,6 +258,7 @@ impl Index {
             .collect::<Vec<_>>()
             .boxed()
             .await;
+
         let mut edit = IndexEdit::default();
         for result in results {
             let written = result?;
@@ -234,6 +271,7 @@ impl Index {
         Ok(edit)
     }
 
+    /// Merges the replaced runs and the changes of one plan into a run. It writes no run if no entry remains.
     async fn write_run(
         &self,
         plan: RunPlan,
@@ -242,6 +280,7 @@ impl Index {
     ) -> Result<MergedRuns> {
         let replaced = self.manifest().runs_at(&plan.replaced);
         let order = self.order_of(&plan, &replaced, path);
+
         let mut sources = self.sources(&plan.replaced).await?;
         if let Some(changes) = plan.changes {
             sources.push(changes.into_source().await?);
@@ -253,10 +292,14 @@ impl Index {
         })
     }
 
+    /// Describes the run that a plan produces: its key span, its level, and whether it may drop the entries of removed
+    /// keys.
     fn order_of(&self, plan: &RunPlan, replaced: &[RunDescriptor], path: String) -> Order {
+        // If any input has no span, it may hold any key, and the new run has no span either.
         let spans = replaced.iter().map(|run| run.keys);
         let spans = spans.chain(plan.changes.iter().map(|changes| changes.span));
         let keys = spans.reduce(|a, b| Some(a?.union(b?))).flatten();
+
         let older = plan.replaced.first().copied().unwrap_or(usize::MAX);
         let mut older = self.manifest().runs.iter().take(older);
         Order {
@@ -269,6 +312,7 @@ impl Index {
         }
     }
 
+    /// Returns the total number of entries in a plan's inputs, which is an upper bound for the new run.
     fn entries_of(&self, plan: &RunPlan) -> u64 {
         let runs = &self.manifest().runs;
         let replaced = plan.replaced.iter().filter_map(|at| runs.get(*at));

@@ -1,4 +1,24 @@
-//! An index that is open for lookups.
+//! Looks up keys in the key index, to find the file and row of each key's current row or tombstone.
+//!
+//! A batch must find the stored state of its keys without scanning the table. The index maps the hash of a key to that
+//! location, in a list of immutable sorted files, called *runs*. A key can appear in several runs, so a lookup searches
+//! them from the latest to the oldest, and stops searching for a key at its first entry:
+//!
+//! ```text
+//! run 3 (latest)   k1: removed
+//! run 2            k2: tombstone in state file s, row 0
+//! run 1 (oldest)   k1: file a, row 4     k2: file a, row 5     k3: file a, row 6
+//!
+//! result           k1: absent     k2: tombstone (s, 0)     k3: live (a, 6)     k4: absent
+//! ```
+//!
+//! A *shard* is a run that holds only the keys of one span. A *rank* is an encoding of a key that sorts like the key.
+//! If the caller supplies ranks, a shard is searched only for the keys in its span, and is not opened if there are
+//! none.
+//!
+//! Invariant: the latest run that has an entry for a key decides, and older entries are never used. If that entry marks
+//! the key as removed, or refers to a file that the table has dropped, the key is absent. An entry that refers to an
+//! unknown file is reported as corruption.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,13 +45,13 @@ use crate::run::{Hit, Probe, Run, TAIL_BYTES};
 use crate::sort::sort_by_hash;
 use crate::writer::{Target, missing};
 
-/// Runs that are opened concurrently.
+/// The maximum number of runs that are opened concurrently.
 const CONCURRENT_OPENS: usize = 10;
 
-/// The index of one table version.
+/// The key index of one table version.
 ///
-/// Making one reads nothing; a run is opened (one or two reads) when it is first needed, and stays open in
-/// the indexes that follow by [`Index::with_manifest`].
+/// Creating it reads nothing. A run is opened, with one or two reads, when it is first needed, and stays open in the
+/// indexes that [`Index::with_manifest`] derives from this one.
 #[derive(Clone, Debug)]
 pub struct Index {
     target: Target,
@@ -41,7 +61,7 @@ pub struct Index {
     boundaries: Boundaries,
 }
 
-/// A run that is open before an index names it.
+/// A run that was opened in advance, before any manifest lists it.
 #[derive(Clone, Debug)]
 pub struct OpenRun(Arc<Slot>);
 
@@ -53,7 +73,7 @@ struct Slot {
 }
 
 impl Index {
-    /// The index that a manifest names, of the table at `root` in the store.
+    /// Creates the index that a manifest describes, for the table at `root` in the store.
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>, root: Path, manifest: IndexManifest) -> Self {
         let runs = manifest.runs.iter().map(|d| Slot::new(d.clone())).collect();
@@ -66,7 +86,7 @@ impl Index {
         }
     }
 
-    /// The same index, whose commits heed these marks.
+    /// Returns this index with marks, which keep its commits from merging the marked runs with later ones.
     pub(crate) fn with_marks(mut self, marks: &Marks) -> Self {
         self.marks = marks.clone();
         self
@@ -76,7 +96,7 @@ impl Index {
         &self.marks
     }
 
-    /// The same index, whose runs are merged within these boundaries.
+    /// Returns this index with the boundaries of the key ranges within which its runs are merged.
     #[must_use]
     pub fn with_boundaries(mut self, boundaries: Boundaries) -> Self {
         self.boundaries = boundaries;
@@ -89,7 +109,7 @@ impl Index {
         &self.boundaries
     }
 
-    /// The index of another version of the same table; runs that both name stay open.
+    /// Returns the index of another version of the same table. The runs that both versions list stay open.
     #[must_use]
     pub fn with_manifest(&self, manifest: IndexManifest) -> Self {
         let target = self.target.clone();
@@ -99,7 +119,7 @@ impl Index {
             .sharing(self)
     }
 
-    /// Only the runs that may hold a key of this span, for lookups of such keys.
+    /// Returns an index with only the runs that may hold a key of `span`. It is valid only for lookups of such keys.
     #[must_use]
     pub fn within(&self, span: &KeySpan) -> Self {
         let mut near = self.clone();
@@ -110,14 +130,14 @@ impl Index {
         near
     }
 
-    /// Whether some runs do not overlap, so that a key's rank chooses among them.
+    /// Returns whether at least two runs have disjoint spans, so that the rank of a key excludes one of them.
     #[must_use]
     pub fn has_disjoint_runs(&self) -> bool {
         let spans = self.manifest.runs.iter().filter_map(|run| run.keys);
         spans.clone().map(|span| span.last).min() < spans.map(|span| span.first).max()
     }
 
-    /// The same index with the runs that another one has open.
+    /// Returns this index, sharing with `other` the open state of every run that both list.
     pub(crate) fn sharing(mut self, other: &Self) -> Self {
         let slots = other.runs.iter();
         let by_path: HashMap<&str, &Arc<Slot>> = slots
@@ -133,7 +153,8 @@ impl Index {
         self
     }
 
-    /// Closes the runs whose room the cache needs, and those that it has downloaded since they were opened.
+    /// Closes the runs whose disk space the cache needs. It also closes those that are read from the store although the
+    /// cache now has them, so that they are reopened as local files.
     pub(crate) fn close_runs_for(&mut self, cache: &dyn DiskCache) {
         for slot in &mut self.runs {
             let should_close = slot.open.get().is_some_and(|run| {
@@ -149,8 +170,8 @@ impl Index {
         }
     }
 
-    /// Opens a run that is to join the index, and reads all that look-ups read of it where it is a file of this
-    /// machine: else the first batch that meets the run would.
+    /// Opens a run that is about to join the index. If it is a local file, this also preloads the parts that lookups
+    /// read, so that the first batch that uses the run does not pay for that.
     ///
     /// # Errors
     /// As [`Index::locate`].
@@ -160,7 +181,7 @@ impl Index {
         Ok(OpenRun(slot))
     }
 
-    /// The same index, which has these runs open if it names them.
+    /// Returns this index, using the given open runs for those that its manifest lists.
     #[must_use]
     pub fn with_open_runs<'a>(mut self, runs: impl IntoIterator<Item = &'a OpenRun>) -> Self {
         for OpenRun(open) in runs {
@@ -177,8 +198,10 @@ impl Index {
         &self.target.root
     }
 
-    /// Whether lookups ask the store for ranges of runs that are neither in memory nor local files, as unopened ones may
-    /// be. Unopened shards do not count, because a worker never opens most of them.
+    /// Returns whether lookups may send byte-range requests to the store, for runs that are neither in memory nor local
+    /// files.
+    ///
+    /// A large unopened run counts as such a run. Unopened shards do not, because a worker never opens most of them.
     #[must_use]
     pub fn asks_for_ranges(&self) -> bool {
         self.runs.iter().any(|slot| match slot.open.get() {
@@ -193,7 +216,7 @@ impl Index {
         self.manifest.runs.iter().any(|run| run.keys.is_some())
     }
 
-    /// Bytes that open runs take, about.
+    /// Estimates the bytes of memory that the open runs take.
     pub(crate) fn memory_bytes(&self) -> usize {
         let open = self.runs.iter().filter_map(|slot| slot.open.get());
         open.map(|run| run.memory_bytes()).sum()
@@ -211,13 +234,14 @@ impl Index {
         self.manifest.seed()
     }
 
-    /// Finds keys by their hashes, in any order; sorted ones are a little cheaper.
+    /// Finds keys by their hashes, and returns their locations in the same order. Sorted hashes are slightly cheaper.
     ///
-    /// `presence` says what the table's version thinks of a file; it is asked once for each file and run.
+    /// `presence` reports whether a file is part of the table's version. It is called at most once for each file of
+    /// each run. This function is cancel safe.
     ///
     /// # Errors
-    /// `CORRUPT` when a run's bytes are not what was written or an entry names a missing file, `NOT_FOUND`
-    /// when a run is lost, and what the store says. Cancel safe.
+    /// `CORRUPT` if a run's bytes differ from what was written or an entry refers to a missing file, `NOT_FOUND` if a
+    /// run is missing, and any error of the store.
     pub async fn locate(
         &self,
         hashes: &[IndexHash],
@@ -226,7 +250,8 @@ impl Index {
         self.locate_ranked(hashes, &[], presence).await
     }
 
-    /// As [`Self::locate`], but reads only the shards that span the keys. `ranks` has one for each hash, or none.
+    /// Finds keys like [`Self::locate`], but reads only the shards whose spans contain them. `ranks` is either empty or
+    /// has one rank for each hash.
     ///
     /// # Errors
     /// As [`Self::locate`].
@@ -241,16 +266,21 @@ impl Index {
         if self.runs.is_empty() {
             return Ok(answer.finish());
         }
+
+        // Each key becomes a probe, which is routed to the runs that may hold the key.
         let mut probes = probes(hashes)?;
         let mut routed = self.route(&probes, ranks);
         self.open_runs(&probes, &routed).await?;
+
+        // The runs are searched from the latest to the oldest.
         let mut order: Vec<_> = self.runs.iter().zip(&mut routed).collect();
         if !is_on(Mutant::OldestRunWins) {
             order.reverse();
         }
         let mut has_hits = false;
         for (slot, routed) in order {
-            // Keys that a newer run has answered are dropped only when the list is needed again.
+            // Keys that a later run has resolved must be removed first. A shard's own list is always filtered, and the
+            // shared list only if there were hits since it was last filtered.
             let is_stale = routed.is_some() || std::mem::take(&mut has_hits);
             let probes = routed.as_mut().unwrap_or(&mut probes);
             if is_stale {
@@ -259,6 +289,7 @@ impl Index {
             if !slot.may_know(probes) {
                 continue;
             }
+
             let run = slot.run(&self.target).await?;
             let found = run.search(probes).await?;
             if found.is_empty() {
@@ -273,7 +304,8 @@ impl Index {
         Ok(answer.finish())
     }
 
-    /// By run: the probes that a shard spans, or None if the run needs all of them.
+    /// Returns, for each run, the probes whose ranks are in its span, or `None` if the run must be searched for all
+    /// probes.
     fn route(&self, probes: &[Probe], ranks: &[KeyRank]) -> Vec<Option<Vec<Probe>>> {
         let runs = &self.manifest.runs;
         let mut routed: Vec<Option<Vec<Probe>>> = vec![None; runs.len()];
@@ -281,6 +313,8 @@ impl Index {
         let Some((first, last)) = ends.filter(|_| ranks.len() == probes.len()) else {
             return routed;
         };
+
+        // A run that covers all requested ranks keeps `None`. The others start with an empty list.
         let sought = KeySpan { first, last };
         let mut partial: Vec<(usize, KeySpan)> = Vec::new();
         for (position, run) in runs.iter().enumerate() {
@@ -290,7 +324,9 @@ impl Index {
                 partial.extend(shared.map(|span| (position, span)));
             }
         }
-        // Each end of a span is a cell, and so is each gap between two. One search then finds all runs of a key.
+
+        // The ends of the spans divide the ranks into cells: one for each end, and one for each gap around them. Each
+        // cell lists the runs that cover it, so one binary search finds all runs for a key.
         let ends = partial.iter().flat_map(|(_, span)| [span.first, span.last]);
         let ends: Boundaries = ends.collect();
         let cell_of = |rank: &KeyRank| match ends.ranks().binary_search(rank) {
@@ -304,6 +340,7 @@ impl Index {
                 cell.push(position);
             }
         }
+
         for probe in probes {
             for position in &cells[cell_of(&ranks[format::size(probe.place)])] {
                 routed[*position].get_or_insert_default().push(*probe);
@@ -325,19 +362,19 @@ impl Index {
         Ok(())
     }
 
-    /// Where the table and its runs lie.
+    /// Returns the store and the directory of the table and its runs.
     pub(crate) fn target(&self) -> &Target {
         &self.target
     }
 
-    /// The entries of all keys, one for each.
+    /// Returns a merged stream of all runs, which has the latest entry of each key.
     pub(crate) async fn merged(&self) -> Result<Merger> {
         self.manifest.check()?;
         let all = Vec::from_iter(0..self.runs.len());
         Ok(Merger::new(self.sources(&all).await?))
     }
 
-    /// The entries of the runs at some positions.
+    /// Opens the runs at these positions of the manifest as inputs of a merge.
     pub(crate) async fn sources(&self, positions: &[usize]) -> Result<Vec<Source>> {
         let mut sources = Vec::with_capacity(positions.len() + 1);
         for position in positions {
@@ -358,6 +395,7 @@ impl Slot {
         })
     }
 
+    /// Returns whether the run's range of hashes overlaps that of the probes, which must be sorted by hash.
     fn may_know(&self, probes: &[Probe]) -> bool {
         match (probes.first(), probes.last()) {
             (Some(first), Some(last)) => {
@@ -368,7 +406,8 @@ impl Slot {
         }
     }
 
-    /// The open run. Slices of a batch ask for it at once: the first opens it, and the others wait.
+    /// Returns the open run. If several slices of a batch request it concurrently, the first opens it and the others
+    /// wait.
     async fn run(&self, target: &Target) -> Result<Arc<Run>> {
         let open = async || {
             let run = Run::open(&target.store, &target.root, &self.descriptor).await?;
@@ -378,7 +417,7 @@ impl Slot {
     }
 }
 
-/// The hashes in order, each with its place in the question.
+/// Returns one probe for each hash, sorted by hash. Each probe records the position of its hash in `hashes`.
 pub(crate) fn probes(hashes: &[IndexHash]) -> Result<Vec<Probe>> {
     let mut probes = Vec::with_capacity(hashes.len());
     for (place, hash) in hashes.iter().enumerate() {
@@ -389,6 +428,7 @@ pub(crate) fn probes(hashes: &[IndexHash]) -> Result<Vec<Probe>> {
             place,
         });
     }
+
     sort_by_hash(
         &mut probes,
         |probe| probe.hash.high,
@@ -397,11 +437,12 @@ pub(crate) fn probes(hashes: &[IndexHash]) -> Result<Vec<Probe>> {
     Ok(probes)
 }
 
-/// Gathers what runs say, newest first.
+/// Collects the result of a lookup while the runs are searched from the latest to the oldest.
 struct Answer<'a> {
     presence: &'a PresenceOf<'a>,
     files: FileTable,
     locations: Vec<Location>,
+    /// Whether a run has had an entry for each key. This distinguishes a removed key from one that is not found yet.
     resolved: Vec<bool>,
 }
 
@@ -415,6 +456,7 @@ impl<'a> Answer<'a> {
         }
     }
 
+    /// Records a hit in a run as the final location of its key.
     fn take(&mut self, hit: &Hit, files: &[FileRef], codes: &mut [Option<u32>]) -> Result<()> {
         if hit.code == GONE && is_on(Mutant::GoneIsForgotten) {
             return Ok(());
@@ -430,7 +472,10 @@ impl<'a> Answer<'a> {
         Ok(())
     }
 
-    /// `codes` translates the run's codes into the answer's, once asked.
+    /// Converts a hit in a run to a location.
+    ///
+    /// A run and the result number their files differently. `codes` caches the translation, so that `presence` is
+    /// called only once for each file of the run.
     fn location(
         &mut self,
         hit: &Hit,
@@ -440,6 +485,7 @@ impl<'a> Answer<'a> {
         if hit.code == GONE {
             return Ok(Location::Absent);
         }
+
         let slot = usize::try_from(hit.code)
             .ok()
             .and_then(|code| codes.get_mut(code));
@@ -457,6 +503,8 @@ impl<'a> Answer<'a> {
             },
         };
         *slot = Some(code);
+
+        // File codes start at 1, and `GONE` is 0, so a dropped file yields no position.
         let (Some(position), row) = (code.checked_sub(1), hit.row) else {
             return Ok(Location::Absent);
         };
