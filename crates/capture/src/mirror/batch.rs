@@ -1,4 +1,24 @@
-//! Commits one spool, and the chunks that are ready, to all tables at once.
+//! Commits one batch of a mirror: a span of the log and the rows that were read from the database, for all tables at
+//! once.
+//!
+//! A source transaction may change several tables, and readers should see it whole. But one failing table must not stop
+//! the others, and some tables are still being copied in *chunks*. `commit` therefore collects each table's part of the
+//! batch, leaves out the tables that fail, and commits the other parts together. For example, for the span from 100 to
+//! 200:
+//!
+//! ```text
+//! table       its part of the batch                    afterwards
+//! orders      3 logged changes                         committed, and needs the log from 200
+//! items       1 logged change and a chunk of its copy  committed with orders; the copy's cursor advances
+//! customers   no events                                needs the log from 200, without a commit
+//! invoices    a change that fails to convert           left out, and still needs the log from 100
+//! ```
+//!
+//! Copied rows have a sequence just below the log position at which their read began, so the logged change of `items`
+//! wins over an older copy of the same row, whichever is committed first.
+//!
+//! Invariant: a table's position in the checkpoint advances only after its events are committed, or if it had none. If
+//! a chunk is not committed, its read is interrupted, and is later resumed or repeated, so no rows are skipped.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +33,31 @@ use super::state::{Mirror, Phase};
 use super::target::{Delivery, News, Status, Tables, Target};
 use crate::{Changes, Chunk, FIRST_ROWS, Lsn, ParentChanges, Scope, Staged};
 
+/// A table's changes from the spool, and the lookups in the database that are needed to complete them.
 type Translated<D> = (Changes, Option<<D as ChangeLog>::Lookups>);
 
-/// What one table gets, and what it has once that is committed.
+/// One table's part of a batch: its events, and the positions that the table has once they are committed.
 #[derive(Default)]
 pub(super) struct Share {
+    /// The table's changes from the log or from a poll.
     pub(super) changes: Option<Staged>,
-    /// What happened to the rows that its foreign keys refer to.
+    /// The changes of the parent rows that the table's foreign keys refer to.
     pub(super) parents: ParentChanges,
-    /// The rows that were read again because of that.
+    /// The rows that were read again, because those changes may have cascaded to them without being logged.
     pub(super) repairs: Vec<Staged>,
+    /// The rows from a copy or a comparison.
     pub(super) chunk: Option<Chunk>,
+    /// The log position before which the table will have every transaction.
     pub(super) next: Option<Lsn>,
+    /// The end of the log when the database was read for this table. The table is consistent once it reaches that
+    /// position.
     pub(super) complete: Option<Lsn>,
 }
 
 impl Share {
-    /// Takes its events; none if it has none to commit.
+    /// Moves the events into a delivery for the target. Returns `None` if there is nothing to commit.
     fn delivery(&mut self, mirror: &Mirror<impl Tracking>, is_joint: bool) -> Option<Delivery> {
+        // A large key range of a copy may be committed before the logged changes, so that its file is in key order.
         let has_large_range = self.changes.is_some()
             && !is_joint
             && mirror.phase() == Phase::Copying
@@ -38,6 +65,7 @@ impl Share {
             && self.chunk.as_ref().is_some_and(|chunk| {
                 chunk.rows >= FIRST_ROWS && chunk.files.len() + chunk.remote.len() > 0
             });
+
         // An append table identifies copied rows by their file, so each chunk needs its own name.
         let name = |number: u64| match mirror.copy.as_ref().map_or(0, |copy| copy.rows) + number {
             0 => "copy".to_owned(),
@@ -53,6 +81,7 @@ impl Share {
             .into_iter()
             .chain((0..).map(name).zip(read))
             .collect();
+
         let remote = self
             .chunk
             .as_mut()
@@ -61,10 +90,13 @@ impl Share {
         let local = files.iter().flat_map(|(_, file)| &file.unrepresentable);
         let unrepresentable = local.chain(remote.iter().flat_map(|file| &file.unrepresentable));
         let unrepresentable = unrepresentable.copied().collect();
+
         let positions = [
             (mirror.next_name(), self.next),
             (mirror.complete_name(), self.complete),
         ];
+
+        // A copy that replaces the table is delivered even if it has no rows, because it must delete the old ones.
         let is_whole_copy = mirror.phase() == Phase::Replacing
             && self.chunk.as_ref().is_some_and(|chunk| chunk.is_last);
         (is_whole_copy || !files.is_empty() || !remote.is_empty()).then(|| Delivery {
@@ -84,18 +116,23 @@ impl Share {
 }
 
 impl<D: Database> Driver<'_, D> {
+    /// Commits the spooled span, the finished polls and `chunks`, and advances the tables that have succeeded.
+    ///
+    /// The failure of one table is recorded for that table. Only an error that concerns the whole run is returned.
     pub(super) async fn commit(
         &mut self,
         span: Span,
         chunks: BTreeMap<String, Result<Chunk>>,
     ) -> Result<()> {
+        // Each table's part starts with its polled or logged changes.
         let mut shares: BTreeMap<String, Share> = BTreeMap::new();
         let mut polls = self.take_polls(&mut shares).await?;
         for (table, changes) in self.translate(span).await? {
             match self.resolve(&table, changes, span.end).await {
                 Ok(share) => shares.extend(share.map(|share| (table, share))),
                 Err(error) => {
-                    // Corrections must not be committed before the changes during their read.
+                    // The corrections of a comparison must not be committed before the changes that were logged during
+                    // its read.
                     if self.is_compared(&table) && chunks.contains_key(&table) {
                         self.interrupt_read(&table);
                     }
@@ -103,6 +140,8 @@ impl<D: Database> Driver<'_, D> {
                 }
             }
         }
+
+        // The chunks of copies and comparisons are added.
         for (table, chunk) in chunks {
             match (self.mirrors().get(&table).map(Mirror::phase), chunk) {
                 (Some(Phase::Copying | Phase::Replacing | Phase::Comparing), Ok(mut chunk)) => {
@@ -122,11 +161,15 @@ impl<D: Database> Driver<'_, D> {
                     self.interrupt_read(&table);
                     self.fail(&table, error).await?;
                 }
-                // It was altered or is copied again, so the chunk is obsolete.
+                // The table was altered or is being copied again, so the chunk is obsolete.
                 _ => {}
             }
         }
+
+        // The rows that an unlogged foreign key cascade may have changed are read again.
         Box::pin(self.follow_cascades(span, &mut shares)).await?;
+
+        // The parts are converted to the tables' formats, and committed together.
         let mut deliveries = BTreeMap::new();
         for table in Vec::from_iter(shares.keys().cloned()) {
             let Some(share) = shares.get_mut(&table) else {
@@ -140,6 +183,8 @@ impl<D: Database> Driver<'_, D> {
         let delivered: Vec<_> = deliveries.keys().cloned().collect();
         let committed = self.target.commit(deliveries).await?;
         tracing::debug!(delivered = delivered.len(), committed = committed.len(), end = %span.end, "committed a batch");
+
+        // A table advances if it has committed, or had nothing to commit.
         for (table, share) in shares {
             if committed.contains(&table) || delivered.binary_search(&table).is_err() {
                 if let Err(error) = self.advance(&table, share).await {
@@ -156,7 +201,7 @@ impl<D: Database> Driver<'_, D> {
         Ok(())
     }
 
-    /// Leaves a table out of the batch.
+    /// Leaves a table out of the batch, interrupts the read that supplied its chunk, and records the error.
     pub(super) async fn drop_share(
         &mut self,
         table: &str,
@@ -172,7 +217,8 @@ impl<D: Database> Driver<'_, D> {
         self.fail(table, error).await
     }
 
-    /// Applies a table's settings to its share, and takes the events that it commits now.
+    /// Applies a table's settings, such as its filter or transform, to its part of the batch. Returns the events to
+    /// commit now.
     async fn deliver(&mut self, table: &str, share: &mut Share) -> Result<Option<Delivery>> {
         let has_events =
             share.changes.is_some() || share.chunk.is_some() || !share.repairs.is_empty();
@@ -186,6 +232,8 @@ impl<D: Database> Driver<'_, D> {
         else {
             return Ok(None);
         };
+
+        // A conversion that queries the source must see the transactions whose changes it converts.
         let layout = mirror.source.layout();
         if let Some(file) = share.changes.take() {
             if self.target.reads_source(table, &file) && !self.database.is_visible().await? {
@@ -193,7 +241,9 @@ impl<D: Database> Driver<'_, D> {
             }
             share.changes = self.target.convert(table, &layout, file, true).await?;
         }
-        // A comparer or a replacer has converted its rows already.
+
+        // Only raw rows are converted here. The rows of a comparison, or of a polled table's replacement, are converted
+        // already.
         let is_raw = mirror.phase() == Phase::Copying || (D::HAS_LOG && mirror.is_copying());
         if let Some(chunk) = share.chunk.as_mut().filter(|_| is_raw) {
             for file in std::mem::take(&mut chunk.files) {
@@ -205,6 +255,7 @@ impl<D: Database> Driver<'_, D> {
                 self.reads.gather(table, chunk);
             }
         }
+
         self.drop_superseded(table, &layout, share).await?;
         let mirror = self.mirrors().get(table);
         let mut delivery =
@@ -216,7 +267,9 @@ impl<D: Database> Driver<'_, D> {
         Ok(delivery)
     }
 
-    /// The changes of each table that the spool continues.
+    /// Decodes the spool into the changes of each table that can take them now.
+    ///
+    /// A table whose position is before the start of the span is skipped, because it would miss the changes in between.
     async fn translate(&mut self, span: Span) -> Result<Vec<(String, Translated<D>)>> {
         let mirrors = D::capture(self.target).tables.iter();
         let (tables, mirrors): (Vec<_>, Vec<_>) = mirrors
@@ -232,7 +285,10 @@ impl<D: Database> Driver<'_, D> {
         Ok(tables.into_iter().zip(changes).collect())
     }
 
-    /// Completes the changes that depend on other rows. None if the table cannot take them now.
+    /// Completes the changes that depend on other rows, in the database or in the table, and returns the table's part
+    /// of the batch.
+    ///
+    /// Returns `None` if the table cannot take the changes now, or must be copied again.
     async fn resolve(
         &mut self,
         table: &str,
@@ -252,9 +308,11 @@ impl<D: Database> Driver<'_, D> {
                 .get(table)
                 .is_some_and(Mirror::awaits_snapshot)
         {
-            // The stream returns for these changes when the table has all its rows.
+            // The stream moves back for these changes once the table has all its rows.
             return Ok(None);
         }
+
+        // Values that the log lacks are read from the database, which may already have later ones.
         let mut complete = None;
         if let Some(lookups) = lookups {
             let Some(source) = self.sources.get(table) else {
@@ -276,6 +334,9 @@ impl<D: Database> Driver<'_, D> {
                 self.target.warn(table, warning).await?;
             }
         }
+
+        // In a table without a key, each delete must be matched with a stored row. Unless the table filters its rows, a
+        // delete without a match shows that the table differs from its source.
         if changes.needs_rows() {
             Box::pin(self.offer_rows(table, &mut changes)).await?;
         }
@@ -288,6 +349,7 @@ impl<D: Database> Driver<'_, D> {
             );
             return Ok(None);
         }
+
         Ok(Some(Share {
             changes: file,
             parents,
@@ -297,7 +359,7 @@ impl<D: Database> Driver<'_, D> {
         }))
     }
 
-    /// Scans the row ids of a table without a key, for the rows that its deletes mean.
+    /// Scans the row ids of a table without a key, until it has found the rows that the deletes in `changes` refer to.
     async fn offer_rows(&self, table: &str, changes: &mut Changes) -> Result<()> {
         let invalid = || Error::internal("a table without a key has no row ids");
         let rows = self
@@ -305,6 +367,7 @@ impl<D: Database> Driver<'_, D> {
             .stored_rows(table, &changes.layout().keys(), None)
             .await?;
         let mut rows = rows.ok_or_else(invalid)?;
+
         while changes.needs_rows()
             && let Some(batch) = rows.try_next().await?
         {
@@ -320,13 +383,16 @@ impl<D: Database> Driver<'_, D> {
         Ok(())
     }
 
-    /// Records a share as committed.
+    /// Records in the checkpoint that a table's part of the batch is committed, and ends the copy or comparison that it
+    /// completes.
     async fn advance(&mut self, table: &str, share: Share) -> Result<()> {
         let estimate = self.sources.get(table).map_or(0, SourceTable::rows);
         let now_ms = self.target.now_ms();
         let Some(mirror) = self.mirror_mut(table) else {
             return Ok(());
         };
+
+        // The table's positions and the cursor of its copy advance.
         mirror.complete = mirror.complete.max(share.complete.unwrap_or_default());
         let (mut news, mut compared) = (None, None);
         if let Some(chunk) = share.chunk {
@@ -348,6 +414,8 @@ impl<D: Database> Driver<'_, D> {
             mirror.copy.take_if(|_| chunk.is_last);
         }
         mirror.advance(share.next.unwrap_or_default());
+
+        // The table's status and progress are reported.
         let (is_copied, next, complete) = (!mirror.is_copying(), mirror.next, mirror.complete);
         // A failed comparison stays the table's error until one succeeds.
         let is_repaired = !mirror.is_in_doubt();
@@ -358,6 +426,8 @@ impl<D: Database> Driver<'_, D> {
         if let Some(news) = &news {
             self.target.report(News::Progress(table, news));
         }
+
+        // A finished read is cleaned up. A single run must then continue until the table is consistent.
         let has_copied = news.is_some() && is_copied;
         if has_copied || compared.is_some() {
             tracing::debug!(table, %complete, has_copied, "finished a read");
@@ -369,6 +439,9 @@ impl<D: Database> Driver<'_, D> {
         if compared.is_some() {
             self.end_comparison(table);
         }
+
+        // A finished copy, or a comparison of the whole table, withdraws the warnings about differences that it has
+        // removed.
         if has_copied {
             self.cascades.note_copied(table, complete);
             self.target
@@ -381,7 +454,8 @@ impl<D: Database> Driver<'_, D> {
                 )
                 .await?;
         } else if D::HAS_LOG && compared.is_some_and(|repair| repair.scope == Scope::Whole) {
-            // A comparison does not reveal the foreign keys that the account cannot see.
+            // A comparison does not reveal the foreign keys that the account cannot see, so the warning about them
+            // remains.
             let lasting = self
                 .sources
                 .get(table)
@@ -397,7 +471,7 @@ impl<D: Database> Driver<'_, D> {
     }
 }
 
-/// The error for changes whose rows the source cannot be asked for yet.
+/// Returns the error for a logged transaction that queries of the source cannot see yet.
 #[must_use]
 pub fn not_visible() -> Error {
     Error::new(
@@ -407,7 +481,7 @@ pub fn not_visible() -> Error {
     .with_hint("check the database's synchronous standbys")
 }
 
-/// Describes a copy. `estimate` is none after its last chunk.
+/// Formats the progress of a copy. `estimate` is the expected number of rows, and is `None` after the last chunk.
 fn progress(rows: u64, estimate: Option<u64>, spent_ms: u64) -> String {
     match estimate {
         None => format!("copied all {rows} rows"),

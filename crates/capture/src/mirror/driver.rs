@@ -1,4 +1,28 @@
-//! The steps of one lane: cut the stream, read the catalog, commit, start reads, save, confirm.
+//! Drives one lane of a database mirror. A *lane* is the set of tables that get their changes in the same way: from the
+//! database's log, or from polls.
+//!
+//! One stream of the log feeds many tables, which may be copying, failing or altering their columns at different
+//! positions. The database discards the log that a mirror has confirmed, so confirming too early loses changes. In each
+//! round, the lane of the log therefore runs these steps in order:
+//!
+//! 1. It cuts the stream, which yields a *span* of whole transactions that are spooled on disk.
+//! 2. It reads the database's catalog, if that is due or the span may include DDL.
+//! 3. It commits the span to the tables, together with the rows that background reads have finished (see `batch`).
+//! 4. It starts the copies and comparisons that are due.
+//! 5. It saves the checkpoint, and then confirms the earliest position that any table still needs.
+//! 6. It moves the stream back if a table that is behind can be retried.
+//!
+//! For example, `orders` fails to commit once:
+//!
+//! ```text
+//! round   span        customers needs   orders needs   confirmed
+//! 1       100..200    200               100 (failed)   100         the stream moves back to 100 when the retry is due
+//! 2       100..260    260               260            260         both tables now have every change before 260
+//! ```
+//!
+//! Invariant: a log position is confirmed only after the checkpoint is saved, and only if no table needs an earlier
+//! one. Each table commits its position with its rows, so a checkpoint that lags behind after a crash is corrected from
+//! the tables. A table that keeps failing is eventually copied again, so that it does not retain the log forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,15 +43,19 @@ use super::target::{Checkpoint, News, Refreshed, Routing, Status, Target};
 use crate::Lsn;
 use crate::spool::PACED_FACTOR;
 
-/// How often the catalog is read, and an idle position is confirmed.
+/// The minimum interval at which the catalog is routinely read, and the position of an idle mirror is confirmed.
 const CATALOG_INTERVAL: Duration = Duration::from_secs(5);
-/// With many tables, the interval is this many times as long as the reading, up to a limit.
+/// The interval is this many times the duration of the last catalog read, up to `CATALOG_INTERVAL_MAX`. A mirror of
+/// many tables thus spends about 1% of its time on the catalog.
 const CATALOG_REST_FACTOR: u32 = 100;
 const CATALOG_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// How often the loop runs while tables are read or altered in the background.
 const WORK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The tables that get their changes in one way: from the log, or from polls. `T` is the target during the lane's turn.
+/// The state of the tables that get their changes in the same way: from the log, or from polls.
+///
+/// The lanes of a mirror take turns to use its target. `T` is the borrowed target during this lane's turn, and `()`
+/// otherwise.
 pub(super) struct Lane<D: Database, T = ()> {
     pub(super) target: T,
     pub(super) database: D,
@@ -41,25 +69,28 @@ pub(super) struct Lane<D: Database, T = ()> {
     /// The source of each target table, as of the last reading of the catalog.
     pub(super) sources: BTreeMap<String, D::Table>,
     pub(super) lookup: Lookup,
-    /// The merged tables with columns that no source has any more.
+    /// The merged tables that have columns which none of their sources has any more.
     pub(super) untidy: Vec<String>,
     /// The tables without a mirror whose lag may have changed.
     pub(super) unmeasured: BTreeSet<String>,
-    /// The position that a single run must reach.
+    /// The log position that a single run (`--once`) must reach before it ends.
     pub(super) goal: Lsn,
-    /// The end of the log when the run began. A single run leaves later doubts to the next, or it might never end.
+    /// The end of the log when the run began. A single run leaves the comparisons that become necessary after this
+    /// position to the next run, because it might otherwise never end.
     pub(super) start: Lsn,
     pub(super) scratch: TempDir,
+    /// When the catalog must be read next. Like the other times, it is measured by the target's `elapsed` clock.
     pub(super) catalog_due: Duration,
     /// When the latest batch that read the catalog began.
     pub(super) catalog_read: Duration,
+    /// When the lane started or last moved the stream. The backoff of failing tables counts from this time.
     started_at: Duration,
 }
 
-/// A lane during its turn.
+/// A lane during its turn, when it has access to the target.
 pub(super) type Driver<'a, D> = Lane<D, &'a mut <D as Connector>::Target>;
 
-/// What a lane has committed in one turn.
+/// The summary of what a lane has committed in one turn, from which `end_batch` decides what to save and confirm.
 #[derive(Clone, Copy)]
 pub(super) struct Batch {
     pub(super) span: Span,
@@ -70,11 +101,12 @@ pub(super) struct Batch {
     pub(super) knows_ddl: bool,
 }
 
-/// When a lane needs its next turn at the latest.
+/// The conditions on which a lane needs its next turn.
 #[derive(Clone, Copy)]
 pub(super) struct Wakeup {
+    /// The time of the next turn at the latest.
     pub(super) due: Duration,
-    /// The first position of the log that something waits for.
+    /// The earliest log position that a copy, a comparison or a single run is waiting for.
     pub(super) awaited: Option<Lsn>,
 }
 
@@ -102,7 +134,7 @@ impl<D: Database, T> Lane<D, T> {
         }
     }
 
-    /// Ends its turn.
+    /// Ends the lane's turn, and releases the target for the other lane.
     pub(super) fn park(self) -> Lane<D> {
         self.with_target(())
     }
@@ -115,6 +147,7 @@ impl<D: Database, T> Lane<D, T> {
 }
 
 impl<'a, D: Database> Driver<'a, D> {
+    /// Starts the lane of the log, after it has reconciled the checkpoint with all tables.
     pub(super) async fn start_streaming(
         target: &'a mut D::Target,
         address: D::Address,
@@ -125,10 +158,12 @@ impl<'a, D: Database> Driver<'a, D> {
         Self::start(target, address).await
     }
 
+    /// Connects to the database, and recovers the work that the previous run left unfinished.
     pub(super) async fn start(target: &'a mut D::Target, address: D::Address) -> Result<Self> {
         let scratch = target.scratch()?;
         let mut database = D::open(target, address, scratch.path()).await?;
         let start = database.mark().await?;
+
         let mut driver = Self {
             goal: start,
             start,
@@ -149,6 +184,7 @@ impl<'a, D: Database> Driver<'a, D> {
             catalog_due: Duration::ZERO,
             catalog_read: Duration::ZERO,
         };
+
         for (table, mirror) in driver.mirrors().clone() {
             if mirror.is_altering {
                 driver.recopy(&table, "a change of its columns was interrupted");
@@ -161,11 +197,15 @@ impl<'a, D: Database> Driver<'a, D> {
         Ok(driver)
     }
 
-    /// Brings the checkpoint in line with the tables, which may be ahead of it, or have been dropped or restored.
-    /// It checks `tables` and those that have changed, and returns those that it no longer follows.
+    /// Reconciles the checkpoint with the tables, which may be ahead of it, or may have been dropped or restored.
+    ///
+    /// It checks `tables` and the tables that have changed, and returns the names of those that it removed from the
+    /// checkpoint.
     async fn refresh(target: &mut D::Target, mut tables: BTreeSet<String>) -> Result<Vec<String>> {
         let Refreshed { rewound, changed } = target.refresh().await?;
         tables.extend(changed.into_iter().chain(rewound.iter().cloned()));
+
+        // The positions that each table has committed are compared with those in the checkpoint.
         let (mut removed, mut ahead) = (Vec::new(), Vec::new());
         for name in tables {
             let capture = D::capture(target);
@@ -183,13 +223,17 @@ impl<'a, D: Database> Driver<'a, D> {
                 ahead.push((name, next, complete));
             }
         }
+
         for name in &removed {
             D::capture_mut(target).remove(name);
         }
+
+        // The checkpoint advances to the furthest position that any table has committed.
         let capture = D::capture_mut(target);
         let furthest = ahead.iter().map(|(_, next, _)| *next).max();
         if furthest > capture.position {
-            // ORDER: idle tables would move with the position, past changes that they may lack.
+            // ORDER: idle tables are woken first. They would otherwise advance with the position, past changes that
+            // they may lack.
             capture.wake_all();
             capture.position = furthest;
         }
@@ -209,17 +253,20 @@ impl<'a, D: Database> Driver<'a, D> {
             error = self.target.stopped() => return Err(error),
             span = self.database.cut() => span?,
         };
+
+        // A table that was dropped or restored since the last round needs a new copy.
         let began = self.target.elapsed();
         for table in Self::refresh(self.target, BTreeSet::new()).await? {
             self.want_copy(&table);
         }
+
         let mut batch = Box::pin(self.commit_batch(span, began)).await?;
         self.release_positions();
         batch.has_news |= self.start_reads().await?;
         Ok(batch)
     }
 
-    /// Follows the catalog, and commits a span together with the finished reads.
+    /// Reads the catalog if necessary, and commits a span of the log together with the finished reads.
     pub(super) async fn commit_batch(&mut self, span: Span, began: Duration) -> Result<Batch> {
         let is_ending = D::HAS_LOG && self.target.options().once;
         self.yield_locks().await?;
@@ -227,7 +274,8 @@ impl<'a, D: Database> Driver<'a, D> {
         let mut chunks = self.take_chunks(span).await?;
         chunks.append(&mut self.take_joint_chunks());
         let polled = self.polls.collect();
-        // After the spool and the chunks were read, so that it shows all DDL that they reflect.
+
+        // ORDER: the catalog is read after the spool and the chunks, so that it shows all DDL that they reflect.
         let reads_catalog = self.catalog_due <= began
             || (is_ending && !self.copies.has_waiting() && self.reads.is_empty())
             || self
@@ -241,6 +289,8 @@ impl<'a, D: Database> Driver<'a, D> {
         if reads_catalog {
             self.refresh_catalog(began).await?;
         }
+
+        // The checkpoint advances in memory. `end_batch` saves it after the tables have committed.
         self.wake_touched();
         let capture = self.capture_mut();
         let has_moved = capture.position < Some(span.end);
@@ -251,11 +301,14 @@ impl<'a, D: Database> Driver<'a, D> {
             || has_altered
             || !chunks.is_empty()
             || span.times_ms.is_some();
+
+        // A new catalog or a finished read may leave a merged table with unused columns, which `tidy` removes.
         let may_be_level = reads_catalog || !chunks.is_empty();
         Box::pin(self.commit(span, chunks)).await?;
         if may_be_level {
             Box::pin(self.tidy()).await?;
         }
+
         // Unless statements are logged, only the catalog shows that a transaction altered a table.
         let knows_ddl = reads_catalog || D::LOGS_STATEMENTS;
         Ok(Batch {
@@ -276,7 +329,7 @@ impl<'a, D: Database> Driver<'a, D> {
         Ok(())
     }
 
-    /// Returns whether a copy or a comparison started.
+    /// Starts the copies and comparisons that are due, and returns whether any started.
     pub(super) async fn start_reads(&mut self) -> Result<bool> {
         Ok(Box::pin(self.advance_copies()).await? | Box::pin(self.advance_repairs()).await?)
     }
@@ -291,6 +344,7 @@ impl<'a, D: Database> Driver<'a, D> {
             tracing::debug!(position = %self.capture().needed(), "confirming the log");
             self.database.confirm(self.capture().needed());
         }
+
         if has_caught_up {
             self.catalog_due = Duration::ZERO;
             return Ok(());
@@ -298,11 +352,13 @@ impl<'a, D: Database> Driver<'a, D> {
         self.reposition().await
     }
 
-    /// When the turn after one that began at some time is due.
+    /// Computes when the lane needs its next turn, given the time at which its last turn began.
     pub(super) fn wakeup(&self, began: Duration) -> Wakeup {
         let (now, options) = (self.target.elapsed(), self.target.options());
         let (repairs, resting) = self.pending_repairs(now);
         let has_repairs = !repairs.is_empty();
+
+        // The configured interval is shortened while work is running or waiting in the background.
         let interval = match options.once {
             true => CATALOG_INTERVAL,
             false => options.interval,
@@ -313,6 +369,7 @@ impl<'a, D: Database> Driver<'a, D> {
         };
         let polling = self.copies.poll_interval(now).filter(|_| self.has_room());
         let interval = polling.map_or(interval, |polling| polling.min(interval));
+
         let position = self.database.position();
         let due = resting
             .into_iter()
@@ -326,6 +383,7 @@ impl<'a, D: Database> Driver<'a, D> {
         Wakeup { due, awaited }
     }
 
+    /// Returns whether a single run has reached its goal. Tables that may not be written now do not count.
     pub(super) fn has_caught_up(&self) -> bool {
         let active = self.mirrors().iter();
         let behind = active.filter(|(_, mirror)| !mirror.has_reached(self.goal, self.start));
@@ -335,9 +393,14 @@ impl<'a, D: Database> Driver<'a, D> {
             && behind.all(|table| !self.target.is_due(table))
     }
 
-    /// There is one reader, so the stream goes back for a table that is behind, and forward if that fails again.
+    /// Moves the stream to the earliest position that a table can use now.
+    ///
+    /// All tables share one reader, so the stream moves back for a table that is behind, and forward again if that
+    /// table fails again.
     async fn reposition(&mut self) -> Result<()> {
         let (current, now) = (self.database.position(), self.target.elapsed());
+
+        // Moving back makes all tables wait, so a failing table's backoff grows with the amount of log to read again.
         let may_wait = |table: &String, mirror: &Mirror<D::Tracking>| {
             let spacing = D::distance(mirror.next, current) / D::DISTANCES.retry_per_second;
             let is_failing = self.target.has_failed(table) && !self.target.options().once;
@@ -353,10 +416,11 @@ impl<'a, D: Database> Driver<'a, D> {
         let Some(wanted) = wanted.filter(|wanted| *wanted != current) else {
             return Ok(());
         };
+
         tracing::debug!(from = %current, to = %wanted, "moving the stream");
         let active = Vec::from_iter(self.mirrors().keys().cloned());
         self.database.seek(self.target, wanted).await?;
-        // The log may no longer have what some of them need.
+        // The log may no longer have the position that a table needs, and such a table must be copied again.
         for table in active {
             self.want_copy(&table);
         }
@@ -364,15 +428,18 @@ impl<'a, D: Database> Driver<'a, D> {
         Ok(())
     }
 
+    /// Schedules a new copy of each stuck table that retains too much of the log, so that the database can discard that
+    /// log.
     fn release_positions(&mut self) {
         let read = self.database.position();
-        // Larger batches must not leave a failing table fewer retries.
+        // A paced mirror has larger batches, so its limit is higher, and a failing table gets as many retries.
         let factor = if self.target.options().is_paced {
             PACED_FACTOR
         } else {
             1
         };
         let held_max = D::DISTANCES.held_max.saturating_mul(factor);
+
         let held = self.mirrors().iter().filter(|(table, mirror)| {
             D::distance(mirror.next, read) > held_max && self.is_stuck(table, mirror)
         });
@@ -391,22 +458,24 @@ impl<'a, D: Database> Driver<'a, D> {
         D::capture_mut(self.target)
     }
 
-    /// The active tables.
+    /// Returns the progress of the active tables, which excludes the idle ones.
     pub(super) fn mirrors(&self) -> &BTreeMap<String, Mirror<D::Tracking>> {
         &self.capture().tables
     }
 
+    /// Returns the progress of a table, and makes the table active if it was idle.
     pub(super) fn mirror_mut(&mut self, table: &str) -> Option<&mut Mirror<D::Tracking>> {
         self.capture_mut().wake(table)
     }
 
-    /// Stops following a table. If its source exists, it waits for a new copy.
+    /// Stops following a table, and cancels its background work. If its source exists, the table waits for a new copy.
     pub(super) fn forget(&mut self, table: &str) {
         self.copies.cancel(table);
         self.reads.cancel(table);
         self.polls.cancel(table);
         self.alters.remove(table);
         self.cascades.forget(table);
+
         let capture = self.capture_mut();
         if capture.remove(table) {
             capture.uncopied.insert(table.to_owned(), ());
@@ -414,6 +483,7 @@ impl<'a, D: Database> Driver<'a, D> {
         self.want_copy(table);
     }
 
+    /// Schedules a new copy of a table, and reports the reason to the user.
     pub(super) fn recopy(&mut self, table: &str, reason: &str) {
         self.forget(table);
         let message = format!("copying it again, because {reason}");
@@ -426,6 +496,7 @@ impl<'a, D: Database> Driver<'a, D> {
         self.reads.cancel(table);
         // A running poll would clear the error of a failed comparison.
         self.polls.cancel(table);
+
         let Some(mirror) = self.mirror_mut(table) else {
             return self.want_copy(table);
         };
@@ -437,7 +508,9 @@ impl<'a, D: Database> Driver<'a, D> {
         }
     }
 
-    /// Records an error as one table's, unless it ends the run or the connection is broken.
+    /// Records an error as the failure of one table, so that the other tables continue.
+    ///
+    /// Returns the error instead if it ends the whole run, or if the connection is broken.
     pub(super) async fn fail(&mut self, table: &str, error: Error) -> Result<()> {
         // A poll has its own connection, so its timeout concerns no other table.
         let ends_run =
@@ -445,8 +518,9 @@ impl<'a, D: Database> Driver<'a, D> {
         if ends_run || !self.database.is_usable().await {
             return Err(error);
         }
+
         if !D::HAS_LOG {
-            // No log announces the schema change that may be the cause.
+            // The cause may be a schema change, which no log announces to a polled table, so the catalog is read again.
             self.catalog_due = Duration::ZERO;
         }
         self.target.fail(table, &error);
