@@ -38,7 +38,10 @@ pub(super) struct Columns {
     /// The new types, by the position of their column.
     new_types: Vec<(usize, DataType)>,
     narrow: Vec<NarrowColumn>,
-    /// Set when a value does not fit a narrow column.
+    /// The flag that `check_values` sets when a value does not fit a narrow column.
+    ///
+    /// `adopt_types` replaces it with the flag of the refresh's request if a retry could adopt new types. Otherwise, as
+    /// in a streaming table or a comparison, nothing reads it, and the error of `check_values` is final.
     is_outgrown: Arc<AtomicBool>,
 }
 
@@ -53,9 +56,11 @@ struct NarrowColumn {
 }
 
 impl Columns {
-    /// Gives a view's spec the new types, if it needs them. Returns the table that then replaces one that `is_stored`.
+    /// Gives a view's spec the new types if it needs them, and returns the table that then replaces the stored one.
     ///
-    /// `inexact` gains a message if columns stay narrow.
+    /// The types are needed if a changed column cannot stay narrow, or if the previous attempt set `is_outgrown`. This
+    /// function always clears that flag. If the columns stay narrow, it keeps the flag for `check_values` to set, and
+    /// adds a message to `inexact` if computations on them can be inexact.
     pub(super) fn adopt_types(
         &mut self,
         view: &mut ViewQuery,
@@ -118,7 +123,10 @@ impl Columns {
         }))
     }
 
-    /// Fails if storing these rows would round a value.
+    /// Fails if storing these rows would round or overflow a value in a narrow column.
+    ///
+    /// It then also sets `is_outgrown`, so that `refresh::run` retries, and `adopt_types` changes the types in that
+    /// retry.
     pub(super) fn check_values(&self, rows: RecordBatch) -> Result<RecordBatch> {
         for NarrowColumn {
             position,
