@@ -105,6 +105,7 @@ nav:
   - Internals:
       - internals/contributing.md
       - internals/architecture.md
+      - internals/glossary.md
       - internals/commit-protocol.md
       - internals/rules.md
       - internals/storage.md
