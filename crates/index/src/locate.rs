@@ -56,18 +56,18 @@ const CONCURRENT_OPENS: usize = 10;
 pub struct Index {
     target: Target,
     manifest: Arc<IndexManifest>,
-    runs: Vec<Arc<Slot>>,
+    runs: Vec<Arc<LazyRun>>,
     marks: Marks,
     boundaries: Boundaries,
 }
 
 /// A run that was opened in advance, before any manifest lists it.
 #[derive(Clone, Debug)]
-pub struct OpenRun(Arc<Slot>);
+pub struct OpenRun(Arc<LazyRun>);
 
 /// A run that is opened on first use.
 #[derive(Debug)]
-struct Slot {
+struct LazyRun {
     descriptor: RunDescriptor,
     open: OnceCell<Arc<Run>>,
 }
@@ -76,7 +76,11 @@ impl Index {
     /// Creates the index that a manifest describes, for the table at `root` in the store.
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>, root: Path, manifest: IndexManifest) -> Self {
-        let runs = manifest.runs.iter().map(|d| Slot::new(d.clone())).collect();
+        let runs = manifest
+            .runs
+            .iter()
+            .map(|d| LazyRun::new(d.clone()))
+            .collect();
         Self {
             target: Target { store, root },
             manifest: Arc::new(manifest),
@@ -140,7 +144,7 @@ impl Index {
     /// Returns this index, sharing with `other` the open state of every run that both list.
     pub(crate) fn sharing(mut self, other: &Self) -> Self {
         let slots = other.runs.iter();
-        let by_path: HashMap<&str, &Arc<Slot>> = slots
+        let by_path: HashMap<&str, &Arc<LazyRun>> = slots
             .map(|slot| (slot.descriptor.path.as_str(), slot))
             .collect();
         for slot in &mut self.runs {
@@ -165,7 +169,7 @@ impl Index {
                 }
             });
             if should_close {
-                *slot = Slot::new(slot.descriptor.clone());
+                *slot = LazyRun::new(slot.descriptor.clone());
             }
         }
     }
@@ -176,7 +180,7 @@ impl Index {
     /// # Errors
     /// As [`Index::locate`].
     pub async fn open_run(&self, run: &RunDescriptor) -> Result<OpenRun> {
-        let slot = Slot::new(run.clone());
+        let slot = LazyRun::new(run.clone());
         slot.run(&self.target).await?.read_mapped()?;
         Ok(OpenRun(slot))
     }
@@ -185,7 +189,7 @@ impl Index {
     #[must_use]
     pub fn with_open_runs<'a>(mut self, runs: impl IntoIterator<Item = &'a OpenRun>) -> Self {
         for OpenRun(open) in runs {
-            let same = |slot: &&mut Arc<Slot>| slot.descriptor == open.descriptor;
+            let same = |slot: &&mut Arc<LazyRun>| slot.descriptor == open.descriptor;
             if let Some(slot) = self.runs.iter_mut().find(same) {
                 *slot = Arc::clone(open);
             }
@@ -262,7 +266,7 @@ impl Index {
         presence: &(dyn Fn(&FileRef) -> Presence + Sync),
     ) -> Result<Located> {
         self.manifest.check()?;
-        let mut answer = Answer::new(hashes.len(), presence);
+        let mut answer = LocatedKeys::new(hashes.len(), presence);
         if self.runs.is_empty() {
             return Ok(answer.finish());
         }
@@ -387,7 +391,7 @@ impl Index {
     }
 }
 
-impl Slot {
+impl LazyRun {
     fn new(descriptor: RunDescriptor) -> Arc<Self> {
         Arc::new(Self {
             descriptor,
@@ -438,7 +442,7 @@ pub(crate) fn probes(hashes: &[IndexHash]) -> Result<Vec<Probe>> {
 }
 
 /// Collects the result of a lookup while the runs are searched from the latest to the oldest.
-struct Answer<'a> {
+struct LocatedKeys<'a> {
     presence: &'a PresenceOf<'a>,
     files: FileTable,
     locations: Vec<Location>,
@@ -446,7 +450,7 @@ struct Answer<'a> {
     resolved: Vec<bool>,
 }
 
-impl<'a> Answer<'a> {
+impl<'a> LocatedKeys<'a> {
     fn new(count: usize, presence: &'a PresenceOf<'a>) -> Self {
         Self {
             presence,

@@ -38,8 +38,8 @@ mod values;
 
 pub use condense::{Condensed, condense};
 pub use departure::{
-    Carried, Departure, DepartureEvents, DepartureOutlines, Revisions, Status, filled_payload,
-    inherit,
+    Carried, Departure, DepartureEvents, DepartureOutlines, KeyChangeStatus, Revisions,
+    filled_payload, inherit,
 };
 pub use events::{EventKind, Events, PayloadColumn};
 pub use feed::CHANGE_TYPE;

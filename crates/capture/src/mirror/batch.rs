@@ -38,7 +38,7 @@ type Translated<D> = (Changes, Option<<D as ChangeLog>::Lookups>);
 
 /// One table's part of a batch: its events, and the positions that the table has once they are committed.
 #[derive(Default)]
-pub(super) struct Share {
+pub(super) struct TableShare {
     /// The table's changes from the log or from a poll.
     pub(super) changes: Option<Staged>,
     /// The changes of the parent rows that the table's foreign keys refer to.
@@ -54,7 +54,7 @@ pub(super) struct Share {
     pub(super) complete: Option<Lsn>,
 }
 
-impl Share {
+impl TableShare {
     /// Moves the events into a delivery for the target. Returns `None` if there is nothing to commit.
     fn delivery(&mut self, mirror: &Mirror<impl Tracking>, is_joint: bool) -> Option<Delivery> {
         // A large key range of a copy may be committed before the logged changes, so that its file is in key order.
@@ -125,7 +125,7 @@ impl<D: Database> Driver<'_, D> {
         chunks: BTreeMap<String, Result<Chunk>>,
     ) -> Result<()> {
         // Each table's part starts with its polled or logged changes.
-        let mut shares: BTreeMap<String, Share> = BTreeMap::new();
+        let mut shares: BTreeMap<String, TableShare> = BTreeMap::new();
         let mut polls = self.take_polls(&mut shares).await?;
         for (table, changes) in self.translate(span).await? {
             match self.resolve(&table, changes, span.end).await {
@@ -205,7 +205,7 @@ impl<D: Database> Driver<'_, D> {
     pub(super) async fn drop_share(
         &mut self,
         table: &str,
-        shares: &mut BTreeMap<String, Share>,
+        shares: &mut BTreeMap<String, TableShare>,
         error: Error,
     ) -> Result<()> {
         if shares
@@ -219,7 +219,7 @@ impl<D: Database> Driver<'_, D> {
 
     /// Applies a table's settings, such as its filter or transform, to its part of the batch. Returns the events to
     /// commit now.
-    async fn deliver(&mut self, table: &str, share: &mut Share) -> Result<Option<Delivery>> {
+    async fn deliver(&mut self, table: &str, share: &mut TableShare) -> Result<Option<Delivery>> {
         let has_events =
             share.changes.is_some() || share.chunk.is_some() || !share.repairs.is_empty();
         if has_events && !Box::pin(self.check_row_ids(table)).await? {
@@ -294,7 +294,7 @@ impl<D: Database> Driver<'_, D> {
         table: &str,
         (mut changes, lookups): Translated<D>,
         end: Lsn,
-    ) -> Result<Option<Share>> {
+    ) -> Result<Option<TableShare>> {
         if let Some(reason) = changes.take_doubt() {
             self.recopy(table, &reason);
             return Ok(None);
@@ -350,12 +350,12 @@ impl<D: Database> Driver<'_, D> {
             return Ok(None);
         }
 
-        Ok(Some(Share {
+        Ok(Some(TableShare {
             changes: file,
             parents,
             next: self.mirrors().get(table).map(|mirror| mirror.next.max(end)),
             complete,
-            ..Share::default()
+            ..TableShare::default()
         }))
     }
 
@@ -385,7 +385,7 @@ impl<D: Database> Driver<'_, D> {
 
     /// Records in the checkpoint that a table's part of the batch is committed, and ends the copy or comparison that it
     /// completes.
-    async fn advance(&mut self, table: &str, share: Share) -> Result<()> {
+    async fn advance(&mut self, table: &str, share: TableShare) -> Result<()> {
         let estimate = self.sources.get(table).map_or(0, SourceTable::rows);
         let now_ms = self.target.now_ms();
         let Some(mirror) = self.mirror_mut(table) else {

@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use futures::TryStreamExt;
 use tidegate_change::Result;
 
-use super::batch::Share;
+use super::batch::TableShare;
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Span, Tracking};
 use super::state::Mirror;
@@ -132,7 +132,7 @@ impl<D: Database> Driver<'_, D> {
     pub(super) async fn follow_cascades(
         &mut self,
         span: Span,
-        shares: &mut BTreeMap<String, Share>,
+        shares: &mut BTreeMap<String, TableShare>,
     ) -> Result<()> {
         let mut round = self.first_probes(span, shares);
         let is_indirect = shares
@@ -182,7 +182,7 @@ impl<D: Database> Driver<'_, D> {
         }
     }
 
-    fn first_probes(&mut self, span: Span, shares: &mut BTreeMap<String, Share>) -> Round {
+    fn first_probes(&mut self, span: Span, shares: &mut BTreeMap<String, TableShare>) -> Round {
         let (mirrors, mut round) = (&D::capture(self.target).tables, Round::default());
         self.cascades.recent.retain(|(until, probe)| {
             let mirror = mirrors.get(&probe.table);
@@ -204,7 +204,7 @@ impl<D: Database> Driver<'_, D> {
         }
         let mut repeats = BTreeMap::<_, Probe>::new();
         for (until, probe) in &self.cascades.recent {
-            let has_events = |share: &Share| {
+            let has_events = |share: &TableShare| {
                 share.chunk.is_some() || (share.changes.is_some() && *until > span.start)
             };
             if shares.get(&probe.table).is_some_and(has_events) {
@@ -254,7 +254,7 @@ impl<D: Database> Driver<'_, D> {
         &mut self,
         span: Span,
         probe: Probe,
-        share: &mut Share,
+        share: &mut TableShare,
         round: &mut Round,
     ) -> Result<bool> {
         let table = &probe.table;
@@ -329,7 +329,7 @@ impl<D: Database> Driver<'_, D> {
     async fn candidates(
         &self,
         probe: &Probe,
-        share: &Share,
+        share: &TableShare,
         layout: &Layout,
         children: &[(String, Reference)],
     ) -> Result<Option<Found>> {
@@ -386,7 +386,7 @@ impl<D: Database> Driver<'_, D> {
     fn spread_doubt(
         &self,
         span: Span,
-        shares: &BTreeMap<String, Share>,
+        shares: &BTreeMap<String, TableShare>,
         doubted: &mut BTreeSet<String>,
     ) {
         let names: BTreeMap<&String, String> = self

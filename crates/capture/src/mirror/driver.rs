@@ -56,7 +56,7 @@ const WORK_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// The lanes of a mirror take turns to use its target. `T` is the borrowed target during this lane's turn, and `()`
 /// otherwise.
-pub(super) struct Lane<D: Database, T = ()> {
+pub(super) struct MirrorLane<D: Database, T = ()> {
     pub(super) target: T,
     pub(super) database: D,
     pub(super) copies: Copies<D::Table>,
@@ -88,11 +88,11 @@ pub(super) struct Lane<D: Database, T = ()> {
 }
 
 /// A lane during its turn, when it has access to the target.
-pub(super) type Driver<'a, D> = Lane<D, &'a mut <D as Connector>::Target>;
+pub(super) type Driver<'a, D> = MirrorLane<D, &'a mut <D as Connector>::Target>;
 
 /// The summary of what a lane has committed in one turn, from which `end_batch` decides what to save and confirm.
 #[derive(Clone, Copy)]
-pub(super) struct Batch {
+pub(super) struct LaneBatch {
     pub(super) span: Span,
     pub(super) began: Duration,
     /// Whether the checkpoint may have changed.
@@ -110,9 +110,9 @@ pub(super) struct Wakeup {
     pub(super) awaited: Option<Lsn>,
 }
 
-impl<D: Database, T> Lane<D, T> {
-    pub(super) fn with_target<U>(self, target: U) -> Lane<D, U> {
-        Lane {
+impl<D: Database, T> MirrorLane<D, T> {
+    pub(super) fn with_target<U>(self, target: U) -> MirrorLane<D, U> {
+        MirrorLane {
             target,
             database: self.database,
             copies: self.copies,
@@ -135,7 +135,7 @@ impl<D: Database, T> Lane<D, T> {
     }
 
     /// Ends the lane's turn, and releases the target for the other lane.
-    pub(super) fn park(self) -> Lane<D> {
+    pub(super) fn park(self) -> MirrorLane<D> {
         self.with_target(())
     }
 
@@ -247,7 +247,7 @@ impl<'a, D: Database> Driver<'a, D> {
     }
 
     /// Commits what the log has delivered, and starts the reads that are due.
-    pub(super) async fn follow_log(&mut self) -> Result<Batch> {
+    pub(super) async fn follow_log(&mut self) -> Result<LaneBatch> {
         let span = tokio::select! {
             biased;
             error = self.target.stopped() => return Err(error),
@@ -267,7 +267,7 @@ impl<'a, D: Database> Driver<'a, D> {
     }
 
     /// Reads the catalog if necessary, and commits a span of the log together with the finished reads.
-    pub(super) async fn commit_batch(&mut self, span: Span, began: Duration) -> Result<Batch> {
+    pub(super) async fn commit_batch(&mut self, span: Span, began: Duration) -> Result<LaneBatch> {
         let is_ending = D::HAS_LOG && self.target.options().once;
         self.yield_locks().await?;
         let has_altered = self.finish_alters().await?;
@@ -311,7 +311,7 @@ impl<'a, D: Database> Driver<'a, D> {
 
         // Unless statements are logged, only the catalog shows that a transaction altered a table.
         let knows_ddl = reads_catalog || D::LOGS_STATEMENTS;
-        Ok(Batch {
+        Ok(LaneBatch {
             span,
             began,
             has_news,
@@ -335,7 +335,7 @@ impl<'a, D: Database> Driver<'a, D> {
     }
 
     /// Saves the checkpoint, confirms the log, and moves the stream to where the next batch starts.
-    pub(super) async fn end_batch(&mut self, batch: Batch, has_caught_up: bool) -> Result<()> {
+    pub(super) async fn end_batch(&mut self, batch: LaneBatch, has_caught_up: bool) -> Result<()> {
         self.rest_all();
         let level = self.level(batch.knows_ddl);
         if self.target.note_level(level) || batch.has_news {

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
-use super::batch::Share;
+use super::batch::TableShare;
 use super::driver::{Driver, Wakeup};
 use super::polled::UNREAD;
 use super::source::{Database, OnCommit, Poll, Poller};
@@ -98,7 +98,7 @@ impl<D: Database> Driver<'_, D> {
     /// Adds the collected polls to a batch. Returns what follows the commit of each.
     pub(super) async fn take_polls(
         &mut self,
-        shares: &mut BTreeMap<String, Share>,
+        shares: &mut BTreeMap<String, TableShare>,
     ) -> Result<BTreeMap<String, OnCommit>> {
         let mut on_commit = BTreeMap::new();
         for (table, (start, result)) in std::mem::take(&mut self.polls.finished) {
@@ -106,10 +106,10 @@ impl<D: Database> Driver<'_, D> {
                 Ok(poll) => {
                     shares.insert(
                         table.clone(),
-                        Share {
+                        TableShare {
                             changes: poll.changes,
                             next: Some(start),
-                            ..Share::default()
+                            ..TableShare::default()
                         },
                     );
                     on_commit.insert(table, poll.on_commit);

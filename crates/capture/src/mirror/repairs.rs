@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use tidegate_change::{Result, Warning, WarningCode};
 
-use super::batch::Share;
+use super::batch::TableShare;
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Tracking};
 use super::state::{Compared, Mirror, Phase, Repair};
@@ -316,7 +316,7 @@ impl<D: Database> Driver<'_, D> {
         &mut self,
         table: &str,
         layout: &Layout,
-        share: &mut Share,
+        share: &mut TableShare,
     ) -> Result<()> {
         let is_compared = self.is_compared(table);
         let Some(superseded) = self.reads.superseded.get_mut(table).filter(|_| is_compared) else {

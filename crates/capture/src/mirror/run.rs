@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidegate_change::Result;
 
-use super::driver::{Driver, Lane, Wakeup};
+use super::driver::{Driver, MirrorLane, Wakeup};
 use super::source::{Database, Poller};
 use super::target::{Checkpoint, Routing, Target};
 use crate::sleep;
@@ -60,8 +60,8 @@ pub async fn run<D: Database, P: Poller<Target = D::Target>>(
 
 /// The lanes of a pipeline, which take turns with its target.
 struct Lanes<D: Database, P: Database> {
-    logged: Option<Lane<D>>,
-    polled: Option<Lane<P>>,
+    logged: Option<MirrorLane<D>>,
+    polled: Option<MirrorLane<P>>,
 }
 
 impl<D: Database, P: Poller<Target = D::Target>> Lanes<D, P> {
@@ -151,7 +151,7 @@ impl<D: Database, P: Poller<Target = D::Target>> Lanes<D, P> {
 }
 
 /// Waits for a lane's trigger, a full spool, the result of a read, or a position that something waits for.
-async fn ready<D: Database>(lane: Option<(&mut Lane<D>, Wakeup)>, now: Duration) {
+async fn ready<D: Database>(lane: Option<(&mut MirrorLane<D>, Wakeup)>, now: Duration) {
     let Some((lane, wakeup)) = lane else {
         return std::future::pending().await;
     };

@@ -13,7 +13,7 @@ use tidegate_cluster::{BatchRequest, Cancellation, Workers};
 use tidegate_decode::FileFormat;
 
 use crate::embedded::Embedded;
-use crate::embedded::entrance::Origin;
+use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::retry::lost_key_warning;
 use crate::input::DigestKeys;
 use crate::input::source::{SourceArgument, SourceSet};
@@ -225,7 +225,7 @@ impl Embedded {
     pub fn run<'a>(&'a self, batch: &'a IdentifiedBatch) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
             let requests = vec![batch.request.clone()];
-            let mut results = self.run_batch(requests, Origin::Caller).await;
+            let mut results = self.run_batch(requests, BatchSubmitter::Caller).await;
             let missing = || Error::internal("a batch has no result");
             let mut result = results.pop().ok_or_else(missing)??;
             let unreported = batch

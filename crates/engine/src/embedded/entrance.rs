@@ -55,7 +55,7 @@ pub struct Entrance {
 
 /// The kind of submitter of a batch, which determines what interrupts the batch while it waits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Origin<'a> {
+pub(crate) enum BatchSubmitter<'a> {
     /// A client, a command or a statement. Its batch stops waiting when the entrance closes.
     Caller,
     /// A pipeline. Its batch stops waiting when the pipeline is stopped.
@@ -89,13 +89,13 @@ impl Entrance {
     }
 
     /// Completes when a batch must stop waiting, and returns the error with which the batch then fails.
-    async fn interruption(&self, origin: Origin<'_>) -> Error {
+    async fn interruption(&self, origin: BatchSubmitter<'_>) -> Error {
         match origin {
-            Origin::Pipeline { stop } => {
+            BatchSubmitter::Pipeline { stop } => {
                 let Err(error) = stop.guard(pending::<Result<Infallible>>()).await;
                 error
             }
-            Origin::Caller => {
+            BatchSubmitter::Caller => {
                 self.closed().await;
                 shutting_down()
             }
@@ -107,9 +107,9 @@ impl Entrance {
 ///
 /// The coordinator releases them through `MemoryShare`: the memory while the batch waits for another writer, and the
 /// queue positions too while it waits for a job.
-struct Share<'a> {
+struct BatchMemoryShare<'a> {
     embedded: &'a Embedded,
-    origin: Origin<'a>,
+    origin: BatchSubmitter<'a>,
     demand: Demand,
     /// The granted memory. It is `None` before admission, and while the batch waits for another writer.
     grant: Mutex<Option<Grant>>,
@@ -117,7 +117,7 @@ struct Share<'a> {
     queues: Mutex<Vec<OwnedMutexGuard<()>>>,
 }
 
-impl Share<'_> {
+impl BatchMemoryShare<'_> {
     fn grant(&self) -> MutexGuard<'_, Option<Grant>> {
         self.grant.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -136,7 +136,7 @@ impl Share<'_> {
     }
 }
 
-impl MemoryShare for Share<'_> {
+impl MemoryShare for BatchMemoryShare<'_> {
     fn acquire(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
             let held_bytes = self.grant().as_ref().map(|grant| grant.memory_bytes);
@@ -168,7 +168,7 @@ impl Embedded {
     pub(crate) fn run_batch<'a>(
         &'a self,
         mut requests: Vec<BatchRequest>,
-        origin: Origin<'a>,
+        origin: BatchSubmitter<'a>,
     ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
         let span = self.batch_span(&requests);
         let batch = async move {
@@ -181,7 +181,7 @@ impl Embedded {
             let tracked: Vec<_> = requests.iter_mut().map(track).collect();
 
             // The batch waits for its tables and for memory.
-            let share = Share {
+            let share = BatchMemoryShare {
                 embedded: self,
                 origin,
                 demand: self.demand(&requests, origin),
@@ -274,7 +274,7 @@ impl Embedded {
     async fn admit(
         &self,
         requests: &[BatchRequest],
-        share: &Share<'_>,
+        share: &BatchMemoryShare<'_>,
     ) -> Result<Vec<OwnedMutexGuard<()>>> {
         let waiting = share.unless_interrupted(async {
             // ORDER: tables are taken by ascending id and before memory, so batches cannot deadlock.
@@ -306,7 +306,7 @@ impl Embedded {
     async fn execute(
         &self,
         requests: &[BatchRequest],
-        memory: &Share<'_>,
+        memory: &BatchMemoryShare<'_>,
     ) -> Vec<Result<BatchResult>> {
         match requests {
             [one] => vec![self.coordinator.submit_within(one, memory).await],
@@ -315,7 +315,7 @@ impl Embedded {
     }
 
     /// Describes a batch to the memory admission, which chooses the size of its share.
-    fn demand(&self, requests: &[BatchRequest], origin: Origin<'_>) -> Demand {
+    fn demand(&self, requests: &[BatchRequest], origin: BatchSubmitter<'_>) -> Demand {
         let sources = requests.iter().flat_map(|request| &request.sources);
         let bytes = |source: &SourceFile| source.input.bytes().unwrap_or_default();
         let input_bytes = sources.map(bytes).sum();
@@ -332,7 +332,7 @@ impl Embedded {
         Demand {
             input_bytes: if may_pass { 0 } else { input_bytes },
             scans_table: requests.iter().any(scans),
-            is_from_pipeline: matches!(origin, Origin::Pipeline { .. }),
+            is_from_pipeline: matches!(origin, BatchSubmitter::Pipeline { .. }),
         }
     }
 }

@@ -15,7 +15,7 @@ use tidegate_cluster::{BatchRequest, Cancellation, Consensus, Stores};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot, names};
 
 use crate::config::Sources;
-use crate::embedded::entrance::Origin;
+use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::host_node::HostNode;
 use crate::embedded::upkeep::optimize::BackgroundUpkeep;
 use crate::embedded::{Embedded, OpenOptions};
@@ -325,7 +325,7 @@ impl Sink {
             };
             let requests = batches.into_iter().map(request).collect();
             self.embedded
-                .run_batch(requests, Origin::Pipeline { stop })
+                .run_batch(requests, BatchSubmitter::Pipeline { stop })
                 .await
         })
     }

@@ -8,7 +8,7 @@ use arrow::row::Rows;
 use tidegate_change::sequence::SequenceBytes;
 
 use super::rows::column_of;
-use super::{Carried, Change, Departure, Status, one_row};
+use super::{Carried, Departure, KeyChangeStatus, KeyChangeUpsert, one_row};
 use crate::group::authored::EventLeaves;
 use crate::sequences::{handle, position};
 use crate::{EventKind, Events, MergeMode, MergeRules, PayloadColumn, Result, Stored};
@@ -56,12 +56,12 @@ impl<'a> DepartureEvents<'a> {
         }
         let columns = || self.rules.leaves.iter().map(|leaf| leaf.column);
         let is_lacking = |column: usize| lacks(&self.events.payload[column], position(event));
-        departure.change = Some(Change {
+        departure.change = Some(KeyChangeUpsert {
             new_key: one_row(&self.events.keys, position(event)),
             lacking: columns().map(is_lacking).collect(),
             required: columns().map(|at| is_lacking(at) && carried[at]).collect(),
             has_lost_column: false,
-            status: Status::Waiting,
+            status: KeyChangeStatus::Waiting,
             delivered: None,
         });
     }

@@ -51,7 +51,7 @@ pub struct Departure {
     /// The old key. It is `None` while only the insert half has arrived, and that does not name the old key.
     old_key: Option<Vec<ArrayRef>>,
     /// The upsert half. It is `None` while only the delete has arrived.
-    change: Option<Change>,
+    change: Option<KeyChangeUpsert>,
     /// Whether the old key's delete has arrived, and with it all earlier events of an ordered source.
     is_deleted: bool,
     /// Whether `cells` includes the state that the table stored for the old key.
@@ -66,7 +66,7 @@ pub struct Departure {
 
 /// The upsert half of a key change. Except for the key, its lists have one item for each leaf.
 #[derive(Clone, Debug)]
-struct Change {
+struct KeyChangeUpsert {
     new_key: Vec<ArrayRef>,
     /// The leaves that the upsert does not set.
     lacking: Vec<bool>,
@@ -75,14 +75,14 @@ struct Change {
     required: Vec<bool>,
     /// Whether a required column has since been dropped, or merged into another.
     has_lost_column: bool,
-    status: Status,
+    status: KeyChangeStatus,
     /// The values that an earlier batch gave the new key. It is `None` in the batch in which the change first arrives.
     delivered: Option<Vec<Option<ArrayRef>>>,
 }
 
 /// How far a key change is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum KeyChangeStatus {
     /// All values are known.
     Complete,
     /// Events that may supply values are still expected.
@@ -100,7 +100,7 @@ pub struct Carried {
     /// The leaves whose value an earlier batch delivered but is unknown now, so that they become NULL.
     withdrawn: Vec<bool>,
     /// How far the change is resolved.
-    pub status: Status,
+    pub status: KeyChangeStatus,
     /// Whether the status is new in this batch.
     pub is_new_status: bool,
     /// The number of required columns whose value is unknown.
@@ -331,15 +331,15 @@ impl Departure {
         // The change waits while the old key's delete, or the values of an earlier change, may still arrive. It is
         // unresolved if a column or the old key's stored state is lost, or if a value is unknown after that wait.
         let status = if !change.required.contains(&true) && unknown == 0 {
-            Status::Complete
+            KeyChangeStatus::Complete
         } else if change.has_lost_column || (self.old_key.is_some() && !self.has_stored) {
-            Status::Unresolved
+            KeyChangeStatus::Unresolved
         } else if !self.is_deleted || (unknown > 0 && awaits_earlier) {
-            Status::Waiting
+            KeyChangeStatus::Waiting
         } else if unknown > 0 {
-            Status::Unresolved
+            KeyChangeStatus::Unresolved
         } else {
-            Status::Complete
+            KeyChangeStatus::Complete
         };
 
         // Any difference from the values that an earlier batch delivered is a revision.

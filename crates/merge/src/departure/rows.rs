@@ -15,7 +15,7 @@ use arrow::row::Rows;
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::ChangeKind;
 
-use super::{Change, Departure, Status, one_row};
+use super::{Departure, KeyChangeStatus, KeyChangeUpsert, one_row};
 use crate::leaves::Leaf;
 use crate::{Error, MergeRules, Result};
 
@@ -134,7 +134,7 @@ impl Departure {
             all.iter().map(|own| own.new_key()),
         )?);
         let names = leaf_names(rules);
-        let list = |of: fn(&Change) -> &[bool]| -> ArrayRef {
+        let list = |of: fn(&KeyChangeUpsert) -> &[bool]| -> ArrayRef {
             let listed = |own: &&Self| {
                 let names = names.iter().zip(of(own.change.as_ref()?));
                 let names = names.filter(|(_, is_listed)| **is_listed);
@@ -218,15 +218,15 @@ impl Departure {
                 let schema = fixed[3].as_primitive::<Int64Type>().value(row);
                 let is_lacking =
                     |(leaf, name): (&Leaf, _)| i64::from(leaf.since) > schema || is_listed(1, name);
-                Change {
+                KeyChangeUpsert {
                     new_key,
                     lacking: rules.leaves.iter().zip(&names).map(is_lacking).collect(),
                     required: names.iter().map(|name| is_listed(2, name)).collect(),
                     has_lost_column: list(2).any(|listed| !names.iter().any(|name| name == listed)),
                     status: match (outlines.is_waiting(row), outlines.has(row, UNRESOLVED)) {
-                        (true, _) => Status::Waiting,
-                        (false, true) => Status::Unresolved,
-                        (false, false) => Status::Complete,
+                        (true, _) => KeyChangeStatus::Waiting,
+                        (false, true) => KeyChangeStatus::Unresolved,
+                        (false, false) => KeyChangeStatus::Complete,
                     },
                     delivered: None,
                 }
@@ -255,8 +255,8 @@ impl Departure {
         let flags = [
             (DELETED, self.is_deleted),
             (HAS_STORED, self.has_stored),
-            (WAITING, status == Some(Status::Waiting)),
-            (UNRESOLVED, status == Some(Status::Unresolved)),
+            (WAITING, status == Some(KeyChangeStatus::Waiting)),
+            (UNRESOLVED, status == Some(KeyChangeStatus::Unresolved)),
         ];
         flags
             .iter()

@@ -60,7 +60,7 @@ pub(super) enum Fate {
 
 /// The state of one key after the batch.
 #[derive(Clone, Debug)]
-pub(super) struct Outcome {
+pub(super) struct KeyOutcome {
     pub(super) fate: Fate,
     /// The sequence of the row's deciding upsert.
     pub(super) sequence: u32,
@@ -68,9 +68,9 @@ pub(super) struct Outcome {
     pub(super) delete: u32,
     /// The source of all leaves, if they have the same one. Events are numbered first, and stored rows after them.
     source: u32,
-    /// The position of the key's first leaf in [`Plan::leaf_sources`], or `NONE` if `source` supplies all leaves.
+    /// The position of the key's first leaf in [`OutcomePlan::leaf_sources`], or `NONE` if `source` supplies all.
     pub(super) slot: u32,
-    /// With soft deletes: the positions in [`Plan::deletes`] of the key's deletes above the upsert.
+    /// With soft deletes: the positions in [`OutcomePlan::deletes`] of the key's deletes above the upsert.
     pub(super) deletes: Range<usize>,
     /// With soft deletes: the greatest delete or truncate above the upsert.
     pub(super) deleted_at: u32,
@@ -81,7 +81,7 @@ pub(super) struct Outcome {
     pub(super) is_foreign: bool,
 }
 
-impl Outcome {
+impl KeyOutcome {
     fn of(fate: Fate) -> Self {
         Self {
             fate,
@@ -99,17 +99,17 @@ impl Outcome {
 
 /// The outcomes of all keys, in the order of their groups.
 #[derive(Debug)]
-pub(super) struct Plan {
-    pub(super) outcomes: Vec<Outcome>,
+pub(super) struct OutcomePlan {
+    pub(super) outcomes: Vec<KeyOutcome>,
     /// The source and the sequence of each leaf, for the keys whose leaves differ in either.
     leaf_sources: Vec<u32>,
     leaf_sequences: Vec<u32>,
     pub(super) deletes: Vec<u32>,
 }
 
-impl Plan {
+impl OutcomePlan {
     /// Returns the event or stored row that supplies a leaf, or `NONE` if the leaf has no value.
-    pub(super) fn leaf_source(&self, outcome: &Outcome, leaf: usize) -> u32 {
+    pub(super) fn leaf_source(&self, outcome: &KeyOutcome, leaf: usize) -> u32 {
         match outcome.slot {
             NONE => outcome.source,
             slot => self
@@ -121,7 +121,7 @@ impl Plan {
     }
 
     /// Returns the sequence at which a leaf was set.
-    pub(super) fn leaf_sequence(&self, outcome: &Outcome, leaf: usize) -> u32 {
+    pub(super) fn leaf_sequence(&self, outcome: &KeyOutcome, leaf: usize) -> u32 {
         match outcome.slot {
             NONE => outcome.sequence,
             slot => self
@@ -133,7 +133,7 @@ impl Plan {
     }
 
     /// Returns the soft deletes of a key that are above its upsert, in ascending order.
-    pub(super) fn deletes(&self, outcome: &Outcome) -> &[u32] {
+    pub(super) fn deletes(&self, outcome: &KeyOutcome) -> &[u32] {
         self.deletes
             .get(outcome.deletes.clone())
             .unwrap_or_default()
@@ -168,9 +168,9 @@ struct Sides {
 
 impl Decider<'_> {
     /// Decides the outcome of every key.
-    pub(super) fn plan(&self) -> Plan {
+    pub(super) fn plan(&self) -> OutcomePlan {
         let groups = self.grouped.len();
-        let mut plan = Plan {
+        let mut plan = OutcomePlan {
             outcomes: Vec::with_capacity(groups),
             leaf_sources: Vec::new(),
             leaf_sequences: Vec::new(),
@@ -188,20 +188,20 @@ impl Decider<'_> {
     /// Decides the outcome of one key by the table's merge mode. `deletes` is a buffer that is reused across keys.
     fn decide(
         &self,
-        plan: &mut Plan,
+        plan: &mut OutcomePlan,
         deletes: &mut Vec<u32>,
         group: usize,
         own: StoredRef,
-    ) -> Outcome {
+    ) -> KeyOutcome {
         // The lookup may already have found that all events are older than the stored row, and change none of its
         // values. The row then stays, and a late delete above its floor (`Raised`) only becomes the new floor.
         let row = match own {
-            StoredRef::Newer => return Outcome::of(Fate::Stays),
+            StoredRef::Newer => return KeyOutcome::of(Fate::Stays),
             StoredRef::Raised => {
                 let delete = self.grouped.reduced.delete.get(group);
-                return Outcome {
+                return KeyOutcome {
                     delete: delete.copied().unwrap_or(NONE),
-                    ..Outcome::of(Fate::Stays)
+                    ..KeyOutcome::of(Fate::Stays)
                 };
             }
             StoredRef::Row(row) => Some(row),
@@ -235,7 +235,7 @@ impl Decider<'_> {
                 | StoredRef::Unread
                 | StoredRef::Floored(_)
                 | StoredRef::Newer
-                | StoredRef::Raised => Outcome::of(Fate::Stays),
+                | StoredRef::Raised => KeyOutcome::of(Fate::Stays),
                 StoredRef::Absent | StoredRef::Tombstone(_) => self.decide_first(plan, sides),
             },
         }
@@ -260,17 +260,17 @@ impl Decider<'_> {
     }
 
     /// Decides a key whose upsert with the lowest sequence wins, and whose deletes are ignored.
-    fn decide_first(&self, plan: &mut Plan, sides: Sides) -> Outcome {
+    fn decide_first(&self, plan: &mut OutcomePlan, sides: Sides) -> KeyOutcome {
         let stays = matches!(sides.own, StoredRef::Row(_) | StoredRef::Unread);
         if sides.upsert == NONE || sides.own == StoredRef::Unread {
-            return Outcome::of(if stays { Fate::Stays } else { Fate::Nothing });
+            return KeyOutcome::of(if stays { Fate::Stays } else { Fate::Nothing });
         }
 
         match (
             sides.row,
             self.state.pool.compare(sides.upsert, sides.stored_upsert),
         ) {
-            (Some(_), Ordering::Greater) => Outcome::of(Fate::Stays),
+            (Some(_), Ordering::Greater) => KeyOutcome::of(Fate::Stays),
             (Some(_), Ordering::Equal) => self.live(plan, sides, NONE, NONE),
             (Some(_), Ordering::Less) | (None, _) => {
                 // An older upsert replaces the stored row completely, so the row is built as if none were stored.
@@ -286,7 +286,7 @@ impl Decider<'_> {
 
     /// Decides a key of an SCD type 1 table. The key has a row unless a delete or truncate is above its greatest upsert
     /// (R-D3 to R-D6, R-X2).
-    fn decide_last(&self, plan: &mut Plan, sides: Sides) -> Outcome {
+    fn decide_last(&self, plan: &mut OutcomePlan, sides: Sides) -> KeyOutcome {
         let pool = &self.state.pool;
 
         // The key's delete is the greater of the stored one, which is a floor or a tombstone, and the batch's.
@@ -333,16 +333,21 @@ impl Decider<'_> {
         } else {
             Fate::Nothing
         };
-        Outcome {
+        KeyOutcome {
             delete,
             hidden_changed,
-            ..Outcome::of(fate)
+            ..KeyOutcome::of(fate)
         }
     }
 
     /// Decides a key of a table with soft deletes. The row shows the greatest upsert, and is flagged as deleted if a
     /// delete or truncate is above that upsert (R-L0, R-L1).
-    fn decide_flagged(&self, plan: &mut Plan, deletes: &mut Vec<u32>, sides: Sides) -> Outcome {
+    fn decide_flagged(
+        &self,
+        plan: &mut OutcomePlan,
+        deletes: &mut Vec<u32>,
+        sides: Sides,
+    ) -> KeyOutcome {
         let pool = &self.state.pool;
         self.collect_deletes(deletes, sides);
         let upsert = pool.greater(sides.stored_upsert, sides.upsert);
@@ -351,7 +356,7 @@ impl Decider<'_> {
         // A key without any upsert has no row to flag, so its tombstone keeps all its deletes for a late upsert.
         if upsert == NONE {
             let Some(greatest) = deletes.last().copied() else {
-                return Outcome::of(Fate::Nothing);
+                return KeyOutcome::of(Fate::Nothing);
             };
             let hidden_changed = match sides.own {
                 // `deletes` includes the stored deletes, so it differs from them only if it is longer.
@@ -372,11 +377,11 @@ impl Decider<'_> {
                 Fate::Nothing
             };
             let deletes = start..plan.deletes.len();
-            return Outcome {
+            return KeyOutcome {
                 delete: greatest,
                 deletes,
                 hidden_changed,
-                ..Outcome::of(fate)
+                ..KeyOutcome::of(fate)
             };
         }
 
@@ -448,7 +453,7 @@ impl Decider<'_> {
     ///
     /// `delete` becomes the row's floor. `cut` is the greater of that delete and the applicable truncate, and leaves
     /// that were set below it are cleared (R-N4).
-    fn live(&self, plan: &mut Plan, sides: Sides, delete: u32, cut: u32) -> Outcome {
+    fn live(&self, plan: &mut OutcomePlan, sides: Sides, delete: u32, cut: u32) -> KeyOutcome {
         // An unknown key may have had a delete whose tombstone was purged. Its floor is therefore at least the horizon,
         // which keeps older events from filling the leaves that no event has set.
         let delete = match sides.own == StoredRef::Absent {
@@ -467,13 +472,13 @@ impl Decider<'_> {
 
     /// Chooses the sources of a live row's leaves. It takes the whole row from one source if it can, and otherwise
     /// calls `mix`.
-    fn supplied(&self, plan: &mut Plan, sides: Sides, delete: u32, cut: u32) -> Outcome {
+    fn supplied(&self, plan: &mut OutcomePlan, sides: Sides, delete: u32, cut: u32) -> KeyOutcome {
         let pool = &self.state.pool;
         let sequence = pool.greater(sides.stored_upsert, sides.upsert);
-        let mut outcome = Outcome {
+        let mut outcome = KeyOutcome {
             sequence,
             delete,
-            ..Outcome::of(Fate::Live)
+            ..KeyOutcome::of(Fate::Live)
         };
 
         // `whole` is the event that supplies every leaf on the side of the batch, if there is one.
@@ -531,7 +536,7 @@ impl Decider<'_> {
     }
 
     /// Takes each leaf from the event or stored row that set it at the greatest sequence (R-N3, R-T3).
-    fn mix(&self, plan: &mut Plan, outcome: &mut Outcome, sides: Sides, cut: u32) {
+    fn mix(&self, plan: &mut OutcomePlan, outcome: &mut KeyOutcome, sides: Sides, cut: u32) {
         let pool = &self.state.pool;
         let start = plan.leaf_sources.len();
 

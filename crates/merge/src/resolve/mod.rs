@@ -19,7 +19,7 @@ use crate::sequences::{NONE, handle, position};
 use crate::{FileBounds, Grouped, MergeRules, Result, Stored, StoredRef};
 
 use count::Counter;
-use decide::{Decider, Fate, Plan};
+use decide::{Decider, Fate, OutcomePlan};
 use output::Gatherer;
 use state::State;
 use ties::StoredTies;
@@ -139,7 +139,7 @@ struct Lists {
 }
 
 impl Lists {
-    fn new(stored: &Stored<'_>, plan: &Plan, changed: &[bool]) -> Self {
+    fn new(stored: &Stored<'_>, plan: &OutcomePlan, changed: &[bool]) -> Self {
         let mut lists = Self::default();
         let all = plan
             .outcomes

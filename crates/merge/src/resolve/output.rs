@@ -13,7 +13,7 @@ use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::spec::layout::ColumnRole;
 use tidegate_change::{hidden, types};
 
-use crate::resolve::decide::{Outcome, Plan};
+use crate::resolve::decide::{KeyOutcome, OutcomePlan};
 use crate::resolve::state::{State, null_sequences};
 use crate::sequences::{NONE, position};
 use crate::values::{is_identity, take_or_share};
@@ -35,7 +35,7 @@ pub(super) struct Gatherer<'a> {
     pub(super) grouped: &'a Grouped,
     pub(super) stored: &'a Stored<'a>,
     pub(super) state: &'a State,
-    pub(super) plan: &'a Plan,
+    pub(super) plan: &'a OutcomePlan,
 }
 
 fn failed(error: arrow::error::ArrowError) -> Error {
@@ -45,7 +45,7 @@ fn failed(error: arrow::error::ArrowError) -> Error {
 impl Gatherer<'_> {
     /// The rows of these groups in the file schema.
     pub(super) fn rows(&self, groups: &[u32]) -> Result<RecordBatch> {
-        let outcomes: Vec<&Outcome> = groups
+        let outcomes: Vec<&KeyOutcome> = groups
             .iter()
             .filter_map(|group| self.plan.outcomes.get(position(*group)))
             .collect();
@@ -58,7 +58,7 @@ impl Gatherer<'_> {
         RecordBatch::try_new(schema, columns).map_err(failed)
     }
 
-    fn visible(&self, groups: &[u32], outcomes: &[&Outcome]) -> Result<Vec<ArrayRef>> {
+    fn visible(&self, groups: &[u32], outcomes: &[&KeyOutcome]) -> Result<Vec<ArrayRef>> {
         let leaves = self.gather_leaves(outcomes)?;
         let places = UInt32Array::from(groups.to_vec());
         let mut payload = 0;
@@ -91,7 +91,7 @@ impl Gatherer<'_> {
         take_or_share(column, groups).map_err(failed)
     }
 
-    fn gather_leaves(&self, outcomes: &[&Outcome]) -> Result<Vec<ArrayRef>> {
+    fn gather_leaves(&self, outcomes: &[&KeyOutcome]) -> Result<Vec<ArrayRef>> {
         let one = match outcomes.iter().all(|own| own.slot == NONE) {
             true => Some(self.sources(outcomes, 0)),
             false => None,
@@ -109,7 +109,7 @@ impl Gatherer<'_> {
         }
     }
 
-    fn sources(&self, outcomes: &[&Outcome], leaf: usize) -> Sources {
+    fn sources(&self, outcomes: &[&KeyOutcome], leaf: usize) -> Sources {
         let payload_row = |event| self.grouped.events.payload_row(event);
         let events = self.grouped.events.len();
         let own: Vec<u32> = outcomes
@@ -154,7 +154,7 @@ impl Gatherer<'_> {
         }
     }
 
-    fn hidden(&self, outcomes: &[&Outcome]) -> Result<Vec<ArrayRef>> {
+    fn hidden(&self, outcomes: &[&KeyOutcome]) -> Result<Vec<ArrayRef>> {
         let pool = &self.state.pool;
         let sequences: Vec<u32> = outcomes.iter().map(|own| own.sequence).collect();
         let floors: Vec<u32> = outcomes.iter().map(|own| own.delete).collect();
@@ -183,7 +183,7 @@ impl Gatherer<'_> {
     }
 
     /// Leaf paths to the sequences that differ from the row's; NULL where none does.
-    fn leaf_sequences(&self, outcomes: &[&Outcome]) -> Result<ArrayRef> {
+    fn leaf_sequences(&self, outcomes: &[&KeyOutcome]) -> Result<ArrayRef> {
         let data_type = hidden::leaves_type(&self.rules.sequence_type);
         if outcomes.iter().all(|own| own.slot == NONE) {
             return Ok(new_null_array(&data_type, outcomes.len()));
@@ -220,7 +220,7 @@ impl Gatherer<'_> {
         Ok(Arc::new(map.map_err(failed)?))
     }
 
-    fn deletes(&self, outcomes: &[&Outcome]) -> Result<ArrayRef> {
+    fn deletes(&self, outcomes: &[&KeyOutcome]) -> Result<ArrayRef> {
         let data_type = types::list_of(self.rules.sequence_type.clone());
         let DataType::List(field) = &data_type else {
             return Err(Error::internal("deletes are no list"));
@@ -258,7 +258,7 @@ impl Gatherer<'_> {
             fields.push(Field::new(&column.name, column.data_type.clone(), true));
             columns.push(self.key(at, &places)?);
         }
-        let outcomes: Vec<&Outcome> = groups
+        let outcomes: Vec<&KeyOutcome> = groups
             .iter()
             .filter_map(|group| self.plan.outcomes.get(position(*group)))
             .collect();

@@ -3,7 +3,7 @@
 use arrow::array::{Array, UInt32Array};
 use arrow::compute::take;
 
-use crate::resolve::decide::{Fate, Plan};
+use crate::resolve::decide::{Fate, OutcomePlan};
 use crate::resolve::state::State;
 use crate::sequences::{NONE, position};
 use crate::values::equal;
@@ -15,7 +15,7 @@ pub(super) fn visible_changes(
     grouped: &Grouped,
     stored: &Stored<'_>,
     state: &State,
-    plan: &Plan,
+    plan: &OutcomePlan,
 ) -> Result<Vec<bool>> {
     let failed = |e| Error::internal("values cannot be gathered").with_source(e);
     let mut changed = vec![false; plan.outcomes.len()];

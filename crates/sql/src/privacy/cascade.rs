@@ -14,7 +14,7 @@ use crate::error::without_value;
 use crate::execution::spawn;
 use crate::versions::input_versions;
 use crate::views::query::{ViewQuery, scan_table};
-use crate::views::refresh::{Request, run};
+use crate::views::refresh::{RefreshRequest, run};
 
 impl ViewRefresher for Engine {
     fn refresh(&self, view: &str, oldest: BTreeMap<String, u64>) -> BoxFuture<'static, Result<()>> {
@@ -39,10 +39,10 @@ async fn recorded(context: &Context, view: &str) -> Result<Lineage> {
 async fn refresh_from(context: Context, view: String, oldest: BTreeMap<String, u64>) -> Result<()> {
     let is_too_old = |id: &str, version: u64| oldest.get(id).is_some_and(|first| version < *first);
     let query = ViewQuery::open(&context, &view).await?;
-    let mut request = Request {
+    let mut request = RefreshRequest {
         // A streaming table would keep the lookup values of its earlier runs.
         is_full: query.stored.is_streaming,
-        ..Request::default()
+        ..RefreshRequest::default()
     };
     // With chosen versions, a refresh rejects a definition that no caller has run.
     if recorded(&context, &view).await?.refresh.is_some() {
@@ -52,7 +52,7 @@ async fn refresh_from(context: Context, view: String, oldest: BTreeMap<String, u
         request.versions = Some(versions);
     }
     // A view that has read a later version of another input does not go back, so it needs the latest ones.
-    let latest = Request {
+    let latest = RefreshRequest {
         versions: Some(BTreeMap::new()),
         ..request.clone()
     };

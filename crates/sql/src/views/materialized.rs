@@ -15,7 +15,7 @@ use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_expression::spark::AnsiMode;
 
 use super::columns::TYPED_COLUMNS;
-use super::refresh::{self, Request};
+use super::refresh::{self, RefreshRequest};
 use super::{add_text, move_timed_rules};
 use crate::catalog::spec::{columns_of, find_column, parse_spec, without_effect};
 use crate::catalog::{StoredView, check_no_view, exists};
@@ -256,9 +256,9 @@ pub(crate) async fn create(
     } else {
         Some(new)
     };
-    let request = Request {
+    let request = RefreshRequest {
         new: new_table,
-        ..Request::default()
+        ..RefreshRequest::default()
     };
     let outcome = refresh::run(context, &table, request).await;
     if let Some((old, new)) = altered.filter(|_| outcome.is_err()) {

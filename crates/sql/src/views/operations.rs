@@ -8,7 +8,7 @@ use tidegate_engine::lineage::Lineage;
 
 use super::compare::compare;
 use super::query::ViewQuery;
-use super::refresh::{Request, run};
+use super::refresh::{RefreshRequest, run};
 use crate::context::{Comparison, Context, ViewOperations};
 use crate::outcome::Outcome;
 
@@ -29,9 +29,9 @@ impl ViewOperations for MaterializedViews {
         view: &'a str,
         versions: BTreeMap<String, u64>,
     ) -> BoxFuture<'a, Result<Outcome>> {
-        let request = Request {
+        let request = RefreshRequest {
             versions: Some(versions),
-            ..Request::default()
+            ..RefreshRequest::default()
         };
         run(context, view, request)
     }

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! `run` retries an attempt for two reasons: a commit conflict, or a value that has outgrown the type of its column
-//! (see `Request::is_outgrown`).
+//! (see `RefreshRequest::is_outgrown`).
 //!
 //! Invariant: the rows of a view are committed together with the input versions from which they were computed. A
 //! refresh that continues the recorded lineage never moves an input back to an earlier version.
@@ -49,7 +49,7 @@ const RETRIES: usize = 4;
 
 /// The parameters of one refresh, which all its attempts share.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Request {
+pub(crate) struct RefreshRequest {
     /// The view's table, if it is created or replaced.
     pub(crate) new: Option<NewTable>,
     /// The versions to read, by table id, if the caller has chosen them.
@@ -76,9 +76,9 @@ pub(crate) async fn refresh(context: &Context, name: Name, is_full: bool) -> Res
     run(
         context,
         &table,
-        Request {
+        RefreshRequest {
             is_full,
-            ..Request::default()
+            ..RefreshRequest::default()
         },
     )
     .await
@@ -88,7 +88,7 @@ pub(crate) async fn refresh(context: &Context, name: Name, is_full: bool) -> Res
 pub(crate) fn run<'a>(
     context: &'a Context,
     table: &'a str,
-    request: Request,
+    request: RefreshRequest,
 ) -> BoxFuture<'a, Result<Outcome>> {
     let refresh = async move {
         let _turn = turn_of(table).lock_owned().await;
@@ -137,7 +137,7 @@ fn turn_of(view: &str) -> Arc<tokio::sync::Mutex<()>> {
 async fn attempt(
     context: &Context,
     table: &str,
-    request: &Request,
+    request: &RefreshRequest,
     first_wanted: &mut Option<Lineage>,
 ) -> Result<Outcome> {
     // The view is read before its inputs, so that their versions are at least as new as those that it has recorded.
@@ -212,7 +212,7 @@ async fn attempt(
         .iter()
         .zip(&chosen)
         .all(|(found, chosen)| !is_permanent_view(found) || found == chosen);
-    let prepared = Prepared {
+    let prepared = PreparedRefresh {
         fingerprint: fingerprint(&view, &reader, &planned.lineage)?.filter(|_| is_settled),
         view,
         planned,
@@ -227,7 +227,11 @@ async fn attempt(
 ///
 /// Triggered refreshes run without a caller, so an admin must first run a changed definition that has a trigger. A
 /// refresh at versions that its caller has chosen never runs a changed definition.
-fn check_definition(view: &ViewQuery, previous: Option<&Lineage>, request: &Request) -> Result<()> {
+fn check_definition(
+    view: &ViewQuery,
+    previous: Option<&Lineage>,
+    request: &RefreshRequest,
+) -> Result<()> {
     let (context, table) = (&view.context, &view.spec.name);
     let last = previous.and_then(|lineage| lineage.refresh.as_ref());
     let is_redefined = last.is_none_or(|last| last.definition != definition_digest(&view.spec));
@@ -253,7 +257,7 @@ fn check_definition(view: &ViewQuery, previous: Option<&Lineage>, request: &Requ
 }
 
 /// A refresh whose query is planned at the chosen versions, and that is ready to commit.
-struct Prepared {
+struct PreparedRefresh {
     view: ViewQuery,
     planned: Planned,
     /// The digest that lets the next refresh skip planning. It is `None` if that refresh must plan again.
@@ -265,11 +269,11 @@ struct Prepared {
     notes: Vec<String>,
 }
 
-impl Prepared {
+impl PreparedRefresh {
     /// Commits the refresh, unless a concurrent refresh has already done its work.
     async fn finish(
         mut self,
-        request: &Request,
+        request: &RefreshRequest,
         first_wanted: &mut Option<Lineage>,
     ) -> Result<Outcome> {
         let (context, table) = (self.view.context.clone(), self.view.spec.name.clone());

@@ -10,7 +10,7 @@ use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::{SequenceBytes, normalize_floats};
 use tidegate_change::{Error, IndexHash, Result};
 use tidegate_merge::{
-    Carried, Departure, DepartureEvents, EventKind, Events, PayloadColumn, Status, Stored,
+    Carried, Departure, DepartureEvents, EventKind, Events, KeyChangeStatus, PayloadColumn, Stored,
     StoredRef, filled_payload,
 };
 
@@ -238,7 +238,7 @@ impl<'a> Windows<'a> {
             return Ok(());
         };
         match carried.status {
-            Status::Waiting => {
+            KeyChangeStatus::Waiting => {
                 let lowest = self
                     .waiting
                     .entry(key)
@@ -246,10 +246,10 @@ impl<'a> Windows<'a> {
                 *lowest = link.sequence.clone().min(lowest.clone());
                 self.outcome.report.pending += u64::from(carried.is_new_status);
             }
-            Status::Unresolved if carried.is_new_status => {
+            KeyChangeStatus::Unresolved if carried.is_new_status => {
                 self.outcome.unresolved += carried.unknown;
             }
-            Status::Unresolved | Status::Complete => {}
+            KeyChangeStatus::Unresolved | KeyChangeStatus::Complete => {}
         }
         // A row that stays on its key outlives the delete of the row that it displaced.
         if carried.is_revision || link.old == link.new {

@@ -72,7 +72,7 @@ enum FileTier {
 }
 
 /// Files of one share that are due to be merged. They become a group if the job has room for them.
-struct Candidate<'a> {
+struct GroupCandidate<'a> {
     share: usize,
     files: Vec<Size<'a>>,
 }
@@ -175,7 +175,7 @@ impl SharePlanner {
         &self,
         files: &[&'a Arc<AddFile>],
         fractions: &[f64],
-    ) -> Result<Vec<Candidate<'a>>> {
+    ) -> Result<Vec<GroupCandidate<'a>>> {
         let mut tiers: BTreeMap<FileTier, Vec<Size<'a>>> = BTreeMap::new();
         let mut dead = 0;
         for file in files {
@@ -195,7 +195,7 @@ impl SharePlanner {
         // Dying files are due only if they have `DEAD_ROWS_DUE` dead rows in the whole partition. The minimum for each
         // tier is therefore either unreachable or a single row.
         let dead_due = if dead < DEAD_ROWS_DUE { u64::MAX } else { 1 };
-        let candidate = |(tier, sizes)| Candidate {
+        let candidate = |(tier, sizes)| GroupCandidate {
             share: match tier {
                 FileTier::Young { share } => share,
                 FileTier::Settled { range } | FileTier::Spanning { range } => self.owners[range],
@@ -260,7 +260,7 @@ impl SharePlanner {
     fn add_overlapping<'a>(
         &self,
         partitions: &[Vec<&'a Arc<AddFile>>],
-        candidates: &mut Vec<Candidate<'a>>,
+        candidates: &mut Vec<GroupCandidate<'a>>,
     ) -> Result<()> {
         let mut is_busy = vec![false; self.bounds.workers.max(1)];
         for candidate in &*candidates {
@@ -280,7 +280,7 @@ impl SharePlanner {
                 let files = overlapping(&files, self.scope, self.bounds)?;
                 if !files.is_empty() {
                     is_busy[share] = true;
-                    candidates.push(Candidate { share, files });
+                    candidates.push(GroupCandidate { share, files });
                 }
             }
         }
@@ -292,7 +292,7 @@ impl SharePlanner {
     ///
     /// Small candidates come first, because they cost little and bound the number of files. Among the small and among
     /// the large ones, those with the highest percentage of dead rows come first.
-    fn admit(&self, mut candidates: Vec<Candidate<'_>>) -> Vec<FileGroup> {
+    fn admit(&self, mut candidates: Vec<GroupCandidate<'_>>) -> Vec<FileGroup> {
         let rows_of = |files: &[Size<'_>]| files.iter().map(|size| size.rows).sum::<u64>();
         candidates.sort_by_cached_key(|candidate| {
             let rows = rows_of(&candidate.files);
@@ -306,7 +306,7 @@ impl SharePlanner {
         let mut groups = Vec::new();
         let mut free = self.memory_max();
         let mut share_rows = vec![0; self.bounds.workers.max(1)];
-        for Candidate { share, files } in candidates {
+        for GroupCandidate { share, files } in candidates {
             let memory: u64 = files.iter().map(|size| self.memory(size)).sum();
             if groups.is_empty() || (memory <= free && share_rows[share] < SHARE_ROWS_MAX) {
                 free = free.saturating_sub(memory);
