@@ -45,6 +45,7 @@ nav:
           - file-sources.md
           - kafka.md
           - guides/debezium-kafka.md
+          - guides/debezium-mongodb.md
           - guides/dms.md
           - cdc-formats.md
           - spark.md
