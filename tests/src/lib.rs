@@ -18,6 +18,11 @@
 //! - [`s3`]: object stores to test against.
 //! - [`csv`], [`postgres`]: the dumps of a source database.
 //! - [`capture`], [`difference`]: recorded change streams, and where a stream truly lacks something.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "the test runner captures the output of tests"
+)]
 
 pub mod binary;
 pub mod capture;

@@ -2,6 +2,11 @@
 //!
 //! Makes indexes of integer keys below a directory, once for each size, and repeats each operation for about a
 //! second. CPU time is that of the whole process; wall time is the median.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "this program prints its results"
+)]
 
 use std::future::Future;
 use std::path::PathBuf;

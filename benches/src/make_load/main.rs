@@ -4,6 +4,11 @@
 //! The table looks like TPC-H's orders. Its keys are multiples of 4, so that inserts can fall between them as
 //! well as behind them. An event's `_seq` says its place in the source; some events arrive displaced, some
 //! twice, and some are older than the row that they meet.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "this program prints its results"
+)]
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,9 @@
 //! Runs the simulated commit path: `commits [--from SEED] [--count N] [--failures N] | --seed SEED`.
-
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "this program prints its results"
+)]
 #![expect(clippy::print_stdout, reason = "a command line prints")]
 
 use std::process::ExitCode;

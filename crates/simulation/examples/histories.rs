@@ -1,6 +1,10 @@
 //! Runs random histories against the model:
 //! `histories [--path merge|embedded|spilling] [--from SEED] [--count N] [--failures N] | --seed SEED | --file FILE`.
-
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "this program prints its results"
+)]
 #![expect(clippy::print_stdout, reason = "a command line prints")]
 
 use std::process::ExitCode;

@@ -1,4 +1,9 @@
 //! How much of the randomized and exhaustive suites runs: a fixed share, or all under `tests/run --full`.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "the test runner captures the output of tests"
+)]
 
 use std::num::ParseIntError;
 use std::process::{Command, Stdio};

@@ -52,7 +52,9 @@ def converges(node, source, eventually):
     source.insert_one({"_id": marker})
     eventually(lambda: marker in [row["_id"] for row in rows(node, source.name) or []], 180)
     # Other partitions can be a batch behind.
-    eventually(lambda: documents(json.loads(row["doc"]) for row in node.rows(source.name)) == documents(relaxed(source)))
+    eventually(
+        lambda: documents(json.loads(row["doc"]) for row in node.rows(source.name)) == documents(relaxed(source))
+    )
 
 
 def test_every_kind_of_id_and_value(cli, serve, broker, mongo, stack, eventually):

@@ -91,7 +91,9 @@ def test_a_python_producer(cli, broker, registry, monkeypatch):
     at = datetime.datetime(2026, 5, 1, 10, 0, 2, 123456, datetime.UTC)
     full = dict(quantity=3, discount=0, serial=2**64 - 1, state=1, blob=b"\0\xff", at=at, account=0)
     full |= dict(address={"city": "Linz", "floors": [1, -2]}, note={"value": ""}, prices={"b": 1.5, "a": -0.25})
-    full |= dict(part={"name": "a", "parts": [{"name": "b"}]}, extra={"n": [1, None]}, day=dict(year=2026, month=2, day=3))
+    full |= dict(
+        part={"name": "a", "parts": [{"name": "b"}]}, extra={"n": [1, None]}, day=dict(year=2026, month=2, day=3)
+    )
     send(old, id=1, **full)
     send(old, id=2, **full)
     send(old)
@@ -102,7 +104,10 @@ def test_a_python_producer(cli, broker, registry, monkeypatch):
     send(new, id=2, state=7, coupon="x")
     once(cli, file)
 
-    found = sorted(deltalake.DeltaTable(cli.location("orders")).scan().read_all().to_struct_array().to_pylist(), key=lambda row: row["id"])
+    found = sorted(
+        deltalake.DeltaTable(cli.location("orders")).scan().read_all().to_struct_array().to_pylist(),
+        key=lambda row: row["id"],
+    )
     found = [{name: value for name, value in row.items() if not name.startswith("_")} for row in found]
     empty = dict.fromkeys([*full, "card", "coupon"]) | dict(quantity=0, serial=0, state="NEW", prices=[], blob=b"")
     first = full | dict(id=1, state="PAID", note="", prices=[("a", -0.25), ("b", 1.5)], day=datetime.date(2026, 2, 3))
@@ -113,8 +118,8 @@ def test_a_python_producer(cli, broker, registry, monkeypatch):
 
 FLAT = {"sequence_by": "_source_offset"}
 SHOP = """
-CREATE TABLE items (id int PRIMARY KEY, n smallint, ok boolean, name text DEFAULT 'none', price numeric(9,2), ratio numeric,
-    weight float8, day date, seen timestamp(3), paid timestamptz, tags text[], blob bytea, doc jsonb);
+CREATE TABLE items (id int PRIMARY KEY, n smallint, ok boolean, name text DEFAULT 'none', price numeric(9,2),
+    ratio numeric, weight float8, day date, seen timestamp(3), paid timestamptz, tags text[], blob bytea, doc jsonb);
 INSERT INTO items VALUES (0, 0, false, '', 0, 0, 0, '1970-01-01', '1970-01-01', '1970-01-01Z', '{a}', '', '{}'),
     (1, -5, true, 'lämp', -12.5, 1.125, 0.5, '2026-02-03', '2026-02-03 04:05:06.789', '2026-02-03 04:05:06.789012Z',
     '{a,b}', '\\x00ff', '{"a": 1}'), (2, 2, true, 'x', 2, 2, 2, NULL, NULL, NULL, '{c}', NULL, NULL);
@@ -130,7 +135,8 @@ UPDATE items SET stock = 0 WHERE id = 5;
 """
 # The columns as `tidegate read -o json` prints them.
 DUMP = """SELECT json_agg(r ORDER BY id) FROM (SELECT id, n, ok, name, price::text, ratio::text, weight, day,
-    to_char(seen, 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"') AS seen, to_char(paid AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"') AS paid,
+    to_char(seen, 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"') AS seen,
+    to_char(paid AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"') AS paid,
     tags, encode(blob, 'base64') AS blob, doc::text, stock FROM items) r"""
 
 
@@ -143,7 +149,9 @@ def test_debezium(cli, serve, broker, registry, stack, free_port, eventually, nu
         return subprocess.check_output(["psql", "-XqAt", "-c", text, database], text=True)
 
     sql(SHOP)
-    settings = f"converter.schema.registry.url={registry} converter.{nulls}.for.nullables=true time.precision.mode=connect"
+    settings = (
+        f"converter.schema.registry.url={registry} converter.{nulls}.for.nullables=true time.precision.mode=connect"
+    )
     start_connector(stack, broker, nulls, port, cli.cwd, settings)
     eventually(lambda: topic in broker.admin.list_topics().topics, 180)
     tables = [{"schema": [{"name": "paid", "type": "timestamp"}, {"name": "id", "type": "integer"}]}]

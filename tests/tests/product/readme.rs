@@ -49,7 +49,13 @@ fn the_commands_are_the_documented_ones() -> Result<()> {
         "{package} does not build the binary"
     );
 
-    let arguments = after_prefix(&text, "cargo run --bin tidegate -- ")?;
+    // The suite `light` of the full tier builds what the alias names.
+    ensure!(block(&text, "sh")?.trim() == "cargo demo");
+    let aliases = std::fs::read_to_string(root.join(".cargo/config.toml"))?;
+    let alias = after_prefix(&aliases, "demo = ")?.trim_matches('"');
+    let (_, arguments) = alias
+        .split_once(" -- ")
+        .context("the alias has no command")?;
     let arguments: Vec<&str> = arguments.split_whitespace().collect();
     let printed = String::from_utf8(Binary::new()?.run(&arguments)?)?;
     ensure!(printed.contains("Bangalore"), "{printed}");

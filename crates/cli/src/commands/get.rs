@@ -1,13 +1,10 @@
 //! `tidegate get`
 
-use std::sync::Arc;
-
 use arrow::array::RecordBatch;
 use clap::Args;
 use serde_json::Value;
 use tidegate_change::{ReadConsistency, Result, TableVersion, Warning};
 use tidegate_client::{Client, GetRowsOptions};
-use tidegate_engine::Embedded;
 use tidegate_engine::reader::require_version;
 use tidegate_query::Rows;
 

@@ -173,7 +173,7 @@ impl Runner<'_> {
 }
 
 /// The rows of one query, from the cluster or the local directory.
-pub(super) async fn query(context: &Context, sql: String) -> Result<Rows> {
+pub(crate) async fn query(context: &Context, sql: String) -> Result<Rows> {
     let runner = match context.cluster() {
         Some(client) => Runner::Remote(client),
         None => Runner::Local(Engine::local(

@@ -5,6 +5,11 @@
 //! be searched to the end without a violation, and each known shortcut must be refuted.
 //!
 //! `tests/run --full model` searches the large configurations.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "the test runner captures the output of tests"
+)]
 
 #[cfg(test)]
 mod actions;

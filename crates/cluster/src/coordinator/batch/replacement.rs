@@ -12,7 +12,6 @@ use tidegate_delta::{Domain, TableDefinition, TableSnapshot, properties};
 use tidegate_iceberg::downgrade_warning;
 
 use super::submit::BatchRequest;
-use super::watermark;
 use crate::coordinator::Coordinator;
 use crate::coordinator::commit::attempt::OpenTry;
 use crate::coordinator::commit::rewrite_feed::RewriteFeed;
