@@ -5,8 +5,8 @@
 //! commit may also merge its changes with the latest small runs of a range. Maintenance merges the large ones.
 //!
 //! The tasks of a commit write concurrently. Each returns an `IndexEdit`, which `IndexManifest::with_edit` applies to
-//! the list. `MergePermits` allow only one task to merge the runs of a range. For example, in one range, from oldest to
-//! latest:
+//! the list. `MergePermits` allow only one task to merge the runs of a range, once it would have more than eight small
+//! ones. This example shows just two of those, from oldest to latest:
 //!
 //! ```text
 //! before    A (large): k1, k2, k3     B: k1 in file 7     C: k2 removed

@@ -135,9 +135,9 @@ def test_a_definition_that_goes_back_warns(cli, kind, source):
 
 
 def test_a_pipeline_goes_back_with_a_warning_and_turns_iceberg_off(cli):
-    def run(number, defaults):
+    def run(number, fields):
         cli.write(f"landing/t/{number}.jsonl", [{"id": number}])
-        file = {"name": "p", "source": {"path": "landing", "settle": "0s"}, "defaults": {"mode": "append"} | defaults}
+        file = {"name": "p", "source": {"path": "landing", "settle": "0s"}, "tables": [{"mode": "append"} | fields]}
         return cli.run("pipeline", "run", "--once", "-f", cli.write("p.yaml", json.dumps(file))).stderr
 
     run(1, {"iceberg": True, "iceberg_version": 3})

@@ -134,3 +134,11 @@ def test_equal_changes_within_one_millisecond_are_all_applied(cli, feed, first_b
     assert stored(cli) == [ANN] * (first_batch % 2)
     feed(*records[first_batch:])
     assert (stored(cli), codes(cli)) == ([], [])
+
+
+def test_one_id_in_two_partitions_is_ordered_without_a_warning(cli, kafka):
+    insert, delete, again = event("c", 1, ANN), event("d", 1), event("c", 1.0, {"_id": 1.0})
+    kafka.send("shop.a", [again], 0)
+    kafka.send("shop.a", [insert, delete], 1)
+    once(cli, pipeline(cli, kafka.source()))
+    assert (stored(cli), codes(cli)) == ([{"_id": 1.0}], [])

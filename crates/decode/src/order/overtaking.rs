@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::deliveries::Delivery;
+use super::deliveries::{Delivery, Digests};
 use super::entry::LogEntry;
 use super::position::{Member, PositionKind};
 use crate::findings::FoundAt;
@@ -40,8 +40,13 @@ impl DatedChange {
             (_, [Number(time), ..]) if entry.is_clock => [time, 0],
             _ => return None,
         };
+        // A MongoDB id with two spellings can be in two partitions, which are read in any order. Its dates are right then.
+        let key = match delivery.partition.filter(|_| entry.is_clock) {
+            Some(partition) => Digests::chain(delivery.digests.key, &partition.to_le_bytes()),
+            None => delivery.digests.key,
+        };
         Some(Self {
-            key: delivery.digests.key,
+            key,
             position: delivery.position,
             date,
         })

@@ -4,7 +4,7 @@
 //! memory of the process is limited. Every batch therefore goes through `Embedded::run_batch`, in which it:
 //!
 //! 1. waits until it is first in the queue of each of its tables;
-//! 2. waits for up to a minute if compaction has a backlog of small files in those tables;
+//! 2. waits for up to a minute while a short compaction job works on a backlog of small files in a partitioned table;
 //! 3. waits for a share of memory;
 //! 4. runs on the coordinator, records its result, and triggers the maintenance that is due.
 //!

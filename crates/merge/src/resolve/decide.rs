@@ -24,7 +24,8 @@
 //!
 //! An upsert wins a tie with a delete. A truncate acts like a delete of every key, but the table stores it once, and
 //! not in floors or tombstones. If tombstones are purged, the greatest purged sequence is the *horizon*, and events of
-//! unknown keys at or below it are not applied (R-G4). The ids refer to `docs/internals/rules.md`.
+//! unknown keys at or below it are not applied (R-G4), unless the spec has `late_after_retention: apply` (R-G5). The
+//! ids refer to `docs/internals/rules.md`.
 //!
 //! Invariant: the new state is the maximum of the stored state and the events, for the upsert, the delete and each
 //! leaf. Order, batching and repetition therefore do not change it, apart from the exceptions that the rules list. SCD

@@ -5,10 +5,11 @@
 //! by key, finds the keys in the index, reads the stored rows that it needs, resolves each key, and writes the result.
 //!
 //! The size of a slice's events does not predict the size of its stored rows, which only the index lookup reveals. A
-//! slice that needs too many of them is cut into smaller slices before they are read:
+//! slice that needs too many of them is cut into smaller slices before they are read, except in snapshots and in SCD
+//! type 2 tables:
 //!
 //! ```text
-//! slice: 1,000 small updates of keys 1 to 1000; limit for stored rows: 64 MiB
+//! slice: 1,000 small partial updates of keys 1 to 1000; limit for stored rows: 64 MiB
 //! lookup: the stored rows of these keys take about 100 MiB
 //! result: Sliced::Cut, with slices of consecutive keys whose stored rows fit; the caller merges each of them
 //! ```

@@ -90,7 +90,8 @@ pub(crate) enum Try {
     /// The batch must wait for a job, at this position in the order of the table's writers.
     Blocked(Box<WriterPlace>),
     /// The next try needs the table to itself. Either the batch cannot pass a job, because it truncates the table or
-    /// changes columns, or it is a job that failed to replay the batches that passed it.
+    /// changes columns, or it is a job that must rewrite the table's columns, or that failed to replay the batches that
+    /// passed it.
     NeedsTable,
     /// The table now hides a column, so the batch continues as this request.
     Keyed(Box<BatchRequest>),

@@ -16,14 +16,15 @@
 //! ```
 //!
 //! A batch waits for the job instead if it exceeds `PASSING_BYTES_MAX`, is a snapshot, a statement or a job, truncates
-//! the table, changes columns, or shares a numbered source or a partition with the job. It also waits behind an earlier
-//! writer that is waiting, and if the table's spec allows no branch. A job that cannot replay a commit restarts and
-//! holds the table. It then applies last, and warns with `REORDERED` if that can affect the rows.
+//! the table, changes columns, or shares a numbered source or a source partition with the job. It also waits if the job
+//! is a snapshot, a column change or an erasure, if an earlier writer is waiting, or if the table's spec allows no
+//! branch. A job that cannot replay a commit restarts and holds the table. It then applies last, and warns with
+//! `REORDERED` if that can affect the rows.
 //!
 //! `Passage` classifies a writer by the jobs that it may pass, and `Clearance` is the resulting decision for one try.
-//! On a table whose rules depend on arrival order, a batch passes only if a single batch job is ahead of it. Where
-//! order cannot matter, a batch that is not replayed may still commit between two jobs, while neither works on a
-//! branch.
+//! If arrival order affects more than ties, as with a CDC format or `tombstone_retention`, a batch passes only if a
+//! single batch job is ahead of it. Where order cannot matter, a batch that is not replayed may still commit between two
+//! jobs, while neither works on a branch.
 //!
 //! Invariant: a job commits its branch only after it has examined every version since the branch began, and its
 //! `Prepare` expects the last of them, so it cannot overwrite a batch. The waits of
@@ -35,8 +36,9 @@
 //! - this file: the side of the small batch, which stores its input and leaves a note in its commit;
 //! - `job`: the side of the job, which replays those batches on its [branch](tidegate_apply::passing);
 //! - `history`: which commits a job replays;
-//! - `rules`: what a table's spec allows;
-//! - `branches`: the versions that a job's commit has replaced, for vacuum and compaction.
+//! - `rules`: what a table's spec allows.
+//!
+//! `log::branches` records the versions that a job's commit has replaced, for vacuum and compaction.
 
 mod history;
 mod job;

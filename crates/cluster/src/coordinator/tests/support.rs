@@ -223,7 +223,7 @@ pub(super) async fn check(store: &Arc<dyn ObjectStore>) -> BTreeMap<BatchId, Tab
         );
     }
     assert_eq!(snapshot.files.len(), batches.len());
-    let (count, marks) = crate::coordinator::commit::marks::read_marks(&snapshot).unwrap();
+    let (count, marks) = crate::coordinator::log::marks::read_marks(&snapshot).unwrap();
     assert_eq!(count, batches.len() as u64);
     for mark in marks {
         assert_eq!(batches.get(&mark.id), Some(&mark.version));

@@ -5,15 +5,16 @@
 //! would mix the keys of all workers, and rewrite large files to absorb small ones. Within a partition, files are
 //! therefore assigned to *tiers*, and are merged only with files of the same tier:
 //!
-//! - The files of batches span a worker's share, and form the *young* tier of that share.
-//! - Merging young files cuts the output at the range boundaries. The pieces join the *settled* tier of their range.
-//! - Pieces that are still small and cross a boundary form the *spanning* tier of their middle range.
+//! - Files below 2 MiB, and files of batches that touch more than two ranges, form the *young* tier of their share.
+//! - A merge ends each output file at the first range boundary after 4 MiB. Other files below 8 MiB that cross a
+//!   boundary form the *spanning* tier of their middle range.
+//! - All remaining files form the *settled* tier of their middle range.
 //!
 //! A plan is made in three steps:
 //!
 //! 1. Each tier selects its due files: those of a crowded size class (see `size_classes`), and the *dying* files, whose
 //!    fraction of dead rows has reached a threshold (see `dead_rows`). Dead rows are those that a deletion vector
-//!    hides.
+//!    hides. In a regular job, dying files are due only if they have 100,000 dead rows in the partition together.
 //! 2. A share without due files may instead select files whose key ranges overlap too much.
 //! 3. The job admits these candidates while they fit its memory, and each becomes a group of files that are merged.
 //!

@@ -4,11 +4,12 @@
 //! the large file's rows again and again. Compaction therefore waits until one size class is *crowded*, which means
 //! that it has `files_due` files (16 by default). It then merges that class and all classes of smaller files.
 //!
-//! For example, with a target size of 512 MiB, and with each file from a different batch:
+//! The files of one attempt, and large files with disjoint keys, count as fewer (see `crowd`). For example, with a target
+//! size of 512 MiB, and with overlapping files from different batches:
 //!
 //! ```text
 //! class   file size           files
-//! 0       64 MiB or more      2       never merged because of their size
+//! 0       64 MiB or more      2       large enough, so never crowded
 //! 1       8 to 64 MiB         3
 //! 2       1 to 8 MiB          16      crowded
 //! 3       128 KiB to 1 MiB    5
@@ -18,8 +19,9 @@
 //! A regular job (`Due`) merges the 41 files of classes 2 to 4. A short job (`Young`) merges only the 20 files of class
 //! 4. A requested job, such as `optimize`, merges classes 1 to 4.
 //!
-//! Invariant: an automatic job never selects a file for its size unless its own class, or a class of larger files, is
-//! crowded. A row is therefore rewritten only a few times on its way into a large file.
+//! Invariant: this rule selects a file for an automatic job only if its class, or a class of larger files, is crowded. A
+//! row is therefore rewritten only a few times on its way into a large file. In a partitioned table, `small_files`
+//! runs first and merges sooner.
 
 use std::collections::BTreeMap;
 
