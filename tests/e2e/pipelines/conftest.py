@@ -47,11 +47,11 @@ def registry():
             found = 200 if self.path in server.schemas else 404
             self.send_response(503 if server.is_down else found if server.admits(self.headers) else 401)
             self.end_headers()
-            self.wfile.write(json.dumps(server.schemas.get(self.path, {"error_code": 40403})).encode())
+            self.wfile.write(json.dumps(server.schemas.get(self.path, server.missing)).encode())
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         server.url, server.requests, server.is_down = f"http://127.0.0.1:{server.server_port}", [], False
-        server.schemas, server.admits = {}, lambda headers: True
+        server.schemas, server.admits, server.missing = {}, lambda headers: True, {"error_code": 40403}
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         yield server
         server.shutdown()

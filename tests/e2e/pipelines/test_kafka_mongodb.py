@@ -110,8 +110,10 @@ def test_an_id_that_is_inserted_twice_is_reported(cli, feed):
 
 
 @pytest.mark.parametrize("hiding", [{"mask": {"email": "null"}}, {"except_column_list": ["email"]}])
-def test_a_field_cannot_be_hidden(cli, feed, hiding):
-    assert "field.exclude.list" in feed(event("c", 1, ANN), code=1, **hiding)["error"]["hint"]
+def test_a_field_cannot_be_hidden(cli, kafka, hiding):
+    kafka.send("shop.a", [event("c", 1, ANN)], 0)
+    file = pipeline(cli, kafka.source(), defaults=hiding)
+    assert "field.exclude.list" in cli.fails("pipeline", "run", "--once", "-f", file, code=2)
     cli.create({"name": "b", "keys": ["_id", "_id_type"], "source": {"format": "debezium"}} | hiding)
     done = cli.run("apply", "b", cli.write("events.jsonl", dump([event("c", 1, ANN)])), code=None)
     assert "field.exclude.list" in done.stderr

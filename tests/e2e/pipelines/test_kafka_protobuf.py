@@ -137,3 +137,54 @@ def test_an_outage_of_glue_loses_no_record(cli, kafka, aws, background, eventual
     eventually(lambda: "HTTP 500" in json.dumps(status(cli)))
     aws.intercept = lambda request, forward: forward()
     eventually(lambda: rows(cli, "a"))
+
+
+def register(registry, number, fields, imports="", **more):
+    """Adds a schema, and returns the start of a record of it whose `id` is 1."""
+    text = f'syntax = "proto3"; {imports} message Row {{ int64 id = 1; {fields} }}'
+    registry.schemas[f"/schemas/ids/{number}"] = {"schema": text, "schemaType": "PROTOBUF"} | more
+    return number.to_bytes(5, "big") + b"\0\x08\1"
+
+
+@pytest.mark.parametrize("is_one_batch", [False, True])
+def test_a_field_that_the_schema_lacks_is_null(cli, kafka, registry, is_one_batch):
+    kafka.send("shop.a", [(None, PREFIX + row(id=1, n=5, email="ann"))], 0)
+    if not is_one_batch:
+        once(cli, flat(cli, kafka, registry.url))
+    kafka.send("shop.a", [(None, register(registry, 2, "int32 n = 2;") + b"\x10\6")], 0)
+    once(cli, flat(cli, kafka, registry.url))
+    assert columns(cli) == [{"id": 1, "n": 6, "email": None}]
+
+
+@pytest.mark.parametrize(("old", "new", "stored"), [("string", "bytes", "test"), ("bytes", "string", "dGVzdA==")])
+def test_a_field_changes_between_string_and_bytes(cli, kafka, registry, old, new, stored):
+    for number, kind, value in [(2, old, b"\1a"), (3, new, b"\4test")]:
+        kafka.send("shop.a", [(None, register(registry, number, f"{kind} v = 2;") + b"\x12" + value)], 0)
+        once(cli, flat(cli, kafka, registry.url))
+    assert cli.rows("a", "--columns", "v") == [{"v": stored}]
+
+
+def test_a_decimal_of_another_scale_and_a_date_without_its_day(cli, kafka, registry):
+    imports = 'import "confluent/meta.proto"; import "confluent/type/decimal.proto"; import "google/type/date.proto";'
+    scale = '(confluent.field_meta) = {params: [{key: "precision", value: "9"}, {key: "scale", value: "2"}]}'
+    start = register(registry, 2, f"confluent.type.Decimal v = 2 [{scale}]; google.type.Date day = 3;", imports)
+    # The unscaled 15 at scale 1, and February 2026.
+    kafka.send("shop.a", [(None, start + b"\x12\5\x0a\1\x0f\x18\1" + b"\x1a\5\x08\xea\x0f\x10\2")], 0)
+    once(cli, flat(cli, kafka, registry.url))
+    assert cli.rows("a", "--columns", "v,day") == [{"v": "1.50", "day": None}]
+    assert [own["code"] for own in cli.json("table", "describe", "a")["warnings"]] == ["SET_TO_NULL"]
+
+
+@pytest.mark.parametrize("answer", ["no route", {"error_code": 404}])
+def test_a_proxys_404_loses_no_record_and_a_deleted_reference_is_found(cli, kafka, registry, answer):
+    references = [{"name": "part.proto", "subject": "part", "version": 1}]
+    kafka.send("shop.a", [(None, register(registry, 2, "", 'import "part.proto";', references=references))], 0)
+    registry.schemas["/subjects/part/versions/1?deleted=true"] = {"schema": 'syntax = "proto3"; message Part {}'}
+    file = flat(cli, kafka, registry.url, on_invalid="quarantine")
+
+    kept = registry.schemas, registry.missing
+    registry.schemas, registry.missing = {}, answer
+    assert "HTTP 404" in cli.run("pipeline", "run", "--once", "-f", file, code=None).stderr
+    registry.schemas, registry.missing = kept
+    once(cli, file)
+    assert cli.rows("a", "--columns", "id") == [{"id": 1}]

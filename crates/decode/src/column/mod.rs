@@ -460,6 +460,10 @@ impl Column {
         matches!(self.values, Values::Text(_))
     }
 
+    pub(crate) fn is_binary(&self) -> bool {
+        matches!(self.values, Values::Binary(_))
+    }
+
     /// Whether values are arrays, maps or structs.
     pub(crate) fn is_nested(&self) -> bool {
         matches!(

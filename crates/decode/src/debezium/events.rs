@@ -411,7 +411,10 @@ impl Decoder<'_> {
                 _ if format == SourceFormat::Flat => cell,
                 Cell::Absent | Cell::Omitted if record.is_partial => Cell::Unavailable,
                 Cell::Typed(raw, source) => {
-                    let bytes = matches!(source, super::SourceType::Bytes);
+                    let bytes = matches!(
+                        source,
+                        super::SourceType::Bytes | super::SourceType::ProtobufBytes
+                    );
                     if plan.placeholder.matches(raw, bytes) {
                         Cell::Unavailable
                     } else {

@@ -29,8 +29,10 @@ impl<'a> Image<'a> {
         match (self.slots.get(column).copied().flatten(), source) {
             (Some(raw), Some(Some(Some(source)))) => Cell::Typed(raw, source),
             (Some(raw), _) => Cell::Json(raw),
-            (None, Some(_)) => Cell::NotAuthored,
-            (None, None) => Cell::Absent,
+            (None, _) if self.binding.as_ref().is_some_and(|own| !own.is_message) => {
+                Cell::NotAuthored
+            }
+            (None, _) => Cell::Absent,
         }
     }
 

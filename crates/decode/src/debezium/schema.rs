@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tidegate_change::json;
+use tidegate_change::spec::SourceFormat;
 
 use super::append_typed;
 use super::types::SourceType;
@@ -29,10 +30,15 @@ pub(crate) struct Binding {
     pub(crate) unknown_names: HashSet<Box<str>>,
     /// The defaults of fields, as a spec declares them.
     defaults: Vec<(String, Value)>,
+    /// Whether the row is a flat Protobuf message. Unlike a source table's row, it also sets the columns that it lacks.
+    pub(crate) is_message: bool,
 }
 
 impl Binding {
-    fn new(plan: &DecodePlan, row: SourceType, schema: &Value) -> Self {
+    fn new(plan: &DecodePlan, mut row: SourceType, schema: &Value, is_message: bool) -> Self {
+        if is_message {
+            row.equate_strings_and_bytes();
+        }
         let mut types = vec![None; plan.columns.len()];
         let mut unknown = Vec::new();
         if let SourceType::Struct(members) = row {
@@ -55,6 +61,7 @@ impl Binding {
                 .map(|(name, _)| name.as_str().into())
                 .collect(),
             unknown,
+            is_message,
             defaults: (schema.get("fields").and_then(Value::as_array))
                 .into_iter()
                 .flatten()
@@ -197,7 +204,9 @@ impl Described {
         };
         match (row.map(|row| (SourceType::parse(row), row)), self) {
             (Some((Some(row), schema)), _) => {
-                RowSchema::Typed(Arc::new(Binding::new(plan, row, schema)))
+                let is_message = plan.change.source.format == SourceFormat::Flat
+                    && text.starts_with(BinaryFormat::Protobuf.schema_start());
+                RowSchema::Typed(Arc::new(Binding::new(plan, row, schema, is_message)))
             }
             (None, _) | (_, Self::Key) => RowSchema::Untyped,
             (Some((None, _)), Self::Envelope | Self::Row) => RowSchema::Unreadable,

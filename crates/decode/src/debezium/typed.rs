@@ -143,8 +143,18 @@ fn append_string(column: &mut Column, raw: Raw<'_>, source: &SourceType) -> Pars
         return refuse(column, Failure::Invalid);
     };
     match source {
-        SourceType::Text => return column.append_text(&text),
-        SourceType::Bytes => {
+        SourceType::ProtobufString if column.is_binary() => {
+            return column.append(Scalar::Bytes(text.as_bytes()));
+        }
+        SourceType::Text | SourceType::ProtobufString => return column.append_text(&text),
+        SourceType::ProtobufBytes if column.is_text() => {
+            let bytes = binary::parse_base64(&text);
+            return match bytes.and_then(|own| String::from_utf8(own).or(Err(Failure::Invalid))) {
+                Ok(text) => column.append_text(&text),
+                Err(failure) => refuse(column, failure),
+            };
+        }
+        SourceType::Bytes | SourceType::ProtobufBytes => {
             return match binary::parse_base64(&text) {
                 Ok(bytes) => column.append(Scalar::Bytes(&bytes)),
                 Err(failure) => refuse(column, failure),
@@ -177,6 +187,8 @@ fn calendar(text: &str, source: &SourceType) -> Parsed<Scalar<'static>> {
     match source {
         SourceType::ZonedTimestamp => timestamp(true),
         SourceType::IsoTimestamp => timestamp(false),
+        // Protobuf's `Date` may lack its day, as the expiry of a card does.
+        SourceType::IsoDate if text.ends_with("-00") => Err(Failure::Unrepresentable),
         SourceType::IsoDate => time::parse_date(without_stray_z(text)).map(Scalar::Date),
         SourceType::IsoTime => time::parse_time(without_stray_z(text)).map(Scalar::Span),
         _ => Err(Failure::Invalid),

@@ -18,6 +18,10 @@ pub(crate) enum SourceType {
     Double,
     Text,
     Bytes,
+    /// A `string` of Protobuf, which a binary column stores as UTF-8.
+    ProtobufString,
+    /// `bytes` of Protobuf, which a text column reads as UTF-8.
+    ProtobufBytes,
     Decimal {
         scale: i32,
         precision: Option<u8>,
@@ -42,6 +46,21 @@ impl SourceType {
     /// The type that a Connect schema describes.
     pub(crate) fn parse(schema: &Value) -> Option<Self> {
         Self::parse_nested(schema, 0)
+    }
+
+    /// Protobuf lets a field change between `string` and `bytes`, so neither may be taken for the other's base64.
+    pub(crate) fn equate_strings_and_bytes(&mut self) {
+        match self {
+            Self::Text => *self = Self::ProtobufString,
+            Self::Bytes => *self = Self::ProtobufBytes,
+            Self::List(inner) | Self::Map(inner) => inner.equate_strings_and_bytes(),
+            Self::Struct(members) => {
+                for (_, member) in members {
+                    member.equate_strings_and_bytes();
+                }
+            }
+            _ => {}
+        }
     }
 
     fn parse_nested(schema: &Value, depth: usize) -> Option<Self> {
@@ -134,7 +153,7 @@ impl SourceType {
             Self::Integer(_) | Self::Span(_) | Self::IsoTime => DataType::Int64,
             Self::Float => DataType::Float32,
             Self::Double => DataType::Float64,
-            Self::Bytes => DataType::Binary,
+            Self::Bytes | Self::ProtobufBytes => DataType::Binary,
             Self::Decimal { scale, precision } => decimal_type(*scale, *precision),
             Self::Date | Self::IsoDate => DataType::Date32,
             Self::Timestamp(_) | Self::IsoTimestamp => {
@@ -142,7 +161,7 @@ impl SourceType {
             }
             Self::ZonedTimestamp => types::timestamp_utc(),
             // Its scale differs from value to value, so only text keeps all digits.
-            Self::Text | Self::VariableScaleDecimal => DataType::Utf8,
+            Self::Text | Self::ProtobufString | Self::VariableScaleDecimal => DataType::Utf8,
             Self::List(item) => types::list_of(item.natural()),
             Self::Map(value) => types::map_of(DataType::Utf8, value.natural()),
             Self::Struct(members) if members.is_empty() => DataType::Utf8,

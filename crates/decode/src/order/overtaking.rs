@@ -13,7 +13,7 @@ use super::position::{Member, PositionKind};
 use crate::findings::FoundAt;
 
 pub(super) const MISORDERED: &str = "a change arrived after a later-dated change of its key, and lost to it; if the \
-    stream is in commit order, sequence it by _source_offset, or run Maxwell with output_binlog_position=true";
+    stream is in commit order, sequence it by _source_offset, or, for Maxwell, set output_binlog_position=true";
 
 /// Changes at each end of a chunk that are compared with its neighbours. A waiting statement commits soon after the one
 /// that held the lock.

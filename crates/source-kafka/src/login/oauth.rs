@@ -1,6 +1,6 @@
 //! OAuth's client credentials grant (RFC 6749, section 4.4).
 
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 use reqwest::StatusCode;
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
@@ -38,14 +38,14 @@ pub(crate) struct OAuthClient {
 
 impl OAuthClient {
     pub(super) async fn request(&self, now_ms: i64) -> Result<Token> {
-        let secret = resolve(&self.secret)?;
+        let (id, secret) = (resolve(&self.id)?, resolve(&self.secret)?);
         let mut form = vec![("grant_type", "client_credentials")];
         form.extend(self.scope.as_deref().map(|scope| ("scope", scope)));
         // Kafka's own clients send the credentials in the header, without escaping them.
         let request = self
             .http
             .post(self.url.clone())
-            .basic_auth(resolve(&self.id)?, Some(&secret));
+            .basic_auth(&id, Some(&secret));
         let request = request.header("accept", "application/json").form(&form);
 
         let token = http::send(request).await.and_then(|(status, body)| {
@@ -54,7 +54,7 @@ impl OAuthClient {
             if status.is_success() {
                 token_of(&body, now_ms)
             } else {
-                Err(refusal(status, &body, &secret))
+                Err(refusal(status, &body, &id, &secret))
             }
         });
         token.map_err(|e| {
@@ -66,7 +66,7 @@ impl OAuthClient {
     }
 }
 
-fn refusal(status: StatusCode, body: &Value, secret: &str) -> Error {
+fn refusal(status: StatusCode, body: &Value, id: &str, secret: &str) -> Error {
     let details = ["error", "error_description"]
         .iter()
         .filter_map(|name| body[name].as_str());
@@ -74,7 +74,9 @@ fn refusal(status: StatusCode, body: &Value, secret: &str) -> Error {
         format!("{text}: {detail}")
     });
     if !secret.is_empty() {
-        message = message.replace(secret, "***");
+        // An endpoint may echo the request's header.
+        let header = BASE64_STANDARD.encode(format!("{id}:{secret}"));
+        message = message.replace(&header, "***").replace(secret, "***");
     }
     let is_temporary = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
     let (code, hint) = match body["error"].as_str() {
@@ -88,7 +90,7 @@ fn refusal(status: StatusCode, body: &Value, secret: &str) -> Error {
         ),
         Some("unauthorized_client" | "unsupported_grant_type") => (
             Code::PermissionDenied,
-            "allow the client the grant client_credentials",
+            "check the client's secret, and allow the client the grant client_credentials",
         ),
         Some(_) => (Code::PermissionDenied, "check the client's id and secret"),
         None => (

@@ -52,7 +52,7 @@ impl Login {
         let is_msk = any(&MECHANISMS, |value| {
             value.eq_ignore_ascii_case("AWS_MSK_IAM")
         }) || any(&HANDLERS, |class| class.starts_with("software.amazon.msk."));
-        let is_oauth = any(&[ENDPOINT], |_| true)
+        let is_oauth = any(&[ENDPOINT, "sasl.oauthbearer.client.id"], |_| true)
             || any(&[METHOD], |value| value.eq_ignore_ascii_case("oidc"));
         if !is_msk && !is_oauth {
             return Ok(None);
@@ -80,6 +80,10 @@ impl Login {
             Self::OAuth(Box::new(OAuthLogin::take(properties)?))
         };
 
+        // These tune how the Java client retries and renews a login.
+        let tuning =
+            ["connect.", "read.", "retry.", "refresh."].map(|part| format!("sasl.login.{part}"));
+        properties.retain(|name, _| !tuning.iter().any(|prefix| name.starts_with(prefix)));
         properties.insert(MECHANISMS[0].to_owned(), "OAUTHBEARER".to_owned());
         let protocol = properties
             .entry("security.protocol".to_owned())

@@ -5,6 +5,7 @@
 use prost_reflect::{DynamicMessage, Kind, MapKey, ReflectMessage, Value};
 use tidegate_change::Result;
 use tidegate_change::json::write_string;
+use tidegate_change::text::number::parse_unscaled;
 use tidegate_decode::transcode::{JSON_BYTES_MAX, close, write_bytes, write_float, write_instant};
 
 use super::layout::{Form, WellKnown};
@@ -86,12 +87,23 @@ fn write_well_known(message: &DynamicMessage, known: WellKnown, out: &mut Vec<u8
 }
 
 fn write_decimal(message: &DynamicMessage, scale: i32, out: &mut Vec<u8>) -> Result<()> {
-    if integer(message, 3) != i64::from(scale) {
-        return Err(invalid_record(format!(
-            "expected a decimal with its schema's scale of {scale}"
-        )));
+    let own_scale = integer(message, 3);
+    if own_scale == i64::from(scale) {
+        write_unscaled(message, out);
+        return Ok(());
     }
-    write_unscaled(message, out);
+
+    // The decoder converts a number to the schema's scale, if that is exact.
+    let value = message.get_field_by_number(1);
+    let bytes = value
+        .as_deref()
+        .and_then(Value::as_bytes)
+        .filter(|bytes| !bytes.is_empty());
+    let unscaled = bytes.map_or(Ok(0), |bytes| parse_unscaled(bytes));
+    let unscaled = unscaled.or(Err(invalid_record(
+        "expected a decimal of at most 38 digits",
+    )))?;
+    out.extend(format!("{unscaled}e{}", -own_scale).as_bytes());
     Ok(())
 }
 

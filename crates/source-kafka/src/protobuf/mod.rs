@@ -62,8 +62,8 @@ impl ProtobufSchema {
         numbering: Numbering<'_>,
     ) -> Result<Vec<u8>> {
         let message = match numbering {
-            Numbering::Confluent => self.at_path(&mut bytes),
-            Numbering::ConfluentHeader(mut header) => self.at_path(&mut header),
+            Numbering::Confluent => self.at_path(&mut bytes)?,
+            Numbering::ConfluentHeader(mut header) => self.at_path(&mut header)?,
             Numbering::Glue => {
                 let position = decode_varint(&mut bytes)
                     .ok()
@@ -90,7 +90,27 @@ impl ProtobufSchema {
         Ok(out)
     }
 
-    fn at_path(&self, bytes: &mut &[u8]) -> Option<MessageDescriptor> {
+    /// The type at the path that these bytes start with. The Java serializer skips the entry types of maps when it
+    /// counts, and others do not, so a path that names a type either way is refused.
+    fn at_path(&self, bytes: &mut &[u8]) -> Result<Option<MessageDescriptor>> {
+        let is_declared =
+            |child: &MessageDescriptor| !self.compiled.implicit_types.contains(child.full_name());
+        let other = self.walk(&mut &**bytes, |_| true).filter(is_declared);
+        match (self.walk(bytes, is_declared), other) {
+            (Some(one), Some(other)) if one != other => Err(invalid_record(format!(
+                "its message index can mean {} or {}; declare the record's type outside the message that has a map",
+                one.full_name(),
+                other.full_name()
+            ))),
+            (found, _) => Ok(found),
+        }
+    }
+
+    fn walk(
+        &self,
+        bytes: &mut &[u8],
+        is_counted: impl Fn(&MessageDescriptor) -> bool,
+    ) -> Option<MessageDescriptor> {
         let mut next = || {
             let zigzag = decode_varint(bytes).ok().filter(|own| own % 2 == 0)?;
             usize::try_from(zigzag / 2).ok()
@@ -102,10 +122,7 @@ impl ProtobufSchema {
         };
         let mut message = top.nth(next()?)?;
         for _ in 0..steps {
-            let is_declared = |child: &MessageDescriptor| {
-                !self.compiled.implicit_types.contains(child.full_name())
-            };
-            let child = message.child_messages().filter(is_declared).nth(next()?)?;
+            let child = message.child_messages().filter(&is_counted).nth(next()?)?;
             message = child;
         }
         Some(message)

@@ -94,3 +94,10 @@ fn the_nesting_of_records_is_bounded() {
     .unwrap_err();
     assert!(error.to_string().contains("recursion limit"), "{error}");
 }
+
+#[test]
+fn an_index_that_serializers_count_differently_is_refused() {
+    let types = "message O { map<string, int32> m = 1; message A { int32 a = 1; } message B { int32 b = 1; } }";
+    let error = payload(types, &[4, 0, 2, 8, 5], Numbering::Confluent).unwrap_err();
+    assert!(error.to_string().contains("O.B or O.A"), "{error}");
+}

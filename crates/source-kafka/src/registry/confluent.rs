@@ -40,6 +40,13 @@ struct Reference {
     version: i64,
 }
 
+/// Whether an error is the registry's own answer about a schema, with a code such as 40403. A proxy without its route, or
+/// a wrong path, also gives HTTP 404, which must not make good records invalid.
+fn is_about_a_schema(body: &[u8]) -> bool {
+    let answer = serde_json::from_slice::<serde_json::Value>(body);
+    answer.is_ok_and(|answer| answer["error_code"].as_u64() >= Some(10_000))
+}
+
 impl ConfluentRegistry {
     pub(super) fn new(spec: &RegistrySpec) -> Result<Self> {
         let certificates = spec
@@ -68,7 +75,7 @@ impl ConfluentRegistry {
 
     /// Asks for something that needs no permission on any subject.
     pub(super) async fn check(&self) -> Result<()> {
-        self.get(&["schemas", "types"]).await.map(drop)
+        self.get(&["schemas", "types"], None).await.map(drop)
     }
 
     pub(super) async fn definition(&self, id: SchemaId) -> Result<Definition> {
@@ -77,7 +84,7 @@ impl ConfluentRegistry {
             SchemaId::Guid(_) => "guids",
         };
         let registered = self
-            .schema(&["schemas", collection, &id.to_string()])
+            .schema(&["schemas", collection, &id.to_string()], None)
             .await?;
         let mut definition = Definition {
             format: registered.schema_type.unwrap_or_else(|| "AVRO".to_owned()),
@@ -117,7 +124,13 @@ impl ConfluentRegistry {
                     "versions",
                     &reference.version.to_string(),
                 ];
-                let referenced = self.schema(&path).await?;
+                let referenced = match self.schema(&path, None).await {
+                    // Old records still need a version that was soft-deleted.
+                    Err(error) if error.code() == Code::NotFound => {
+                        self.schema(&path, Some("deleted=true")).await
+                    }
+                    found => found,
+                }?;
                 Box::pin(self.collect(referenced.references, seen, texts)).await?;
                 texts.push((reference.name, referenced.schema));
             }
@@ -125,8 +138,8 @@ impl ConfluentRegistry {
         Ok(())
     }
 
-    async fn schema(&self, path: &[&str]) -> Result<Registered> {
-        let body = self.get(path).await?;
+    async fn schema(&self, path: &[&str], query: Option<&str>) -> Result<Registered> {
+        let body = self.get(path, query).await?;
         serde_json::from_slice(&body).map_err(|e| {
             self.named(Error::new(Code::Unavailable, "invalid response").with_source(e))
         })
@@ -136,8 +149,9 @@ impl ConfluentRegistry {
         error.context(format!("schema registry {}", self.base))
     }
 
-    async fn get(&self, path: &[&str]) -> Result<Vec<u8>> {
+    async fn get(&self, path: &[&str], query: Option<&str>) -> Result<Vec<u8>> {
         let mut url = self.base.clone();
+        url.set_query(query.or_else(|| self.base.query()));
         url.path_segments_mut()
             .map_err(|()| invalid("schema_registry: invalid URL"))?
             .pop_if_empty()
@@ -170,7 +184,11 @@ impl ConfluentRegistry {
         let token = self.tokens.as_ref().and_then(Tokens::latest);
         let (code, advice) = match status {
             _ if status.is_success() => return Ok(body),
-            StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => (Code::NotFound, None),
+            StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY
+                if is_about_a_schema(&body) =>
+            {
+                (Code::NotFound, None)
+            }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 (Code::PermissionDenied, token.as_ref())
             }
