@@ -217,7 +217,6 @@ def main() -> None:
         with tempfile.TemporaryDirectory(prefix="tidegate-lookups-") as scratch:
             directory = Path(scratch).resolve()
             store = LocalStore(directory / "lakes", directory / "inputs")
-            (directory / "inputs").mkdir()
             cluster = LocalCluster(options.bin.absolute(), store, directory, options.workers, {})
             with cluster.running(directory / "nodes.log"):
                 for case, keys, figures in Bench(cluster, shape, directory, options.seconds).measure():
