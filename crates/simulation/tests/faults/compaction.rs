@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_simulation::drivers::embedded::scratch;
-use tidegate_simulation::faults::{Fault, FaultHook, Side};
+use tidegate_simulation::faults::{Fault, FaultHook};
 use tidegate_simulation::tier::by_tier;
 
-use crate::faults::crashes::{fault_of_this_child, killed};
+use crate::faults::crashes::{fault_of_this_child, kill_at_steps};
 use crate::faults::table::{copy, left_behind, optimize_faulted, prepare, rerun_and_check};
 
 /// Runs in a child process of its own; does nothing without its variables.
@@ -35,18 +35,14 @@ fn a_kill_at_any_step_loses_nothing_and_leaves_nothing() {
     assert!(done.files_removed > 1 && done.files_added == 1, "{done:?}");
     let steps = hook.steps();
     let mut left = 0;
-    for (step, seen) in steps.iter().enumerate().step_by(by_tier(3, 1)) {
-        let done = seen.is_done.then_some(Side::After);
-        for side in std::iter::once(Side::Before).chain(done) {
-            let what = format!("compaction killed {side:?} step {step} ({seen:?})");
-            let directory = scratch.path().join("crash");
-            copy(&base, &directory);
-            let is_killed = killed("faults::compaction::child", &directory, (step, side), false);
-            assert!(is_killed, "{what}: the child outlived it");
-            left += left_behind(&directory).len();
-            rerun_and_check(&directory, &what);
-            std::fs::remove_dir_all(&directory).unwrap();
-        }
-    }
+    kill_at_steps(
+        ("faults::compaction::child", false),
+        &base,
+        (&steps, by_tier(3, 1)),
+        |directory, what| {
+            left += left_behind(directory).len();
+            rerun_and_check(directory, what);
+        },
+    );
     assert!(left > by_tier(6, 20), "kills left only {left} files behind");
 }

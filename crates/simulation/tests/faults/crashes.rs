@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use tidegate_simulation::drivers::embedded::scratch;
-use tidegate_simulation::faults::{Fault, FaultHook, Side};
+use tidegate_simulation::faults::{Fault, FaultHook, SeenStep, Side};
 use tidegate_simulation::tier::{by_tier, ran_one_test};
 
 use crate::faults::table::{
@@ -92,6 +92,37 @@ pub(crate) fn killed(
     }
 }
 
+/// Kills a child before and after every `stride`th step, each time in a new copy of `base`, and checks what it leaves.
+///
+/// The metadata log commits writes together if they arrive together, so a child can take fewer steps than the counted
+/// run, and outlive the last ones. Its directory must pass the check too.
+pub(crate) fn kill_at_steps(
+    (test, spills): (&str, bool),
+    base: &Path,
+    (steps, stride): (&[SeenStep], usize),
+    mut check: impl FnMut(&Path, &str),
+) {
+    let directory = base.with_file_name("crash");
+    let (mut children, mut kills) = (0, 0);
+    for (step, seen) in steps.iter().enumerate().step_by(stride) {
+        let done = seen.is_done.then_some(Side::After);
+        for side in std::iter::once(Side::Before).chain(done) {
+            copy(base, &directory);
+            children += 1;
+            kills += usize::from(killed(test, &directory, (step, side), spills));
+            check(
+                &directory,
+                &format!("killed {side:?} step {step} ({seen:?})"),
+            );
+            std::fs::remove_dir_all(&directory).unwrap();
+        }
+    }
+    assert!(
+        kills * 4 > children * 3,
+        "only {kills} of {children} children were killed"
+    );
+}
+
 #[test]
 fn a_kill_before_or_after_any_step_loses_and_doubles_nothing() {
     kill_at_every_step(false);
@@ -122,25 +153,18 @@ fn kill_at_every_step(spills: bool) {
     }
     assert!(steps.len() > 30, "only {} steps are seen", steps.len());
     rerun_and_check(&counted, "without a kill");
-    let (mut kills, mut left, mut temporary) = (0, 0, 0);
+    let (mut left, mut temporary) = (0, 0);
     let stride = by_tier(if spills { 5 } else { 3 }, 1);
-    for (step, seen) in steps.iter().enumerate().step_by(stride) {
-        let done = seen.is_done.then_some(Side::After);
-        for side in std::iter::once(Side::Before).chain(done) {
-            let what = format!("killed {side:?} step {step} ({seen:?})");
-            let directory = scratch.path().join("crash");
-            copy(&base, &directory);
-            assert!(
-                crash(&directory, step, side, spills),
-                "{what}: the child outlived it"
-            );
-            kills += 1;
-            left += left_behind(&directory).len();
-            temporary += temporary_files(&directory).len();
-            rerun_and_check(&directory, &what);
-            std::fs::remove_dir_all(&directory).unwrap();
-        }
-    }
+    kill_at_steps(
+        ("faults::crashes::child", spills),
+        &base,
+        (&steps, stride),
+        |directory, what| {
+            left += left_behind(directory).len();
+            temporary += temporary_files(directory).len();
+            rerun_and_check(directory, what);
+        },
+    );
     assert!(
         left > 50 / stride,
         "kills left only {left} files behind: the check sees too little"
@@ -150,7 +174,7 @@ fn kill_at_every_step(spills: bool) {
         temporary > 50 / stride,
         "{temporary} temporary files"
     );
-    println!("{kills} kills, nothing lost or doubled, {left} files left behind and removed");
+    println!("nothing lost or doubled, {left} files left behind and removed");
 }
 
 #[test]

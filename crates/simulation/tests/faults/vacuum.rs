@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use tidegate_engine::VacuumReport;
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
-use tidegate_simulation::faults::{Fault, FaultHook, Side};
+use tidegate_simulation::faults::{Fault, FaultHook};
 
-use crate::faults::crashes::{fault_of_this_child, killed};
+use crate::faults::crashes::{fault_of_this_child, kill_at_steps};
 use crate::faults::table::{FAULTED, TABLE, apply, copy, open, open_later, prepare, table_files};
 
 /// Runs in a child process of its own; does nothing without its variables.
@@ -60,27 +60,15 @@ fn a_kill_at_any_step_of_a_vacuum_loses_nothing_and_the_next_one_ends_it() {
     assert!(report.files >= 2 && report.log_files >= 3, "{report:?}");
     let left = check(&counted, "without a kill");
     let steps = hook.steps();
-    let mut kills = 0;
-    for (step, seen) in steps
-        .iter()
-        .enumerate()
-        .step_by(tidegate_simulation::tier::by_tier(3, 1))
-    {
-        let done = seen.is_done.then_some(Side::After);
-        for side in std::iter::once(Side::Before).chain(done) {
-            let what = format!("killed {side:?} step {step} ({seen:?})");
-            let directory = scratch.path().join("crash");
-            copy(&base, &directory);
-            assert!(
-                killed("faults::vacuum::child", &directory, (step, side), false),
-                "{what}: the child outlived it"
-            );
-            kills += 1;
-            check(&directory, &what);
-            vacuum(&directory, None);
-            assert_eq!(check(&directory, &what), left, "{what}");
-            std::fs::remove_dir_all(&directory).unwrap();
-        }
-    }
-    println!("{kills} kills");
+    let stride = tidegate_simulation::tier::by_tier(3, 1);
+    kill_at_steps(
+        ("faults::vacuum::child", false),
+        &base,
+        (&steps, stride),
+        |directory, what| {
+            check(directory, what);
+            vacuum(directory, None);
+            assert_eq!(check(directory, what), left, "{what}");
+        },
+    );
 }

@@ -20,7 +20,7 @@ async fn propose_until(group: &Group, number: usize, progress: &Progress) -> Vec
         let node = 1 + progress.proposed.fetch_add(1, Ordering::Relaxed);
         let fate = fate(&group.member(number).propose(grant(node)).await);
         match fate {
-            Fate::In(_) => drop(progress.decided.fetch_add(1, Ordering::Relaxed)),
+            Fate::In(_) | Fate::Refused => drop(progress.decided.fetch_add(1, Ordering::Relaxed)),
             // A member that is cut off answers at once; as long as it is, the others must not starve.
             Fate::Out | Fate::Unknown => Types::sleep(Duration::from_millis(20)).await,
         }
@@ -89,7 +89,7 @@ async fn proposals_during_changes_are_decided_once_or_unknown() {
                 );
                 known += 1;
             }
-            Fate::Out => assert_eq!(found, None, "grant {node} was said to be out"),
+            Fate::Out | Fate::Refused => assert_eq!(found, None, "grant {node} was said to be out"),
             Fate::Unknown => unknown += 1,
         }
     }

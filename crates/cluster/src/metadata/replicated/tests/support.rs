@@ -245,6 +245,10 @@ fn may_retry(error: &Error) -> bool {
 /// What is known of a proposal.
 pub(super) fn fate(proposed: &Result<Applied>) -> Fate {
     match proposed {
+        // A fast machine proposes more grants than the state holds.
+        Ok(applied) if matches!(applied.outcome, crate::metadata::Outcome::Refused(_)) => {
+            Fate::Refused
+        }
         Ok(applied) => Fate::In(applied.index),
         Err(error) if error.code() == Code::NotLeader => Fate::Out,
         Err(error) if error.code() == Code::OutcomeUnknown => Fate::Unknown,
@@ -255,6 +259,8 @@ pub(super) fn fate(proposed: &Result<Applied>) -> Fate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     In(u64),
+    /// Decided, but without effect.
+    Refused,
     Out,
     Unknown,
 }
