@@ -121,8 +121,11 @@ impl Reconciler {
                 actions.extend(warnings::of_batch(&current, &[warning], &[], now_ms)?);
             }
         }
-        let stored = resolved_spec(name, &current)?.spec;
-        warnings::follow_spec(&mut actions, Some((&current, &stored)), &spec, now_ms)?;
+        // The restore may be undoing another engine's commit that removed the spec.
+        let stored = resolved_spec(name, &current).ok().map(|own| own.spec);
+        if let Some(stored) = &stored {
+            warnings::follow_spec(&mut actions, Some((&current, stored)), &spec, now_ms)?;
+        }
         let count =
             |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;
         let files_added = count(|action| matches!(action, Action::Add(_)));
@@ -146,7 +149,7 @@ impl Reconciler {
             restored_version: version,
             files_added,
             files_removed,
-            spec_changed: !resolved_spec(name, &current).is_ok_and(|current| current.spec == spec),
+            spec_changed: stored != Some(spec),
         }))
     }
 }
