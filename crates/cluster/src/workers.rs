@@ -6,13 +6,29 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use tidegate_apply::job::CallError;
 use tidegate_apply::job::{Peer, Pool, Routing, ScanPools};
 use tidegate_apply::{BatchRole, CacheFit, ForeignWork, Integration, Manifest, TableRanges, Work};
 use tidegate_change::Result;
 use tidegate_delta::{Domain, TableRoot};
+use tidegate_query::keyed::Wanted;
 
-use crate::worker::LookupOrder;
+use crate::heads::Head;
+use crate::metadata::TableId;
+
+/// A lookup in one version of a table.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LookupOrder {
+    /// The table's id.
+    pub table: TableId,
+    /// Its location.
+    pub location: String,
+    /// The only version at which the worker may answer.
+    pub head: Head,
+    /// What is returned of each key.
+    pub wanted: Wanted,
+}
 
 /// How urgent a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

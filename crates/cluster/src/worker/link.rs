@@ -7,12 +7,10 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tidegate_apply::job::{CallError, Called, Capacity, Fetched, Order, Reply, Rows, Watcher};
-use tidegate_query::keyed::Wanted;
 
-use crate::heads::Head;
 use crate::links::LinkRecord;
-use crate::metadata::TableId;
 use crate::placement::Seat;
+use crate::workers::LookupOrder;
 
 /// The right to work on a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,19 +40,6 @@ impl Debug for Fetch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Fetch").finish_non_exhaustive()
     }
-}
-
-/// A lookup in one version of a table.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LookupOrder {
-    /// The table's id.
-    pub table: TableId,
-    /// Its location.
-    pub location: String,
-    /// The only version at which the worker may answer.
-    pub head: Head,
-    /// What is returned of each key.
-    pub wanted: Wanted,
 }
 
 /// A worker. Dropping a call cancels it.

@@ -43,8 +43,9 @@ use crate::metadata::{NodeId, TableId};
 use crate::placement::Seat;
 use crate::workers::Stores;
 
+pub use crate::workers::LookupOrder;
 pub use host::{CopyGate, ExportGate, Gates, ObjectGate, SourceGate};
-pub use link::{Fetch, LookupOrder, WorkToken, WorkerLink, WorkerLinks};
+pub use link::{Fetch, WorkToken, WorkerLink, WorkerLinks};
 
 /// How often a coordinator tells its workers to keep what they hold: several calls may be lost.
 pub const KEEP_EVERY: Duration = Duration::from_secs(120);

@@ -2,10 +2,26 @@
 
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec};
-use tidegate_engine::Embedded;
+use tidegate_engine::{Embedded, downgrade_warning};
 
+use crate::context::Context;
 use crate::outcome::Outcome;
 use crate::syntax::statement::TableDefinition;
+
+/// Warns if a statement has taken a table from Iceberg v3 back to v2.
+pub(crate) async fn warn_of_downgrade(
+    context: &Context,
+    table: &str,
+    before: &TableSpec,
+) -> Result<()> {
+    if before.is_iceberg_v3() {
+        let after = context.engine.host.reader().await?.resolved(table).await?;
+        if let Some(warning) = downgrade_warning(before, &after.spec) {
+            context.warnings.add_once(warning);
+        }
+    }
+    Ok(())
+}
 
 pub(crate) async fn alter_table(
     writer: &Embedded,

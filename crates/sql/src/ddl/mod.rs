@@ -11,10 +11,12 @@ use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, TableVersion};
 use tidegate_engine::access::Permission;
-use tidegate_engine::{Embedded, Reader, downgrade_warning};
+use tidegate_engine::{Embedded, Reader};
 
 use crate::catalog::spec::{columns_of, parse_spec, without_effect};
-use crate::catalog::{alter_table, change_spec, check_no_view, exists, warn_of_dependents};
+use crate::catalog::{
+    alter_table, change_spec, check_no_view, exists, warn_of_dependents, warn_of_downgrade,
+};
 use crate::context::Context;
 use crate::dml::{self, NewTable};
 use crate::error::invalid;
@@ -143,21 +145,6 @@ pub(crate) async fn manage(
         warn_of_downgrade(context, &table, &before.spec).await?;
     }
     Ok(outcome)
-}
-
-/// Warns if a statement has taken a table from Iceberg v3 back to v2.
-pub(crate) async fn warn_of_downgrade(
-    context: &Context,
-    table: &str,
-    before: &TableSpec,
-) -> Result<()> {
-    if before.is_iceberg_v3() {
-        let after = context.engine.host.reader().await?.resolved(table).await?;
-        if let Some(warning) = downgrade_warning(before, &after.spec) {
-            context.warnings.add_once(warning);
-        }
-    }
-    Ok(())
 }
 
 async fn run_command(

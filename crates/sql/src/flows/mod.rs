@@ -20,7 +20,7 @@ use tidegate_change::{
 use tidegate_engine::access::Permission;
 
 use crate::catalog::spec::without_effect;
-use crate::catalog::{alter_table, exists};
+use crate::catalog::{alter_table, exists, warn_of_downgrade};
 use crate::context::Context;
 use crate::outcome::{Outcome, expectation_notes};
 use crate::syntax::statement::{Flow, FlowKind, Name, TableDefinition, ViewDefinition};
@@ -65,7 +65,7 @@ pub(crate) async fn declare(
         )),
     }?;
     if let Some(before) = before {
-        crate::ddl::warn_of_downgrade(context, &table, &before.spec).await?;
+        warn_of_downgrade(context, &table, &before.spec).await?;
     }
     Ok(outcome.with_notes(notes))
 }

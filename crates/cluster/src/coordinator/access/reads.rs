@@ -24,7 +24,7 @@ use super::read_versions::ReadVersion;
 use crate::format::Feature;
 use crate::heads::Head;
 use crate::metadata::{TableId, TableState};
-use crate::worker::LookupOrder;
+use crate::workers::LookupOrder;
 use crate::workers::Workers;
 
 const WORKERS_ASKED_MAX: usize = 2;
