@@ -38,7 +38,7 @@ def test_a_mirror_moves_to_a_node_with_its_settings(db, cli, serve, eventually):
 
     node = serve(data="data")
     assert listed(node) == [("shop", "stopped")]
-    assert "mirror --endpoint" in node.fails("pipeline", "resume", "shop", code=None)
+    assert "mirror --endpoint" in node.run("pipeline", "resume", "shop").stdout
     node.env["PG_URL"] = db.url
     for _ in range(2):
         node.run(*MIRROR)

@@ -1,7 +1,7 @@
 """A table that a cluster of release 0.6.0 divided into key ranges opens and continues. Never regenerate it.
 
-`automatic` got the keys -600 to 599 at sequence 1, in 12 ranges. Sequence 5 then deleted every fourth key, and its three
-tombstone files record their key spans. `views` has the view state of that release.
+`automatic` got the keys -600 to 599 at sequence 1, in 12 ranges. Sequence 5 then deleted every fourth key, and its
+three tombstone files record their key spans. `views` has the view state of that release.
 """
 
 import tarfile

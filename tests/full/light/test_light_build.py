@@ -50,7 +50,7 @@ def test_a_directory_with_views_or_pipelines_is_only_read(cli, light, kind):
     light.run("demo")
     if kind == "view":
         cli.run("sql", "CREATE MATERIALIZED VIEW cities AS SELECT DISTINCT city FROM customers")
-        assert FULL_BUILD in light.run("table", "describe", "cities", code=None).stderr
+        assert light.json("table", "describe", "cities")["view"]["state"] == "current"
     else:
         cli.write("landing/events/1.jsonl", [{"id": 1}])
         spec = "{name: p, source: {path: landing, settle: 0s}, tables: [{mode: append}]}"
