@@ -144,3 +144,12 @@ def test_one_id_in_two_partitions_is_ordered_without_a_warning(cli, kafka):
     kafka.send("shop.a", [insert, delete], 1)
     once(cli, pipeline(cli, kafka.source()))
     assert (stored(cli), codes(cli)) == ([{"_id": 1.0}], [])
+
+
+def test_one_id_in_two_partitions_within_one_millisecond_warns(cli, kafka):
+    insert, delete, again = event("c", 1, ANN), event("d", 1), event("c", 1.0, {"_id": 1.0})
+    again[1]["ts_ms"] = delete[1]["ts_ms"]
+    kafka.send("shop.a", [again], 0)
+    kafka.send("shop.a", [insert, delete], 1)
+    once(cli, pipeline(cli, kafka.source()))
+    assert "MISORDERED" in codes(cli)

@@ -76,7 +76,10 @@ def test_every_kind_of_id_and_value(cli, serve, broker, mongo, stack, eventually
         session.with_transaction(in_one_transaction)
     for key in [1.0, Decimal128("1.00"), Int64(1), Decimal128("1.0")]:
         source.delete_one({"_id": 1})
+        # The spellings are in different partitions, which only the connector's milliseconds order.
+        converges(node, source, eventually)
         source.insert_one({"_id": key})
+        converges(node, source, eventually)
     source.replace_one({"_id": {"a": 1, "b": 2}}, {"_id": {"a": 1.0, "b": Int64(2)}, "replaced": True})
     source.delete_many({"_id": {"$in": [0.1, IDS[11], IDS[15]]}})
     converges(node, source, eventually)

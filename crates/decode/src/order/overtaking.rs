@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::deliveries::{Delivery, Digests};
+use super::deliveries::Delivery;
 use super::entry::LogEntry;
 use super::position::{Member, PositionKind};
 use crate::findings::FoundAt;
@@ -27,6 +27,9 @@ pub(super) struct DatedChange {
     key: u64,
     position: u64,
     date: [i64; 2],
+    /// Only for MongoDB, whose ids `1` and `1.0` are one key that can be in two partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partition: Option<i64>,
 }
 
 impl DatedChange {
@@ -40,15 +43,11 @@ impl DatedChange {
             (_, [Number(time), ..]) if entry.is_clock => [time, 0],
             _ => return None,
         };
-        // A MongoDB id with two spellings can be in two partitions, which are read in any order. Its dates are right then.
-        let key = match delivery.partition.filter(|_| entry.is_clock) {
-            Some(partition) => Digests::chain(delivery.digests.key, &partition.to_le_bytes()),
-            None => delivery.digests.key,
-        };
         Some(Self {
-            key,
+            key: delivery.digests.key,
             position: delivery.position,
             date,
+            partition: delivery.partition.filter(|_| entry.is_clock),
         })
     }
 }
@@ -56,8 +55,8 @@ impl DatedChange {
 /// The changes so far.
 #[derive(Debug, Default)]
 pub(super) struct Overtaking {
-    latest: HashMap<u64, [i64; 2]>,
-    seen: HashSet<(u64, u64)>,
+    latest: HashMap<u64, ([i64; 2], Option<i64>)>,
+    seen: HashSet<(u64, u64, Option<i64>)>,
 }
 
 impl Overtaking {
@@ -70,10 +69,22 @@ impl Overtaking {
     }
 
     /// Whether a change is dated before an earlier arrival of its key, and is not a repeat.
+    ///
+    /// Partitions are read in any order, so between two of them only an equal date is a problem: nothing orders it.
     pub(super) fn is_overtaken(&mut self, change: &DatedChange) -> bool {
-        let latest = self.latest.entry(change.key).or_insert(change.date);
-        *latest = change.date.max(*latest);
-        self.seen.insert((change.key, change.position)) && change.date < *latest
+        let own = (change.date, change.partition);
+        let latest = self.latest.entry(change.key).or_insert(own);
+        let (date, partition) = *latest;
+        if change.date > date {
+            *latest = own;
+        }
+        let may_lose = match change.partition == partition {
+            true => change.date < date,
+            false => change.date == date,
+        };
+        self.seen
+            .insert((change.key, change.position, change.partition))
+            && may_lose
     }
 }
 
