@@ -1,4 +1,4 @@
-# From the repository root: docker build -f deploy/docker/Dockerfile -t tidegate:0.6.0 .
+# From the repository root: docker build -f deploy/docker/Dockerfile -t tidegate:0.7.0 .
 FROM rust:1.95.0-bookworm AS build
 WORKDIR /src
 COPY . .
