@@ -183,6 +183,9 @@ class DatabaseScenario(Scenario):
         self.db = db
         self.is_mysql = "mysql" in db.source
         self.has_view = kind == "view"
+        self.reads_statements = self.is_mysql and kind in ("logged", "merged")
+        # Names that the mirror has yet to see. If they changed now, nothing in the source would show that they existed.
+        self.unseen_names = set()
         self.migrations = self.migrations + ["exchange_in_place"] * 2 * (self.is_mysql or self.has_view)
         self.tables = ["people_1", "people_2"] if kind == "merged" else ["people"]
         if kind == "merged":
@@ -207,6 +210,14 @@ class DatabaseScenario(Scenario):
                 f"CREATE VIEW shown AS SELECT id, name, n, {', '.join(self.columns)} FROM inner_view"
             )
         self.db.sql("; ".join(statement.format(t=table) for table in self.tables))
+
+    def pick(self, hidden):
+        names = [name for name in self.columns if self.columns[name] == hidden and name not in self.unseen_names]
+        return self.random.choice(names)
+
+    def sync(self):
+        super().sync()
+        self.unseen_names.clear()
 
     def alter(self, change):
         self.execute(f"ALTER TABLE {{t}} {change}")
@@ -238,7 +249,9 @@ class DatabaseScenario(Scenario):
         self.execute("; ".join(f"ALTER TABLE {{t}} {change}" for change in changes))
 
     def hidden_default(self):
-        name = self.random.choice(["email", "phone", "ssn"])
+        name = self.random.choice([name for name in ["email", "phone", "ssn"] if name not in self.unseen_names])
+        if not self.reads_statements:
+            self.unseen_names.add(name)
         if name in self.columns:
             self.rename_column(name, self.new_name())
         self.columns[name] = True
