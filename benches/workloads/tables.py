@@ -49,11 +49,11 @@ class Mirror:
         body = "UPDATE t1 SET column_0 = n WHERE id = 1; COMMIT; PERFORM pg_sleep(0.2);"
         self.server.sql(f"DO $$ BEGIN FOR n IN 1..{5 * seconds} LOOP {body} END LOOP; END $$", "shop")
 
-    def source_cpu_seconds(self) -> float:
-        """Of the mirror's open sessions."""
+    def session_cpu_seconds(self) -> dict[str, float]:
+        """The CPU time of each open session of the mirror, by its process id."""
         pids = self.server.sql("SELECT pid FROM pg_stat_activity WHERE application_name = 'tidegate'").split()
-        fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
-        return sum(int(own[11]) + int(own[12]) for own in fields) / os.sysconf("SC_CLK_TCK")
+        fields = {pid: Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids}
+        return {pid: (int(own[11]) + int(own[12])) / os.sysconf("SC_CLK_TCK") for pid, own in fields.items()}
 
     def check(self, versions: list[dict[str, Any]]) -> None:
         """Exits unless every table is listed, and a sample has all rows and the change."""
@@ -85,9 +85,11 @@ def measure(running: Node, mirror: Mirror, directory: Path, seconds: int) -> lis
     change = cpu(lambda: mirror.for_each_table("UPDATE t%s SET counter = 1 WHERE id = 1"), lambda: wait(running))
     mirror.check(wait(running))
     busy = cpu(lambda: mirror.change_one_table(seconds))
-    source = mirror.source_cpu_seconds()
+    sessions = mirror.session_cpu_seconds()
     idle = cpu(lambda: time.sleep(seconds))
-    shares = [100 * own / seconds for own in (busy, idle, mirror.source_cpu_seconds() - source)]
+    # A session that has ended meanwhile must not subtract the time of the earlier phases.
+    source = sum(used - sessions.get(pid, 0) for pid, used in mirror.session_cpu_seconds().items())
+    shares = [100 * own / seconds for own in (busy, idle, source)]
     return [1000 * copy / mirror.count, 1000 * change / mirror.count, *shares, running.memory_mib("VmHWM")]
 
 
