@@ -110,6 +110,9 @@ def test_a_concurrent_split_brings_no_boundary_back(table: Table) -> None:
         for number in range(3):
             added = [f"{number}-{item:03}" for item in range(100)]
             table.apply(added)
+            # An erasure that finds the boundary again rebuilds the index, which deletes all boundaries.
+            if not table.boundaries():
+                table.divide()
             key = table.boundaries()[-1]
             # The erasure may cancel it.
             split = pool.submit(table.cli.run, "optimize", "t", code=None)
