@@ -7,10 +7,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import pytest
 from confluent_kafka import Producer
 from pipeline_events import Database, events_applied, pipeline
-from test_real_kafka import Broker
 
 MIB = 1 << 20
 LIMIT = 512 * MIB
@@ -19,16 +17,6 @@ KAFKA_PIPELINES, PIPELINES = 8, 20
 SOURCE_BYTES = int(float(os.environ.get("BACKLOG_FACTOR", 10)) * LIMIT / PIPELINES)
 KEYS = 5_000
 RECORDS_PER_FILE = 500
-
-
-@pytest.fixture
-def broker(tmp_path_factory, free_port):
-    broker = Broker(tmp_path_factory.mktemp("kafka"), [free_port() for _ in range(3)])
-    try:
-        broker.start()
-        yield broker
-    finally:
-        broker.kill()
 
 
 def write_backlog(cli, broker, db):
