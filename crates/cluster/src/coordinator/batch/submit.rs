@@ -173,13 +173,10 @@ impl Coordinator {
                 .accept(request, self.writers.arrival(request.arrival))
                 .await?;
 
-            // A job releases the table's lock while it works on a branch, so a second lock excludes other batch jobs.
             let tables = BTreeSet::from([batch.id.clone()]);
             let mut writer = Writer::new(&self.writers, memory);
-            let _job = match self.writers.context.run() {
-                Some(_) => Some(self.writers.job_locks.of(&batch.id).lock_owned().await),
-                None => None,
-            };
+            let job_lock = writer.job_lock(&batch.id);
+            let _job = request.cancellation.guard(job_lock).await?;
             writer.add_table(&batch.id);
 
             let result = loop {

@@ -1,20 +1,21 @@
 //! A batch job whose table is written and compacted while it runs, with real merges.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use async_trait::async_trait;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
 use tidegate_apply::job::Activity;
 use tidegate_apply::{BatchRole, Manifest, Work};
 use tidegate_change::spec::TableSpec;
-use tidegate_change::{BatchResult, Digest, Result, TableVersion, WarningCode};
+use tidegate_change::{BatchResult, Code, Digest, Result, TableVersion, WarningCode};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 
 use super::overlapping_jobs::counts;
 use super::races::lake;
 use super::support::{Lake, TABLE, parts, request};
+use super::turns::TrackedShare;
 use crate::coordinator::log::branches;
 use crate::metadata::{JobRequest, JobType, Passable};
 use crate::{Coordinator, CoordinatorOptions, JobRun, Workers, WriterContext};
@@ -154,6 +155,39 @@ async fn a_job_runs_once_and_replays_a_compacted_stream_in_one_merge() {
         None
     );
     assert_eq!(counts(&scene.lake).await, (24, 0, 0));
+}
+
+#[tokio::test]
+async fn a_job_waits_for_a_compaction_without_memory_and_can_be_cancelled() {
+    let scene = Scene::new("").await;
+    scene.workers.resume.close();
+    let (id, _) = scene.owner.cluster.table_named(TABLE).await.unwrap();
+    let run = scene.submit_job("job").await;
+    let owner = scene.owner.with_context(WriterContext::of_job(run));
+
+    for is_cancelled in [true, false] {
+        let mut compaction = scene.owner.compactor.between_batch_jobs(&id).await;
+        let share = TrackedShare(AtomicBool::new(true));
+        let batch = request("job", &events(5..15, 2));
+        let end_wait = async {
+            while share.0.load(Ordering::SeqCst) {
+                tokio::task::yield_now().await;
+            }
+            if is_cancelled {
+                batch.cancellation.cancel();
+            } else {
+                compaction.take();
+            }
+        };
+        let (result, ()) = tokio::join!(owner.submit_within(&batch, &share), end_wait);
+
+        if is_cancelled {
+            assert_eq!(result.unwrap_err().code(), Code::Cancelled);
+        } else {
+            assert_eq!(result.unwrap().counters.inserted, 5);
+            assert!(share.0.load(Ordering::SeqCst));
+        }
+    }
 }
 
 #[tokio::test]

@@ -33,6 +33,7 @@ use tidegate_change::{Code, Error, Kind, Result};
 use tokio::sync::OwnedMutexGuard;
 
 use super::WriterQueue;
+use crate::coordinator::access::locks::TableLocks;
 use crate::coordinator::writers::TRIES_MAX;
 use crate::format::Feature;
 use crate::metadata::{
@@ -130,16 +131,29 @@ impl<'a> Writer<'a> {
 
     /// Takes the lock of a table. Callers lock tables by ascending id, and before the first turn.
     pub(crate) async fn lock(&mut self, table: &TableId) -> Result<()> {
-        let locks = &self.queue.locks;
-        let guard = match locks.of(table).try_lock_owned() {
-            Ok(guard) => guard,
-            Err(_) => {
-                self.without_memory(async { Ok(locks.of(table).lock_owned().await) })
-                    .await?
-            }
-        };
+        let guard = self.take_lock(&self.queue.locks, table).await?;
         self.locks.insert(table.clone(), Some(guard));
         Ok(())
+    }
+
+    /// Takes the job lock of a table if this writer is a job. Callers take it before the table's lock.
+    ///
+    /// A job releases the table's lock while it works on a branch, so this second lock excludes other batch jobs, a long
+    /// compaction and a drop.
+    pub(crate) async fn job_lock(&self, table: &TableId) -> Result<Option<OwnedMutexGuard<()>>> {
+        if self.queue.context.run().is_none() {
+            return Ok(None);
+        }
+        self.take_lock(&self.queue.job_locks, table).await.map(Some)
+    }
+
+    /// Takes one of `locks`. The writer keeps its memory only if the lock is free.
+    async fn take_lock(&self, locks: &TableLocks, table: &TableId) -> Result<OwnedMutexGuard<()>> {
+        if let Ok(guard) = locks.of(table).try_lock_owned() {
+            return Ok(guard);
+        }
+        self.without_memory(async { Ok(locks.of(table).lock_owned().await) })
+            .await
     }
 
     /// Releases the turn and the locks until the next try. The reservation remains.
