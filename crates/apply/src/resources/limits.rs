@@ -16,9 +16,9 @@
 //!
 //! The fractions add up to more than the whole, because the stages reach their peaks at different times.
 //!
-//! Invariant: every limit depends only on the configured memory and the number of threads, and never on the size of the
-//! batch or the table. Memory is therefore bounded by configuration (invariant 7 of the architecture), although the
-//! sizes are estimates.
+//! Invariant: every limit depends only on `memory_bytes` and the number of threads. Admission grants a batch a small or
+//! a large share as its `memory_bytes`, and configuration determines both. Memory is therefore bounded for any size of
+//! the batch or the table (invariant 7 of the architecture), although the sizes are estimates.
 
 use std::path::PathBuf;
 

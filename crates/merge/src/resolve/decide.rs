@@ -31,6 +31,10 @@
 //! leaf. Order, batching and repetition therefore do not change it, apart from the exceptions that the rules list. SCD
 //! type 0 and insert-only tables keep the first upsert instead.
 //!
+//! SCD type 2 tables use `crate::history` instead, which inserts a late event into the key's history. After upserts at
+//! 10 and 30, a late delete at 20 gives the versions `[10, 20)` and `[30, open)`. After a delete at 40, a late upsert
+//! at 35 with new values ends the second version at 35, and adds `[35, 40)`.
+//!
 //! This module moves no values. A `u32` sequence is a position in the pool of sequences, a `u32` source identifies an
 //! event or a stored row, and `NONE` ranks below every sequence. `output` later gathers the values from those sources.
 
@@ -51,7 +55,7 @@ pub(super) enum Fate {
     /// The key has no row before or after the batch. If it has a tombstone, that remains.
     Nothing,
     /// The stored row remains and is not rewritten, because the events are older or cannot replace it (R-0, R-I1). A
-    /// late delete may still raise its floor.
+    /// late delete may still raise its floor, which is then stored in a small file beside the row's data file.
     Stays,
     /// The key has a row after the batch, which may be identical to the stored row.
     Live,

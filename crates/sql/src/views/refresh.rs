@@ -10,7 +10,7 @@
 //! recorded     chosen       result
 //! orders v7    orders v7    "no new input", without planning the query
 //! orders v7    orders v9    the query is planned at v9, and the commit records v9
-//! orders v7    orders v9    another node commits v10 first: the retry finds that its work is done, and commits nothing
+//! orders v7    orders v9    another node first refreshes the view at orders v10, so the retry commits nothing
 //! ```
 //!
 //! `run` retries an attempt for two reasons: a commit conflict, or a value that has outgrown the type of its column

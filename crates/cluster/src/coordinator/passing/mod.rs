@@ -3,8 +3,8 @@
 //! A backfill can run for hours, and the stream of the same table should not stop for that long. But order can matter,
 //! for example in a tie, so the stream's batches cannot simply be applied first. Instead, the job works on a *branch*,
 //! a private version of the table that no reader sees. A later batch *passes* the job: it commits to the table as
-//! usual, and also stores an encrypted copy of its input. The job replays that input on its branch, after its own
-//! events.
+//! usual, and also stores a copy of its input, which is encrypted because it may hold masked or erased values. The job
+//! replays that input on its branch, after its own events.
 //!
 //! ```text
 //! table                                   branch of the job
@@ -18,13 +18,22 @@
 //! A batch waits for the job instead if it exceeds `PASSING_BYTES_MAX`, is a snapshot, a statement or a job, truncates
 //! the table, changes columns, or shares a numbered source or a source partition with the job. It also waits if the job
 //! is a snapshot, a column change or an erasure, if an earlier writer is waiting, or if the table's spec allows no
-//! branch. A job that cannot replay a commit restarts and holds the table. It then applies last, and warns with
-//! `REORDERED` if that can affect the rows.
+//! branch. A branch requires `mode: cdc`, SCD type 1 or 2, and a `change_data_feed` other than `true`.
 //!
 //! `Passage` classifies a writer by the jobs that it may pass, and `Clearance` is the resulting decision for one try.
 //! If arrival order affects more than ties, as with a CDC format or `tombstone_retention`, a batch passes only if a
-//! single batch job is ahead of it. Where order cannot matter, a batch that is not replayed may still commit between two
-//! jobs, while neither works on a branch.
+//! single batch job is ahead of it: a second job would need a version that has the first job but not the batch, and no
+//! such version exists. Where order cannot matter, a batch that is not replayed may still commit between two jobs, while
+//! neither works on a branch.
+//!
+//! The result can differ from the order of submission if a job meets a commit that it cannot replay:
+//!
+//! - If the job finds that commit before its branch starts, as a second job finds the commit of the first, it starts
+//!   from the latest version. If order decides only ties, and the commit is a batch or a compaction, the job then
+//!   replays the passing batches, so that they win their ties again. Otherwise it applies after them.
+//! - If the job finds that commit while it works on its branch, it restarts, holds the table, and applies last.
+//!
+//! A job that applies after the batches that passed it warns with `REORDERED` if that can affect the rows.
 //!
 //! Invariant: a job commits its branch only after it has examined every version since the branch began, and its
 //! `Prepare` expects the last of them, so it cannot overwrite a batch. The waits of

@@ -1,6 +1,10 @@
 //! Plans the compaction of a table that is divided into key ranges. Planning is pure: it reads only the metadata of
 //! files.
 //!
+//! This planner gets the files that the rules for `cluster_by` and for small partitions have left. It does not run if a
+//! job of the key index must run alone. An undivided table and a full rewrite use `partition_groups` in the parent
+//! module instead, which applies the selection of step 1 to whole partitions, without tiers.
+//!
 //! Each worker owns a *share* of consecutive key ranges, and caches their index and files. Merging files by size alone
 //! would mix the keys of all workers, and rewrite large files to absorb small ones. Within a partition, files are
 //! therefore assigned to *tiers*, and are merged only with files of the same tier:
@@ -13,9 +17,11 @@
 //! A plan is made in three steps:
 //!
 //! 1. Each tier selects its due files: those of a crowded size class (see `size_classes`), and the *dying* files, whose
-//!    fraction of dead rows has reached a threshold (see `dead_rows`). Dead rows are those that a deletion vector
-//!    hides. In a regular job, dying files are due only if they have 100,000 dead rows in the partition together.
-//! 2. A share without due files may instead select files whose key ranges overlap too much.
+//!    fraction of dead rows has reached a threshold between 2% and 30% (see `dead_rows`). Dead rows are those that a
+//!    deletion vector hides. In a regular job, dying files are due only if they have 100,000 dead rows in the partition
+//!    together. They take along smaller files below 64 MiB whose keys overlap theirs, up to their own total size.
+//! 2. A share without due files may instead select files whose key ranges overlap too much. Short jobs and tables with
+//!    `cluster_by` skip this step.
 //! 3. The job admits these candidates while they fit its memory, and each becomes a group of files that are merged.
 //!
 //! For example, share 0 has the ranges 0 and 1, and share 1 has the ranges 2 and 3:
@@ -318,9 +324,10 @@ impl SharePlanner {
         groups
     }
 
-    /// Returns whether the job may run for long, so that only memory limits its size.
+    /// Returns whether the job may run for long. It then gets more memory for row positions, and so takes more rows.
     ///
     /// A batch may have to wait for any other kind of job, so `rows_max` also limits the duration of those.
+    /// `SHARE_ROWS_MAX` applies to every job.
     fn is_long(&self) -> bool {
         self.bounds.workers > 1 && self.scope != CompactionScope::Young
     }
@@ -346,6 +353,7 @@ impl SharePlanner {
     fn memory_max(&self) -> u64 {
         let row_bytes = if self.is_long() { 12 } else { 4 };
         let bytes = self.bounds.rows_max.saturating_mul(row_bytes);
+        // A row takes at least half a byte, so this limit keeps the job within `JOB_ROWS_MAX` rows.
         bytes.min(JOB_ROWS_MAX / 2)
     }
 

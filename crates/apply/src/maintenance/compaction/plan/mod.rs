@@ -3,7 +3,11 @@
 //! Files of one partition are merged when many are of one size, as in any log-structured tree, so that a row
 //! is rewritten a few times in its life. `dead_rows` decides when a file is rewritten for its dead rows.
 //!
-//! Two rules choose their files first: `small_files` in a partitioned table, and `by_column` in one with `cluster_by`.
+//! [`plan`] first considers the key index, whose job may have to run without any file. Two rules then choose their
+//! files: `by_column` in a table with `cluster_by`, and otherwise `small_files` in a partitioned table. The remaining
+//! files go to `by_share` if the table is divided into key ranges and the job is not a full rewrite, and otherwise to
+//! `partition_groups`. Both select files with `data_files::choose`: the first for each tier, the second for each
+//! partition.
 
 mod by_column;
 mod by_share;

@@ -4,8 +4,9 @@
 //! the large file's rows again and again. Compaction therefore waits until one size class is *crowded*, which means
 //! that it has `files_due` files (16 by default). It then merges that class and all classes of smaller files.
 //!
-//! The files of one attempt, and large files with disjoint keys, count as fewer (see `crowd`). For example, with a target
-//! size of 512 MiB, and with overlapping files from different batches:
+//! The files of one attempt count as fewer (see `crowd`), and `data_files::joined_attempts` treats large files with
+//! disjoint keys as one attempt. For example, with a target size of 512 MiB, and with overlapping files from different
+//! batches:
 //!
 //! ```text
 //! class   file size           files
@@ -17,7 +18,7 @@
 //! ```
 //!
 //! A regular job (`Due`) merges the 41 files of classes 2 to 4. A short job (`Young`) merges only the 20 files of class
-//! 4. A requested job, such as `optimize`, merges classes 1 to 4.
+//! 4. A requested job, such as `optimize`, merges classes 1 to 4 as soon as they have two files together.
 //!
 //! Invariant: this rule selects a file for an automatic job only if its class, or a class of larger files, is crowded. A
 //! row is therefore rewritten only a few times on its way into a large file. In a partitioned table, `small_files`
