@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
 use tidegate_apply::job::Activity;
 use tidegate_apply::{BatchRole, Manifest, Work};
@@ -15,7 +16,7 @@ use tokio::task::JoinHandle;
 use super::overlapping_jobs::counts;
 use super::races::lake;
 use super::support::{Lake, TABLE, parts, request};
-use super::turns::TrackedShare;
+use crate::coordinator::MemoryShare;
 use crate::coordinator::log::branches;
 use crate::metadata::{JobRequest, JobType, Passable};
 use crate::{Coordinator, CoordinatorOptions, JobRun, Workers, WriterContext};
@@ -157,37 +158,84 @@ async fn a_job_runs_once_and_replays_a_compacted_stream_in_one_merge() {
     assert_eq!(counts(&scene.lake).await, (24, 0, 0));
 }
 
+/// Memory that another table takes once it is released, until `other_table` is closed.
+struct ContendedShare {
+    is_held: AtomicBool,
+    released: Notify,
+    requested: Notify,
+    other_table: Semaphore,
+}
+
+impl ContendedShare {
+    fn new() -> Self {
+        Self {
+            is_held: AtomicBool::new(true),
+            released: Notify::new(),
+            requested: Notify::new(),
+            other_table: Semaphore::new(0),
+        }
+    }
+}
+
+impl MemoryShare for ContendedShare {
+    fn acquire(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async {
+            if !self.is_held.load(Ordering::SeqCst) {
+                self.requested.notify_one();
+                self.other_table.acquire().await.unwrap_err();
+                self.is_held.store(true, Ordering::SeqCst);
+            }
+            Ok(1 << 28)
+        })
+    }
+
+    fn release(&self) {
+        self.is_held.store(false, Ordering::SeqCst);
+        self.released.notify_one();
+    }
+}
+
 #[tokio::test]
 async fn a_job_waits_for_a_compaction_without_memory_and_can_be_cancelled() {
+    let scene = Scene::new("").await;
+    let (id, _) = scene.owner.cluster.table_named(TABLE).await.unwrap();
+    let run = scene.submit_job("job").await;
+    let owner = scene.owner.with_context(WriterContext::of_job(run));
+    let _compaction = scene.owner.compactor.between_batch_jobs(&id).await;
+
+    let share = ContendedShare::new();
+    let batch = request("job", &events(5..15, 2));
+    let cancel = async {
+        share.released.notified().await;
+        batch.cancellation.cancel();
+    };
+    let (result, ()) = tokio::join!(owner.submit_within(&batch, &share), cancel);
+    assert_eq!(result.unwrap_err().code(), Code::Cancelled);
+}
+
+#[tokio::test]
+async fn the_stream_continues_while_a_job_waits_for_the_memory_that_it_released() {
     let scene = Scene::new("").await;
     scene.workers.resume.close();
     let (id, _) = scene.owner.cluster.table_named(TABLE).await.unwrap();
     let run = scene.submit_job("job").await;
     let owner = scene.owner.with_context(WriterContext::of_job(run));
+    let compaction = scene.owner.compactor.between_batch_jobs(&id).await;
 
-    for is_cancelled in [true, false] {
-        let mut compaction = scene.owner.compactor.between_batch_jobs(&id).await;
-        let share = TrackedShare(AtomicBool::new(true));
-        let batch = request("job", &events(5..15, 2));
-        let end_wait = async {
-            while share.0.load(Ordering::SeqCst) {
-                tokio::task::yield_now().await;
-            }
-            if is_cancelled {
-                batch.cancellation.cancel();
-            } else {
-                compaction.take();
-            }
-        };
-        let (result, ()) = tokio::join!(owner.submit_within(&batch, &share), end_wait);
-
-        if is_cancelled {
-            assert_eq!(result.unwrap_err().code(), Code::Cancelled);
-        } else {
-            assert_eq!(result.unwrap().counters.inserted, 5);
-            assert!(share.0.load(Ordering::SeqCst));
-        }
-    }
+    let share = ContendedShare::new();
+    let batch = request("job", &events(5..15, 2));
+    let stream = async {
+        share.released.notified().await;
+        drop(compaction);
+        share.requested.notified().await;
+        let small = request("small", &events(20..21, 3));
+        let passed = scene.owner.submit(&small).await.unwrap();
+        share.other_table.close();
+        passed.version
+    };
+    let (result, passed) = tokio::join!(owner.submit_within(&batch, &share), stream);
+    assert_eq!(result.unwrap().version, passed.next());
+    assert_eq!(counts(&scene.lake).await, (16, 0, 0));
 }
 
 #[tokio::test]

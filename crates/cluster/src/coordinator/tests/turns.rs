@@ -39,7 +39,7 @@ async fn has_turns(lake: &Lake, count: usize) {
 }
 
 #[derive(Default)]
-pub(super) struct TrackedShare(pub(super) AtomicBool);
+struct TrackedShare(AtomicBool);
 
 impl MemoryShare for TrackedShare {
     fn acquire(&self) -> BoxFuture<'_, Result<u64>> {

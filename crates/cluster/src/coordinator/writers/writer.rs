@@ -144,7 +144,12 @@ impl<'a> Writer<'a> {
         if self.queue.context.run().is_none() {
             return Ok(None);
         }
-        self.take_lock(&self.queue.job_locks, table).await.map(Some)
+        let guard = self.take_lock(&self.queue.job_locks, table).await?;
+
+        // Another table's job may have taken the released memory for hours. This job waits for it before it takes the
+        // table's lock, so that the stream continues meanwhile.
+        self.memory.acquire().await?;
+        Ok(Some(guard))
     }
 
     /// Takes one of `locks`. The writer keeps its memory only if the lock is free.
