@@ -109,13 +109,20 @@ pub struct RangeCounts {
     pub restores: u64,
 }
 
+/// A compaction that has written its files, and whose commit the driver delays.
+#[derive(Debug)]
+struct HeldJob {
+    job: CompactionJob,
+    scope: CompactionScope,
+}
+
 /// A table in a directory.
 #[derive(Debug)]
 pub struct EmbeddedDriver {
     directory: TempDir,
     embedded: Option<Embedded>,
     /// Compactions whose commits are still to come.
-    jobs: Vec<CompactionJob>,
+    jobs: Vec<HeldJob>,
     clock: Arc<SetClock>,
     history: Scenario,
     /// Knows the visible columns; its rows are not looked at.
@@ -351,7 +358,7 @@ impl EmbeddedDriver {
         match job {
             Some(job) if self.dice.percent(30) => self.finish_compaction(job),
             job => {
-                self.jobs.extend(job);
+                self.jobs.extend(job.map(|job| HeldJob { job, scope }));
                 Ok(())
             }
         }
@@ -359,10 +366,19 @@ impl EmbeddedDriver {
 
     /// Ends some of the jobs that run, in any order.
     fn finish_compactions(&mut self) -> Result<(), String> {
-        for job in std::mem::take(&mut self.jobs).into_iter().rev() {
+        for held in std::mem::take(&mut self.jobs).into_iter().rev() {
             match self.dice.percent(50) {
-                true => self.finish_compaction(job)?,
-                false => self.jobs.push(job),
+                true => self.finish_compaction(held.job)?,
+                false => self.jobs.push(held),
+            }
+        }
+
+        // Once the long job has ended, the next batch may start another. With key ranges, that job waits for the short
+        // one, which this driver could not finish because it waits for the batch.
+        let is_short = |held: &HeldJob| held.scope == CompactionScope::Young;
+        if self.keys_per_range.is_some() && self.jobs.iter().all(is_short) {
+            for held in std::mem::take(&mut self.jobs) {
+                self.finish_compaction(held.job)?;
             }
         }
         Ok(())
