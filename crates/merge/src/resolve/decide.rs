@@ -55,7 +55,7 @@ pub(super) enum Fate {
     /// The key has no row before or after the batch. If it has a tombstone, that remains.
     Nothing,
     /// The stored row remains and is not rewritten, because the events are older or cannot replace it (R-0, R-I1). A
-    /// late delete may still raise its floor, which is then stored in a small file beside the row's data file.
+    /// late delete may still raise its floor, which is then stored in a separate file that the `add` action names.
     Stays,
     /// The key has a row after the batch, which may be identical to the stored row.
     Live,
@@ -199,7 +199,8 @@ impl Decider<'_> {
         own: StoredRef,
     ) -> KeyOutcome {
         // The lookup may already have found that all events are older than the stored row, and change none of its
-        // values. The row then stays, and a late delete above its floor (`Raised`) only becomes the new floor.
+        // values. The row then stays, and a late delete above its floor (`Raised`) only becomes the new floor. The
+        // lookup never decides this for a partially updated row, whose leaves have sequences of their own.
         let row = match own {
             StoredRef::Newer => return KeyOutcome::of(Fate::Stays),
             StoredRef::Raised => {

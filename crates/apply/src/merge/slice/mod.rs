@@ -16,7 +16,7 @@
 //!
 //! Invariant: all events of a key are in the same slice, and all slices read the same table version. The rows of the
 //! table therefore do not depend on how a batch is sliced, or on the order in which its slices run. If the events of
-//! one key exceed memory, `hot_keys` first reduces them, piece by piece, to those that can still matter.
+//! one key exceed memory, `hot_keys` processes them piece by piece.
 //!
 //! The parts of this module are:
 //!

@@ -26,11 +26,13 @@
 //! such version exists. Where order cannot matter, a batch that is not replayed may still commit between two jobs, while
 //! neither works on a branch.
 //!
-//! The result can differ from the order of submission if a job meets a commit that it cannot replay:
+//! The result can differ from the order of submission if a batch has passed a job, and a later commit cannot be
+//! replayed, such as another job's. A compaction normally needs no replay, and never restarts a job (see
+//! `BranchPlan::add` for the exception before a branch starts).
 //!
 //! - If the job finds that commit before its branch starts, as a second job finds the commit of the first, it starts
-//!   from the latest version. If order decides only ties, and the commit is a batch or a compaction, the job then
-//!   replays the passing batches, so that they win their ties again. Otherwise it applies after them.
+//!   from the latest version. If order decides only ties, and the commit is a batch, the job then replays the passing
+//!   batches, so that they win their ties again. Otherwise it applies after them.
 //! - If the job finds that commit while it works on its branch, it restarts, holds the table, and applies last.
 //!
 //! A job that applies after the batches that passed it warns with `REORDERED` if that can affect the rows.

@@ -2,8 +2,9 @@
 //! files.
 //!
 //! This planner gets the files that the rules for `cluster_by` and for small partitions have left. It does not run if a
-//! job of the key index must run alone. An undivided table and a full rewrite use `partition_groups` in the parent
-//! module instead, which applies the selection of step 1 to whole partitions, without tiers.
+//! job of the key index must run alone. An undivided table uses `partition_groups` in the parent module instead, which
+//! applies the selection of step 1 to whole partitions, without tiers. A full rewrite also goes there, and selects every
+//! file that it has not yet rewritten.
 //!
 //! Each worker owns a *share* of consecutive key ranges, and caches their index and files. Merging files by size alone
 //! would mix the keys of all workers, and rewrite large files to absorb small ones. Within a partition, files are
@@ -19,7 +20,8 @@
 //! 1. Each tier selects its due files: those of a crowded size class (see `size_classes`), and the *dying* files, whose
 //!    fraction of dead rows has reached a threshold between 2% and 30% (see `dead_rows`). Dead rows are those that a
 //!    deletion vector hides. In a regular job, dying files are due only if they have 100,000 dead rows in the partition
-//!    together. They take along smaller files below 64 MiB whose keys overlap theirs, up to their own total size.
+//!    together. They take along smaller files below 64 MiB whose keys overlap theirs, up to their own total size. A
+//!    short job selects no dying files.
 //! 2. A share without due files may instead select files whose key ranges overlap too much. Short jobs and tables with
 //!    `cluster_by` skip this step.
 //! 3. The job admits these candidates while they fit its memory, and each becomes a group of files that are merged.
