@@ -367,9 +367,10 @@ impl EmbeddedDriver {
     /// Ends some of the jobs that run, in any order.
     fn finish_compactions(&mut self) -> Result<(), String> {
         for held in std::mem::take(&mut self.jobs).into_iter().rev() {
-            match self.dice.percent(50) {
-                true => self.finish_compaction(held.job)?,
-                false => self.jobs.push(held),
+            if self.dice.percent(50) {
+                self.finish_compaction(held.job)?;
+            } else {
+                self.jobs.push(held);
             }
         }
 
