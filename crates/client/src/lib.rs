@@ -41,8 +41,6 @@ pub use keys::{GetRowsOptions, KeyRows};
 pub use options::{ClientOptions, TlsOptions};
 pub use put::{SentFile, SentInput};
 pub use rows::BatchStream;
-#[cfg(feature = "arrow-59")]
-pub use rows::arrow_59::{RowStream, SqlResult};
 pub use sql::SqlOutput;
 pub use tables::{TablePage, VersionPage};
 pub use tidegate_change::{ReadConsistency, WarningCode};

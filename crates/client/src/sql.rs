@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
-use arrow_flight::FlightData;
 use futures::StreamExt;
 use tidegate_change::Result;
 use tidegate_rpc::flight::to_json;
 use tidegate_rpc::sql::{MESSAGE, SESSION, SqlTicket};
-use tonic::Streaming;
 
 use crate::client::Client;
 use crate::repeat::Repeat;
@@ -31,7 +29,13 @@ impl Client {
     /// # Errors
     /// The error of the first statement that fails; errors of a running query come with its rows.
     pub async fn run_sql(&self, ticket: &SqlTicket) -> Result<SqlOutput> {
-        let mut rows = self.decode(self.sql_frames(ticket).await?).await?;
+        let repeat = if ticket.id.is_some() {
+            Repeat::Always
+        } else {
+            Repeat::WhenNotDone
+        };
+        let mut rows = self.fetch(&to_json("a ticket", ticket)?, repeat).await?;
+
         let mut metadata = std::mem::take(&mut Arc::make_mut(&mut rows.schema).metadata);
         let schema = Arc::clone(&rows.schema);
         let without_metadata = move |batch: Result<RecordBatch>| {
@@ -46,14 +50,5 @@ impl Client {
             message: metadata.remove(MESSAGE),
             session: metadata.remove(SESSION),
         })
-    }
-
-    pub(crate) async fn sql_frames(&self, ticket: &SqlTicket) -> Result<Streaming<FlightData>> {
-        let repeat = if ticket.id.is_some() {
-            Repeat::Always
-        } else {
-            Repeat::WhenNotDone
-        };
-        self.frames(&to_json("a ticket", ticket)?, repeat).await
     }
 }

@@ -7,12 +7,13 @@ use serde_json::Value;
 use tidegate_tests::workspace;
 
 /// Crates whose types cross crate borders: a second version would not fit.
-const SINGLE: [&str; 11] = [
+const SINGLE: [&str; 12] = [
     "arrow",
     "arrow-array",
     "arrow-schema",
     "parquet",
     "object_store",
+    "reqwest",
     "tonic",
     "prost",
     "rustls",
@@ -22,7 +23,7 @@ const SINGLE: [&str; 11] = [
 ];
 
 /// Second versions that the dependencies bring and that no choice of ours avoids, with the reason.
-const SEVERAL: [(&str, &str); 25] = [
+const SEVERAL: [(&str, &str); 24] = [
     ("block-buffer", "follows digest"),
     ("crypto-common", "follows digest"),
     ("digest", "follows md-5 and sha2"),
@@ -45,10 +46,6 @@ const SEVERAL: [(&str, &str); 25] = [
     ("rand", "object_store and proptest differ"),
     ("rand_chacha", "follows rand"),
     ("rand_core", "follows rand"),
-    (
-        "reqwest",
-        "object_store is on 0.13, our own clients on 0.12",
-    ),
     ("syn", "macros move one by one"),
     ("unicode-width", "protox's miette is on 0.1"),
 ];
@@ -87,7 +84,7 @@ fn text<'a>(package: &'a Value, field: &str) -> &'a str {
 
 #[test]
 fn no_second_version_comes_in_unnoticed() -> Result<()> {
-    // The default members are the binary and the tests' libraries. Only the Rust client's own users build Arrow 59.
+    // The default members are the binary and the tests' libraries.
     let built = workspace::built_features(&["--edges=normal,build"])?;
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for package in &built {

@@ -16,7 +16,6 @@ mod invalid_sources;
 mod memory;
 mod object_stores;
 mod readme;
-mod released_clients;
 mod splitting;
 mod structure;
 mod upkeep;

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::client::HttpClient;
-use reqwest_13::Url;
-use reqwest_13::redirect::Policy;
+use reqwest::Url;
 use tidegate_change::{Code, Error, Result};
 use tidegate_iceberg::{Api, Catalog, CatalogKind, Glue, IcebergRest, Login, Secret, Unity};
 
-use super::{RemoteStores, tls};
+use super::{RemoteStores, http_client_builder};
 use crate::config::{CatalogServer, SecretPlace, is_loopback_host};
 
 /// A command waits for its publication, so a silent catalog must not keep it long.
@@ -20,12 +19,10 @@ fn invalid(message: String) -> Error {
 }
 
 fn client() -> Result<HttpClient> {
-    // A redirect would send the OAuth secret in a request's body to another server.
-    let mut builder = reqwest_13::Client::builder().redirect(Policy::none());
-    if tls::client_setting().is_some() {
-        builder = builder.tls_certs_only([]);
-    }
-    let client = builder.timeout(TIMEOUT).build().map(HttpClient::new);
+    let client = http_client_builder()
+        .timeout(TIMEOUT)
+        .build()
+        .map(HttpClient::new);
     client.map_err(|e| Error::internal("failed to create an HTTP client").with_source(e))
 }
 

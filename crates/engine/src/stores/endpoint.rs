@@ -1,6 +1,6 @@
 //! Derives the URL that a store's client talks to.
 
-use reqwest_13::Url;
+use reqwest::Url;
 
 /// The URL of a bucket under virtual-hosted addressing; `object_store` uses it as it is. `None` for an invalid URL.
 pub(super) fn virtual_hosted(endpoint: &str, bucket: &str) -> Option<String> {

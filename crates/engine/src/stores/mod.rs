@@ -33,6 +33,7 @@ pub use objects::ListedObject;
 pub(crate) use objects::objects_at;
 pub use presign::Presigning;
 pub use remote::RemoteStores;
+pub use tls::http_client_builder;
 
 /// Commands log the warnings of this target too.
 const LOG_TARGET: &str = "tidegate::store";

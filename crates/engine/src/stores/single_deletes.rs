@@ -9,8 +9,8 @@ use object_store::client::{
 };
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ClientOptions, Error, Result};
-use reqwest_13::header::CONTENT_LENGTH;
-use reqwest_13::{Method, StatusCode, Url};
+use reqwest::header::CONTENT_LENGTH;
+use reqwest::{Method, StatusCode, Url};
 
 use crate::runtime::{pause, within};
 

@@ -8,7 +8,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
 };
-use reqwest_13::{Method, StatusCode};
+use reqwest::{Method, StatusCode};
 
 use super::aws::BucketRegion;
 use super::{LOG_TARGET, keys};

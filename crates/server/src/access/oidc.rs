@@ -11,6 +11,7 @@ use tidegate_change::{Clock, Code, Error, Result};
 use tidegate_engine::access::Principal;
 use tidegate_engine::monitoring::metrics;
 use tidegate_engine::runtime::pause;
+use tidegate_engine::stores::http_client_builder;
 use tidegate_rpc::status::causes_of;
 
 use super::jwt::{self, rejected};
@@ -43,14 +44,11 @@ impl Provider {
     pub(super) fn new(config: Oidc, clock: Arc<dyn Clock>) -> Result<Self> {
         let invalid =
             |e| Error::new(Code::InvalidArgument, "auth.oidc: invalid TLS settings").with_source(e);
-        let mut http = reqwest::Client::builder()
-            .timeout(FETCH_TIMEOUT)
-            .redirect(reqwest::redirect::Policy::none());
+        let mut http = http_client_builder().timeout(FETCH_TIMEOUT);
         if let Some(path) = &config.ca {
             let pem = std::fs::read(path).map_err(|e| Error::io("auth.oidc.ca", e))?;
-            for certificate in reqwest::Certificate::from_pem_bundle(&pem).map_err(invalid)? {
-                http = http.add_root_certificate(certificate);
-            }
+            http =
+                http.tls_certs_merge(reqwest::Certificate::from_pem_bundle(&pem).map_err(invalid)?);
         }
         let http = http.build().map_err(invalid)?;
         Ok(Self {

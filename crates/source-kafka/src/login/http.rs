@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::{Certificate, Client, RequestBuilder, StatusCode};
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::stores::http_client_builder;
 use tidegate_stream::spec::invalid;
 
 /// Timeout of a request to a broker, a token endpoint or a schema registry.
@@ -13,14 +14,9 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// A client that also trusts the certificates in `ca_pem`.
 pub(crate) fn client(ca_pem: Option<&[u8]>) -> Result<Client> {
     let unusable = |e| invalid("invalid TLS settings").with_source(e);
-    // A redirect could send credentials to a server that the pipeline file does not name.
-    let mut builder = Client::builder()
-        .timeout(REQUEST_TIMEOUT)
-        .redirect(reqwest::redirect::Policy::none());
-    for certificate in Certificate::from_pem_bundle(ca_pem.unwrap_or_default()).map_err(unusable)? {
-        builder = builder.add_root_certificate(certificate);
-    }
-    builder.build().map_err(unusable)
+    let authorities = Certificate::from_pem_bundle(ca_pem.unwrap_or_default()).map_err(unusable)?;
+    let builder = http_client_builder().tls_certs_merge(authorities);
+    builder.timeout(REQUEST_TIMEOUT).build().map_err(unusable)
 }
 
 pub(crate) fn read_certificates(path: &str) -> Result<Vec<u8>> {

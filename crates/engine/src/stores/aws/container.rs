@@ -9,8 +9,8 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector,
 };
 use object_store::{ClientOptions, RetryConfig};
-use reqwest_13::header::{AUTHORIZATION, HeaderValue};
-use reqwest_13::{StatusCode, Url};
+use reqwest::header::{AUTHORIZATION, HeaderValue};
+use reqwest::{StatusCode, Url};
 use tidegate_change::{Code, Error, Result};
 use tokio::time::Instant;
 

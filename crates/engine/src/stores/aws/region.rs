@@ -8,8 +8,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse};
-use reqwest_13::header::{AUTHORIZATION, HeaderValue, RANGE};
-use reqwest_13::{Method, StatusCode};
+use reqwest::header::{AUTHORIZATION, HeaderValue, RANGE};
+use reqwest::{Method, StatusCode};
 
 const REGION_HEADER: &str = "x-amz-bucket-region";
 const DIGEST_HEADER: &str = "x-amz-content-sha256";

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
-use reqwest::redirect::Policy;
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result, SecretPlace};
+use tidegate_engine::stores::http_client_builder;
 use url::Url;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,9 +49,7 @@ pub(super) async fn post(secret: &SecretPlace, body: &Value) -> Result<(), Undel
             .with_source(error.without_url()),
         retry_after: Some(Duration::ZERO),
     };
-    // A redirect would send the message to a server that the admin did not choose.
-    let client = reqwest::Client::builder()
-        .redirect(Policy::none())
+    let client = http_client_builder()
         .timeout(TIMEOUT)
         .build()
         .map_err(failed)?;

@@ -1,13 +1,9 @@
 //! Rows and changes as Arrow batches, over Flight.
 
-#[cfg(feature = "arrow-59")]
-pub(crate) mod arrow_59;
-
 use std::fmt;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use arrow_flight::FlightData;
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use arrow_flight::flight_service_client::FlightServiceClient;
@@ -18,7 +14,6 @@ use tidegate_rpc::batch::version_from;
 use tidegate_rpc::flight::{
     ErasedKeysTicket, ExportRequest, ExportTicket, StreamEnd, Ticket, from_json, to_json,
 };
-use tonic::Streaming;
 
 use crate::client::{ANSWER_BYTES_MAX, Client};
 use crate::repeat::Repeat;
@@ -48,7 +43,8 @@ impl Client {
     /// # Errors
     /// The node's reason to refuse the ticket. Errors of reading come with the rows.
     pub async fn fetch_rows(&self, ticket: &Ticket) -> Result<BatchStream> {
-        self.decode(self.row_frames(ticket).await?).await
+        self.fetch(&to_json("a ticket", ticket)?, Repeat::Always)
+            .await
     }
 
     /// A version of a table as plain Parquet files; see [`ExportTicket`].
@@ -56,41 +52,24 @@ impl Client {
     /// # Errors
     /// The node's reason to refuse the request. Errors of reading come with the rows.
     pub async fn fetch_export(&self, export: ExportRequest) -> Result<BatchStream> {
-        self.decode(self.export_frames(export).await?).await
+        let ticket = to_json("a ticket", &ExportTicket { export })?;
+        self.fetch(&ticket, Repeat::Always).await
     }
 
     /// The hashes of a table's erased keys; see [`ErasedKeysTicket`].
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND`, `PERMISSION_DENIED`, or `INVALID_ARGUMENT` from a node of an earlier release.
+    /// `TABLE_NOT_FOUND` or `PERMISSION_DENIED`.
     pub async fn fetch_erased_keys(&self, table: &str) -> Result<BatchStream> {
-        self.decode(self.erased_key_frames(table).await?).await
-    }
-
-    async fn row_frames(&self, ticket: &Ticket) -> Result<Streaming<FlightData>> {
-        self.frames(&to_json("a ticket", ticket)?, Repeat::Always)
-            .await
-    }
-
-    async fn export_frames(&self, export: ExportRequest) -> Result<Streaming<FlightData>> {
-        let ticket = to_json("a ticket", &ExportTicket { export })?;
-        self.frames(&ticket, Repeat::Always).await
-    }
-
-    async fn erased_key_frames(&self, table: &str) -> Result<Streaming<FlightData>> {
         let ticket = ErasedKeysTicket {
             erased_keys: table.to_owned(),
         };
-        self.frames(&to_json("a ticket", &ticket)?, Repeat::Always)
+        self.fetch(&to_json("a ticket", &ticket)?, Repeat::Always)
             .await
     }
 
-    /// The messages that answer a ticket. Their bytes do not depend on the version of Arrow that decodes them.
-    pub(crate) async fn frames(
-        &self,
-        ticket: &[u8],
-        repeat: Repeat,
-    ) -> Result<Streaming<FlightData>> {
+    /// Sends an encoded ticket, and decodes the answer.
+    pub(crate) async fn fetch(&self, ticket: &[u8], repeat: Repeat) -> Result<BatchStream> {
         let answer = self.call(repeat, |channel| {
             let ticket = arrow_flight::Ticket::new(ticket.to_vec());
             async move {
@@ -99,10 +78,8 @@ impl Client {
                 service.do_get(self.request(ticket)).await
             }
         });
-        Ok(answer.await?.into_inner())
-    }
+        let frames = answer.await?.into_inner();
 
-    pub(crate) async fn decode(&self, frames: Streaming<FlightData>) -> Result<BatchStream> {
         let client = self.clone();
         let messages = FlightDataDecoder::new(frames.map_err(FlightError::from));
         let mut messages = messages.map_err(move |error| match error {
