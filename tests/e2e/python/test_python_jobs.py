@@ -114,7 +114,7 @@ def test_a_start_whose_response_is_lost_makes_one_job(lake, monkeypatch):
 
     def lose_first_response(node, service, method, /, **fields):
         response = call(node, service, method, **fields)
-        if method == "StartJob" and not lost:
+        if method == "SubmitJob" and not lost:
             lost.append(response.job.job_id)
             lake.job(lost[0]).wait()
             raise tidegate.TidegateError("UNAVAILABLE", "connection reset")

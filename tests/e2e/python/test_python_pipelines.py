@@ -5,7 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import duckdb
 import pytest
 import tidegate
 
@@ -47,24 +46,18 @@ dlt.view(lambda: spark.range(1), name="v")
     assert json.loads(done.stdout) == [] and "warning" not in done.stderr
 
 
-SQLFRAME_NAMES = """
+QUANTILES = """
 import dlt
 
 df = spark.createDataFrame([(1,), (2,), (3,), (None,)], "n int")
-assert df.filter(column="n > 1").where(column=df.n < 3).alias(name="d").select("d.n").collect() == [(2,)]
-assert df.filter(condition="n > 2").alias(alias="d").select("d.n").collect() == [(3,)]
-assert df.session is spark and df.session.sql(df.copy().where(df.n == 1).sql()).collect() == [(1,)]
-assert df.stat.approxQuantile(["n"], [0, 0.5, 1], 0) == [[1, 2, 3]]
-visits = spark.createDataFrame([(1, 2, 3)], "session int, copy int, sql int")
-assert visits.select(visits.sql, visits.copy, visits.session).collect() == [(3, 2, 1)]
-print(df.where("n = 2").sql(dialect="duckdb"))
+print(df.stat.approxQuantile(["n"], [0, 0.5, 1], 0), df.approxQuantile("n", [0.5], 0))
 dlt.view(lambda: df, name="v")
 """
 
 
-def test_the_names_of_sqlframe_work_unless_a_column_has_them(cli, pipeline):
-    cli.write("names.py", SQLFRAME_NAMES)
-    assert duckdb.sql(pipeline("names.py").stdout).fetchall() == [(2,)]
+def test_quantiles_ignore_nulls(cli, pipeline):
+    cli.write("p.py", QUANTILES)
+    assert pipeline("p.py").stdout == "[[1.0, 2.0, 3.0]] [2.0]\n"
 
 
 SETTINGS = """

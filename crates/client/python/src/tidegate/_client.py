@@ -74,8 +74,8 @@ class Client:
         try:
             warning = self._cluster.call("PipelineService", "GetTableDependents", table=table).warning
         except TidegateError as error:
-            # An older node lacks the call, and the drop reports a missing role itself.
-            if error.code not in ("UNSUPPORTED", "PERMISSION_DENIED"):
+            # The drop reports a missing role itself.
+            if error.code != "PERMISSION_DENIED":
                 raise
             warning = ""
         self._cluster.call("TableService", "DropTable", table=table, keep_files=keep_files, idempotent=False)

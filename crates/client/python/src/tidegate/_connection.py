@@ -108,7 +108,7 @@ def connect(
     credentials = Credentials(
         token=token or os.environ.get("TIDEGATE_TOKEN"),
         token_file=None if token else _path(token_file, "TOKEN_FILE"),
-        ca_cert=_pem(ca_cert, "CA_CERT") or _pem(None, "AUTHORITY"),
+        ca_cert=_pem(ca_cert, "CA_CERT"),
         client_certificate=_pem(client_certificate, "CLIENT_CERTIFICATE"),
         client_key=_pem(client_key, "CLIENT_KEY"),
     )

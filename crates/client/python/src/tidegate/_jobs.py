@@ -121,10 +121,9 @@ class Job(Generic[R]):
         self.takeovers = job.takeovers_count
         self.submitted_at = job.submitted_at.ToDatetime(timezone.utc)
         self.finished_at = job.finished_at.ToDatetime(timezone.utc) if job.HasField("finished_at") else None
-        # The messages of an older node lack these fields.
-        outage = getattr(job, "outage", None)
-        self._outage = TidegateError(outage.code, outage.message, outage.hint) if outage and outage.code else None
-        self.waiting_for = getattr(job, "waiting_for", "") or None
+        outage = job.outage
+        self._outage = TidegateError(outage.code, outage.message, outage.hint) if outage.code else None
+        self.waiting_for = job.waiting_for or None
         self.progress = progress_of(job)
         self.result = cast(R | None, result_of(job))
         if self.state == "cancelled":
@@ -189,12 +188,8 @@ class JobClient(Client):
                 table, keys, where=where, block=block, force=force, require_match=require_match, cascade=cascade
             )
             return job._wait(None, ends_at_outage=True)
-        erasure = _erasure(keys, where, block, force)
-        if require_match or cascade:
-            options = {"erasure": erasure, "require_match": require_match, "cascade": cascade}
-            response = self._cluster.call("MaintenanceService", "EraseWith", table=table, job=options, dry_run=True)
-        else:
-            response = self._cluster.call("MaintenanceService", "Erase", table=table, erasure=erasure, dry_run=True)
+        request = _erasure_job(keys, where, block=block, force=force, require_match=require_match, cascade=cascade)
+        response = self._cluster.call("MaintenanceService", "EraseWith", table=table, job=request, dry_run=True)
         return dict(json.loads(response.report))
 
     def start_erase(
@@ -210,11 +205,8 @@ class JobClient(Client):
         job_id: str | None = None,
     ) -> Job[Receipt]:
         """Like `erase`, but returns once the keys are selected."""
-        erasure = _erasure(keys, where, block, force)
-        if require_match or cascade:
-            job = {"erasure": erasure, "require_match": require_match, "cascade": cascade}
-            return self._start(table, job_id, method="SubmitJob", erase_with=job)
-        return self._start(table, job_id, erase=erasure)
+        request = _erasure_job(keys, where, block=block, force=force, require_match=require_match, cascade=cascade)
+        return self._start(table, job_id, erase_with=request)
 
     def job(self, job_id: str) -> Job[JobResult] | None:
         """Returns a job, or None if the cluster does not know it or no longer retains it."""
@@ -249,14 +241,18 @@ class JobClient(Client):
             raise
         return batch_from_message(response.batch)
 
-    def _start(self, table: str, job_id: str | None, method: str = "StartJob", **work: Any) -> Job[Any]:
+    def _start(self, table: str, job_id: str | None, **work: Any) -> Job[Any]:
         # With an id from the client, a retry after a lost response finds the job of the first attempt.
-        response = self._cluster.call("JobService", method, table=table, job_id=job_id or str(uuid.uuid4()), **work)
+        job_id = job_id or str(uuid.uuid4())
+        response = self._cluster.call("JobService", "SubmitJob", table=table, job_id=job_id, **work)
         return Job(self._cluster, response.job)
 
 
-def _erasure(keys: Iterable[Any], where: str | None, block: bool, force: bool) -> dict[str, Any]:
-    return {"keys": list(map(key_json, listed_keys(keys))), "condition": where, "block": block, "force": force}
+def _erasure_job(
+    keys: Iterable[Any], where: str | None, *, block: bool, force: bool, require_match: bool, cascade: bool
+) -> dict[str, Any]:
+    erasure = {"keys": list(map(key_json, listed_keys(keys))), "condition": where, "block": block, "force": force}
+    return {"erasure": erasure, "require_match": require_match, "cascade": cascade}
 
 
 def poll_delays(longest: float) -> Iterator[float]:

@@ -79,8 +79,6 @@ class LocalNode:
                 "Install the wheel for Linux, put the program on PATH, or pass binary= or set TIDEGATE_BINARY. "
                 f"Otherwise, {_USE_A_SERVER}"
             )
-        if subprocess.run([program, "token", "--help"], capture_output=True).returncode != 0:
-            raise TidegateError("UNSUPPORTED", f"{program} does not support token authentication", "upgrade it")
         self.token = secrets.token_urlsafe(32)
         command = [program, "serve", "--local", str(directory.absolute()), "--listen", "127.0.0.1:0"]
         command += ["--config", str(config)] if config else []

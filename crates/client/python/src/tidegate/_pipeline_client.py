@@ -58,7 +58,7 @@ class PipelineClient(Client):
         response = self._pipeline_call(
             "SeekPipeline", name=name, to="copy", table=table, topic=source, idempotent=False
         )
-        _report_warnings(response.moves, "warning")
+        _report_warnings([move.warning for move in response.moves])
         return sorted({move.table for move in response.moves})
 
     def request_verification(self, name: str, *, table: str | None = None) -> None:
@@ -73,7 +73,7 @@ class PipelineClient(Client):
         response = self._pipeline_call(
             "CleanPipeline", name=name, dry_run=dry_run, keep_files=keep_files, idempotent=dry_run
         )
-        _report_warnings(response.tables, "dependents_warning")
+        _report_warnings([table.dependents_warning for table in response.tables])
         for table in response.tables:
             if error := error_of(table):
                 raise error
@@ -87,8 +87,6 @@ class PipelineClient(Client):
         return self._cluster.call("PipelineService", method, **fields)
 
 
-def _report_warnings(messages: Any, field: str) -> None:
-    for message in messages:
-        # The messages of an older node lack the field.
-        if warning := getattr(message, field, ""):
-            warnings.warn(warning, TidegateWarning, stacklevel=3)
+def _report_warnings(messages: Sequence[str]) -> None:
+    for message in filter(None, messages):
+        warnings.warn(message, TidegateWarning, stacklevel=3)

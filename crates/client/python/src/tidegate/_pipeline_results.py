@@ -1,10 +1,11 @@
-"""What the calls on pipelines return. Fields that an earlier server lacks are None or empty."""
+"""What the calls on pipelines return."""
 
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any
 
 from ._errors import TidegateError
+from ._job_results import optional
 from ._results import BatchWarning, StorageUsage, storage_from_message, warnings_from_message
 
 
@@ -94,16 +95,16 @@ def status_from_message(pipeline: Any) -> PipelineStatus:
         tables={table.table: _table(table) for table in pipeline.tables},
         source_tables=[
             SourceTable(row.source, row.table, row.state, row.reason, row.remedy, row.is_stale, _time(row, "since"))
-            for row in getattr(pipeline, "source_tables", ())
+            for row in pipeline.source_tables
         ],
-        retained_log_bytes=_field(pipeline, "retained_log_bytes"),
-        safe_log_bytes=_field(pipeline, "safe_log_bytes"),
+        retained_log_bytes=optional(pipeline, "retained_log_bytes"),
+        safe_log_bytes=optional(pipeline, "safe_log_bytes"),
         storage=storage_from_message(pipeline),
     )
 
 
 def event_from_message(event: Any) -> PipelineEvent:
-    details = {name: _field(event, name) for name in ("table", "code", "hint", "by")}
+    details = {name: optional(event, name) for name in ("table", "code", "hint", "by")}
     return PipelineEvent(time=_time(event, "occurred_at"), kind=event.kind, message=event.message, **details)
 
 
@@ -117,16 +118,16 @@ def clean_from_message(response: Any) -> CleanResult:
 
 
 def error_of(message: Any) -> TidegateError | None:
-    error = _field(message, "error")
+    error = optional(message, "error")
     return None if error is None else TidegateError(error.code, error.message, error.hint, error.causes)
 
 
 def _table(table: Any) -> PipelineTable:
-    verification = _field(table, "verification")
+    verification = optional(table, "verification")
     return PipelineTable(
-        state=_field(table, "state"),
-        lag_seconds=_field(table, "lag_seconds"),
-        lag_events=_field(table, "lag_events"),
+        state=optional(table, "state"),
+        lag_seconds=optional(table, "lag_seconds"),
+        lag_events=optional(table, "lag_events"),
         error=error_of(table),
         warnings=warnings_from_message(table),
         verification=None if verification is None else _verification(verification),
@@ -137,17 +138,13 @@ def _verification(result: Any) -> Verification:
     return Verification(
         status=result.status,
         differences=result.differences_count,
-        reason=_field(result, "reason"),
+        reason=optional(result, "reason"),
         finished_at=_time(result, "finished_at"),
         equal_at=_time(result, "equal_at"),
-        bytes_per_day=_field(result, "bytes_per_day"),
+        bytes_per_day=optional(result, "bytes_per_day"),
     )
 
 
-def _field(message: Any, name: str) -> Any:
-    return getattr(message, name) if hasattr(message, name) and message.HasField(name) else None
-
-
 def _time(message: Any, name: str) -> datetime | None:
-    timestamp = _field(message, name)
+    timestamp = optional(message, name)
     return None if timestamp is None else datetime.fromtimestamp(timestamp.ToMilliseconds() / 1000, timezone.utc)

@@ -68,7 +68,7 @@ class BatchResult:
 
 @dataclass(frozen=True)
 class Batch:
-    """The status of a submitted batch. One that was submitted by URL has a `job_id`, if the cluster has jobs."""
+    """The status of a submitted batch. One that was submitted by URL has a `job_id`."""
 
     table: str
     batch_id: str
@@ -202,15 +202,15 @@ def result_from_message(table: str, batch_id: str, result: Any) -> BatchResult:
         watermark=json.loads(values["watermark"] or "null"),
         offsets=dict(values["offsets"]),
         other=dict(values["other"]),
-        expectations={rule: _fields(counts) for rule, counts in values.get("expectations", {}).items()},
+        expectations={rule: _fields(counts) for rule, counts in values["expectations"].items()},
         seconds=values["elapsed"].ToNanoseconds() / 1e9,
-        warnings=map(_fields, values.get("warnings", ())),
+        warnings=map(_fields, values["warnings"]),
     )
     return result_from_json(values)
 
 
 def batch_from_message(batch: Any) -> Batch:
-    table, batch_id, job_id = batch.table, batch.batch_id, getattr(batch, "job_id", "") or None
+    table, batch_id, job_id = batch.table, batch.batch_id, batch.job_id or None
     if batch.HasField("result"):
         return Batch(table, batch_id, "succeeded", result_from_message(table, batch_id, batch.result), job_id=job_id)
     if batch.HasField("error"):
@@ -234,20 +234,20 @@ def table_from_message(table: Any) -> TableInfo:
         bytes=table.bytes,
         spec=json.loads(table.spec)["spec"],
         warnings=warnings_from_message(table),
-        key_ranges=[_key_range_from_message(key_range) for key_range in getattr(table, "key_ranges", ())],
-        view=_view_from_message(table.view) if hasattr(table, "view") and table.HasField("view") else None,
+        key_ranges=[_key_range_from_message(key_range) for key_range in table.key_ranges],
+        view=_view_from_message(table.view) if table.HasField("view") else None,
         storage=storage_from_message(table),
     )
 
 
 def storage_from_message(owner: Any) -> StorageUsage | None:
-    if not (hasattr(owner, "storage") and owner.HasField("storage")):
+    if not owner.HasField("storage"):
         return None
     return StorageUsage(owner.storage.live_bytes, owner.storage.retained_bytes, owner.storage.growth_bytes_per_day)
 
 
 def _view_from_message(view: Any) -> ViewStatus:
-    method = getattr(view, "refresh_method", None) or None
+    method = view.refresh_method or None
     return ViewStatus(
         state=view.state,
         lag_seconds=view.lag_seconds if view.HasField("lag_seconds") else None,
@@ -272,7 +272,7 @@ def _key_range_from_message(key_range: Any) -> KeyRangeInfo:
 def warnings_from_message(message: Any) -> list[BatchWarning]:
     return [
         BatchWarning(warning.code, warning.message, warning.column or None, warning.position or None, warning.count)
-        for warning in getattr(message, "warnings", ())
+        for warning in message.warnings
     ]
 
 

@@ -32,7 +32,7 @@ class ClusterWarning:
 
 @dataclass(frozen=True)
 class ClusterStatus:
-    """The cluster as node `node_id` sees it. `protocol` is the active one, and None before release 0.4.0.
+    """The cluster as node `node_id` sees it. `protocol` is the active one.
 
     `failure_tolerance` is how many more voters may fail, or None if the leader does not report it.
     """
@@ -41,7 +41,7 @@ class ClusterStatus:
     node_id: int
     leader_node_id: int | None
     program_version: str
-    protocol: int | None
+    protocol: int
     nodes: list[NodeStatus]
     problems: list[str]
     failure_tolerance: int | None = None
@@ -62,15 +62,14 @@ class StatusClient(Client):
     def cluster_status(self) -> ClusterStatus:
         """Returns the members with their releases, and the active cluster protocol."""
         status = self._first_ready_status()
-        # The messages of earlier releases lack the versions.
         nodes = [
             NodeStatus(
                 node_id=node.node_id,
                 endpoint=node.endpoint,
                 roles=list(node.roles),
                 state=node.state,
-                program_version=getattr(node, "program_version", "") or None,
-                protocol=getattr(node, "protocol", 0) or None,
+                program_version=node.program_version or None,
+                protocol=node.protocol or None,
             )
             for node in status.nodes
         ]
@@ -79,13 +78,13 @@ class StatusClient(Client):
             node_id=status.node_id,
             leader_node_id=optional(status, "leader_node_id"),
             program_version=status.program_version,
-            protocol=getattr(status, "protocol", 0) or None,
+            protocol=status.protocol,
             nodes=nodes,
             problems=list(status.problems),
-            failure_tolerance=optional(status, "failure_tolerance") if hasattr(status, "failure_tolerance") else None,
+            failure_tolerance=optional(status, "failure_tolerance"),
             warnings=[
                 ClusterWarning(warning.code, warning.endpoint, warning.message, warning.hint)
-                for warning in getattr(status, "warnings", [])
+                for warning in status.warnings
             ],
         )
 

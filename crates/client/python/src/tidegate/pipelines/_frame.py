@@ -10,7 +10,7 @@ from sqlframe.base.column import Column
 from sqlglot import exp
 
 from .._statements import identifier
-from . import _expressions, _fallbacks, _joins, _types
+from . import _expressions, _joins, _types
 from ._datasets import Namespace
 from ._expressions import aliased
 from ._failure import unsupported
@@ -96,9 +96,7 @@ class DataFrame:
             raise AttributeError(name)
         if name == METADATA or self._named(name):
             return self[name]
-        if name.startswith("_") or not hasattr(_fallbacks.FallbackMembers, name):
-            raise unsupported(f"DataFrame.{name}")
-        return getattr(_fallbacks.FallbackMembers(self), name)
+        raise unsupported(f"DataFrame.{name}")
 
     def __getitem__(self, item: Any) -> Any:
         if isinstance(item, Column):
@@ -120,9 +118,8 @@ class DataFrame:
         node.meta[ORIGIN] = column.source
         return Column(node)
 
-    def alias(self, alias: str | None = None, *, name: str | None = None) -> "DataFrame":
-        qualifier = _either(alias=alias, name=name).lower()
-        return self._project([replace(column, qualifier=qualifier) for column in self._scope().visible])
+    def alias(self, alias: str) -> "DataFrame":
+        return self._project([replace(column, qualifier=alias.lower()) for column in self._scope().visible])
 
     def select(self, *cols: Any) -> "DataFrame":
         columns = _listed(cols)
@@ -174,8 +171,8 @@ class DataFrame:
                 dropped += [column] if column and not fields else []
         return self._project([column for column in scope.visible if column not in dropped])
 
-    def where(self, condition: Any = None, *, column: Any = None) -> "DataFrame":
-        text = self._late_text(functions.expr(_either(condition=condition, column=column)).expression)
+    def where(self, condition: Any) -> "DataFrame":
+        text = self._late_text(functions.expr(condition).expression)
         return self._next(self._step.then(self._step.passed(), Text.of("WHERE {}", [text])))
 
     filter = where
@@ -316,6 +313,16 @@ class DataFrame:
     def cov(self, col1: str, col2: str) -> Any:
         return self._statistic(functions.covar_samp, col1, col2, 0.0)
 
+    def approxQuantile(self, col: str | Sequence[str], probabilities: Sequence[float], relativeError: float) -> Any:
+        """The result is exact. As in Spark, NULL and NaN are ignored, and a column without values has no quantiles."""
+        if not isinstance(col, str):
+            return [self.approxQuantile(name, probabilities, relativeError) for name in col]
+        if not probabilities:
+            return []
+        values = self.select(functions.col(col).cast("double").alias("value")).dropna()
+        calls = [f"percentile_approx(value, {float(rank)}) AS q{index}" for index, rank in enumerate(probabilities)]
+        return [quantile for quantile in values.selectExpr(calls).first() if quantile is not None]
+
     def show(self, n: int = 20, truncate: bool | int = True, vertical: bool = False) -> None:
         """Prints whole values, one row to a line."""
         for row in (self.columns, *self.take(n)):
@@ -382,14 +389,6 @@ class DataFrame:
             for call in list(_expressions.aggregates(root)):
                 call.replace(reference(self._step.add_hidden(grouped.text(call)), "aggregate").expression)
         return self._scope(sees_dropped=True).text(root.this)
-
-
-def _either(**arguments: Any) -> Any:
-    """The value of a parameter that PySpark and sqlframe name differently."""
-    given = [value for value in arguments.values() if value is not None]
-    if len(given) != 1:
-        raise TypeError(f"expected exactly one of the arguments {' and '.join(arguments)}")
-    return given[0]
 
 
 def _listed(arguments: Sequence[Any]) -> list[Any]:

@@ -21,8 +21,6 @@ _POLL_SECONDS = 0.5
 _SUBMISSIONS_MAX = 5
 # More files are listed in a manifest, because a job stores its request in Raft.
 _URLS_MAX = 64
-# The errors of an older node, and of a cluster whose upgrade is not finalized. Their codes have other causes too.
-_NO_MANIFESTS = ('unknown file format "manifest"', "manifests of sources need cluster protocol")
 # After these errors, the batch's job waits and then continues.
 _OUTAGE_CODES = ("UNAVAILABLE", "IO", "STORAGE_FULL", "TIMED_OUT")
 
@@ -70,11 +68,7 @@ def _apply_files(
     """Returns False if the write was already committed with other files."""
     staging = Staging(options.staging, options.table)
     if manifest:
-        try:
-            return _apply(lake, options.table, write, [{"url": staging.url(manifest), "format": "manifest"}])
-        except TidegateError as error:
-            if not any(text in error.message for text in _NO_MANIFESTS):
-                raise
+        return _apply(lake, options.table, write, [{"url": staging.url(manifest), "format": "manifest"}])
     return _apply(lake, options.table, write, [{"url": staging.url(name), "format": "parquet"} for name in names])
 
 

@@ -48,14 +48,7 @@ def _report_mismatch(lake: Connection, options: Options, write: WriteId, committ
         raise TidegateError("BATCH_CONTENT_MISMATCH", message, hint)
     _log.warning("REPLAY_MISMATCH: %s", message)
     report = {"batch_id": write.batch_id, "committed_rows": committed, "replayed_rows": replayed}
-    try:
-        lake._cluster.retry(
-            lambda node: node.call("TableService", "ReportReplayMismatch", table=options.table, **report)
-        )
-    except TidegateError as error:
-        if error.code != "UNSUPPORTED":
-            raise
-        _log.warning("table %s: the node is too old to keep this warning", options.table)
+    lake._cluster.call("TableService", "ReportReplayMismatch", table=options.table, **report)
 
 
 def _require_latest(lake: Connection, table: str, write: WriteId) -> None:
