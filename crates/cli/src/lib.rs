@@ -22,6 +22,7 @@ mod render;
 mod sampling;
 mod suggestion;
 mod terminal;
+mod text_file;
 
 use std::ffi::OsString;
 

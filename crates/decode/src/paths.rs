@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate_change::text::binary::parse_hex;
+use percent_encoding::percent_decode_str;
 
 const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
 
@@ -105,15 +105,6 @@ fn parse(directory: &str, is_in_name: bool) -> Option<PathValue> {
 }
 
 fn unescape(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let escape = part
-            .split_at_checked(2)
-            .and_then(|(hex, rest)| Some((*parse_hex(hex).ok()?.first()?, rest)));
-        let (byte, rest) = escape.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend(rest.bytes());
-    }
-    String::from_utf8(bytes).unwrap_or_else(|_| text.to_owned())
+    let decoded = percent_decode_str(text).decode_utf8();
+    decoded.map_or_else(|_| text.to_owned(), String::from)
 }

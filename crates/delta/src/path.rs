@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tidegate_change::{Error, Result};
 
 /// Directory of the NULL partition.
@@ -12,6 +13,15 @@ pub const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// Characters that hive escapes in partition directories, control characters apart.
 const HIVE_ESCAPED: &str = "\"#%'*/:=?\\\u{7f}{[]^";
+
+/// The bytes that the log escapes in a path.
+const LOG_ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~')
+    .remove(b'=');
 
 /// The directory of partition values: `a=1/b=x%3Ay/`, empty without partition columns.
 #[must_use]
@@ -64,15 +74,7 @@ fn hive_escape(text: &str, out: &mut String) {
 /// A relative storage path as the log writes it.
 #[must_use]
 pub fn encode(relative: &str) -> String {
-    let mut encoded = String::with_capacity(relative.len());
-    for byte in relative.bytes() {
-        if byte.is_ascii_alphanumeric() || b"/-_.~=".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
+    utf8_percent_encode(relative, LOG_ESCAPED).to_string()
 }
 
 /// The storage path that a path of the log names; the inverse of [`encode`].
@@ -85,25 +87,16 @@ pub fn decode(encoded: &str) -> Result<String> {
             "path {encoded}: expected a URL-encoded relative path"
         ))
     };
-    if encoded.starts_with('/') || encoded.contains("://") {
+    // The library would keep a broken escape as it is.
+    let has_whole_escapes = encoded.split('%').skip(1).all(|rest| {
+        matches!(rest.as_bytes(), [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit())
+    });
+    if !has_whole_escapes || encoded.starts_with('/') || encoded.contains("://") {
         return Err(damaged());
     }
-    let mut bytes = Vec::with_capacity(encoded.len());
-    let mut rest = encoded.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        if *first == b'%' {
-            let digits = tail.get(..2).and_then(|hex| std::str::from_utf8(hex).ok());
-            let byte = digits
-                .and_then(|hex| u8::from_str_radix(hex, 16).ok())
-                .ok_or_else(damaged)?;
-            bytes.push(byte);
-            rest = tail.get(2..).unwrap_or_default();
-        } else {
-            bytes.push(*first);
-            rest = tail;
-        }
-    }
-    String::from_utf8(bytes).map_err(|_| damaged())
+
+    let decoded = percent_decode_str(encoded).decode_utf8();
+    decoded.map(String::from).map_err(|_| damaged())
 }
 
 #[cfg(test)]
@@ -131,7 +124,15 @@ mod tests {
 
     #[test]
     fn broken_and_absolute_paths_are_damage() {
-        for path in ["a%2", "a%zz", "%ff", "/etc/passwd", "s3://bucket/x"] {
+        for path in [
+            "a%",
+            "a%2",
+            "a%zz",
+            "a%%41",
+            "%ff",
+            "/etc/passwd",
+            "s3://bucket/x",
+        ] {
             assert!(decode(path).is_err(), "{path}");
         }
     }

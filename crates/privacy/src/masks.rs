@@ -111,17 +111,11 @@ impl Masks {
     }
 
     pub(crate) fn hash(&self, text: &str) -> Option<String> {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
         if let Some(hash) = text.strip_prefix(MASKED).filter(|hash| is_hash(hash)) {
             return Some(hash.to_owned());
         }
         let tag = hmac::sign(self.key.as_ref()?, text.as_bytes());
-        let digits = tag.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        Some(
-            digits
-                .map(|digit| char::from(DIGITS[usize::from(digit)]))
-                .collect(),
-        )
+        Some(hex::encode(tag))
     }
 
     /// Masks the values of one column.

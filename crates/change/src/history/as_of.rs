@@ -128,11 +128,7 @@ fn literal(value: &ArrayRef) -> Result<Option<String>> {
     };
     Ok(Some(match value.data_type() {
         DataType::Binary => {
-            let bytes = value.as_binary::<i32>().value(0).iter();
-            format!(
-                "X'{}'",
-                bytes.map(|byte| format!("{byte:02x}")).collect::<String>()
-            )
+            format!("X'{}'", hex::encode(value.as_binary::<i32>().value(0)))
         }
         DataType::Decimal128(precision, scale) => {
             format!("CAST('{text}' AS DECIMAL({precision},{scale}))")

@@ -153,8 +153,7 @@ impl KeySpan {
 /// Hex digits, without the padding.
 impl fmt::Debug for KeyRank {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = self.unpadded().iter();
-        bytes.try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.unpadded()))
     }
 }
 
@@ -169,11 +168,8 @@ impl<'de> Deserialize<'de> for KeyRank {
         let text = String::deserialize(from)?;
         let invalid = || serde::de::Error::custom("expected at most 64 bytes as hex digits");
         let mut bytes = [0; RANK_BYTES];
-        for at in 0..text.len().div_ceil(2) {
-            let digits = text.get(2 * at..2 * at + 2).ok_or_else(invalid)?;
-            *bytes.get_mut(at).ok_or_else(invalid)? =
-                u8::from_str_radix(digits, 16).map_err(|_| invalid())?;
-        }
+        let unpadded = bytes.get_mut(..text.len() / 2).ok_or_else(invalid)?;
+        hex::decode_to_slice(&text, unpadded).map_err(|_| invalid())?;
         Ok(Self(bytes))
     }
 }

@@ -45,26 +45,7 @@ pub fn parse_hex(text: &str) -> Parsed<Vec<u8>> {
         .strip_prefix("\\x")
         .or_else(|| text.strip_prefix("0x"))
         .unwrap_or(text);
-    let pairs = digits.as_bytes().chunks_exact(2);
-    if !pairs.remainder().is_empty() {
-        return Err(Failure::Invalid);
-    }
-    pairs
-        .map(|pair| match *pair {
-            [high, low] => Some(hex_digit(high)? << 4 | hex_digit(low)?),
-            _ => None,
-        })
-        .collect::<Option<Vec<u8>>>()
-        .ok_or(Failure::Invalid)
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        b'A'..=b'F' => Some(byte - b'A' + 10),
-        _ => None,
-    }
+    hex::decode(digits).map_err(|_| Failure::Invalid)
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 //!
 //! Accepted: `YYYY-MM-DD`, then `T` or a space, then `HH:MM[:SS[.ffffff]]`, then an optional offset.
 
+use chrono::{Datelike, NaiveDate};
+
 use super::{Failure, Parsed};
 
 /// Microseconds of a day.
@@ -10,6 +12,8 @@ pub const DAY_US: i64 = 86_400_000_000;
 pub const DATE_MIN: i32 = -719_162;
 /// Last day that Delta holds: 9999-12-31.
 pub const DATE_MAX: i32 = 2_932_896;
+/// The calendar repeats after this many days, which are 400 years.
+const CYCLE_DAYS: i32 = 146_097;
 
 /// A timestamp with what its text says of its zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,15 +106,18 @@ pub fn timestamp_in_range(micros: i64) -> Parsed<i64> {
 
 /// Appends `YYYY-MM-DD`.
 pub fn write_date(days: i32, out: &mut Vec<u8>) {
-    let (year, month, day) = civil_from_days(i64::from(days));
+    // Arrow's dates reach further than chrono's, so only the day within its cycle is converted.
+    let date = NaiveDate::from_epoch_days(days.rem_euclid(CYCLE_DAYS)).unwrap_or_default();
+    let year = date.year() + 400 * days.div_euclid(CYCLE_DAYS);
+
     match u32::try_from(year) {
         Ok(year) if year <= 9999 => push_digits::<4>(year, out),
         _ => out.extend_from_slice(format!("{year:+06}").as_bytes()),
     }
     out.push(b'-');
-    push_digits::<2>(month, out);
+    push_digits::<2>(date.month(), out);
     out.push(b'-');
-    push_digits::<2>(day, out);
+    push_digits::<2>(date.day(), out);
 }
 
 /// Appends `YYYY-MM-DDTHH:MM:SS.ffffff`, with a `Z` where the type has a zone.
@@ -179,13 +186,8 @@ fn read_date(text: &[u8]) -> Option<(i32, &[u8])> {
     let (year, rest) = read_digits::<4>(text)?;
     let (month, rest) = read_digits::<2>(rest.strip_prefix(b"-")?)?;
     let (day, rest) = read_digits::<2>(rest.strip_prefix(b"-")?)?;
-    if day == 0 || day > days_in_month(year, month)? {
-        return None;
-    }
-    Some((
-        i32::try_from(days_from_civil(i64::from(year), month, day)).ok()?,
-        rest,
-    ))
+    let date = NaiveDate::from_ymd_opt(year.cast_signed(), month, day)?;
+    Some((date.to_epoch_days(), rest))
 }
 
 fn read_time(text: &[u8]) -> Option<(i64, &[u8])> {
@@ -262,51 +264,6 @@ fn beyond_calendar(text: &str) -> Failure {
     }
 }
 
-fn days_in_month(year: u32, month: u32) -> Option<u32> {
-    Some(match month {
-        1 | 3 | 5 | 7 | 8 | 10 | 12 => 31,
-        4 | 6 | 9 | 11 => 30,
-        2 if year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)) => {
-            29
-        }
-        2 => 28,
-        _ => return None,
-    })
-}
-
-/// Days since 1970-01-01; the year begins in March, so that the leap day is its last.
-fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let shifted = (i64::from(month) + 9) % 12;
-    let day_of_year = (153 * shifted + 2) / 5 + i64::from(day) - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
-}
-
-fn civil_from_days(days: i64) -> (i64, u32, u32) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 {
-        shifted + 3
-    } else {
-        shifted - 9
-    };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (
-        year,
-        u32::try_from(month).unwrap_or(1),
-        u32::try_from(day).unwrap_or(1),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,6 +272,16 @@ mod tests {
         let mut out = Vec::new();
         write_timestamp(micros, true, &mut out);
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn the_extreme_dates_of_arrow_are_printed() {
+        // The expected texts are those of Java's `LocalDate.ofEpochDay`.
+        for (days, expected) in [(i32::MIN, "-5877641-06-23"), (i32::MAX, "+5881580-07-11")] {
+            let mut out = Vec::new();
+            write_date(days, &mut out);
+            assert_eq!(out, expected.as_bytes());
+        }
     }
 
     #[test]

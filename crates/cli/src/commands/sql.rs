@@ -18,6 +18,7 @@ use tidegate_sql::{
 
 use crate::arguments::Role;
 use crate::context::{Context, working_directory};
+use crate::text_file::read_text;
 use crate::{commands, failure};
 
 /// Arguments of `sql`.
@@ -89,14 +90,9 @@ fn read_files(arguments: &[PathBuf]) -> Result<Vec<ScriptFile>> {
         }
     }
     let read = |path: &PathBuf| {
-        let text = match path.as_os_str() == "-" {
-            true => std::io::read_to_string(std::io::stdin())
-                .map_err(|e| Error::io("standard input", e)),
-            false => std::fs::read_to_string(path).map_err(|e| Error::io(path.display(), e)),
-        };
         Ok(ScriptFile {
             name: (paths.len() > 1).then(|| path.display().to_string()),
-            text: text?.trim_start_matches('\u{feff}').to_owned(),
+            text: read_text(path)?,
         })
     };
     paths.iter().map(read).collect()

@@ -1,6 +1,6 @@
 //! `tidegate table …`
 
-use std::io::{BufRead, IsTerminal, Read, Write};
+use std::io::{BufRead, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use super::{connect, sources, warnings};
 use crate::context::Context;
 use crate::edition;
 use crate::render;
+use crate::text_file::read_text;
 
 /// What can be done with tables.
 #[derive(Debug, Subcommand)]
@@ -456,22 +457,9 @@ pub(crate) fn confirmed(question: &str) -> Result<bool> {
 
 /// Reads a spec and gives back its text too.
 fn read_spec_text(file: &Path) -> Result<(TableSpec, String)> {
-    let mut text = String::new();
-    let read = if file == Path::new("-") {
-        std::io::stdin().lock().read_to_string(&mut text)
-    } else {
-        std::fs::File::open(file).and_then(|mut file| file.read_to_string(&mut text))
-    };
-    read.map_err(|error| match error.kind() {
-        std::io::ErrorKind::InvalidData => Error::new(
-            Code::InvalidSpec,
-            format!("spec {}: invalid UTF-8", file.display()),
-        ),
-        _ => Error::new(
-            Code::InvalidArgument,
-            format!("failed to read spec {}", file.display()),
-        )
-        .with_source(error),
+    let text = read_text(file).map_err(|error| {
+        let message = format!("failed to read spec {}", file.display());
+        Error::new(Code::InvalidArgument, message).with_source(error)
     })?;
     let spec = TableSpec::from_yaml(&text)
         .map_err(|error| error.context(format!("spec {}", file.display())))?;

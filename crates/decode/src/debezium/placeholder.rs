@@ -33,7 +33,7 @@ impl Placeholder {
         let mut base64 = Vec::new();
         binary::write_base64(&bytes, &mut base64);
         let base64 = String::from_utf8_lossy(&base64).into_owned();
-        let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         let encoded = [base64.replace('+', "-").replace('/', "_"), base64, hex];
         let starts = encoded
             .iter()

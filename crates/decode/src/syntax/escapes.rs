@@ -120,7 +120,5 @@ fn number(text: &[u8], radix: u32, digits_max: usize) -> (u8, usize) {
 
 /// Bytes as text that a binary column accepts.
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    let halves = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    let digits = halves.filter_map(|half| char::from_digit(u32::from(half), 16));
-    HEX_PREFIX.chars().chain(digits).collect()
+    format!("{HEX_PREFIX}{}", hex::encode(bytes))
 }

@@ -3,8 +3,6 @@
 //! Delta statistics bound each column separately, which cannot show that files of a composite key are disjoint. The range
 //! only guides compaction: a search relies on the order of the rows, but not on these bounds.
 
-use std::fmt::Write;
-
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::row::{RowConverter, SortField};
 use tidegate_change::{Error, Result};
@@ -49,10 +47,6 @@ fn bound(keys: &[String], rows: &RecordBatch, row: usize) -> Result<String> {
     let encoded = RowConverter::new(fields.collect())
         .and_then(|converter| converter.convert_columns(&values))
         .map_err(|e| error::arrow_internal("failed to encode a key", e))?;
-    let mut hex = String::new();
-    for byte in encoded.row(0).data().iter().take(BOUND_BYTES_MAX) {
-        write!(hex, "{byte:02x}")
-            .map_err(|e| Error::internal("failed to format a key").with_source(e))?;
-    }
-    Ok(hex)
+    let key = encoded.row(0).data();
+    Ok(hex::encode(key.get(..BOUND_BYTES_MAX).unwrap_or(key)))
 }

@@ -62,7 +62,7 @@ impl Presigning<'_> {
             .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, ESCAPED)));
         let query = Vec::from_iter(pairs).join("&");
 
-        let hash = |text: &str| hex(digest::digest(&digest::SHA256, text.as_bytes()));
+        let hash = |text: &str| hex::encode(digest::digest(&digest::SHA256, text.as_bytes()));
         let request = format!(
             "GET\n/\n{query}\nhost:{}\n\nhost\n{}",
             self.host.to_lowercase(),
@@ -75,16 +75,10 @@ impl Presigning<'_> {
         };
         let secret = format!("AWS4{}", credential.secret_key).into_bytes();
         let signature = scope.split('/').chain([signed.as_str()]).fold(secret, sign);
-        format!("{}/?{query}&X-Amz-Signature={}", self.host, hex(signature))
+        format!(
+            "{}/?{query}&X-Amz-Signature={}",
+            self.host,
+            hex::encode(signature)
+        )
     }
-}
-
-fn hex(bytes: impl AsRef<[u8]>) -> String {
-    let digits = bytes
-        .as_ref()
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }

@@ -1,7 +1,5 @@
 //! Reads a table's rows through prepared statements.
 
-use std::fmt::Write;
-
 use bytes::Bytes;
 use chrono::DateTime;
 use tidegate_capture::{Address, BlockColumn, Cell, Chunk, Chunks, CopyPlan, Lsn, RowsWith, Tuple};
@@ -304,12 +302,7 @@ fn key_literal(cell: Cell<'_>, kind: Kind) -> Result<String> {
             is_number.then(|| number.to_owned())
         }
         (Cell::Text(text), _) => Some(literal(text)),
-        (Cell::Bytes(bytes), _) => {
-            let mut hex = String::new();
-            (bytes.iter().try_for_each(|byte| write!(hex, "{byte:02x}")))
-                .ok()
-                .map(|()| format!("x'{hex}'"))
-        }
+        (Cell::Bytes(bytes), _) => Some(format!("x'{}'", hex::encode(bytes))),
         _ => None,
     };
     text.ok_or_else(|| {

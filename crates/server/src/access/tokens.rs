@@ -163,11 +163,7 @@ impl TokenFile {
 }
 
 fn sha256(token: &str) -> String {
-    digest(&SHA256, token.as_bytes())
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(digest(&SHA256, token.as_bytes()))
 }
 
 fn invalid(message: String) -> Error {

@@ -21,9 +21,7 @@ pub struct KeyRange {
 impl Key {
     /// Decodes pairs of hex digits.
     pub(crate) fn from_hex(text: &str) -> Option<Self> {
-        let digit = |digit: Option<&u8>| char::from(*digit?).to_digit(16);
-        let byte = |pair: &[u8]| u8::try_from(digit(pair.first())? << 4 | digit(pair.get(1))?).ok();
-        text.as_bytes().chunks(2).map(byte).collect()
+        hex::decode(text).ok().map(|bytes| Self(bytes.into()))
     }
 }
 
@@ -93,11 +91,7 @@ impl FromIterator<u8> for Key {
 
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
-        let digits = self
-            .iter()
-            .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]);
-        to.serialize_str(&digits.collect::<String>())
+        to.serialize_str(&hex::encode(&self.0))
     }
 }
 

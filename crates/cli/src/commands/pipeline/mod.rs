@@ -30,6 +30,7 @@ use self::hosting::{RunMode, file_for_node};
 use super::warnings;
 use crate::context::Context;
 use crate::render;
+use crate::text_file::read_text;
 
 /// Subcommands of `pipeline`.
 #[derive(Debug, Subcommand)]
@@ -143,11 +144,7 @@ impl Noun {
 impl File {
     /// Validates before returning, so that a secret written in the file never leaves this process.
     fn read(&self) -> Result<String> {
-        let text = match self.path.to_str() {
-            Some("-") => std::io::read_to_string(std::io::stdin()),
-            _ => std::fs::read_to_string(&self.path),
-        };
-        let text = text.map_err(|e| Error::io(self.path.display(), e))?;
+        let text = read_text(&self.path)?;
         PipelineSpec::from_yaml(&text).map_err(|e| e.context(self.path.display()))?;
         Ok(text)
     }

@@ -1,6 +1,5 @@
 //! `tidegate erase`
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
@@ -13,6 +12,7 @@ use crate::commands::explain::parse_key;
 use crate::commands::job::Detach;
 use crate::context::Context;
 use crate::render;
+use crate::text_file::read_text;
 
 /// Arguments of `erase`.
 #[derive(Debug, Args)]
@@ -49,14 +49,8 @@ pub(crate) struct Arguments {
 }
 
 fn read_keys(path: &Path) -> Result<Vec<Value>> {
-    let text = if path == Path::new("-") {
-        io::read_to_string(io::stdin())
-    } else {
-        std::fs::read_to_string(path)
-    };
-    let text = text.map_err(|e| Error::io(path.display(), e))?;
+    let text = read_text(path)?;
     let lines = text
-        .trim_start_matches('\u{feff}')
         .lines()
         .zip(1..)
         .filter(|(line, _)| !line.trim().is_empty());

@@ -84,7 +84,11 @@ impl BucketRegion {
         };
         let credential = provider.get_credential().await.map_err(unsendable)?;
         request.headers_mut().remove("x-amz-security-token");
-        let digest = request.headers().get(DIGEST_HEADER).and_then(from_hex);
+        // The header `UNSIGNED-PAYLOAD` has no digest.
+        let digest = request
+            .headers()
+            .get(DIGEST_HEADER)
+            .and_then(|text| hex::decode(text).ok());
         AwsAuthorizer::new(&credential, "s3", region)
             .with_sign_payload(digest.is_some())
             .try_authorize(&mut request, digest.as_deref())
@@ -122,14 +126,6 @@ fn host_in(host: &str, from: &str, to: &str) -> String {
         Some(format!("{bucket}s3.{to}.amazonaws.com"))
     };
     moved.or_else(global).unwrap_or_else(|| host.to_owned())
-}
-
-/// None for `UNSIGNED-PAYLOAD`.
-fn from_hex(text: &HeaderValue) -> Option<Vec<u8>> {
-    let pairs = text.as_bytes().chunks(2);
-    pairs
-        .map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok())
-        .collect()
 }
 
 #[cfg(test)]

@@ -118,24 +118,12 @@ pub(super) const FUNCTIONS: &[Definition] = &[
 /// Lowercase hexadecimal digits.
 pub(super) fn hex(bytes: &[u8]) -> Result<String> {
     check_bytes(bytes.len() * 2)?;
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    Ok(digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect())
+    Ok(hex::encode(bytes))
 }
 
+/// Spark reads an odd number of digits as if a zero came first.
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<_> = text
-        .chars()
-        .map(|digit| digit.to_digit(16))
-        .collect::<Option<_>>()?;
-    Some(
-        digits
-            .rchunks(2)
-            .rev()
-            .map(|pair| pair.iter().fold(0, |byte, digit| byte * 16 + *digit as u8))
-            .collect(),
-    )
+    hex::decode("0".repeat(text.len() % 2) + text).ok()
 }
 
 /// Numbers are unsigned 64-bit integers, unless the target base is negative.
