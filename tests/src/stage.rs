@@ -47,7 +47,7 @@ impl<'a> Stage<'a> {
         };
         let mut reached = store.iter().flat_map(|store| variables(&store.endpoint()));
         let patience = (
-            "TIDEGATE_STORES_PATIENCE".to_owned(),
+            "TIDEGATE_STORES_RETRY_TIMEOUT".to_owned(),
             STORE_PATIENCE.to_owned(),
         );
         let cluster = Cluster::start_as(ClusterOptions {

@@ -16,7 +16,6 @@ use crate::edition;
 const COMMON: &str = "Common options";
 const MEMORY: &str = "Memory";
 const SECURITY: &str = "Authentication and TLS";
-const FORMER: &str = "Former names";
 
 /// Keeps Delta Lake tables equal to their sources by applying change events.
 #[derive(Debug, Parser)]
@@ -91,9 +90,6 @@ pub(crate) struct GlobalOptions {
     /// Private key (PEM) of the client certificate.
     #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_CLIENT_KEY", hide_short_help = true, help_heading = SECURITY)]
     pub(crate) client_key: Option<PathBuf>,
-    /// Former name of --ca-cert.
-    #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_AUTHORITY", hide_short_help = true, help_heading = FORMER)]
-    pub(crate) authority: Option<PathBuf>,
 }
 
 fn bytes(text: &str) -> Result<Bytes, String> {

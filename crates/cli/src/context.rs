@@ -240,11 +240,7 @@ fn client(options: &GlobalOptions) -> Result<Option<Client>> {
     let token = options.token_file.clone().map(Token::File);
     let options = ClientOptions {
         tls: TlsOptions {
-            authority: options
-                .ca_cert
-                .as_ref()
-                .or(options.authority.as_ref())
-                .cloned(),
+            authority: options.ca_cert.clone(),
             certificate: options.client_certificate.clone(),
             key: options.client_key.clone(),
         },

@@ -17,14 +17,6 @@ const AUDIT_FILTER: &str = "tidegate::audit=info";
 const COMMAND_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn";
 /// Stored pipelines have no command that would show their errors.
 const HOST_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn,tidegate_pipeline::node=warn,tidegate_stream::session=warn";
-/// Crates that were split, each with a crate that has a part of its code. A target matches by prefix, so
-/// `tidegate_source` stands for all sources.
-const SPLIT_CRATES: &[(&str, &str)] = &[
-    ("tidegate_server", "tidegate_engine"),
-    ("tidegate_pipeline", "tidegate_stream"),
-    ("tidegate_pipeline", "tidegate_source"),
-    ("tidegate_pipeline", "tidegate_source_kafka"),
-];
 
 /// Unless `TIDEGATE_LOG` is set, commands other than `serve` log only failures of background work.
 pub(crate) fn start(command: &Command) -> Result<()> {
@@ -36,7 +28,7 @@ pub(crate) fn start(command: &Command) -> Result<()> {
     };
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let filter = variable("TIDEGATE_LOG").or_else(|| is_node.then(|| NODE_FILTER.to_owned()));
-    let filter = filter.map(|filter| format!("{AUDIT_FILTER},{}", with_split_crates(&filter)));
+    let filter = filter.map(|filter| format!("{AUDIT_FILTER},{filter}"));
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(filter.as_deref().unwrap_or(default)))
         .with_writer(std::io::stderr)
@@ -55,43 +47,4 @@ pub(crate) fn start(command: &Command) -> Result<()> {
         tracing::debug!("logging is already set up");
     }
     Ok(())
-}
-
-/// Repeats each directive about a crate that was split for its parts, so that a filter for the whole crate selects the
-/// same records. One for a module does so only if the module has the same path in its new crate.
-fn with_split_crates(filter: &str) -> String {
-    let mut directives = Vec::new();
-    for directive in filter.split(',') {
-        for (whole, part) in SPLIT_CRATES {
-            if let Some(rest) = directive.strip_prefix(whole) {
-                directives.push(format!("{part}{rest}"));
-            }
-        }
-    }
-    // The last directive for a target wins, so one that names a part overrides the copy.
-    directives.push(filter.to_owned());
-    directives.join(",")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_directive_for_kafka_selects_its_crate() {
-        let filter = with_split_crates("tidegate_pipeline::kafka=debug");
-        assert!(filter.contains(",tidegate_source_kafka::kafka=debug,"));
-    }
-
-    #[test]
-    fn a_directive_for_the_server_also_selects_the_engine() {
-        assert_eq!(
-            with_split_crates("warn,tidegate_server::stores=debug"),
-            "tidegate_engine::stores=debug,warn,tidegate_server::stores=debug"
-        );
-        assert_eq!(
-            with_split_crates("info,openraft=warn"),
-            "info,openraft=warn"
-        );
-    }
 }

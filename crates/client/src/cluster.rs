@@ -16,8 +16,6 @@ const STATUS_PATIENCE: Duration = Duration::from_secs(10);
 /// The pause between two polls of a drained node, and how many in a row must find it idle.
 const IDLE_POLL_PAUSE: Duration = Duration::from_millis(500);
 const IDLE_REPORTS: u32 = 3;
-/// The first cluster protocol in which every node reports its jobs.
-const JOB_COUNTS_PROTOCOL: u32 = 9;
 
 impl Client {
     /// The cluster as the first ready node sees it. If none is ready, the first response says why.
@@ -117,7 +115,7 @@ impl Client {
     /// Waits until a drained node has no jobs and no tasks, or has stopped.
     ///
     /// # Errors
-    /// `TIMED_OUT` if it is still busy after the timeout, or `UNSUPPORTED` before the cluster is upgraded.
+    /// `TIMED_OUT` if it is still busy after the timeout.
     pub async fn wait_until_idle(&self, node_id: u64, timeout: Option<Duration>) -> Result<()> {
         let idle = async {
             // A worker's count comes with its heartbeats, so one report may be older than its last task.
@@ -125,15 +123,6 @@ impl Client {
             while idle_reports < IDLE_REPORTS {
                 pause(IDLE_POLL_PAUSE).await;
                 let status = self.cluster_status().await?;
-                if status.protocol < JOB_COUNTS_PROTOCOL {
-                    let message = format!(
-                        "waiting for a node needs cluster protocol {JOB_COUNTS_PROTOCOL}, but {} is active",
-                        status.protocol
-                    );
-                    return Err(Error::new(Code::Unsupported, message).with_hint(
-                        "the node is drained; use `tidegate job list` to see its jobs",
-                    ));
-                }
                 let node = status.nodes.iter().find(|node| node.node_id == node_id);
                 let is_idle = node.is_none_or(|node| node.jobs_count == Some(0));
                 idle_reports = if is_idle { idle_reports + 1 } else { 0 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::status::error_from;
 use tidegate_rpc::v1;
-use tidegate_rpc::v1::start_job_request::Work;
+use tidegate_rpc::v1::submit_job_request::Work;
 
 use crate::client::Client;
 use crate::pause::{pause, within};
@@ -24,24 +24,11 @@ impl Client {
     /// Starts a job and returns at once. Repeating an id returns the job that has it.
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND`, `UNSUPPORTED` before the cluster is upgraded, or what is wrong with the work.
-    pub async fn start_job(
-        &self,
-        table: &str,
-        work: Work,
-        job_id: Option<&str>,
-    ) -> Result<v1::Job> {
-        self.submit_job(table, work.into(), job_id).await
-    }
-
-    /// Like [`Self::start_job`], with further kinds of work.
-    ///
-    /// # Errors
-    /// As [`Self::start_job`].
+    /// `TABLE_NOT_FOUND`, or what is wrong with the work.
     pub async fn submit_job(
         &self,
         table: &str,
-        work: v1::submit_job_request::Work,
+        work: Work,
         job_id: Option<&str>,
     ) -> Result<v1::Job> {
         let generated = || format!("job-{:016x}", self.options.random.next_u64());
@@ -52,11 +39,9 @@ impl Client {
         };
         let message = &message;
         let response = self.call(Repeat::Always, |channel| async move {
-            let mut service = job_service(channel);
-            match message.to_start_request() {
-                Some(start) => service.start_job(self.request(start)).await,
-                None => service.submit_job(self.request(message.clone())).await,
-            }
+            job_service(channel)
+                .submit_job(self.request(message.clone()))
+                .await
         });
         job_in(response.await?.into_inner().job)
     }
@@ -165,7 +150,7 @@ impl Client {
     /// A page of the jobs of a table, or of all tables: unfinished ones first, then latest first.
     ///
     /// # Errors
-    /// `UNSUPPORTED` before the cluster is upgraded.
+    /// `UNAVAILABLE` if no node answers.
     pub async fn list_jobs(
         &self,
         table: Option<&str>,

@@ -96,21 +96,12 @@ impl Client {
     ) -> Result<String> {
         let response = self.call(Repeat::Always, |channel| async move {
             let mut service = maintenance_service(channel);
-            let table = table.to_owned();
-            if job.has_options() {
-                let message = v1::EraseWithRequest {
-                    table,
-                    job: Some(job.clone()),
-                    dry_run,
-                };
-                return service.erase_with(self.request(message)).await;
-            }
-            let message = v1::EraseRequest {
-                table,
-                erasure: job.erasure.clone(),
+            let message = v1::EraseWithRequest {
+                table: table.to_owned(),
+                job: Some(job.clone()),
                 dry_run,
             };
-            service.erase(self.request(message)).await
+            service.erase_with(self.request(message)).await
         });
         Ok(response.await?.into_inner().report)
     }

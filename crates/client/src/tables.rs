@@ -69,7 +69,7 @@ impl Client {
     /// Raises a table's `source.epoch` to at least `epoch`, and keeps the rest of its spec.
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND`, `INVALID_SPEC` for a table without log positions, or `UNSUPPORTED` from an older node.
+    /// `TABLE_NOT_FOUND`, or `INVALID_SPEC` for a table without log positions.
     pub async fn raise_table_epoch(&self, table: &str, epoch: u32) -> Result<TableVersion> {
         let response = self
             .call(Repeat::Always, |channel| async move {
@@ -88,7 +88,7 @@ impl Client {
     /// Returns the views, flows and pipelines that read a table, directly or indirectly.
     ///
     /// # Errors
-    /// `UNSUPPORTED` or `PERMISSION_DENIED` if the node's release lacks this call.
+    /// `PERMISSION_DENIED`, or a storage failure.
     pub async fn get_table_dependents(&self, table: &str) -> Result<v1::TableDependents> {
         let response = self.call(Repeat::Always, |channel| async move {
             let message = v1::GetTableDependentsRequest {

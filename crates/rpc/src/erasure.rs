@@ -1,4 +1,4 @@
-//! The two forms of an erasure's request. One without options uses the form that every release accepts.
+//! The two forms of an erasure's request. Stored jobs have the short form if they have no options.
 
 use crate::v1::submit_job_request::Work;
 use crate::v1::{Erasure, ErasureJob};
@@ -22,15 +22,22 @@ impl From<Erasure> for ErasureJob {
 
 impl From<ErasureJob> for Work {
     fn from(job: ErasureJob) -> Self {
-        if job.has_options() {
-            Self::EraseWith(job)
-        } else {
-            Self::Erase(job.erasure.unwrap_or_default())
-        }
+        Self::EraseWith(job)
     }
 }
 
 impl Work {
+    /// The form in which a job stores the work, so that either form of an erasure has the same fingerprint.
+    #[must_use]
+    pub fn into_stored_form(self) -> Self {
+        match self {
+            Self::EraseWith(job) if !job.has_options() => {
+                Self::Erase(job.erasure.unwrap_or_default())
+            }
+            other => other,
+        }
+    }
+
     /// The erasure, in either form.
     pub fn erasure_mut(&mut self) -> Option<&mut Erasure> {
         match self {

@@ -35,27 +35,6 @@ impl From<StartJobRequest> for SubmitJobRequest {
     }
 }
 
-impl SubmitJobRequest {
-    /// The same request for `StartJob`, which older nodes have too. None if that lacks this kind of work.
-    #[must_use]
-    pub fn to_start_request(&self) -> Option<StartJobRequest> {
-        let work = match self.work.clone()? {
-            Work::Optimize(job) => StartWork::Optimize(job),
-            Work::Vacuum(job) => StartWork::Vacuum(job),
-            Work::Verify(job) => StartWork::Verify(job),
-            Work::Export(job) => StartWork::Export(job),
-            Work::Alter(job) => StartWork::Alter(job),
-            Work::Erase(job) => StartWork::Erase(job),
-            Work::EraseWith(_) | Work::AllowColumn(_) => return None,
-        };
-        Some(StartJobRequest {
-            table: self.table.clone(),
-            job_id: self.job_id.clone(),
-            work: Some(work),
-        })
-    }
-}
-
 /// A state as the command line and the console name it.
 #[must_use]
 pub fn state_word(state: JobState) -> &'static str {

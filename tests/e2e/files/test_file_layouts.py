@@ -143,15 +143,19 @@ def test_partition_directories_above_a_prefix_fill_columns(cli, s3):
     assert sorted(row["v"] for row in cli.rows("t")) == ["a", "b"]
 
 
-def test_an_object_that_was_applied_without_its_partition_is_not_applied_again(cli, s3):
+def test_an_object_in_a_partition_is_applied_after_an_equal_one_outside(cli, s3):
     cli.create({"name": "t", "schema": SCHEMA, "mode": "append"})
-    # The first batch has the id that releases up to 0.4 derived for the second.
-    for key in ["plain/part-0.csv", "v=a/part-0.csv"]:
+    for key in ["plain/part-0.csv", "v=a/part-0.csv", "v=a/part-0.csv"]:
         s3.put_object(Key=key, Body="id,seq\n1,1\n")
         cli.apply("t", f"s3://landing/{key}")
-    assert len(cli.rows("t")) == 1
-    cli.run("apply", "t", "s3://landing/v=a/part-0.csv", "--force")
-    assert len(cli.rows("t")) == 2
+    assert sorted(row["v"] or "" for row in cli.rows("t")) == ["", "a"]
+
+
+def test_a_file_in_a_partition_is_applied_after_an_equal_one_outside(any_cli):
+    any_cli.create({"name": "t", "schema": SCHEMA, "mode": "append"})
+    for name in ["a.csv", "day=7/a.csv", "day=7/a.csv"]:
+        any_cli.apply("t", any_cli.write(name, "id,seq\n1,1\n"))
+    assert len(any_cli.rows("t")) == 2
 
 
 def test_equal_files_in_different_partitions_are_different_batches(any_cli):

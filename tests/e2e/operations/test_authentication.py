@@ -185,7 +185,7 @@ def test_client_certificates_have_roles(rig):
 
 def test_tls_failures_name_their_cause(rig):
     clients, unknown = Authority(rig.directory, "client-ca"), Authority(rig.directory, "unknown-ca")
-    node, plain = rig.node(tls=rig.tls | {"client_authority": clients.path}), rig.node()
+    node, plain = rig.node(tls=rig.tls | {"client_ca": clients.path}), rig.node()
     for env, cause in [
         ({}, "requires a client certificate"),
         (presenting(unknown.issue("stranger")), "tls.client_ca"),
@@ -197,7 +197,7 @@ def test_tls_failures_name_their_cause(rig):
         error = node.fails("table", "list", env=env, code=4)
         assert cause in error and "running" not in error
     assert rig.is_ready(node) and rig.fetch(node, "/api/tables")[0] == 401
-    node.run("table", "list", "--authority", node.env.pop("TIDEGATE_CA_CERT"), env=presenting(clients.issue("etl")))
+    node.run("table", "list", "--ca-cert", node.env.pop("TIDEGATE_CA_CERT"), env=presenting(clients.issue("etl")))
 
 
 def test_a_running_node_uses_new_certificates_in_both_directions(rig, eventually):

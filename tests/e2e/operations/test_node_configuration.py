@@ -1,4 +1,4 @@
-"""Renamed settings, warnings about unsafe ones, and when a node listens."""
+"""Unknown variables, warnings about unsafe settings, and when a node listens."""
 
 import json
 import socket
@@ -13,29 +13,16 @@ def config(cli, settings):
     return "--config", cli.write("node.json", json.dumps(settings))
 
 
-@pytest.mark.parametrize(
-    "section, name, former",
-    [
-        ("cluster", "node_timeout", "gone_after"),
-        ("limits", "put_idle_timeout", "put_silence"),
-        ("stores", "retry_timeout", "patience"),
-        ("tls", "client_ca", "client_authority"),
-        ("tls", "peer_ca", "peer_authority"),
-    ],
-)
+@pytest.mark.parametrize("command", [["serve", "--listen", "127.0.0.1:0"], ["config", "validate"]], ids=" ".join)
 @pytest.mark.core
-def test_a_setting_works_under_both_names(cli, section, name, former):
-    def show(settings, env=None):
-        return cli.json("config", "show", *config(cli, settings), env=env)["node"]
+def test_an_unknown_variable_of_tls_is_refused(cli, command):
+    printed = cli.fails(*command, env={"TIDEGATE_TLS_CLIENT_AUTHORITY": "ca.pem"}, code=2)
+    assert "TIDEGATE_TLS_CLIENT_AUTHORITY: unknown setting" in printed and "TIDEGATE_TLS_CLIENT_CA" in printed
 
-    base = {section: {}} | {"tls": TLS}
-    for spelling in (name, former):
-        shown = show(base, {f"TIDEGATE_{section}_{spelling}".upper(): "7s"})
-        assert shown[section][name] == shown[section][former] == "7s"
-        for original in (base, show(base), shown):
-            assert show(original | {section: original[section] | {spelling: "7s"}}) == shown
-    shown[section][name] = "8s"
-    assert "conflicts" in cli.fails("config", "validate", *config(cli, shown), code=2)
+
+def test_other_unknown_variables_are_reported(cli):
+    printed = cli.run("config", "validate", env={"TIDEGATE_LIMIT_STREAMS": "7", "TIDEGATE_CA_CERT": "ca.pem"}).stderr
+    assert "TIDEGATE_LIMIT_STREAMS" in printed and "TIDEGATE_CA_CERT" not in printed
 
 
 def test_sizes_may_be_fractional(cli):

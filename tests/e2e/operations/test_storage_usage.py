@@ -32,7 +32,7 @@ def test_live_and_retained_bytes_add_up_to_the_directory(any_cli, eventually):
     assert before["live_bytes"] >= cli.json("table", "describe", "t")["bytes"]
     cli.run("vacuum", "t")
     assert is_measured() and storage(cli)["retained_bytes"] < before["retained_bytes"]
-    assert "storage" not in cli.run("table", "describe", "t", "-o", "csv").stdout.splitlines()[0]
+    assert "storage" in cli.run("table", "describe", "t", "-o", "csv").stdout.splitlines()[0]
 
 
 def test_a_stream_that_will_fill_the_disk_warns(cli, eventually):

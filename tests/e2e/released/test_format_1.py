@@ -1,4 +1,4 @@
-"""Data and interfaces of release 0.1.0 with storage format 1 keep working.
+"""The data of release 0.1.0, with storage format 1, still opens.
 
 `data.tar.xz` holds a data directory and a stopped three-node cluster. `answers.json.xz` holds what the released
 binary returned on them. Never regenerate either file. Results may gain fields; rows may not.
@@ -6,7 +6,6 @@ binary returned on them. Never regenerate either file. Results may gain fields; 
 
 import json
 import lzma
-import re
 import shutil
 import tarfile
 from pathlib import Path
@@ -166,21 +165,3 @@ def test_cluster_starts_and_continues(released, serve, eventually):
     for table in PLAN["cluster"]:
         for name, found in observe(node, "cluster", table):
             check(f"cluster {table}: {name}", found)
-
-
-@pytest.mark.core
-def test_flags_are_still_listed(cli):
-    for page in PLAN["pages"]:
-        text = cli.run(*page.split(), "--help").stdout
-        found = dict.fromkeys(re.findall(r"\[env:\s+(\w+)", text), True)
-        for short, long, value in re.findall(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?", text, re.M):
-            found |= dict.fromkeys((short, long), "takes a value" if value else "switch")
-        check(f"help: tidegate {page}", found)
-
-
-@pytest.mark.core
-def test_settings_are_still_shown(cli):
-    def names(tree):
-        return {name: names(value) for name, value in tree.items()} if isinstance(tree, dict) else True
-
-    check("configuration", names(cli.json("config", "show")))

@@ -31,7 +31,7 @@ def test_views_keep_their_mode_in_any_session(cli):
     assert "incremental" in cli.run("sql", "REFRESH MATERIALIZED VIEW total").stderr
     assert values(cli, "SELECT n FROM first UNION ALL SELECT sum(n) FROM lenient") == [(13,), (13,)]
     assert values(cli, "SELECT missing, unexpected FROM verify_view('total')") == [(0, 0)]
-    assert "keeps its settings" in cli.run("sql", f"{NO_ANSI}; CREATE VIEW strict AS {CAST} t").stderr
+    assert "CREATE OR REPLACE VIEW" in cli.fails("sql", f"{NO_ANSI}; CREATE VIEW strict AS {CAST} t")
     for statement in ("SELECT * FROM strict", "REFRESH MATERIALIZED VIEW checked"):
         assert "cannot cast" in cli.fails("sql", f"{NO_ANSI}; {statement}")
 

@@ -37,7 +37,7 @@ def test_each_refresh_records_its_duration_and_method(any_cli):
     view = cli.json("table", "describe", "v")["view"]
     assert (view["refresh_seconds"], view["refresh_method"]) == (latest["refresh_seconds"], "incremental")
     assert "executionTimeMs" in cli.run("sql", "DESCRIBE HISTORY v", "-o", "json").stdout
-    assert cli.run("table", "history", "v", "-o", "csv").stdout.splitlines()[0].endswith(",bytes_written")
+    assert "refresh_method" in cli.run("table", "history", "v", "-o", "csv").stdout.splitlines()[0]
 
 
 @pytest.mark.parametrize("kind", ["VIEW", "MATERIALIZED VIEW"])

@@ -130,7 +130,8 @@ class Mirror:
         """The table `t` has 100,000 rows or more, an accurate estimate of them, and the columns `id` and `v`."""
         # On a busy machine, a worker could miss the default timeout and lose its range.
         cluster = start_cluster(voters=1, roles={0: "meta,coordinator"}, env={"TIDEGATE_CLUSTER_NODE_TIMEOUT": "15s"})
-        workers = [cluster.start_worker(name, env={"TIDEGATE_LOG": "tidegate_server=info"}) for name in ("one", "two")]
+        log = {"TIDEGATE_LOG": "tidegate_server=info,tidegate_engine=info"}
+        workers = [cluster.start_worker(name, env=log) for name in ("one", "two")]
         cluster.wait(workers=2)
         self.cli, totals = cluster.nodes[0], "SELECT count(*), count(DISTINCT id), sum(v) FROM {}"
 

@@ -33,7 +33,7 @@ fn stores(stub: &Stub, patience_ms: u64) -> Result<(Stores, tempfile::NamedTempF
         ..S3::default()
     };
     let stores = Stores {
-        patience: Span::from_ms(patience_ms),
+        retry_timeout: Span::from_ms(patience_ms),
         s3,
         ..Stores::default()
     };

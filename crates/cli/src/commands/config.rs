@@ -43,7 +43,11 @@ pub(crate) fn run(context: &Context, noun: Noun) -> Result<()> {
     match noun {
         Noun::Show(arguments) => show(context, arguments),
         Noun::Validate(arguments) => {
-            serve::warn(&serve::load(context, arguments.node)?.warnings());
+            let config = serve::load(context, arguments.node)?;
+            if let Some(notice) = serve::check_variables(&config)? {
+                context.say(&notice);
+            }
+            serve::warn(&config.warnings());
             context.say("the configuration is valid");
             Ok(())
         }
@@ -66,7 +70,8 @@ fn show(context: &Context, arguments: Arguments) -> Result<()> {
         memory: memory.batch,
         memory_limit: memory.limit,
         clock: std::env::var(CLOCK_VARIABLE).ok(),
-        node: node.with_aliases()?,
+        node: serde_json::to_value(node)
+            .map_err(|e| Error::internal("failed to serialize the configuration").with_source(e))?,
     };
     render::object(context, &effective)
 }

@@ -143,11 +143,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             let nodes = NodeNames::of(context).await;
             let line = |job: &v1::Job| JobLine {
                 node_id: nodes.name(job.node_id),
-                error_code: job
-                    .error
-                    .as_ref()
-                    .filter(|_| !render::has_fixed_columns(context))
-                    .map(|error| error.code.clone()),
+                error_code: job.error.as_ref().map(|error| error.code.clone()),
                 ..JobLine::of(job)
             };
             let (mut lines, mut token) = (Vec::new(), String::new());

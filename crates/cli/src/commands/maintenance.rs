@@ -192,7 +192,7 @@ struct Verified<'a> {
 struct VerifiedView {
     #[serde(flatten)]
     comparison: ViewCheck,
-    /// None if an older node described the view.
+    /// None if the table's description has no status.
     state: Option<ViewState>,
     lag_seconds: Option<f64>,
 }

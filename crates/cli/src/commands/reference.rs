@@ -3,7 +3,7 @@
 use clap::{Arg, Args, Command, CommandFactory, ValueEnum};
 use serde_json::{Value, json};
 use tidegate_change::{BatchResult, Code, Result, TableSpec, WarningCode, json_schema};
-use tidegate_server::config::{ALIASES, Config};
+use tidegate_server::config::Config;
 
 use crate::arguments::Cli;
 use crate::context::Context;
@@ -50,7 +50,6 @@ pub(crate) fn run(context: &Context) -> Result<()> {
         "command": command(&mut root),
         "batch_result": json_schema::of::<BatchResult>(),
         "settings": json_schema::of::<Config>(),
-        "setting_aliases": ALIASES,
         "exit_codes": failure::EXIT_CODES,
         "errors": Value::from_iter(errors),
         "warnings": Value::from_iter(warnings),

@@ -1,17 +1,28 @@
 //! `tidegate serve`
 
+use std::ffi::OsStr;
 use std::io::Write;
 use std::net::SocketAddr;
 
-use clap::{Args, ValueEnum};
+use clap::{Args, CommandFactory, ValueEnum};
 use tidegate_change::{Error, Result};
 use tidegate_server::config::{Bytes, NodeRole, Overrides};
 use tidegate_server::extension::Install;
 use tidegate_server::{Config, Node, NodeEnd};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::context::Context;
+use crate::arguments::Cli;
+use crate::context::{CLOCK_VARIABLE, Context};
 use crate::edition::EXTENSIONS;
+
+/// The variables that the program or a client reads, besides those of settings and flags.
+const OTHER_VARIABLES: [&str; 5] = [
+    "TIDEGATE_BINARY",
+    CLOCK_VARIABLE,
+    "TIDEGATE_LOG",
+    "TIDEGATE_LOG_FORMAT",
+    "TIDEGATE_TOKEN",
+];
 
 /// Arguments of `serve`.
 #[derive(Debug, Args)]
@@ -107,6 +118,7 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>> {
 
 /// Runs a node, with further extensions, until it fails or the process gets a signal.
 pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) -> Result<Served> {
+    let notice = check_variables(&config)?;
     let stopped = stop_signal()?;
     let (warnings, extensions) = (config.warnings(), [EXTENSIONS, extra].concat());
     let mut node = Node::start_with(config, context.open_options(), &extensions).await?;
@@ -115,6 +127,10 @@ pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) 
         context.say(&format!("console on {url}"));
     }
     warn(&warnings);
+    if let Some(notice) = notice {
+        tracing::info!(target: "tidegate::node", "{notice}");
+    }
+
     tokio::select! {
         () = stopped => {}
         end = node.failed() => return match end {
@@ -154,4 +170,25 @@ pub(crate) fn load(context: &Context, options: NodeOptions) -> Result<Config> {
     };
     let variable = |name: &str| std::env::var(name).ok();
     Config::load(context.config.as_deref(), variable, flags)
+}
+
+/// Returns a notice if the environment has variables with Tidegate's prefix that nothing reads.
+///
+/// # Errors
+/// Those of [`Config::unknown_variables`].
+pub(crate) fn check_variables(config: &Config) -> Result<Option<String>> {
+    let command = Cli::command();
+    let is_read_elsewhere = |name: &OsStr| {
+        OTHER_VARIABLES.iter().any(|other| name == *other)
+            || command
+                .get_arguments()
+                .any(|flag| flag.get_env() == Some(name))
+    };
+    let names = std::env::vars_os()
+        .filter(|(name, value)| !value.is_empty() && !is_read_elsewhere(name))
+        .filter_map(|(name, _)| name.into_string().ok());
+
+    let unknown = config.unknown_variables(names.collect())?;
+    Ok((!unknown.is_empty())
+        .then(|| format!("these variables are not settings: {}", unknown.join(", "))))
 }

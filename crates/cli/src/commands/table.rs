@@ -221,19 +221,12 @@ const HISTORY_COLUMNS: [&str; 11] = [
 
 async fn new_epoch(context: &Context, table: &str) -> Result<TableVersion> {
     let backend = context.writing_backend()?;
-    let mut spec = backend.describe_table(table).await?.spec.spec;
+    let spec = backend.describe_table(table).await?.spec.spec;
     let epoch = spec.source.epoch.unwrap_or(0).saturating_add(1);
     let Some(client) = context.node()? else {
         return context.writer().await?.raise_epoch(table, epoch).await;
     };
-    match client.raise_table_epoch(table, epoch).await {
-        Err(error) if error.code() == Code::Unsupported => {
-            context.say("warning: this node's release replaces the whole spec, which can undo a concurrent alter");
-            spec.source.epoch = Some(epoch);
-            client.alter_table(table, &spec.to_json()?).await
-        }
-        raised => raised,
-    }
+    client.raise_table_epoch(table, epoch).await
 }
 
 /// The change to one column that the flags ask for.
@@ -293,22 +286,13 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
     }
     // A spec that is derived here would undo an alter that is still queued.
     if let Some(client) = context.node()? {
-        match client.submit_job(table, work, None).await {
-            // The cluster has no jobs yet.
-            Err(error) if error.code() == Code::Unsupported => {}
-            started => {
-                return match client
-                    .wait_for_job_or_outage(&started?.job_id)
-                    .await?
-                    .result
-                {
-                    Some(v1::job::Result::Alter(done)) => {
-                        Ok(Some(TableVersion(done.version.cast_unsigned())))
-                    }
-                    _ => Err(Error::internal("a job has no result")),
-                };
+        let job = client.submit_job(table, work, None).await?;
+        return match client.wait_for_job_or_outage(&job.job_id).await?.result {
+            Some(v1::job::Result::Alter(done)) => {
+                Ok(Some(TableVersion(done.version.cast_unsigned())))
             }
-        }
+            _ => Err(Error::internal("a job has no result")),
+        };
     }
     let stored = backend.describe_table(table).await?.spec;
     let spec = match &arguments.allow_column {
@@ -377,12 +361,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         }
         Noun::History(HistoryArguments { table, limit }) => {
             let lines = backend.history(&table, limit).await?;
-            let mut lines: Vec<VersionLine> = lines.into_iter().map(VersionLine::of).collect();
-            if render::has_fixed_columns(context) {
-                for line in &mut lines {
-                    line.refresh = None;
-                }
-            }
+            let lines: Vec<VersionLine> = lines.into_iter().map(VersionLine::of).collect();
             return render::objects(context, &lines, &HISTORY_COLUMNS);
         }
     };
@@ -398,8 +377,8 @@ async fn drop_table(context: &Context, arguments: &DropArguments) -> Result<()> 
         return tables.drop_table(table, arguments.keep_files).await;
     };
     let warning = match client.get_table_dependents(table).await {
-        // An older node lacks the call, and the drop reports a missing role itself.
-        Err(error) if matches!(error.code(), Code::Unsupported | Code::PermissionDenied) => None,
+        // The drop reports a missing role itself.
+        Err(error) if error.code() == Code::PermissionDenied => None,
         dependents => dependents?.warning,
     };
     confirm_drop(context, arguments, warning)?;

@@ -13,17 +13,13 @@ use tidegate_server::lineage::{LineageEdge, StoredView, VIEW_DEFINITION, VIEW_TE
 use tidegate_server::{KeyRangeInfo, TableDescription};
 
 use super::members::Members;
-use super::{cell, failed, has_fixed_columns, lines, object, yaml};
+use super::{cell, failed, lines, object, yaml};
 use crate::commands::warnings;
 use crate::context::Context;
 
 /// Prints a summary and the spec as YAML; other output formats get every field unchanged.
 pub(crate) fn description(context: &Context, table: &TableDescription) -> Result<()> {
-    if has_fixed_columns(context) {
-        let mut table = table.clone();
-        table.storage = None;
-        return object(context, &table);
-    } else if context.format != OutputFormat::Table {
+    if context.format != OutputFormat::Table {
         return object(context, table);
     }
     let mut summary = Vec::new();

@@ -23,14 +23,6 @@ use members::Members;
 pub(crate) use nodes::NodeNames;
 pub(crate) use summary::summary;
 
-/// Whether programs may read the output by the position of its columns, so that it must not gain any.
-pub(crate) fn has_fixed_columns(context: &Context) -> bool {
-    matches!(
-        context.format,
-        OutputFormat::Csv | OutputFormat::SpreadsheetCsv | OutputFormat::Parquet
-    )
-}
-
 /// Prints one object.
 pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {
     let printed = match context.format {

@@ -13,8 +13,7 @@ use super::{Bytes, Span};
 #[serde(default, deny_unknown_fields)]
 pub struct Stores {
     /// How long to retry a failed or throttled request, with exponential backoff and jitter.
-    #[serde(rename = "retry_timeout", alias = "patience")]
-    pub patience: Span,
+    pub retry_timeout: Span,
     /// Whether S3 and Azure get many deletes in one request. OneLake never does.
     pub batch_deletes: bool,
     /// The local cache of a lake in an object store.
@@ -30,7 +29,7 @@ pub struct Stores {
 impl Default for Stores {
     fn default() -> Self {
         Self {
-            patience: Span::from_ms(60_000),
+            retry_timeout: Span::from_ms(60_000),
             batch_deletes: true,
             cache: ObjectCache::default(),
             s3: S3::default(),

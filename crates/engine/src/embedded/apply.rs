@@ -237,8 +237,8 @@ impl Embedded {
         })
     }
 
-    /// The id of a batch of sources with this digest. A batch that an earlier release committed keeps its id, so
-    /// that repeating it has no effect.
+    /// The id of a batch of sources with this digest. A batch that was committed before a column was hidden keeps
+    /// its id, so that repeating it has no effect.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
@@ -252,7 +252,6 @@ impl Embedded {
         options: &'a ApplyOptions,
     ) -> BoxFuture<'a, Result<BatchId>> {
         let digest = sources.with_partitions(content);
-        let former_digest = sources.with_local_partitions(content);
         Box::pin(async move {
             let plain_id = self.batch_id(table_id, digest, options)?;
             let mut candidates = keys.batch_forms(&plain_id, content);
@@ -277,11 +276,6 @@ impl Embedded {
             let (current, _) = candidates.remove(0);
             if options.force {
                 return Ok(current);
-            }
-            if former_digest != digest {
-                candidates.extend(
-                    keys.batch_forms(&self.batch_id(table_id, former_digest, options)?, content),
-                );
             }
             for (id, input_digest) in candidates {
                 let former = BatchKey {

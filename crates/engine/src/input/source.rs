@@ -300,16 +300,10 @@ impl SourceSet {
 
     /// The digest that derives a batch id. Equal files in different partition directories are different batches.
     pub(crate) fn with_partitions(&self, digest: Digest) -> Digest {
-        add_partitions(digest, self.files.iter())
-    }
-
-    /// That digest in releases up to 0.4, which ignored the partition directories of uploads and objects.
-    pub(crate) fn with_local_partitions(&self, digest: Digest) -> Digest {
-        let local = self
-            .files
-            .iter()
-            .filter(|file| file.origin.is_none() && !matches!(file.input, SourceInput::Object(_)));
-        add_partitions(digest, local)
+        let partitions = self.files.iter().flat_map(SourceFile::partitions_above);
+        partitions.fold(digest, |digest, partition| {
+            Digest::of(format!("{digest}/{partition}").as_bytes())
+        })
     }
 
     fn spool_stream(&mut self, name: &str, stream: &LocalStream, spool: &Path) -> Result<PathBuf> {
@@ -328,13 +322,6 @@ impl SourceSet {
         io::copy(&mut stream.open()?, &mut file).map_err(|e| Error::io(what, e))?;
         Ok(path)
     }
-}
-
-fn add_partitions<'a>(digest: Digest, files: impl Iterator<Item = &'a SourceFile>) -> Digest {
-    let partitions = files.flat_map(SourceFile::partitions_above);
-    partitions.fold(digest, |digest, partition| {
-        Digest::of(format!("{digest}/{partition}").as_bytes())
-    })
 }
 
 /// The objects of an address. One that this node reads is downloaded to `directory`.

@@ -97,7 +97,7 @@ impl RemoteStores {
     }
 
     fn retry_timeout(&self) -> Duration {
-        self.options.patience.duration()
+        self.options.retry_timeout.duration()
     }
 
     fn retry(&self) -> RetryConfig {

@@ -23,7 +23,7 @@ const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
 type Nodes = BTreeMap<NodeId, Availability>;
 
 pub(super) async fn place(node: NodeHandle, host: Host) {
-    let timeout = node.config().cluster.gone_after.duration();
+    let timeout = node.config().cluster.node_timeout.duration();
     let mut leads_since = None;
     // The nodes at the last placement, and when it is due again.
     let (mut placed, mut due) = (None, Duration::ZERO);

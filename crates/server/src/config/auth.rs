@@ -124,7 +124,7 @@ impl Config {
         if let Some(url) = oidc.jwks_url.as_ref().or(oidc.issuer.as_ref()) {
             provider_url(url)?;
         }
-        if !auth.certificates.is_empty() && self.tls.client_authority.is_none() {
+        if !auth.certificates.is_empty() && self.tls.client_ca.is_none() {
             return Err(invalid("auth.certificates", "requires tls.client_ca"));
         }
         if auth.is_enabled() && self.is_clustered() && !self.is_encrypted() {

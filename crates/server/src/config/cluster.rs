@@ -23,8 +23,7 @@ pub struct Cluster {
     /// Election timeout, randomized up to a third higher. At least six heartbeats.
     pub election: Span,
     /// Time before an unreachable node's work is taken over. At least twice the election timeout.
-    #[serde(rename = "node_timeout", alias = "gone_after")]
-    pub gone_after: Span,
+    pub node_timeout: Span,
     /// A batch, a compaction or an export uses one worker for each such amount of input.
     pub bytes_per_worker: Bytes,
     /// Least target number of keys in a key range. The target grows with the table.
@@ -43,7 +42,7 @@ impl Default for Cluster {
             peers: Vec::new(),
             heartbeat: Span::from_ms(100),
             election: Span::from_ms(900),
-            gone_after: Span::from_ms(3_000),
+            node_timeout: Span::from_ms(3_000),
             bytes_per_worker: Bytes(BYTES_PER_WORKER_DEFAULT),
             keys_per_range: RangeTarget::KEYS_PER_RANGE,
             end_overdue_tasks: false,
@@ -105,7 +104,7 @@ impl Config {
             let why = "must be at least six times cluster.heartbeat, which must be positive";
             return Err(invalid("cluster.election", why));
         }
-        if cluster.gone_after.ms() < 2 * cluster.election.ms() {
+        if cluster.node_timeout.ms() < 2 * cluster.election.ms() {
             return Err(invalid(
                 "cluster.node_timeout",
                 "must be at least twice cluster.election",
@@ -153,7 +152,7 @@ impl Config {
                 format!("expected {scheme}host:port to match the tls settings, found {wrong:?}");
             return Err(invalid("advertise", &why));
         }
-        if self.is_encrypted() && self.tls.peer_authority.is_none() {
+        if self.is_encrypted() && self.tls.peer_ca.is_none() {
             let why = "is required in a cluster with TLS, to verify the other nodes";
             return Err(invalid("tls.peer_ca", why));
         }
@@ -178,7 +177,7 @@ mod tests {
     fn encrypt(config: &mut Config, scheme: &str, authority: Option<&str>) {
         config.tls.certificate = Some("a".into());
         config.tls.key = Some("b".into());
-        config.tls.peer_authority = authority.map(Into::into);
+        config.tls.peer_ca = authority.map(Into::into);
         config.cluster.peers = vec![format!("{scheme}://127.0.0.1:7421")];
     }
 
@@ -205,7 +204,7 @@ mod tests {
             |config| config.cluster.peers = vec!["127.0.0.1:7421".into()],
             |config| config.cluster.peers = vec!["http://host".into()],
             |config| config.cluster.election = Span::from_ms(200),
-            |config| config.cluster.gone_after = Span::from_ms(1_700),
+            |config| config.cluster.node_timeout = Span::from_ms(1_700),
             |config| config.cluster.heartbeat = Span::from_ms(0),
             |config| {
                 config.listen = "0.0.0.0:7420".parse().unwrap();

@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result, yaml};
 
-use super::{Config, NodeRole, aliases};
+use super::{Config, NodeRole};
 use crate::config::Bytes;
 
 /// Begins the names of all variables: `limits.put_bytes` is `TIDEGATE_LIMITS_PUT_BYTES`.
 pub const VARIABLE_PREFIX: &str = "TIDEGATE";
+
+/// The variables of the sections in which an unknown name is an error begin like this.
+const GUARDED_SECTIONS: [&str; 2] = ["TIDEGATE_TLS_", "TIDEGATE_AUTH_"];
 
 /// What flags say.
 #[derive(Clone, Debug, Default)]
@@ -77,24 +80,40 @@ impl Config {
         )
     }
 
-    /// The settings as JSON, with renamed ones under both names.
+    /// Returns those of these variables that have Tidegate's prefix, but are no setting.
     ///
     /// # Errors
-    /// `INTERNAL` if the configuration cannot be serialized.
-    pub fn with_aliases(&self) -> Result<Value> {
-        let mut settings = tree(self)?;
-        aliases::add_former_names(&mut settings);
-        Ok(settings)
-    }
+    /// `INVALID_ARGUMENT` for one in the section `tls` or `auth`, because ignoring it could leave the node open.
+    pub fn unknown_variables(&self, mut names: Vec<String>) -> Result<Vec<String>> {
+        let settings = leaves(&tree(self)?);
+        let prefix = format!("{VARIABLE_PREFIX}_");
+        names.retain(|name| {
+            name.starts_with(&prefix) && settings.iter().all(|leaf| leaf.variable != *name)
+        });
+        names.sort();
 
-    /// The names of all variables of the environment, with the values that they would override.
-    ///
-    /// # Errors
-    /// `INTERNAL` when the configuration cannot be written.
-    pub fn variables(&self) -> Result<Vec<(String, Value)>> {
-        let named = leaves(&self.with_aliases()?).into_iter();
-        Ok(named.map(|leaf| (leaf.variable, leaf.value)).collect())
+        for name in names.iter().filter(|name| !is_service_link(name)) {
+            let Some(section) = GUARDED_SECTIONS
+                .iter()
+                .find(|section| name.starts_with(*section))
+            else {
+                continue;
+            };
+            let known = settings.iter().map(|leaf| leaf.variable.as_str());
+            let known: Vec<_> = known.filter(|known| known.starts_with(section)).collect();
+            let error = Error::new(
+                Code::InvalidArgument,
+                format!("variable {name}: unknown setting"),
+            );
+            return Err(error.with_hint(format!("unset it, or use one of {}", known.join(", "))));
+        }
+        Ok(names)
     }
+}
+
+/// Whether Kubernetes may have added the variable, as it adds `TIDEGATE_AUTH_PORT` for a service `tidegate-auth`.
+fn is_service_link(variable: &str) -> bool {
+    variable.ends_with("_SERVICE_HOST") || variable.split('_').any(|word| word == "PORT")
 }
 
 /// A value that is no object, and where it stands.
@@ -109,12 +128,6 @@ fn read_file(path: &Path) -> Result<Config> {
     let text = std::fs::read_to_string(path).map_err(|e| {
         Error::new(Code::InvalidArgument, format!("failed to read {what}")).with_source(e)
     })?;
-    // Normally the original text is parsed, so that errors have its line numbers.
-    if let Ok(mut settings) = yaml::read(&what, Code::InvalidArgument, &text)
-        && aliases::merge_duplicates(&mut settings, &tree(&Config::default())?)?
-    {
-        return yaml::read_value(&what, Code::InvalidArgument, &settings);
-    }
     yaml::read(&what, Code::InvalidArgument, &text)
 }
 
@@ -124,10 +137,8 @@ fn with_environment(
 ) -> Result<Config> {
     let mut config = config.clone();
     for leaf in leaves(&tree(&config)?) {
-        let lookup =
-            |name: String| Some((environment(&name).filter(|text| !text.is_empty())?, name));
-        let former = || lookup(aliases::former_variable(&leaf.variable)?);
-        let Some((text, variable)) = lookup(leaf.variable.clone()).or_else(former) else {
+        let variable = &leaf.variable;
+        let Some(text) = environment(variable).filter(|text| !text.is_empty()) else {
             continue;
         };
         let mut values = tree(&config)?;
@@ -245,11 +256,32 @@ mod tests {
         let config = Config::default();
         let text = serde_json::to_string(&config).unwrap();
         assert_eq!(load(&text, &[], Overrides::default()).unwrap(), config);
-        let names = config.variables().unwrap();
-        assert!(
-            names
-                .iter()
-                .any(|(name, _)| name == "TIDEGATE_TLS_CLIENT_AUTHORITY")
-        );
+    }
+
+    fn unknown_variables(names: &[&str]) -> Result<Vec<String>> {
+        Config::default().unknown_variables(names.iter().map(|&name| name.to_owned()).collect())
+    }
+
+    #[test]
+    fn an_unknown_variable_of_tls_or_auth_is_refused() {
+        for (name, intended) in [
+            ("TIDEGATE_TLS_CLIENT_AUTHORITY", "TIDEGATE_TLS_CLIENT_CA"),
+            ("TIDEGATE_AUTH_TOKEN_FILE", "TIDEGATE_AUTH_TOKENS_FILE"),
+        ] {
+            let error = unknown_variables(&[name]).unwrap_err();
+            assert!(error.to_string().contains(name), "{error}");
+            assert!(error.hint().unwrap().contains(intended), "{error}");
+        }
+    }
+
+    #[test]
+    fn other_unknown_variables_are_only_returned() {
+        let unknown = [
+            "TIDEGATE_AUTH_PORT_80_TCP",
+            "TIDEGATE_STORES_PATIENCE",
+            "TIDEGATE_TLS_SERVICE_HOST",
+        ];
+        let names = [&unknown[..], &["PATH", "TIDEGATE_AUTH_OIDC_ISSUER"]].concat();
+        assert_eq!(unknown_variables(&names).unwrap(), unknown);
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Every value has a default that serves one machine; [`Config::validate`] checks what values say together.
 
-mod aliases;
 mod auth;
 mod cluster;
 mod load;
@@ -16,7 +15,6 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_engine::memory::{CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind};
 use tidegate_engine::stores::Address;
 
-pub use aliases::ALIASES;
 pub(crate) use auth::provider_url;
 pub use auth::{Auth, Http, Oidc, RoleBinding};
 pub use cluster::Cluster;
@@ -149,8 +147,7 @@ pub struct Limits {
     /// Concurrent calls per client, with authentication on.
     pub calls_per_client: usize,
     /// Longest pause in an upload.
-    #[serde(rename = "put_idle_timeout", alias = "put_silence")]
-    pub put_silence: Span,
+    pub put_idle_timeout: Span,
     /// Disk space for all uploads. A cluster stages the rest in the lake.
     pub spool_bytes: Bytes,
     /// Files in one upload.
@@ -179,7 +176,7 @@ impl Default for Limits {
             puts: 8,
             puts_per_client: 4,
             calls_per_client: 128,
-            put_silence: Span::from_ms(120_000),
+            put_idle_timeout: Span::from_ms(120_000),
             spool_bytes: Bytes(512 << 30),
             put_files: 100_000,
             columns: 10_000,
@@ -219,18 +216,16 @@ pub struct Tls {
     /// The node's private key (PEM).
     pub key: Option<PathBuf>,
     /// CA of client certificates, different from the peer CA. Without it, clients need no certificate.
-    #[serde(rename = "client_ca", alias = "client_authority")]
-    pub client_authority: Option<PathBuf>,
+    pub client_ca: Option<PathBuf>,
     /// CA of the node certificates. Required in a cluster with TLS.
-    #[serde(rename = "peer_ca", alias = "peer_authority")]
-    pub peer_authority: Option<PathBuf>,
+    pub peer_ca: Option<PathBuf>,
     /// With a client CA, also accept clients without a certificate.
     pub client_certificate_optional: bool,
 }
 
 impl Tls {
     pub(crate) fn requires_client_certificate(&self) -> bool {
-        self.client_authority.is_some() && !self.client_certificate_optional
+        self.client_ca.is_some() && !self.client_certificate_optional
     }
 }
 
@@ -256,7 +251,7 @@ impl Config {
             ("limits.puts", limits.puts as u64),
             ("limits.puts_per_client", limits.puts_per_client as u64),
             ("limits.calls_per_client", limits.calls_per_client as u64),
-            ("limits.put_idle_timeout", limits.put_silence.ms()),
+            ("limits.put_idle_timeout", limits.put_idle_timeout.ms()),
             ("limits.put_files", limits.put_files as u64),
             ("limits.columns", limits.columns as u64),
             ("limits.batches", limits.batches as u64),
@@ -333,19 +328,19 @@ impl Config {
         if tls.certificate.is_some() != tls.key.is_some() {
             return Err(invalid("tls", "certificate and key must be set together"));
         }
-        if tls.client_authority.is_some() && tls.certificate.is_none() {
+        if tls.client_ca.is_some() && tls.certificate.is_none() {
             return Err(invalid(
                 "tls.client_ca",
                 "requires tls.certificate and tls.key",
             ));
         }
-        if tls.peer_authority.is_some() && tls.certificate.is_none() {
+        if tls.peer_ca.is_some() && tls.certificate.is_none() {
             return Err(invalid(
                 "tls.peer_ca",
                 "requires tls.certificate and tls.key",
             ));
         }
-        if tls.peer_authority.is_some() && tls.peer_authority == tls.client_authority {
+        if tls.peer_ca.is_some() && tls.peer_ca == tls.client_ca {
             let why = "must differ from tls.client_ca, or every client would be trusted as a node";
             return Err(invalid("tls.peer_ca", why));
         }
@@ -406,13 +401,13 @@ mod tests {
         let refused: [fn(&mut Config); 10] = [
             |config| config.memory_limit = Some(Bytes(64 << 20)),
             |config| config.tls.certificate = Some("a".into()),
-            |config| config.tls.client_authority = Some("a".into()),
-            |config| config.tls.peer_authority = Some("a".into()),
+            |config| config.tls.client_ca = Some("a".into()),
+            |config| config.tls.peer_ca = Some("a".into()),
             |config| {
                 config.tls.certificate = Some("a".into());
                 config.tls.key = Some("b".into());
-                config.tls.client_authority = Some("c".into());
-                config.tls.peer_authority = Some("c".into());
+                config.tls.client_ca = Some("c".into());
+                config.tls.peer_ca = Some("c".into());
             },
             |config| config.limits.put_bytes = Bytes(u64::MAX),
             |config| config.limits.streams = 0,

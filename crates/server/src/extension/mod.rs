@@ -16,8 +16,6 @@ pub use handle::NodeHandle;
 pub use mirrors::Mirrors;
 pub use sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use tidegate_engine::monitoring::PartitionLagView;
-/// The earlier name of [`ConsoleSql`].
-pub use views::ConsoleSql as ReadOnlySql;
 pub use views::{
     ConsoleSql, LagSample, MirrorCheck, MirrorMask, MirrorObstacle, MirrorRequest, MirrorTable,
     PipelineEventView, PipelineMonitor, PipelineOperation, PipelineTableView, PipelineView,

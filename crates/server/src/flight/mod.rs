@@ -50,7 +50,7 @@ impl FlightEndpoint {
     /// Only the first message shows whether a put is a batch or SQL.
     async fn put(self, mut request: Request<FlightMessages>) -> Result<Answers<PutResult>, Status> {
         let limits = &self.serving.config.limits;
-        let first = put::next_of(request.get_mut(), limits.put_silence.duration())
+        let first = put::next_of(request.get_mut(), limits.put_idle_timeout.duration())
             .await
             .map_err(|e| status_of(&e))?;
         let descriptor = first

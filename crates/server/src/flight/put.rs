@@ -75,7 +75,7 @@ impl Put {
     async fn run(&mut self, messages: Request<Answers<FlightData>>) -> Result<()> {
         let caller = Caller::of(messages.extensions())?;
         let mut messages = messages.into_inner();
-        let silence = self.serving.config.limits.put_silence.duration();
+        let silence = self.serving.config.limits.put_idle_timeout.duration();
         let head = head_of(&mut messages, silence).await?;
         let descriptor = head
             .first()
@@ -141,8 +141,10 @@ impl Put {
             }
             () = self.serving.stopped() => return Err(Serving::stopping()),
         };
-        let (message_bytes, silence) =
-            (limits.flight_message_bytes.0, limits.put_silence.duration());
+        let (message_bytes, silence) = (
+            limits.flight_message_bytes.0,
+            limits.put_idle_timeout.duration(),
+        );
         let intake = Intake {
             spool: self.serving.spool.clone(),
             staging: self.serving.staging.clone(),

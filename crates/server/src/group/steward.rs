@@ -44,7 +44,7 @@ pub(crate) struct StewardParts {
     /// All peers of the configuration.
     pub(crate) peers: Vec<String>,
     /// Silence after which a node's work is taken over.
-    pub(crate) gone_after: Duration,
+    pub(crate) node_timeout: Duration,
 }
 
 /// Brings a node into its cluster and watches.
@@ -305,7 +305,7 @@ async fn take_over(
     status: &GroupStatus,
     leads_for: Duration,
 ) {
-    let gone_after = parts.gone_after;
+    let node_timeout = parts.node_timeout;
     // Until its absence is recorded, a node would claim its jobs again.
     let absent = parts
         .embedded
@@ -316,7 +316,7 @@ async fn take_over(
             true
         }
         // One that never answered this leader has been silent since it leads.
-        Some(member) => member.silence.unwrap_or(leads_for) >= gone_after,
+        Some(member) => member.silence.unwrap_or(leads_for) >= node_timeout,
         None => true,
     };
     let coordinator = &parts.embedded.coordinator;

@@ -191,7 +191,7 @@ impl NodeWork {
             health,
             member,
             peers: config.cluster.peers.clone(),
-            node_timeout: config.cluster.gone_after.duration(),
+            node_timeout: config.cluster.node_timeout.duration(),
         };
         Box::pin(async move { Err(checks.run().await) })
     }
@@ -228,7 +228,7 @@ impl NodeWork {
             record: Arc::clone(&self.record),
             cache: self.cache.clone(),
             worker: Arc::clone(&self.worker),
-            pause: config.cluster.gone_after.duration() / BEATS,
+            pause: config.cluster.node_timeout.duration() / BEATS,
         };
         let (lake_check, random) = (self.lake_check.clone(), Arc::clone(&self.random));
         let has_steward = config.has_role(NodeRole::Meta);
@@ -256,7 +256,7 @@ impl NodeWork {
             return;
         }
         let mut client = self.beat_client(config);
-        let every = config.cluster.gone_after.duration() / BEATS;
+        let every = config.cluster.node_timeout.duration() / BEATS;
         let told = async {
             let mut is_told = false;
             // Silence would be taken for death, and what still runs here would be done again elsewhere.
@@ -342,18 +342,18 @@ pub(crate) fn keeper_of(
     options: &OpenOptions,
     config: &Config,
 ) -> Arc<PlacementKeeper> {
-    let gone_after = config.cluster.gone_after.duration();
+    let node_timeout = config.cluster.node_timeout.duration();
     Arc::new(PlacementKeeper::new(
         Arc::clone(member) as Arc<dyn Consensus>,
         Arc::clone(member) as Arc<dyn MetadataView>,
         Arc::clone(&options.clock),
-        u64::try_from(gone_after.as_nanos()).unwrap_or(u64::MAX),
+        u64::try_from(node_timeout.as_nanos()).unwrap_or(u64::MAX),
     ))
 }
 
 /// Keeps the placement for ever.
 pub(crate) fn start_keeping(keeper: Arc<PlacementKeeper>, config: &Config) -> JoinHandle<Error> {
-    let every = config.cluster.gone_after.duration() / BEATS;
+    let every = config.cluster.node_timeout.duration() / BEATS;
     tokio::spawn(async move {
         loop {
             if let Err(error) = keeper.tick().await {

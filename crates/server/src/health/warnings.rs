@@ -215,7 +215,7 @@ fn slow_link(report: &Report, group: &GroupStatus, settings: &Cluster) -> Option
     let heartbeat_ms = ((2 * round_trip_ms + 50) / 100 * 100).max(2 * current_ms);
     let election_ms = settings.election.ms().max(6 * heartbeat_ms);
     let timeout_seconds = settings
-        .gone_after
+        .node_timeout
         .ms()
         .max(2 * election_ms)
         .div_ceil(1_000);

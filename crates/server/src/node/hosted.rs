@@ -66,7 +66,7 @@ impl HostedNode {
             exports: Sources::anywhere(),
             ..Config::default()
         };
-        config.limits.put_silence = Span::from_ms(TIMEOUT_MS);
+        config.limits.put_idle_timeout = Span::from_ms(TIMEOUT_MS);
         config.limits.query_timeout = Span::from_ms(TIMEOUT_MS);
         config.http.listen = http;
         // Every user of the machine can reach a loopback port, and this node reads any file that its user can.

@@ -397,7 +397,7 @@ fn steward_of(serving: &Serving, work: &NodeWork) -> JoinHandle<Error> {
         random: Arc::clone(&serving.embedded.options.random),
         endpoint: serving.endpoint.clone(),
         peers: cluster.peers.clone(),
-        gone_after: cluster.gone_after.duration(),
+        node_timeout: cluster.node_timeout.duration(),
     });
     tokio::spawn(
         steward.run(async move || health.update(|readiness| readiness.has_joined = true).await),

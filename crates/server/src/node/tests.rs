@@ -393,7 +393,7 @@ async fn an_encrypted_node_lets_in_who_shows_a_certificate() {
     let node = start_with(dir.path(), GatedWorkers::new(0), |config| {
         config.tls.certificate = Some(certificate("node.pem"));
         config.tls.key = Some(certificate("node-key.pem"));
-        config.tls.client_authority = Some(certificate("authority.pem"));
+        config.tls.client_ca = Some(certificate("authority.pem"));
     })
     .await;
     let address = node.endpoint().to_owned();

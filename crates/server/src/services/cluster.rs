@@ -44,9 +44,9 @@ impl ClusterApi {
     pub(crate) fn status(&self) -> v1::GetClusterStatusResponse {
         let member = self.serving.embedded.member();
         let (status, state) = (member.status(), member.state());
-        let gone_after = self.serving.config.cluster.gone_after.duration();
+        let node_timeout = self.serving.config.cluster.node_timeout.duration();
         let nodes = status.members.iter().map(|known| {
-            let mut node = node_of(known, &status, &state, gone_after);
+            let mut node = node_of(known, &status, &state, node_timeout);
             if known.node == status.node {
                 node.endpoint.clone_from(&self.serving.endpoint);
                 // Alone it needs no placement to work.
@@ -70,7 +70,7 @@ impl ClusterApi {
             message: warning.message.clone(),
             hint: warning.hint.clone(),
         });
-        let tolerance = status.failure_tolerance(gone_after);
+        let tolerance = status.failure_tolerance(node_timeout);
         v1::GetClusterStatusResponse {
             cluster_id: member
                 .cluster()
@@ -226,7 +226,7 @@ fn node_of(
     known: &MemberStatus,
     status: &GroupStatus,
     state: &State,
-    gone_after: Duration,
+    node_timeout: Duration,
 ) -> v1::Node {
     let epochs = state.epochs.get(&known.node);
     let epoch = epochs.and_then(|epochs| epochs.get(&Role::Coordinator));
@@ -237,7 +237,7 @@ fn node_of(
     let mut roles = vec![vote.to_owned()];
     roles.extend(epoch.map(|_| "coordinator".to_owned()));
     let is_drained = state.absent.get(&known.node) == Some(&Absence::Drained);
-    let life = match life_of(known, status, gone_after) {
+    let life = match life_of(known, status, node_timeout) {
         "live" | "unknown" if is_drained => "draining",
         life => life,
     };
@@ -282,12 +282,12 @@ fn with_workers(mut nodes: Vec<v1::Node>, placement: &Placement) -> Vec<v1::Node
 }
 
 /// Whether a node lives, as far as this one can tell.
-fn life_of(known: &MemberStatus, status: &GroupStatus, gone_after: Duration) -> &'static str {
+fn life_of(known: &MemberStatus, status: &GroupStatus, node_timeout: Duration) -> &'static str {
     if known.node == status.node {
         return "live";
     }
     match known.silence {
-        Some(silence) if silence < gone_after => "live",
+        Some(silence) if silence < node_timeout => "live",
         _ if status.leads() => "gone",
         _ => "unknown",
     }

@@ -55,8 +55,8 @@ pub trait Mirrored: Send + Sync {
     async fn describe(&self, table: &str) -> Result<(i64, ResolvedSpec)>;
     /// Rows or changes of a table.
     async fn rows(&self, ticket: Ticket) -> Result<Rows>;
-    /// The hashes of a table's erased keys; none if the server cannot list them.
-    async fn erased_keys(&self, table: &str) -> Result<Option<Rows>>;
+    /// The hashes of a table's erased keys.
+    async fn erased_keys(&self, table: &str) -> Result<Rows>;
     /// Ends the wait of a paced pipeline that has yet to reach a position.
     async fn end_wait(&self, position: i64) -> Result<()>;
     /// Runs the pipeline once, unless it is running.
@@ -443,10 +443,9 @@ impl Comparer<'_> {
 
 async fn erased_keys(mirrored: &dyn Mirrored, table: &str) -> Result<ErasedKeys> {
     let mut erased = ErasedKeys::default();
-    if let Some(mut rows) = mirrored.erased_keys(table).await? {
-        while let Some(batch) = rows.next_batch().await? {
-            erased.add(&batch)?;
-        }
+    let mut rows = mirrored.erased_keys(table).await?;
+    while let Some(batch) = rows.next_batch().await? {
+        erased.add(&batch)?;
     }
     Ok(erased)
 }

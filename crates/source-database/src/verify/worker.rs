@@ -190,10 +190,8 @@ impl Mirrored for Running {
             .rows)
     }
 
-    async fn erased_keys(&self, table: &str) -> Result<Option<Rows>> {
-        tickets::erased_keys(&self.host.sink.tables().reader(), table)
-            .await
-            .map(Some)
+    async fn erased_keys(&self, table: &str) -> Result<Rows> {
+        tickets::erased_keys(&self.host.sink.tables().reader(), table).await
     }
 
     async fn end_wait(&self, _: i64) -> Result<()> {

@@ -50,18 +50,12 @@ impl Mirrored for Pipeline<'_> {
         )
     }
 
-    async fn erased_keys(&self, table: &str) -> Result<Option<Rows>> {
+    async fn erased_keys(&self, table: &str) -> Result<Rows> {
         let Some(client) = self.context.cluster() else {
-            return tickets::erased_keys(&self.context.reader()?, table)
-                .await
-                .map(Some);
+            return tickets::erased_keys(&self.context.reader()?, table).await;
         };
-        match client.fetch_erased_keys(table).await {
-            Ok(stream) => Ok(Some(Rows::new(stream.schema, stream.batches))),
-            // A node of an earlier release does not know the ticket, so erased keys are reported as missing.
-            Err(error) if error.code() == Code::InvalidArgument => Ok(None),
-            Err(error) => Err(error),
-        }
+        let stream = client.fetch_erased_keys(table).await?;
+        Ok(Rows::new(stream.schema, stream.batches))
     }
 
     async fn describe(&self, table: &str) -> Result<(i64, ResolvedSpec)> {

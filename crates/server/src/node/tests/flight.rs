@@ -478,7 +478,7 @@ async fn versions_changes_and_their_columns_come_by_ticket() {
 async fn a_put_that_stands_still_gives_its_turn_to_others() {
     let bench = Bench::with(FLAT, |config| {
         config.limits.puts = 1;
-        config.limits.put_silence = Span::from_ms(3_000);
+        config.limits.put_idle_timeout = Span::from_ms(3_000);
     })
     .await;
     let pieces = || {

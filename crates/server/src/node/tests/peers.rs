@@ -19,8 +19,8 @@ async fn encrypted(directory: &Path, roles: &[NodeRole], peers: &[String]) -> No
     }
     config.tls.certificate = Some(certificate("peer.pem"));
     config.tls.key = Some(certificate("peer-key.pem"));
-    config.tls.client_authority = Some(certificate("authority.pem"));
-    config.tls.peer_authority = Some(certificate("peer-authority.pem"));
+    config.tls.client_ca = Some(certificate("authority.pem"));
+    config.tls.peer_ca = Some(certificate("peer-authority.pem"));
     Node::start(config, OpenOptions::default()).await.unwrap()
 }
 

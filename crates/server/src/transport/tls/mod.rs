@@ -42,8 +42,8 @@ impl NodeTls {
         let mut paths = vec![certificate.clone(), key.clone()];
         let (mut tls, mut authorities) = (Self::default(), Vec::new());
         for (setting, path, holders) in [
-            ("tls.peer_ca", &config.peer_authority, &mut tls.peers),
-            ("tls.client_ca", &config.client_authority, &mut tls.clients),
+            ("tls.peer_ca", &config.peer_ca, &mut tls.peers),
+            ("tls.client_ca", &config.client_ca, &mut tls.clients),
         ] {
             let Some(path) = path else { continue };
             *holders = Peers::signed_by(&read(path)?, Arc::clone(clock))

@@ -39,16 +39,13 @@ impl Settings {
             Ok::<_, Error>(Arc::new(server))
         };
         // The handshake admits clients and nodes alike; the access rules tell them apart.
-        let callers = roots(config.client_authority.iter().chain(&config.peer_authority))?;
+        let callers = roots(config.client_ca.iter().chain(&config.peer_ca))?;
         let grpc = server(
             verifier(callers, config.requires_client_certificate())?,
             b"h2",
         )?;
-        let http = server(
-            verifier(roots(&config.client_authority)?, false)?,
-            b"http/1.1",
-        )?;
-        let peer_roots = roots(&config.peer_authority)?;
+        let http = server(verifier(roots(&config.client_ca)?, false)?, b"http/1.1")?;
+        let peer_roots = roots(&config.peer_ca)?;
         let mut outgoing = ClientConfig::builder_with_provider(tls_provider())
             .with_safe_default_protocol_versions()
             .map_err(invalid)?

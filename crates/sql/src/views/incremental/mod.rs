@@ -22,7 +22,6 @@ mod obstacles;
 mod percentiles;
 mod rewrite;
 mod rows;
-mod stable_text;
 mod state;
 mod strategy;
 mod subqueries;

@@ -20,7 +20,7 @@ use super::aggregates::{Maintenance, needs_distinct_input};
 use super::obstacles::{Obstacles, VARYING_CALL, cheaper_from_groups, has_varying_call};
 use super::state::{StateTable, is_stateful, read_as};
 use super::subqueries::subqueries_of;
-use super::{percentiles, rewrite, stable_text};
+use super::{percentiles, rewrite};
 use crate::corrections::breaks_ties_of_groups;
 use crate::error::from_datafusion;
 use crate::plan::Executor;
@@ -173,9 +173,7 @@ fn optimize(executor: &Executor, query: &LogicalPlan) -> Result<LogicalPlan> {
         }
         _ => Ok(Transformed::no(node)),
     });
-    let restored =
-        optimized.and_then(|plan| plan.data.transform_up_with_subqueries(stable_text::restore));
-    Ok(restored.map_err(from_datafusion)?.data)
+    Ok(optimized.map_err(from_datafusion)?.data)
 }
 
 /// Whether a plan or one of its subqueries has such an operator.
