@@ -319,10 +319,6 @@ impl Placements for SetPlacements {
         self.0.borrow().clone()
     }
 
-    fn supports(&self, _: tidegate_cluster::format::Feature) -> bool {
-        true
-    }
-
     async fn exclude(&self, exclude: tidegate_cluster::metadata::Exclude) -> ChangeResult<()> {
         self.0.send_modify(|placement| exclude.apply_to(placement));
         Ok(())

@@ -174,10 +174,6 @@ pub struct Work {
     /// Whether the index is made anew from the table's files before anything is looked up, and committed
     /// with the batch: a run of it is lost or damaged.
     pub rebuild_index: bool,
-    /// Whether the cluster may have nodes of a release that does not guard hidden columns.
-    pub has_unguarded_nodes: bool,
-    /// Whether every node can rewrite an inferred long as a double.
-    pub can_convert_to_doubles: bool,
     /// Whether it passes an earlier job.
     pub role: BatchRole,
     /// Memory and temporary space; a worker on another machine puts its own in their place.

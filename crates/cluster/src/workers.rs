@@ -119,7 +119,7 @@ pub trait Workers: Debug + Send + Sync {
         self.pool(job).await
     }
 
-    /// The workers among which a table's key ranges are divided, in order. Empty if the protocol has no key ranges.
+    /// The workers among which a table's key ranges are divided, in order.
     fn range_workers(&self, _table: &str) -> Vec<Peer> {
         Vec::new()
     }

@@ -4,7 +4,6 @@
 //! they are created before the view has an id.
 
 use tidegate_change::{Code, Digest, Result};
-use tidegate_cluster::format::Feature;
 
 use crate::embedded::Embedded;
 use crate::lineage::Lineage;
@@ -17,14 +16,6 @@ pub fn prefix_of(view: &str) -> String {
 }
 
 impl Embedded {
-    /// Whether every node of the cluster knows state tables.
-    #[must_use]
-    pub fn allows_view_state(&self) -> bool {
-        Feature::VIEW_STATE
-            .require(self.member().protocol())
-            .is_ok()
-    }
-
     /// The state tables of a view, including those that an interrupted refresh has left.
     #[must_use]
     pub fn state_tables(&self, view: &str) -> Vec<String> {

@@ -189,8 +189,7 @@ impl Index {
         names: &mut RunNames,
         presence: &(dyn Fn(&FileRef) -> Presence + Sync),
     ) -> Result<IndexManifest> {
-        // Changes from workers of an older release are not divided into ranges, so they are merged as if the index had
-        // none.
+        // Changes that are not divided into ranges are merged as if the index had none.
         let undivided = (self.boundaries().is_divided() && !changes.has_ranges())
             .then(|| self.clone().with_boundaries(Default::default()));
         let index = undivided.as_ref().unwrap_or(self);

@@ -34,7 +34,7 @@ pub enum IndexJob {
     Split(RangeSplit),
 }
 
-/// Some runs of a manifest. Consecutive ones are serialized like a range, which is what older workers expect.
+/// Some runs of a manifest. Consecutive ones are serialized like a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunGroup {
     start: usize,

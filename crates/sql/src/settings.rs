@@ -23,11 +23,6 @@ impl Settings {
             AnsiMode::On
         }
     }
-
-    /// Whether a node that ignores them would compute other rows.
-    pub(crate) fn change_results(self) -> bool {
-        self.is_ansi_off || self.file_rules == FileRules::Spark
-    }
 }
 
 /// How `read_files` reads CSV and JSON.

@@ -52,7 +52,7 @@ errors:
   RESOURCE_EXHAUSTED: {limit: limits.md}
   SOURCE_NOT_READY: {MySQL: mysql.md, PostgreSQL: postgres.md}
   SOURCE_RESET: {'`pipeline recopy`': mirrors.md#failures, '`pipeline seek`': kafka.md#gaps-and-resets, log positions restarted: guides/debezium-kafka.md#positions-that-restart}
-  UNSUPPORTED: {'`cluster upgrade`': CHANGELOG.md#features-that-need-a-later-protocol}
+  UNSUPPORTED: {'`cluster upgrade`': upgrading.md#rolling-upgrade}
 settings:
   auth.audit_log: {audit log: security.md#audit-log}
   auth.certificates: {client certificates: security.md#client-certificates}

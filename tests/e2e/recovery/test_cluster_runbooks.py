@@ -120,11 +120,11 @@ def test_nodes_with_another_lake_or_protocol_do_not_join(cluster, tmp_path, free
         node.log.unlink()
         return code != 0 and "uses a different lake" in log
 
-    # A JoinRequest of protocol 1: a node id and an endpoint.
+    # A JoinRequest without a protocol: a node id and an endpoint.
     endpoint = f"http://127.0.0.1:{free_port()}".encode()
     with grpc.insecure_channel(f"127.0.0.1:{cluster.ports[0]}", [("grpc.enable_http_proxy", 0)]) as channel:
         join = channel.unary_unary("/tidegate.internal.v1.GroupService/Join")
-        with pytest.raises(grpc.RpcError, match="expected cluster protocol version .*, found 1"):
+        with pytest.raises(grpc.RpcError, match="expected cluster protocol version .*, found 0"):
             join(bytes([0x08, 7, 0x1A, len(endpoint)]) + endpoint)
 
     shutil.copytree(tmp_path / "lake", tmp_path / "copy")

@@ -1,7 +1,6 @@
 """Commits resume while a partial fault lasts, with default timeouts, and the table stays exact."""
 
 import json
-import os
 from contextlib import ExitStack
 
 import pytest
@@ -179,45 +178,4 @@ def test_round_trips_of_200_ms_cause_no_election_with_the_documented_timers(clus
     leader, *followers = cluster.leader_first()
     leader.kill()
     table.commit(followers)
-    table.check_rows()
-
-
-def test_a_mixed_cluster_survives_what_the_earlier_release_does(cluster, binary):
-    def upgrade(*pods):
-        for pod in pods:
-            pod.process.terminate()
-            assert pod.process.wait() == 0
-            pod.binary = binary
-            pod.start()
-            cluster.wait_until_ready()
-
-    cluster.start(binary=os.environ["TIDEGATE_TEST_BASELINE"])
-    table = ModeledTable(cluster)
-    upgrade(cluster.workers[1])
-    for pod in cluster.metas[1:]:
-        upgrade(pod)
-        leader, *followers = cluster.leader_first()
-        cluster.cut(leader, followers + cluster.workers)
-        table.check_progress(followers)
-        cluster.eventually(lambda leader=leader: not leader.is_ready())
-        assert cluster.status([leader, *followers])["problems"] == []
-        cluster.network.heal()
-        cluster.wait_until_ready()
-
-    # Until the upgrade is finished, a lost disk adds a voter, which the hook counts.
-    upgrade(cluster.metas[0], cluster.workers[0])
-    cluster.metas[2].restart_with_empty_volume()
-    cluster.wait_until_ready()
-    cluster.eventually(lambda: cluster.states("voter") == ["gone", *THREE_LIVE])
-    cluster.wait_for_warning("SHARED_ENDPOINT", cluster.metas[2])
-    hook = cluster.run_hook()
-    assert hook.returncode == 1 and "of 4 voters" in hook.stdout
-
-    # As through a forwarded port, the client can reach only one follower.
-    leader, follower, _ = cluster.leader_first()
-    cluster.network.drop(f"iif lo to {leader.host.address} ipproto tcp dport 7420")
-    cluster.result([follower], "cluster", "upgrade")
-    cluster.network.heal()
-    cluster.eventually(lambda: cluster.states("voter") == THREE_LIVE)
-    table.commit(cluster.metas)
     table.check_rows()

@@ -1,7 +1,6 @@
 """A partitioned table stays exact while its cluster is upgraded node by node."""
 
 import hashlib
-import json
 import os
 import random
 import threading
@@ -11,7 +10,6 @@ from readers import open_duckdb
 from upgrade_rig import META, WORKERS, Nodes, versions_by_batch
 
 BASELINE = os.environ["TIDEGATE_TEST_BASELINE"]
-CLUSTER_BY_PROTOCOL = 11
 ROWS = 20_000
 DAYS = 60
 COLUMNS = {"id": "string", "seq": "long", "day": "long"}
@@ -51,7 +49,6 @@ def test_a_partitioned_stream_continues_through_an_upgrade(binary, cli, free_por
     nodes.wait()
     client = nodes.client
     client.create(SPEC | {"name": "t", "partition_by": ["day"]})
-    clustered = SPEC | {"name": "clustered", "cluster_by": ["day"]}
     stream = Stream(client)
     stream.apply(range(ROWS))
 
@@ -68,11 +65,7 @@ def test_a_partitioned_stream_continues_through_an_upgrade(binary, cli, free_por
             for name in [WORKERS[0], *(name for name in META if name != leader), leader, WORKERS[1]]:
                 nodes.replace(name, binary)
                 advance(6)
-            if nodes.status()["protocol"] < CLUSTER_BY_PROTOCOL:
-                refusal = client.fails("table", "create", "-f", "-", stdin=json.dumps(clustered), code=2)
-                assert "cluster upgrade" in refusal
             client.run("cluster", "upgrade")
-            client.create(clustered)
             advance(6)
         finally:
             stream.stopping.set()

@@ -1,4 +1,4 @@
-"""A table of the last release without key ranges gets them after a rolling upgrade, while its stream continues."""
+"""A stored table without key ranges gets them in a cluster, while its stream continues."""
 
 import os
 import threading
@@ -7,12 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
-import pytest
+from conftest import Cli
 from readers import open_duckdb
 from upgrade_rig import META, WORKERS, Nodes, versions_by_batch
 
 BASELINE = os.environ["TIDEGATE_TEST_BASELINE"]
-RANGES_PROTOCOL = 10
 ROWS = 1_000_000
 # The stream also inserts keys above the loaded ones.
 KEYS = ROWS + ROWS // 20
@@ -46,20 +45,24 @@ class Stream:
 
 
 def test_a_million_rows_get_ranges_under_their_stream(binary, cli, free_port, serve, eventually):
-    nodes = Nodes(cli, free_port, serve, eventually)
     (cli.cwd / "landing").mkdir()
-    for name in META + WORKERS:
-        nodes.start(name, BASELINE)
-    nodes.wait()
-    if nodes.status()["protocol"] != RANGES_PROTOCOL - 1:
-        pytest.skip("the baseline must have the last protocol without key ranges")
-    client = nodes.client
+    # Embedded mode does not divide a table.
+    client = Cli(BASELINE, cli.cwd, TIDEGATE_LOCAL=str(cli.cwd / "embedded"), TIDEGATE_LAKE=str(cli.cwd / "lake"))
     schema = [
         {"name": name, "type": kind} for name, kind in {"id": "long", "seq": "long", "deleted": "boolean"}.items()
     ]
     client.create({"name": "t", "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "deleted", "schema": schema})
     stream = Stream(client)
     stream.apply(np.arange(ROWS), deletes=0)
+    assert not client.json("table", "describe", "t").get("key_ranges")
+
+    nodes = Nodes(cli, free_port, serve, eventually)
+    nodes.settings["TIDEGATE_CLUSTER_KEYS_PER_RANGE"] = "10000"
+    for name in META + WORKERS:
+        nodes.start(name, binary)
+    nodes.wait()
+    client = stream.client = nodes.client
+    client.run("recover")
 
     def ranges():
         return client.json("table", "describe", "t").get("key_ranges", [])
@@ -73,15 +76,6 @@ def test_a_million_rows_get_ranges_under_their_stream(binary, cli, free_port, se
         running = pool.submit(stream.run)
         try:
             advance(3)
-            nodes.settings["TIDEGATE_CLUSTER_KEYS_PER_RANGE"] = "10000"
-            leader = nodes.leader()
-            # Both releases coordinate workers of both releases.
-            for name in [WORKERS[0], *(name for name in META if name != leader), leader, WORKERS[1]]:
-                nodes.replace(name, binary)
-                advance(3)
-            assert not ranges(), "a rollback is still possible"
-
-            client.run("cluster", "upgrade")
             eventually(lambda: running.done() or len(ranges()) >= 6, seconds=600)
             advance(10)
         finally:

@@ -1,14 +1,31 @@
 """The rolling procedure of docs/upgrading.md, from the baseline to this binary. No batch fails or is doubled."""
 
 import os
+import subprocess
+import sys
+import tarfile
 
 import pytest
+from conftest import ROOT, Cluster
 from postgres_server import Database, Server
 from upgrade_rig import META, WORKERS, Load, Nodes, versions_by_batch
 
 BASELINE = os.environ["TIDEGATE_TEST_BASELINE"]
-JOBS_PROTOCOL = 6
-MASKS_PROTOCOL = 8
+RELEASED_CLIENT = os.environ["TIDEGATE_TEST_BASELINE_SOURCE"] + "/crates/client/python/src"
+CLIENT_PROGRAM = """
+import sys, uuid, tidegate
+assert tidegate.__file__.startswith(sys.argv[1])
+name = "t_" + uuid.uuid4().hex
+with tidegate.connect(sys.argv[2:]) as lake:
+    lake.create_table({"name": name, "keys": ["id"], "sequence_by": "seq"})
+    lake.apply(name, [{"id": key, "seq": 1} for key in range(5)])
+    lake.start_optimize(name, full=True).wait()
+    lake.erase(name, [1])
+    lake.start_erase(name, where="id = 2").wait()
+    assert sorted(lake.read(name, where="id < 4")["id"].to_pylist()) == [0, 3]
+    assert lake.sql(f"SELECT count(*) AS n FROM {name}").to_pylist() == [{"n": 3}]
+    lake.drop_table(name)
+"""
 
 
 @pytest.fixture
@@ -35,17 +52,15 @@ def assert_not_finalized_because_of(nodes, name, reason):
     assert f"node {nodes.listed()[name]['node_id']} {reason}" in error
 
 
-def assert_jobs_need_an_upgrade(client):
-    for command in (["job", "list"], ["optimize", "latest", "--no-wait"]):
-        error = client.run(*command, code=None).stderr
-        assert "error[UNSUPPORTED]" in error and "cluster protocol 6" in error and "tidegate cluster upgrade" in error
-    client.run("optimize", "latest")
-
-
 def assert_jobs_work(client):
     job_id = client.json("optimize", "latest", "--full", "--no-wait")["job_id"]
     client.run("job", "wait", job_id)
     assert {job["job_id"]: job["state"] for job in client.json("job", "list")}[job_id] == "succeeded"
+
+
+def assert_the_released_python_client_works(nodes):
+    command = [sys.executable, "-c", CLIENT_PROGRAM, RELEASED_CLIENT, *nodes.peers]
+    subprocess.run(command, env=nodes.client.env | {"PYTHONPATH": RELEASED_CLIENT}, check=True)
 
 
 def roll_back_and_forward(nodes, load, binary):
@@ -121,14 +136,12 @@ def test_a_rolling_upgrade_under_load(order, binary, nodes, db, other_readers):
         for name in names if order == "documented" else reversed(names):
             nodes.replace(name, binary)
             load.advance()
-            if first >= JOBS_PROTOCOL:
-                assert_jobs_work(client)
+            assert_jobs_work(client)
+            assert_the_released_python_client_works(nodes)
 
         [latest] = set(nodes.protocols().values())
         assert latest > first, "the baseline must have an older protocol than the binary under test"
         assert f"every node supports protocol {latest}" in client.run("cluster", "status").stdout
-        if first < JOBS_PROTOCOL:
-            assert_jobs_need_an_upgrade(client)
         roll_back_and_forward(nodes, load, binary)
         assert nodes.status()["protocol"] == first
 
@@ -136,24 +149,27 @@ def test_a_rolling_upgrade_under_load(order, binary, nodes, db, other_readers):
         load.advance()
         assert [nodes.running[name].json("cluster", "status")["protocol"] for name in META] == [latest] * len(META)
         assert_jobs_work(client)
+        assert_the_released_python_client_works(nodes)
         assert_the_baseline_is_rejected(nodes, binary, latest)
         load.advance()
     assert_exact(nodes, load, other_readers)
 
 
-def test_older_workers_get_no_batches_with_hidden_columns(binary, nodes):
-    if nodes.status()["protocol"] != MASKS_PROTOCOL:
-        pytest.skip("the baseline must have masks, and no guard")
-    client = nodes.client
-    for name in META:
-        nodes.replace(name, binary)
-    rule = {"name": "positive", "expect": "id > 0", "on_violation": "quarantine"}
-    hidden = {"mask": {"email": "null"}, "except_column_list": ["ssn"]}
-    client.create({"name": "people", "mode": "append", "expectations": [rule]} | hidden)
-    client.apply("people", [{"id": key, "email": "secret", "ssn": "secret"} for key in range(2000)])
-    [reject] = client.json("rejects", "people")
-    assert "secret" not in str(reject)
-    for name in WORKERS:
-        nodes.replace(name, binary)
-    client.run("cluster", "upgrade")
-    assert "HIDDEN_VALUES_STORED" in str(client.apply("people", [{"id": 2000}])["warnings"])
+def test_a_new_node_waits_until_the_released_cluster_has_its_latest_protocol(binary, cli, serve, eventually):
+    with tarfile.open(ROOT / "tests/e2e/released/format-1/data.tar.xz") as archive:
+        archive.extractall(cli.cwd)
+    # The stored membership fixes the ports.
+    cluster = Cluster(serve, eventually, [17431, 17432, 17433], [], {})
+    cli.binary = BASELINE
+    for number, port in enumerate(cluster.ports):
+        options = ["--config", f"cluster/node{number}.json", "--lake", "cluster/lake"]
+        cluster.nodes[number] = serve(*options, data=f"cluster/node{number}", port=port)
+    cluster.wait(workers=3)
+    assert cluster.status()["protocol"] == 5
+
+    cli.binary = binary
+    worker = cluster.start_worker("worker", lake="cluster/lake", wait=False)
+    eventually(lambda: "run `tidegate cluster upgrade` on that node" in worker.log.read_text())
+    assert len(cluster.status()["nodes"]) == 3
+    cluster.nodes[0].run("cluster", "upgrade")
+    cluster.wait(workers=4)

@@ -72,7 +72,7 @@ pub(crate) struct HeldOutline {
     /// Their least and greatest key; None if that is unknown.
     #[serde(default)]
     pub span: Option<(Key, Key)>,
-    /// The keys of some of their partitions. It only sizes tasks, so an older node may omit or ignore it.
+    /// The keys of some of their partitions. They only size tasks.
     #[serde(default, skip_serializing_if = "PartitionSpans::is_empty")]
     pub partitions: PartitionSpans,
 }

@@ -55,7 +55,6 @@ impl EraseJob {
             .iter()
             .map(|file| file.size.unsigned_abs())
             .sum();
-        let pool = pool.filter(|pool| pool.divides_scans());
         Ok(Box::new(Self {
             job: Job::new(pool, (table.attempt, means), &[], bytes).on(table),
             view: table.view(COORDINATOR)?,

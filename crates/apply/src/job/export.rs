@@ -63,8 +63,7 @@ pub async fn export(
     files: &mpsc::Sender<ExportPiece>,
 ) -> Result<()> {
     let ExportWork { table, limits, .. } = work;
-    let may_stage = pool.as_ref().is_some_and(|pool| pool.divides_scans());
-    let staging = work.staging.as_ref().filter(|_| may_stage);
+    let staging = work.staging.as_ref().filter(|_| pool.is_some());
     let stored: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
     let bytes = stored.iter().map(|file| file.size.unsigned_abs()).sum();
     let job_on = |pool, memory_bytes| {

@@ -50,10 +50,6 @@ pub(super) async fn maintain(job: &Job, table: &JobTable, due: &IndexJob) -> Res
     let view = table.view(COORDINATOR)?;
     let mut upkeep = IndexUpkeep::default();
     match due {
-        // A table that was adopted during an upgrade is divided again afterwards. Older workers cannot keep its ranges.
-        _ if view.ranges.is_divided() && !job.has_key_ranges() => {
-            upkeep.ranges = Some(RangeChange::Cleared);
-        }
         IndexJob::Merge(groups) => upkeep.merged = Box::pin(merge(job, &view, groups)).await?,
         IndexJob::Rebuild(group) => {
             let manifest = view.index.manifest();
@@ -225,7 +221,7 @@ pub(super) async fn build(job: &Job, table: &JobTable) -> Result<IndexManifest> 
         return Ok(manifest);
     }
     let view = Box::new(table.view(COORDINATOR)?);
-    if view.ranges.is_divided() && job.has_key_ranges() {
+    if view.ranges.is_divided() {
         manifest.runs = Box::pin(build_ranges(job, &view, 0..view.ranges.count())).await?;
         return Ok(manifest);
     }

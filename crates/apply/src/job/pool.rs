@@ -106,17 +106,6 @@ pub trait Pool: Debug + Send + Sync {
     /// Bytes of input that are worth one more worker.
     fn bytes_per_worker(&self) -> u64;
 
-    /// Whether all workers can run the tasks of sweeps and verifications, write the files of exports, and read with
-    /// only their own sources' deliveries.
-    fn divides_scans(&self) -> bool {
-        true
-    }
-
-    /// Whether all workers can run the tasks of a table with key ranges.
-    fn has_key_ranges(&self) -> bool {
-        true
-    }
-
     /// Lets workers fetch these sources from this node, which is returned.
     fn serve(&self, sources: &[SourceFile]) -> Peer;
 

@@ -43,7 +43,6 @@ pub fn verify_on<'a>(
         limits: work.limits.clone(),
         observer: None,
     };
-    let pool = pool.filter(|pool| pool.divides_scans());
     let job = Job::new(pool, (table.attempt, means), &[], work.bytes()).on(&table);
     Box::pin(async move { run(&job, &table, work).await })
 }

@@ -71,8 +71,6 @@ impl Table {
                 origin: None,
             }],
             rebuild_index: false,
-            has_unguarded_nodes: false,
-            can_convert_to_doubles: true,
             limits,
             indexes: OpenIndexes::default(),
             observer: None,

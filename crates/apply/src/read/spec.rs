@@ -65,9 +65,6 @@ pub struct ReadSpec {
     /// Whether unguarded batches may have stored hidden values. Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) may_hold_hidden: bool,
-    /// Whether an older coordinator may still apply unguarded batches. Only the node that settles needs it.
-    #[serde(skip)]
-    pub(crate) has_unguarded_nodes: bool,
     /// Whether the table can be rewritten with doubles for longs. Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) can_convert_to_doubles: bool,
@@ -121,7 +118,6 @@ impl ReadSpec {
                 .identity
                 .unwrap_or_else(|| privacy::unguarded_table(work).identity()),
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
-            has_unguarded_nodes: work.has_unguarded_nodes,
             can_convert_to_doubles: can_convert_to_doubles(work),
             index_seed: compares_versions(&work.resolved.spec)
                 .then(|| progress::index_of(&work.snapshot).seed()),
@@ -173,7 +169,6 @@ impl ReadSpec {
             stored_masks: StoredMasks::default(),
             identity: RecordIdentity::All,
             may_hold_hidden: false,
-            has_unguarded_nodes: false,
             can_convert_to_doubles: false,
             conversion_warnings: Vec::new(),
             index_seed: None,
@@ -192,7 +187,7 @@ impl ReadSpec {
 /// Iceberg needs a new field id for the new type. Under column mapping, Delta readers would take that for a dropped column.
 fn can_convert_to_doubles(work: &Work) -> bool {
     let is_mapped = work.snapshot.property(properties::MAPPING_MODE) == Some("name");
-    work.can_convert_to_doubles && !(is_mapped && work.resolved.spec.iceberg)
+    !(is_mapped && work.resolved.spec.iceberg)
 }
 
 /// Counts of reading a batch.

@@ -50,8 +50,6 @@ pub struct TableRanges {
 pub(crate) enum RangeChange {
     /// The boundaries that are free in the newest version. Those of an earlier one may have been crossed since.
     Free(RangeTarget),
-    /// No boundaries.
-    Cleared,
     /// Ranges from a sample of the rows of a version.
     Sampled {
         version: Arc<TableSnapshot>,
@@ -236,7 +234,6 @@ impl RangeChange {
     pub(crate) fn action(&self, snapshot: &TableSnapshot) -> Result<Option<Action>> {
         let ranges = match self {
             Self::Free(target) => with_free_boundaries(snapshot, *target),
-            Self::Cleared => Some(TableRanges::default()),
             Self::Sampled { version, ranges } => {
                 // A sampled key must not outlive its erasure or masking.
                 let domains = [

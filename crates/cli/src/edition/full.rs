@@ -88,7 +88,7 @@ pub(crate) async fn consistent_scan(
     consistency: ReadConsistency,
 ) -> Result<(Scan, Vec<Warning>)> {
     let host = Host::embedded(Arc::new(context.writer().await?));
-    Box::pin(ConsistentRead::new(host, None, consistency, None)?.scan_alone(table)).await
+    Box::pin(ConsistentRead::new(host, None, consistency, None).scan_alone(table)).await
 }
 
 /// Erases keys in the local directory.

@@ -8,7 +8,6 @@ use tidegate_change::{Code, Error, Result};
 
 use super::ClusterAccess;
 use crate::Cancellation;
-use crate::format::Feature;
 use crate::metadata::{
     Entry, Epoch, Job, JobChange, JobNumber, JobOutage, JobOutcome, JobRequest, Outcome, Refusal,
     State,
@@ -64,15 +63,9 @@ impl JobRegistry {
     /// Records a job that this coordinator owns. Returns it, or the earlier job that stands for it.
     ///
     /// # Errors
-    /// `UNSUPPORTED` before the cluster is upgraded, `RESOURCE_EXHAUSTED`, `TABLE_NOT_FOUND`, or a failure of the log.
-    pub fn submit_job(&self, mut request: JobRequest) -> BoxFuture<'_, Result<Arc<Job>>> {
+    /// `RESOURCE_EXHAUSTED`, `TABLE_NOT_FOUND`, or a failure of the log.
+    pub fn submit_job(&self, request: JobRequest) -> BoxFuture<'_, Result<Arc<Job>>> {
         Box::pin(async move {
-            let state = self.cluster.state().await?;
-            Feature::JOBS.require(state.protocol)?;
-            if !Feature::PASSING.is_in(state.protocol) {
-                request.passable = None;
-            }
-            drop(state);
             let (table, request) = (request.table_name.clone(), Box::new(request));
             let owner = self.cluster.live_epoch().await?;
             match self

@@ -26,8 +26,8 @@ const CALM_ROUNDS: u32 = 30;
 /// What the leader must do to follow the verdicts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleChange {
-    /// Transfer leadership to this voter, or to any.
-    Transfer(Option<NodeId>),
+    /// Transfer leadership to this voter.
+    Transfer(NodeId),
     /// Propose this entry.
     Presence(SetPresence),
 }
@@ -342,7 +342,7 @@ impl LinkRecord {
     /// Starts to check a link on which a job's call has failed. Workers call each other only then.
     pub fn suspect(&self, node: NodeId, endpoint: &str) {
         let mut state = self.state();
-        // A node has no callees until the cluster's protocol has reports.
+        // A node has no callees until it knows the members.
         if !state.callees.is_empty() && !state.callees.contains_key(&node) {
             state.keep_calling(node, endpoint);
         }

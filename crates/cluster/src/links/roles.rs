@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::{ROUNDS_PER_TIMEOUT, Report};
-use crate::format::Feature;
 use crate::metadata::replicated::GroupStatus;
 use crate::metadata::{Absence, ClusterId, NodeId, State};
 
@@ -16,7 +15,7 @@ pub struct Roster {
     pub(super) cluster: Option<ClusterId>,
     pub(super) node: NodeId,
     pub(super) leader: Option<NodeId>,
-    /// The metadata nodes with their endpoints. Empty until the cluster's protocol has reports.
+    /// The metadata nodes with their endpoints.
     pub(super) members: BTreeMap<NodeId, String>,
     pub(super) voters: BTreeSet<NodeId>,
     /// Nodes that are drained or stopping, and so can take over no work.
@@ -37,11 +36,9 @@ impl Roster {
         };
         for member in &status.members {
             roster.voters.extend(member.is_voter.then_some(member.node));
-            if Feature::LINK_REPORTS.is_in(state.protocol) {
-                roster
-                    .members
-                    .insert(member.node, member.peer.endpoint.clone());
-            }
+            roster
+                .members
+                .insert(member.node, member.peer.endpoint.clone());
         }
         for (node, absence) in &state.absent {
             match absence {
@@ -59,8 +56,8 @@ impl Roster {
 /// A role that should move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// This node should lead. None means any other voter.
-    Lead(Option<NodeId>),
+    /// This node should lead.
+    Lead(NodeId),
     /// This coordinator should leave jobs and pipelines to others.
     Relieve(NodeId),
     /// This coordinator cannot even finish what it has begun, so it is treated like a silent one.
@@ -185,13 +182,6 @@ pub(super) fn decide(reports: &[Report], roster: &Roster, doubt_rounds: u32) -> 
     let Some(mut leader) = roster.leader.filter(|node| broken.voters.contains(node)) else {
         return verdicts;
     };
-    if roster.members.is_empty() {
-        // Nodes of earlier releases send no reports, so a leader without the store can only let another try.
-        if roster.voters.len() > 1 && doubtful.without_store.contains(&leader) {
-            verdicts.insert(Verdict::Lead(None));
-        }
-        return verdicts;
-    }
     if broken.failing.is_empty() && broken.without_store.is_empty() {
         return verdicts;
     }
@@ -212,7 +202,7 @@ pub(super) fn decide(reports: &[Report], roster: &Roster, doubt_rounds: u32) -> 
     if let Some((rank, _, successor)) = best
         && rank > broken.rank(leader)
     {
-        verdicts.insert(Verdict::Lead(Some(successor)));
+        verdicts.insert(Verdict::Lead(successor));
         leader = successor;
     }
 

@@ -221,7 +221,7 @@ fn a_connected_majority_with_a_worker_commits_whatever_else_is_cut() {
         };
         let mut leader = matrix.voters.iter().copied().find(is_electable).unwrap();
         let mut former = BTreeSet::new();
-        while let Some(Verdict::Lead(Some(next))) =
+        while let Some(Verdict::Lead(next)) =
             matrix.verdicts(&matrix.roster(leader, leader)).pop_first()
         {
             assert!(former.insert(leader), "seed {seed}: leadership circles");
@@ -260,7 +260,7 @@ fn a_leader_steps_aside_if_it_lacks_callers_workers_or_the_store() {
         let changes = Mesh::settled().run(cuts, 10);
         assert_eq!(
             changes.first(),
-            Some(&RoleChange::Transfer(Some(NodeId(3)))),
+            Some(&RoleChange::Transfer(NodeId(3))),
             "{cuts:?}"
         );
     }
@@ -306,7 +306,7 @@ fn shared_faults_brief_faults_and_silence_move_nothing() {
 #[test]
 fn a_node_that_keeps_leading_steps_aside_ever_more_rarely() {
     // Pauses of 8, 16 and 32 rounds fit, and one of 64 more does not.
-    let transfer = RoleChange::Transfer(Some(NodeId(3)));
+    let transfer = RoleChange::Transfer(NodeId(3));
     assert_eq!(
         Mesh::settled().run(&[(1, 4)], 100),
         vec![transfer.clone(); 4]
@@ -328,20 +328,6 @@ fn drained_nodes_are_no_substitutes() {
     );
     roster.draining.extend([NodeId(1), NodeId(3)]);
     assert!(matrix.verdicts(&roster).is_empty());
-}
-
-#[test]
-fn before_the_upgrade_only_a_leader_without_the_store_moves() {
-    let mut matrix = LinkMatrix::new(3, 4..=5);
-    let mut roster = matrix.roster(NodeId(1), NodeId(1));
-    roster.members.clear();
-    matrix.cuts.insert((NodeId(1), NodeId(4)));
-    assert!(matrix.verdicts(&roster).is_empty());
-    matrix.cuts.insert((NodeId(1), STORE));
-    assert_eq!(
-        matrix.verdicts(&roster),
-        BTreeSet::from([Verdict::Lead(None)])
-    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 pub const BATCH_MARKS_MAX: usize = 256;
 /// Sources with sequence numbers of a table.
 pub const SOURCES_MAX: usize = 10_000;
-/// The same before [`crate::format::Feature::MANY_SOURCES`].
+/// The same before protocol 9, for the entries that a member replays.
 pub const LEGACY_SOURCES_MAX: usize = 64;
 /// Bytes of the names of these sources, as JSON. An adoption or a restore carries all of them in one Raft entry.
 pub const SOURCE_NAMES_BYTES_MAX: usize = 2 << 20;

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{BATCH_MARKS_MAX, OFFSETS_MAX};
 use super::{BatchMark, Producers, Refusal, TableState, Watermark, producers};
-use crate::format::Feature;
 
 /// Batch ids, producers, offsets and watermark of one version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -43,16 +42,6 @@ impl LogProgress {
             offsets: table.offsets.clone(),
             watermark: table.watermark.clone(),
         }
-    }
-
-    /// Removes the fields that members of an older protocol would drop.
-    pub(crate) fn for_protocol(mut self, protocol: u32) -> Self {
-        if !Feature::MANY_SOURCES.is_in(protocol) {
-            for producer in self.producers.values_mut() {
-                producer.time_ms = None;
-            }
-        }
-        self
     }
 
     pub(super) fn check(&self, protocol: u32) -> Result<(), Refusal> {

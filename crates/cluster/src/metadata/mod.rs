@@ -139,17 +139,15 @@ pub enum Entry {
     SetPresence(SetPresence),
     /// The cluster activates a later protocol.
     Upgrade(Upgrade),
-    /// A job changes. Needs [`Feature::JOBS`](crate::format::Feature::JOBS).
+    /// A job changes.
     Job(JobChange),
     /// The nodes clean their disks after an erasure.
     Scrub(Scrub),
-    /// A coordinator requests or releases a turn. Needs [`Feature::TURNS`](crate::format::Feature::TURNS).
+    /// A coordinator requests or releases a turn.
     Turn(TurnChange),
-    /// A worker failed a task, or has recovered. Needs
-    /// [`Feature::EXCLUDED_WORKERS`](crate::format::Feature::EXCLUDED_WORKERS).
+    /// A worker failed a task, or has recovered.
     Exclude(Exclude),
-    /// The group gets its secret, unless it has one. Needs
-    /// [`Feature::KEYED_DIGESTS`](crate::format::Feature::KEYED_DIGESTS).
+    /// The group gets its secret, unless it has one.
     Secret {
         /// Random bytes.
         key: tidegate_change::Digest,

@@ -46,7 +46,7 @@ pub struct PipelineRecord {
     /// Recent events.
     #[serde(default, skip_serializing_if = "PipelineHistory::is_empty")]
     pub history: Arc<PipelineHistory>,
-    /// Set while the owner paces its commits. Needs protocol 10.
+    /// Set while the owner paces its commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_requests: Option<CommitRequests>,
 }
@@ -79,7 +79,7 @@ pub enum PipelineChange {
         /// Whether a different definition may be overwritten.
         replace: bool,
     },
-    /// Replaces a definition, unless it has changed since it was read. Needs protocol 9.
+    /// Replaces a definition, unless it has changed since it was read.
     Redefine {
         /// The edited pipeline file.
         definition: String,
@@ -105,9 +105,9 @@ pub enum PipelineChange {
     Assign(NodeId),
     /// Reports the measured load.
     SetLoad(u32),
-    /// Ends the wait of a paced pipeline. Needs protocol 10.
+    /// Ends the wait of a paced pipeline.
     RequestCommit,
-    /// Reports that the owner paces its commits, or has stopped reading. Needs protocol 10.
+    /// Reports that the owner paces its commits, or has stopped reading.
     SetPacing {
         /// The owner's epoch.
         epoch: u64,
@@ -127,11 +127,11 @@ pub enum PipelineChange {
         basis: Digest,
         /// That checkpoint with the new lag; none if the source is unreachable.
         checkpoint: Option<String>,
-        /// Its parts with a new lag. Needs protocol 6.
+        /// Its parts with a new lag.
         #[serde(default, skip_serializing_if = "PartChanges::is_empty")]
         parts: PartChanges,
     },
-    /// Changes nothing, for events that belong to no other change. Needs protocol 10.
+    /// Changes nothing, for events that belong to no other change.
     Note,
     /// Makes a change, and records events if it is accepted.
     WithEvents {
@@ -140,7 +140,7 @@ pub enum PipelineChange {
         /// The events.
         events: Vec<PipelineEvent>,
     },
-    /// One entry of a save that changes parts. Needs protocol 6.
+    /// One entry of a save that changes parts.
     SaveParts {
         /// The owner's epoch.
         epoch: u64,

@@ -37,7 +37,7 @@ pub enum PipelineEventKind {
     Schema,
     /// A table was compared with its source database.
     Verify,
-    /// A view over its tables started to fail, with an error code, or recovered, without one. Needs protocol 10.
+    /// A view over its tables started to fail, with an error code, or recovered, without one.
     View,
 }
 

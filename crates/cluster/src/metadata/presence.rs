@@ -12,7 +12,7 @@ pub enum Absence {
     Drained,
     /// It is shutting down.
     Stopping,
-    /// It cannot reach the lake or, from protocol 10, the leader or any worker.
+    /// It cannot reach the lake or the leader, or cannot reach any worker.
     NoLake,
 }
 

@@ -23,7 +23,7 @@ pub struct ProducerMark {
     /// Greatest number of a batch whose id was forgotten.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forgotten: Option<u64>,
-    /// Commit time of the latest such batch, milliseconds. It needs [`Feature::MANY_SOURCES`].
+    /// Commit time of the latest such batch, milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<i64>,
 }
@@ -75,8 +75,7 @@ pub(super) fn require_room<'a>(
 pub(super) fn limit_hint(table: &str) -> String {
     format!(
         "list them with `tidegate table sources {table}`, and remove unused ones with \
-         `tidegate table forget-sources {table} SOURCE...`; the limit is {SOURCES_MAX}, \
-         or {LEGACY_SOURCES_MAX} until `tidegate cluster upgrade` has run"
+         `tidegate table forget-sources {table} SOURCE...`; the limit is {SOURCES_MAX}"
     )
 }
 

@@ -17,7 +17,7 @@ pub struct Scrubbing {
     pub index: u64,
     /// The members and workers of that time that have not reported.
     pub pending: BTreeSet<NodeId>,
-    /// The workers that have stopped or died, and were not removed. Needs [`Feature::STOPPED_WORKERS`].
+    /// The workers that have stopped or died, and were not removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub stopped: BTreeSet<NodeId>,
     /// The workers that were stopped at the last request, and have not reported. No erasure waits for them.
@@ -70,7 +70,6 @@ impl State {
     }
 }
 
-/// Needs [`Feature::ERASURES`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Scrub {
@@ -83,7 +82,7 @@ pub enum Scrub {
         /// The request's index.
         index: u64,
     },
-    /// A stopped worker was removed, and its disk is no longer reported. Needs [`Feature::STOPPED_WORKERS`].
+    /// A stopped worker was removed, and its disk is no longer reported.
     Forget {
         /// The worker.
         node: NodeId,

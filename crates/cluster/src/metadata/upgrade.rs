@@ -20,5 +20,5 @@ impl Upgrade {
 
 /// The active protocol of data that records none.
 pub(super) fn first_protocol() -> u32 {
-    crate::format::PROTOCOL_MIN
+    5
 }

@@ -20,7 +20,7 @@ impl TableState {
         let marks = self.marks.iter();
         let marks =
             marks.map(|mark| BATCH_BYTES + mark.id.0.len() + of_sequence(mark.sequence.as_ref()));
-        // Sources have a separate limit. The first ones also count here, as they do on members of older releases.
+        // Sources have a separate limit. The first ones also count here, as they did when older entries were applied.
         let producers = self.producers.keys().take(LEGACY_SOURCES_MAX);
         let producers = producers.map(|name| SOURCE_BYTES + name.len());
         let offsets = self.offsets.keys().map(|name| OFFSET_BYTES + name.len());

@@ -4,7 +4,6 @@ use async_trait::async_trait;
 use tidegate_change::Result;
 
 use super::{LeaderAt, MetadataView, Placement, Placements};
-use crate::format::Feature;
 use crate::metadata::consensus::Consensus;
 use crate::metadata::replicated::Member;
 use crate::metadata::{ClusterId, Entry, Exclude};
@@ -52,10 +51,6 @@ impl Placements for Member {
         self.placement()
     }
 
-    fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(Self::protocol(self))
-    }
-
     async fn newer(&self, epoch: u64) -> Placement {
         self.when(|state| {
             let is_newer = state.placement.epoch > epoch;
@@ -65,9 +60,6 @@ impl Placements for Member {
     }
 
     async fn exclude(&self, exclude: Exclude) -> Result<()> {
-        if Feature::EXCLUDED_WORKERS.is_in(Self::protocol(self)) {
-            self.propose(Entry::Exclude(exclude)).await?;
-        }
-        Ok(())
+        self.propose(Entry::Exclude(exclude)).await.map(drop)
     }
 }

@@ -23,7 +23,6 @@ use async_trait::async_trait;
 use tidegate_apply::job::Peer;
 use tidegate_change::{Digest, Result};
 
-use crate::format::Feature;
 use crate::metadata::{Exclude, NodeId};
 
 pub use crate::metadata::{Exclusion, PlacedWorker, Placement};
@@ -54,13 +53,10 @@ pub trait Placements: Debug + Send + Sync {
     /// The latest placement that this node has seen.
     fn known(&self) -> Placement;
 
-    /// Whether every worker has a feature.
-    fn supports(&self, feature: Feature) -> bool;
-
     /// Waits until the placement is newer than that epoch. May be cancelled.
     async fn newer(&self, epoch: u64) -> Placement;
 
-    /// Records or ends an exclusion, unless the cluster's protocol has none.
+    /// Records or ends an exclusion.
     ///
     /// # Errors
     /// What keeps the entry from being decided.

@@ -20,7 +20,6 @@ use tidegate_change::{Code, Error, Result};
 
 use self::deadlines::Deadlines;
 use self::pool::JobPool;
-use crate::format::Feature;
 use crate::links::Verdict;
 use crate::metadata::NodeId;
 use crate::placement::{Placement, Placements, Seat};
@@ -169,7 +168,7 @@ impl Workers for RemoteWorkers {
         let placement = self.parts.placements.known();
         let here = self.parts.local.node();
         let has_others = placement.seats().iter().any(|seat| seat.node != here);
-        if !has_others || !self.parts.placements.supports(Feature::KEY_RANGES) {
+        if !has_others {
             return self.pool(job).await;
         }
         Activity::note_input(job.bytes);
@@ -177,9 +176,6 @@ impl Workers for RemoteWorkers {
     }
 
     fn range_workers(&self, table: &str) -> Vec<Peer> {
-        if !self.parts.placements.supports(Feature::KEY_RANGES) {
-            return Vec::new();
-        }
         let placement = self.parts.placements.known();
         let now_ms = self.parts.clock.now_ms();
         let is_healthy = |seat: &Seat| {

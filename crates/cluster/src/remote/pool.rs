@@ -18,7 +18,6 @@ use tokio::runtime::Handle;
 
 use super::backoff::Backoff;
 use super::{RemoteWorkers, pause, within};
-use crate::format::Feature;
 use crate::links::Verdict;
 use crate::metadata::{Exclude, NodeId};
 use crate::placement::{Exclusion, Placement, Placements, Seat};
@@ -378,17 +377,6 @@ impl Pool for JobPool {
 
     fn bytes_per_worker(&self) -> u64 {
         self.cluster.parts.bytes_per_worker
-    }
-
-    fn divides_scans(&self) -> bool {
-        self.cluster
-            .parts
-            .placements
-            .supports(Feature::DIVIDED_SCANS)
-    }
-
-    fn has_key_ranges(&self) -> bool {
-        self.cluster.parts.placements.supports(Feature::KEY_RANGES)
     }
 
     fn serve(&self, sources: &[SourceFile]) -> Peer {

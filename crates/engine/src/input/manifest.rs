@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use serde::Deserialize;
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_decode::FileFormat;
 use tidegate_rpc::v1;
 
@@ -29,18 +28,14 @@ impl SourceSet {
     /// The files of a request's sources, or of those that its manifest lists.
     ///
     /// # Errors
-    /// As [`Self::of_addresses`]. `UNSUPPORTED` for a manifest if the active `protocol` has none.
+    /// As [`Self::of_addresses`].
     pub fn of_request<'a>(
         sources: &'a [v1::Source],
         places: &'a Places<'a>,
-        protocol: u32,
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             let addresses = match sources {
-                [source] if source.format == FORMAT => {
-                    Feature::MANIFESTS.require(protocol)?;
-                    listed_in(&source.url, places).await?
-                }
+                [source] if source.format == FORMAT => listed_in(&source.url, places).await?,
                 _ => sources.iter().map(address_of).collect::<Result<_>>()?,
             };
             Self::of_addresses(&addresses, places).await

@@ -12,7 +12,6 @@ use tidegate_change::capture::row_id_key;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::coordinator::changes_key;
-use tidegate_cluster::format::Feature;
 
 use crate::embedded::Embedded;
 use crate::embedded::origin::{
@@ -136,9 +135,6 @@ fn path_of(table: &str) -> String {
 impl Embedded {
     /// Saves the erased keys of a table that is about to be dropped, if a pipeline or flow could load it again.
     pub(crate) async fn save_erased_keys(&self, table: &str) -> Result<()> {
-        if !Feature::TARGETED_ERASURES.is_in(self.member().protocol()) {
-            return Ok(());
-        }
         match self.reloadable_keys(table).await {
             Ok(Some(dropped)) => {
                 let bytes = json!(dropped).to_string().into_bytes();
@@ -360,8 +356,7 @@ impl Embedded {
         keys: &'a InheritedKeys,
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let is_inherited = Feature::TARGETED_ERASURES.is_in(self.member().protocol())
-                && self.coordinator.privacy.inherit_keys(table, keys).await?;
+            let is_inherited = self.coordinator.privacy.inherit_keys(table, keys).await?;
             if is_inherited {
                 self.after_commit(table).await;
             }

@@ -8,7 +8,6 @@ use tidegate_apply::erasure::{Erasures, Estimate, Selection};
 use tidegate_apply::{HidePlan, HideStep, VerifyWork};
 use tidegate_change::spec::{HideRequest, Hiding, Mask, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SecretPlace, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{BatchMark, JobType, PIPELINE_PREFIX, Passage};
 use tidegate_delta::actions::{Action, Metadata};
 use tidegate_rpc::v1;
@@ -192,7 +191,6 @@ impl Eraser {
         job: &v1::ErasureJob,
         columns: &v1::HideColumns,
     ) -> Result<Order> {
-        Feature::HIDING.require(self.tables.member().protocol())?;
         let asked = job.erasure.clone().unwrap_or_default();
         if !asked.keys.is_empty()
             || !asked.condition.is_empty()

@@ -36,7 +36,6 @@ use tidegate_apply::job::{self, Removal};
 use tidegate_apply::{Limits, VerifyWork};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Passage;
 use tidegate_cluster::{JobKind, JobSize, with_pool};
 use tidegate_rpc::v1;
@@ -248,10 +247,6 @@ impl Eraser {
         job: &'a v1::ErasureJob,
     ) -> BoxFuture<'a, Result<Order>> {
         Box::pin(async move {
-            Feature::ERASURES.require(self.tables.member().protocol())?;
-            if job.has_options() {
-                Feature::TARGETED_ERASURES.require(self.tables.member().protocol())?;
-            }
             self.pipelines()?.check_readable(table)?;
             if let Some(columns) = &job.hide {
                 return Box::pin(self.order_hiding(table, job, columns)).await;
@@ -299,19 +294,6 @@ impl Eraser {
                     .selection
                     .warnings
                     .push(Warning::new(WarningCode::ErasureIncomplete, message));
-            }
-            if !Feature::TARGETED_ERASURES.is_in(self.tables.member().protocol()) {
-                // A node of an earlier release may take the job over, and compares whole paths.
-                for file in work.snapshot.files.iter() {
-                    if file
-                        .path
-                        .rsplit('/')
-                        .next()
-                        .is_some_and(|name| order.selection.files.contains(name))
-                    {
-                        order.selection.files.insert(file.path.clone());
-                    }
-                }
             }
             Box::pin(self.trace_order(table, &work, &asked, &mut order)).await?;
             Ok(Order::EraseKeys(Box::new(order)))
@@ -486,8 +468,7 @@ impl Eraser {
         let removal = Removal {
             selection,
             estimate,
-            rebuilds_index: rebuilds_index
-                || !Feature::TARGETED_ERASURES.is_in(self.tables.member().protocol()),
+            rebuilds_index,
         };
         let version = self
             .tables

@@ -104,7 +104,7 @@ pub(super) fn is_missing_match(error: &Error) -> bool {
     error.code() == Code::NotFound && error.hint() == Some(NO_MATCH_HINT)
 }
 
-/// The JSON of an order, which nodes of earlier releases read too.
+/// The JSON of an order, as a job stores it.
 #[derive(Serialize, Deserialize)]
 struct StoredOrder {
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use tidegate_apply::load_masks;
 use tidegate_change::spec::{Mask, ResolvedSpec};
 use tidegate_change::{Result, TableSpec};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Job;
 
 use crate::embedded::Embedded;
@@ -19,9 +18,6 @@ impl Embedded {
     /// # Errors
     /// Those of the metadata log.
     pub async fn metadata_keys(&self) -> Result<DigestKeys> {
-        if !Feature::KEYED_DIGESTS.is_in(self.member().protocol()) {
-            return Ok(DigestKeys::default());
-        }
         let secret = self.coordinator.privacy.secret().await?;
         Ok(DigestKeys::default().with_secret(&secret.0))
     }

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 use tidegate_change::{Code, Digest, Error, Result, yaml};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineChange, PipelineEventKind as Kind, PipelineRecord};
 use tidegate_engine::stores::Address;
 use tidegate_stream::checkpoint::published;
@@ -40,7 +39,6 @@ pub(super) async fn store(
     check_source(host, &spec)?;
     PipelineSpec::from_yaml(&spec.json)?;
     let state = host.sink.state().await?;
-    check_protocol(&spec, state.protocol)?;
     let record = state.pipelines.get(spec.name());
     let event = match record.and_then(|record| record.definition.as_ref()) {
         None => Some((Kind::Created, "the pipeline file was stored")),
@@ -50,10 +48,7 @@ pub(super) async fn store(
     let event = event.map(|(kind, text)| history::requested(host.now_ms(), kind, text, by));
     let definition = spec.json.clone();
     let define = match basis {
-        Some(basis) => {
-            Feature::CONDITIONAL_DEFINITIONS.require(state.protocol)?;
-            PipelineChange::Redefine { definition, basis }
-        }
+        Some(basis) => PipelineChange::Redefine { definition, basis },
         None => PipelineChange::Define {
             definition,
             replace,
@@ -61,48 +56,6 @@ pub(super) async fn store(
     };
     let change = define.with(event.into_iter().collect());
     host.sink.change(spec.name(), change).await.map(drop)
-}
-
-/// Any node may become the owner of a stored pipeline, so all of them must be able to parse its file.
-fn check_protocol(spec: &StreamSpec, protocol: u32) -> Result<()> {
-    let file: Value = yaml::read("the pipeline file", Code::InvalidSpec, &spec.json)?;
-    let has_released_verify = match &file["verify"] {
-        Value::Object(fields) => {
-            fields.contains_key("interval")
-                && fields
-                    .keys()
-                    .all(|name| name == "interval" || name == "repair")
-        }
-        other => other.is_null(),
-    };
-    if file.get("exclude").is_some() || file.get("notify").is_some() || !has_released_verify {
-        Feature::MIRROR_SETTINGS.require(protocol)?;
-    }
-    if file["verify"].get("max_bytes_per_day").is_some() || file["notify"].get("format").is_some() {
-        Feature::TRANSFER_AND_ALERT_SETTINGS.require(protocol)?;
-    }
-    if spec.trigger.max_interval.is_some() {
-        Feature::PACED_COMMITS.require(protocol)?;
-    }
-    if file.get("views").is_some() {
-        Feature::TRIGGERED_VIEWS.require(protocol)?;
-    }
-    if spec.source.uses_tokens() {
-        Feature::KAFKA_TOKENS.require(protocol)?;
-    }
-    let entries = file["tables"].as_array().into_iter().flatten();
-    for settings in entries.chain([&file["defaults"]]) {
-        for (field, feature) in [
-            ("/cluster_by", Feature::CLUSTER_BY),
-            ("/iceberg_version", Feature::ICEBERG_VERSIONS),
-            ("/source/shard_key", Feature::DOCUMENTS),
-        ] {
-            if settings.pointer(field).is_some() {
-                feature.require(protocol)?;
-            }
-        }
-    }
-    Ok(())
 }
 
 /// How to start a pipeline that no node stores.

@@ -12,7 +12,6 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tidegate_change::{Code, Error, ReadConsistency, Result, TableVersion, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::State;
 use tidegate_engine::Reader;
 use tidegate_engine::lineage::Lineage;
@@ -63,18 +62,15 @@ pub struct ConsistentRead<'a> {
 
 impl<'a> ConsistentRead<'a> {
     /// A read that gives up shortly before the caller's `timeout`, so that its error can name the cause.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED` in a cluster with an older protocol.
+    #[must_use]
     pub fn new(
         host: Host,
         mirrors: Option<&'a dyn Mirrors>,
         consistency: ReadConsistency,
         timeout: Option<Duration>,
-    ) -> Result<Self> {
-        Feature::READ_CONSISTENCY.require(host.sink.local_state().protocol)?;
+    ) -> Self {
         let wait = timeout.map_or(WAIT_MAX, |timeout| timeout.mul_f64(0.9).min(WAIT_MAX));
-        Ok(Self {
+        Self {
             deadline: host.elapsed() + wait,
             host,
             mirrors,
@@ -83,7 +79,7 @@ impl<'a> ConsistentRead<'a> {
             caught_up: BTreeSet::new(),
             may_retry: false,
             warnings: Vec::new(),
-        })
+        }
     }
 
     /// The version of a table to read.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tidegate_change::view::ViewStatus;
 use tidegate_change::{Result, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineChange, PipelineEvent, PipelineEventKind};
 use tidegate_engine::Reader;
 use tidegate_engine::runtime::within;
@@ -126,11 +125,7 @@ pub(crate) async fn record(host: &Host, pipeline: &str) -> ViewList {
 
 async fn save_events(host: &Host, pipeline: &str, list: &ViewList) -> Result<()> {
     let state = host.sink.local_state();
-    let Some(record) = state
-        .pipelines
-        .get(pipeline)
-        .filter(|_| Feature::VIEW_EVENTS.is_in(state.protocol))
-    else {
+    let Some(record) = state.pipelines.get(pipeline) else {
         return Ok(());
     };
     let events = transitions(record.history.failing_views(), list, host.now_ms());

@@ -100,7 +100,7 @@ impl Mirrors for NodeMirrors {
     ) -> BoxFuture<'a, Result<(Scan, Vec<Warning>)>> {
         Box::pin(async move {
             let read =
-                ConsistentRead::new(self.host.clone(), Some(self), consistency, Some(timeout))?;
+                ConsistentRead::new(self.host.clone(), Some(self), consistency, Some(timeout));
             read.scan_alone(table).await
         })
     }

@@ -49,7 +49,7 @@ pub fn install(node: &NodeHandle, host: Host, extensions: &mut Extensions) {
     extensions.pipelines = Some(monitor);
     extensions.mirrors = Some(Arc::new(mirrors::NodeMirrors::new(host.clone())));
     let placing = placer::place(node.clone(), host.clone());
-    let announcing = presence::announce(node.clone(), host.clone());
+    let announcing = presence::announce(node.clone());
     let tasks = &mut extensions.tasks;
     tasks.push(Box::pin(until_stopped(node.clone(), sampling)));
     tasks.push(Box::pin(until_stopped(node.clone(), placing)));

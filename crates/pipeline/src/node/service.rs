@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tidegate_change::{Code, Error, LastingWarning, Result, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineRecord, State};
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
@@ -78,7 +77,6 @@ impl PipelineApi {
         min_position: Option<i64>,
     ) -> Result<v1::PipelineVersions> {
         let record = self.record(name).await?;
-        Feature::PIPELINE_VERSIONS.require(self.host.sink.local_state().protocol)?;
         let failure = record
             .failure
             .as_deref()

@@ -55,15 +55,6 @@ impl Former {
         self.numbers.iter().copied().chain(added)
     }
 
-    /// Whether columns were both added and dropped, so that their count does not identify them.
-    #[must_use]
-    pub fn adds_and_drops(&self, live: &Shape) -> bool {
-        self.last_number < live.last_number
-            && self
-                .candidates(live)
-                .any(|number| find(live, number).is_none())
-    }
-
     /// Notes the columns that were altered or dropped between two readings of the catalog.
     fn observe(&mut self, known: &Shape, live: &Shape) {
         for old in known.columns.iter() {

@@ -94,8 +94,7 @@ pub fn compares_versions(spec: &TableSpec) -> bool {
 /// Warns once about each new clear column, and about what unguarded batches may have stored.
 fn report(spec: &TableFacts<'_>, stored: &mut StoredMasks, warnings: &mut Vec<Warning>) {
     let table = &spec.resolved.spec;
-    // The first batch after the upgrade reports what older nodes may have stored until then.
-    stored.identity = spec.identity.or(stored.identity);
+    stored.identity = Some(spec.identity);
     if spec.may_hold_hidden {
         stored.may_hold_values = true;
         let message = format!(

@@ -16,8 +16,8 @@ pub struct TableFacts<'a> {
     pub stored: Option<&'a ResolvedSpec>,
     /// Whether no batch has fixed the table's columns yet.
     pub is_first_batch: bool,
-    /// The identity to record; None while an older node may still apply unguarded batches.
-    pub identity: Option<RecordIdentity>,
+    /// The identity to record.
+    pub identity: RecordIdentity,
     /// Whether unguarded batches may have stored hidden values.
     pub may_hold_hidden: bool,
 }

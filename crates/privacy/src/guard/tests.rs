@@ -27,7 +27,7 @@ fn batch_on(resolved: &ResolvedSpec) -> TableFacts<'_> {
         resolved,
         stored: Some(resolved),
         is_first_batch: false,
-        identity: None,
+        identity: crate::row_ids::RecordIdentity::All,
         may_hold_hidden: false,
     }
 }

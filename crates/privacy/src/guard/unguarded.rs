@@ -14,24 +14,16 @@ pub struct UnguardedTable<'a> {
     pub has_files: bool,
     /// Whether records were erased from this table, and not from one that it replaces.
     pub has_erased_records: bool,
-    /// Whether an older node may still apply batches. It identifies a redelivered record by all its columns.
-    pub has_unguarded_nodes: bool,
 }
 
 impl UnguardedTable<'_> {
-    /// Whether all batches from now on are guarded.
-    #[must_use]
-    pub fn becomes_guarded(&self) -> bool {
-        !self.has_unguarded_nodes && self.resolved.spec.guards_rejects()
-    }
-
     /// Chooses what identifies the table's records. Stored and erased records keep their identity.
     #[must_use]
     pub fn identity(&self) -> RecordIdentity {
         let is_new = !self.has_files && !self.has_erased_records;
         let is_unaffected =
             || is_new || RecordIdentity::NotHidden.omitted(self.resolved).is_empty();
-        if self.becomes_guarded() && is_unaffected() {
+        if self.resolved.spec.guards_rejects() && is_unaffected() {
             RecordIdentity::NotHidden
         } else {
             RecordIdentity::All

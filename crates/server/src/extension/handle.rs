@@ -63,11 +63,6 @@ impl NodeHandle {
         self.embedded().member().status()
     }
 
-    /// Whether the last check of the lake succeeded.
-    pub async fn reaches_lake(&self) -> bool {
-        self.serving.health.readiness().await.reaches_lake
-    }
-
     /// Whether a coordinator has lost the store or the leader, while another has both.
     #[must_use]
     pub fn is_cut_off(&self, node: NodeId) -> bool {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::replicated::{GroupStatus, Member, Peer};
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 use tidegate_engine::runtime::pause;
@@ -113,9 +112,7 @@ impl Admission {
             .members
             .iter()
             .find(|member| member.is_voter && member.peer.endpoint == endpoint);
-        if let Some(predecessor) = predecessor
-            && Feature::VOTER_REPLACEMENT.is_in(self.member.protocol())
-        {
+        if let Some(predecessor) = predecessor {
             return Ok(Some(predecessor.node));
         }
         self.member.promote(node, CATCH_UP).await?;

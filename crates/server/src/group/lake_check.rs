@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tidegate_change::{Code, Error, Random, Result};
-use tidegate_cluster::format::{Protocols, check_active};
+use tidegate_cluster::format::{PROTOCOL_MIN, Protocols, check_active};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::GroupStatus;
 use tidegate_engine::Lake;
@@ -124,16 +124,24 @@ impl LakeCheck {
             }
             // A node that was down during `cluster upgrade` learns of it only here.
             check_active(peer.protocol_min)?;
+            let theirs = Protocols {
+                min: peer.protocol_min,
+                max: peer.protocol,
+            };
             match (
-                Protocols::OWN.check_peer(
-                    &endpoint,
-                    Protocols::received(peer.protocol_min, peer.protocol),
-                ),
+                Protocols::OWN.check_peer(&endpoint, theirs),
                 peer.sees_probe,
                 peer.is_lake_confirmed,
             ) {
                 (Err(error), ..) if cluster.is_none() => return Err(error),
                 (Err(error), ..) => self.warn(error.to_string()),
+                (Ok(()), ..) if theirs.min < PROTOCOL_MIN && !peer.cluster_id.is_empty() => {
+                    self.warn(format!(
+                        "node {endpoint} runs cluster protocol {}, but this release needs {PROTOCOL_MIN}; \
+                         run `tidegate cluster upgrade` on that node, or stop every node of the earlier release",
+                        theirs.min
+                    ));
+                }
                 (Ok(()), true, true) => return Ok(true),
                 (Ok(()), true, false) => {
                     agreeing.insert(NodeId(peer.node_id));

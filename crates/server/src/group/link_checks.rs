@@ -102,10 +102,7 @@ impl LinkChecks {
         }
         if let Some(member) = &self.member {
             for change in record.take_changes() {
-                // Without reports a transfer is a guess, which is worth an election only while work waits.
-                if has_work || change != RoleChange::Transfer(None) {
-                    calls.push(change_role(Arc::clone(member), change).boxed());
-                }
+                calls.push(change_role(Arc::clone(member), change).boxed());
             }
         }
         calls
@@ -153,13 +150,9 @@ async fn call_node(
 
 async fn change_role(member: Arc<Member>, change: RoleChange) {
     let changed = match change {
-        RoleChange::Transfer(Some(node)) => {
+        RoleChange::Transfer(node) => {
             tracing::warn!(%node, "transferring leadership to a better connected node");
             member.transfer_leadership(node).await
-        }
-        RoleChange::Transfer(None) => {
-            tracing::warn!("the store is unreachable; transferring leadership");
-            member.step_aside().await
         }
         RoleChange::Presence(entry) => {
             if entry.presence == Presence::LakeFound {

@@ -54,7 +54,7 @@ impl GroupEndpoint {
         let cluster = member.cluster().map(|cluster| cluster.to_string());
         Ok(Response::new(IdentifyResponse {
             protocol: Protocols::OWN.max,
-            protocol_min: member.protocol(),
+            protocol_min: Protocols::from_active(member.protocol()).min,
             program_version: Release::own().version,
             sees_probe,
             is_lake_confirmed: self.lake.is_confirmed(),
@@ -101,7 +101,10 @@ fn candidate_of(request: JoinRequest, active: u32) -> Result<Candidate> {
         let message = "a join request needs a node id and an endpoint";
         return Err(Error::new(Code::InvalidArgument, message));
     }
-    let theirs = Protocols::received(request.protocol_min, request.protocol);
+    let theirs = Protocols {
+        min: request.protocol_min,
+        max: request.protocol,
+    };
     Protocols::from_active(active).check_peer(&request.endpoint, theirs)?;
     Ok(Candidate {
         node: NodeId(request.node_id),

@@ -36,8 +36,7 @@ impl Listed {
             stores: &serving.embedded.options.stores,
             spool: &serving.spool,
         };
-        let protocol = serving.embedded.member().protocol();
-        let sources = SourceSet::of_request(&asked.sources, &places, protocol).await?;
+        let sources = SourceSet::of_request(&asked.sources, &places).await?;
         let has_objects = sources
             .files
             .iter()
@@ -199,7 +198,7 @@ pub(crate) async fn accept(
         }
     };
     check_options(&options_of(&asked), &offsets_of(&asked))?;
-    if asked.dry_run || !super::are_enabled(serving) {
+    if asked.dry_run {
         return run_directly(serving, &asked, listed).await;
     }
     Box::pin(settle_id(serving, &table, &mut asked, &mut listed)).await?;

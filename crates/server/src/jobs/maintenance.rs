@@ -32,7 +32,7 @@ const BASIS_SEPARATOR: char = ' ';
 /// Records a job, or returns the one that stands for it.
 ///
 /// # Errors
-/// `UNSUPPORTED` before the cluster is upgraded, `TABLE_NOT_FOUND`, or what is wrong with the request.
+/// `TABLE_NOT_FOUND`, or what is wrong with the request.
 pub(crate) async fn start(
     serving: &Serving,
     mut asked: v1::SubmitJobRequest,
@@ -49,7 +49,13 @@ pub(crate) async fn start(
         id => id,
     };
     let (table, state) = serving.embedded.cluster().table_named(&asked.table).await?;
-    let identity = Digest::of(format!("{table}/{}", stored::encode(&asked)).as_bytes());
+    let identity_of = |asked: &v1::SubmitJobRequest| {
+        Digest::of(format!("{table}/{}", stored::encode(asked)).as_bytes())
+    };
+    // Release 0.7.0 stored a job in the form in which it was sent.
+    let sent_identity = identity_of(&asked);
+    asked.work = asked.work.map(Work::into_stored_form);
+    let identity = identity_of(&asked);
     let keys = if matches!(
         asked.work,
         Some(Work::Erase(_) | Work::EraseWith(v1::ErasureJob { hide: None, .. }))
@@ -111,9 +117,11 @@ pub(crate) async fn start(
         passable: None,
     };
     let job = super::submit(serving, request, None, retried_since).await?;
-    match keys.forms(identity).contains(&job.request.fingerprint) {
-        true => Ok(job),
-        false => Err(invalid(format!("job {id}: the id was used for other work"))),
+    let is_same = |identity| keys.forms(identity).contains(&job.request.fingerprint);
+    if is_same(identity) || is_same(sent_identity) {
+        Ok(job)
+    } else {
+        Err(invalid(format!("job {id}: the id was used for other work")))
     }
 }
 
@@ -171,7 +179,7 @@ pub(crate) async fn complete(
         job_id: String::new(),
         work: Some(work.clone()),
     };
-    if !super::are_enabled(&serving) || stored::encode(&asked).len() > WORK_BYTES_MAX {
+    if stored::encode(&asked).len() > WORK_BYTES_MAX {
         return execute(&serving, &table, work).await;
     }
     let job = start(&serving, asked, retried_since).await?;

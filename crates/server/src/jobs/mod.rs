@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use tidegate_change::Result;
 use tidegate_cluster::JobRun;
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, NodeId, State};
 use tidegate_engine::batches::Run;
 use tidegate_engine::runtime::pause;
@@ -37,11 +36,6 @@ use crate::serving::{Listed, Serving};
 
 /// The pause after a failed claim.
 const CLAIM_PAUSE: Duration = Duration::from_millis(250);
-
-/// Whether the cluster's protocol has jobs.
-pub(crate) fn are_enabled(serving: &Serving) -> bool {
-    Feature::JOBS.is_in(serving.embedded.member().protocol())
-}
 
 /// An id for a job whose client gave none.
 fn new_id(serving: &Serving) -> String {

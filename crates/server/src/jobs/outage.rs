@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::Error;
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobFailure, JobOutage, JobOutcome, State};
 use tidegate_engine::batches::Run;
 use tidegate_engine::runtime::{pause, within};
@@ -53,8 +52,7 @@ fn follows_failed_job(state: &State, job: &Job) -> bool {
 
 /// Whether this node's jobs wait for the end of an outage.
 pub(super) fn is_enabled(serving: &Serving) -> bool {
-    Feature::WAITING_JOBS.is_in(serving.embedded.member().protocol())
-        && serving.config.cluster.job_wait_timeout.ms() > 0
+    serving.config.cluster.job_wait_timeout.ms() > 0
 }
 
 /// The outage that keeps a job from running: its own, or that of the job at the head of its queue.

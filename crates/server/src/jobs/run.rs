@@ -9,7 +9,6 @@ use futures::FutureExt;
 use tidegate_apply::job::Activity;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::WriterContext;
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{JobFailure, JobOutcome, JobType, State};
 use tidegate_cluster::remote::no_worker;
 use tidegate_engine::batches::Run;
@@ -150,9 +149,7 @@ async fn wait_here(serving: &Serving, run: &Run, wait: impl Future<Output = ()>)
     // A new owner rejects a whole spec if an earlier job of the queue has changed the table's.
     let may_move = run.job.request.kind != JobType::Alter;
     let is_drained = |state: &State| {
-        let hands_over = may_move
-            && Feature::WAITING_JOBS.is_in(state.protocol)
-            && leaves_jobs_to_others(state, member.node());
+        let hands_over = may_move && leaves_jobs_to_others(state, member.node());
         hands_over.then_some(())
     };
     tokio::select! {

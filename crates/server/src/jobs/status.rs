@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tidegate_apply::BatchProgress;
 use tidegate_change::{BatchResult, Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobFailure, JobOutage, JobOutcome, JobType, State};
 use tidegate_engine::batches::{BatchStatus, Run};
 use tidegate_engine::runtime::{pause, within};
@@ -31,14 +30,9 @@ const JOINED_OUTAGE_WAIT: Duration = Duration::from_secs(10);
 const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 const CANCEL_TRIES_MAX: u32 = 20;
 
-/// The current state of a cluster that has jobs.
-pub(crate) async fn state(serving: &Serving) -> Result<Arc<State>> {
-    let state = serving.embedded.cluster().state().await?;
-    Feature::JOBS.require(state.protocol).map(|()| state)
-}
-
 pub(crate) async fn named(serving: &Serving, id: &str) -> Result<Arc<Job>> {
-    let job = state(serving).await?.jobs.named(id).cloned();
+    let state = serving.embedded.cluster().state().await?;
+    let job = state.jobs.named(id).cloned();
     job.ok_or_else(|| {
         Error::new(
             Code::NotFound,

@@ -55,7 +55,7 @@ impl JobApi {
             page::place::<(bool, u64)>(&asked.page_token)?,
             page::size(asked.page_size),
         );
-        let state = status::state(&self.serving).await?;
+        let state = self.serving.embedded.cluster().state().await?;
         let place = |job: &Job| (job.end.is_none(), job.number.0);
         let is_listed = |job: &Job| {
             let table = &job.request.table_name;

@@ -18,7 +18,6 @@ use tidegate_capture::{
     Address, Chunk, CopyPlan, FIRST_ROWS, RemoteFile, Staged, StagingMemory, chunk_rows,
 };
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_engine::RangeWriter;
 use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
@@ -179,11 +178,7 @@ impl Divider {
         plan: &CopyPlan,
     ) -> Result<Option<Box<dyn TableCopy>>> {
         let sink = &self.host.sink;
-        if !plan.may_divide
-            || source.rows() < ROWS_MIN
-            || sink.workers() < 2
-            || !Feature::DIVIDED_COPIES.is_in(sink.local_state().protocol)
-        {
+        if !plan.may_divide || source.rows() < ROWS_MIN || sink.workers() < 2 {
             return Ok(None);
         }
         let mut reader = Reader::open(&self.address).await?;

@@ -2,7 +2,6 @@
 
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec};
-use tidegate_cluster::format::Feature;
 use tidegate_postgres::{GeneratedColumn, Table};
 use tidegate_privacy::identity::Followed;
 use tidegate_stream::checkpoint::Checkpoint;
@@ -21,8 +20,6 @@ pub(crate) struct GeneratedPolicy<'a> {
     has_query: bool,
     /// Whether the table gets generated columns without a setting.
     is_default: bool,
-    /// False while a cluster has older nodes.
-    may_compute: bool,
 }
 
 fn lists<'n>(names: impl IntoIterator<Item = &'n String>, wanted: &str) -> bool {
@@ -47,7 +44,6 @@ impl<'a> GeneratedPolicy<'a> {
             settings,
             has_query: target.transform.is_some() && target.filter.is_none(),
             is_default: stored.is_none(),
-            may_compute: true,
             stored,
         })
     }
@@ -67,7 +63,6 @@ impl<'a> GeneratedPolicy<'a> {
         let mut policy = Self::new(spec, target, stored)?;
         let progress = checkpoint.tables.get(&target.name);
         policy.is_default |= progress.is_some_and(|table| table.database().gets_generated);
-        policy.may_compute = Feature::GENERATED_COLUMNS.is_in(host.sink.local_state().protocol);
         Ok(policy)
     }
 
@@ -142,9 +137,6 @@ impl<'a> GeneratedPolicy<'a> {
         }
         if column.is_delivered || is_stored {
             return None;
-        }
-        if !self.may_compute {
-            return Some("the cluster has nodes of an older release".to_owned());
         }
         (!self.is_default && setting.is_none()).then(|| {
             format!("the table was created without it; to add it, set source.postgres.generated_columns: {{\"{source}.*\": true}}")

@@ -1,6 +1,6 @@
 //! Verifies a pipeline on request. The stored state of each source table decides whether it is compared.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde::Serialize;
@@ -165,8 +165,13 @@ impl Verifier<'_> {
             directory: self.directory.clone(),
         };
         let mut sources = status.source_tables.clone();
-        if sources.is_empty() {
-            sources = states_of_earlier_release(&mut comparer, status).await?;
+        if sources.is_empty() && !status.tables.is_empty() {
+            let message = format!(
+                "pipeline {}: it has not recorded the states of its tables",
+                spec.name()
+            );
+            return Err(Error::new(Code::SourceNotReady, message)
+                .with_hint("let it run, and then verify again"));
         }
         sources.retain(|known| {
             table.is_none_or(|table| table == known.table)
@@ -360,44 +365,6 @@ async fn verify_source(
         state: source.state.clone(),
         ..verified
     }
-}
-
-/// A node of an earlier release stores no states, so they are derived from the database's list of tables.
-async fn states_of_earlier_release(
-    comparer: &mut Comparer<'_>,
-    status: &v1::Pipeline,
-) -> Result<Vec<v1::PipelineSourceTable>> {
-    let mut sources = BTreeMap::<_, Vec<_>>::new();
-    for listed in comparer.database.list().await?.values() {
-        for target in comparer.spec.targets(&listed.source) {
-            if target.poll.is_some() || !listed.is_view {
-                sources
-                    .entry(target.name)
-                    .or_default()
-                    .push(listed.source.clone());
-            }
-        }
-    }
-    let mut states = Vec::new();
-    for table in &status.tables {
-        let sources = sources.remove(&table.table);
-        let (kind, reason) = match (&sources, &table.error, table.source_position) {
-            (None, ..) => (StateKind::Retired, "its source no longer exists".to_owned()),
-            (_, Some(error), _) => (StateKind::Failed, Failure::from(error.clone()).to_string()),
-            (_, _, None) => (StateKind::Copying, "it is being copied".to_owned()),
-            _ => (StateKind::Following, String::new()),
-        };
-        for source in sources.unwrap_or_else(|| vec![String::new()]) {
-            states.push(v1::PipelineSourceTable {
-                source,
-                table: table.table.clone(),
-                state: kind.name().to_owned(),
-                reason: reason.clone(),
-                ..v1::PipelineSourceTable::default()
-            });
-        }
-    }
-    Ok(states)
 }
 
 #[cfg(test)]

@@ -16,7 +16,6 @@ use futures::future::BoxFuture;
 use rdkafka::Offset;
 use rdkafka::consumer::CommitMode;
 use tidegate_change::Result;
-use tidegate_cluster::format::Feature;
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::spec::StreamSpec;
 
@@ -41,9 +40,6 @@ impl Kafka {
         pipeline: &StreamSpec,
         spec: &KafkaSpec,
     ) -> Result<Self> {
-        if spec.uses_tokens() {
-            Feature::KAFKA_TOKENS.require(host.sink.local_state().protocol)?;
-        }
         let settings = Settings::new(pipeline.name(), spec).await?;
         Ok(Self {
             host: host.clone(),

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use serde::de::IgnoredAny;
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_decode::AvroSchema;
 use tidegate_stream::host::Host;
 use tokio::runtime::Handle;
@@ -198,9 +197,6 @@ impl Schemas {
             }
             definition => definition?,
         };
-        if definition.format == "PROTOBUF" {
-            Feature::PROTOBUF.require(self.host.sink.local_state().protocol)?;
-        }
         Ok(Schema::parse(definition))
     }
 }

@@ -9,7 +9,6 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
 use tidegate_change::{Digest, ReadConsistency, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Caller;
 use tidegate_engine::lineage::RefreshStart;
@@ -110,25 +109,11 @@ impl Context {
             None => tidegate_pipeline::Host::embedded(self.engine.tables().await?),
         };
         let mirrors = self.mirrors.as_deref();
-        ConsistentRead::new(host, mirrors, consistency, self.deadline.remaining()).map(Some)
-    }
-
-    /// Fails if an older node would run a stored definition without the settings of this session and its views.
-    pub(crate) fn require_stored_settings(&self) -> Result<()> {
-        let mut all = self
-            .session
-            .views
-            .values()
-            .map(|view| view.settings)
-            .chain([self.session.query_settings()]);
-        match self.engine.host.node() {
-            Some(node) if all.any(Settings::change_results) => Feature::SQL_SETTINGS.require(
-                tidegate_pipeline::Host::node(node)
-                    .sink
-                    .local_state()
-                    .protocol,
-            ),
-            _ => Ok(()),
-        }
+        Ok(Some(ConsistentRead::new(
+            host,
+            mirrors,
+            consistency,
+            self.deadline.remaining(),
+        )))
     }
 }

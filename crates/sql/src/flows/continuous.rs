@@ -9,7 +9,6 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_engine::lineage::VIEW_PREFIX;
 use tidegate_pipeline::{Host, PipelineSpec, stored_names};
 use tidegate_stream::host::FLOW_PREFIX;
@@ -262,7 +261,7 @@ async fn find_stream(
         if sources.is_empty() {
             continue;
         }
-        if needs_history(&planner, &plan, flow)? && can_search_history(context) {
+        if needs_history(&planner, &plan, flow)? {
             binding.destination = Destination::FirstChanges;
         }
         let shape = match planner.streams.check(&plan, &binding.destination) {
@@ -374,14 +373,6 @@ fn needs_history(planner: &Planner<'_>, plan: &LogicalPlan, flow: &Flow) -> Resu
         && !is_absorbed
         && streams.sources.len() == 1
         && planner.only_adds_rows(plan)?)
-}
-
-/// An older node cannot run such a flow. A directory has no other nodes.
-fn can_search_history(context: &Context) -> bool {
-    let node = context.engine.host.node();
-    node.is_none_or(|node| {
-        Feature::TRIGGERED_VIEWS.is_in(Host::node(node).sink.local_state().protocol)
-    })
 }
 
 /// The events of a query that runs batch by batch, if the flow's clauses suit its shape.

@@ -97,7 +97,6 @@ async fn run(context: &Context, flow: Flow, is_inline: bool) -> Result<Outcome> 
         .table(&flow.target, &context.engine.host.reader().await?);
     // A flow runs on without its caller.
     context.caller.require_on(Permission::Admin, &table)?;
-    context.require_stored_settings()?;
     let (mut target, context) = (Target::open(context, &table).await?, &mut context.clone());
     let view = as_view(&target, &flow, is_inline);
     let flow = target.complete(&mut context.session, flow)?;

@@ -197,12 +197,11 @@ pub(crate) async fn create(
         context.caller.require_on(Permission::Admin, &table)?;
     }
     check_no_view(&reader, &table)?;
-    context.require_stored_settings()?;
     if exists(&reader, &table) && statement.if_not_exists {
         return Outcome::status(format!("table {table} already exists"));
     }
     let schedule_note =
-        super::schedule::activate(context, &writer, &mut statement.definition, is_streaming)?;
+        super::schedule::activate(context, &mut statement.definition, is_streaming)?;
     let Materialization { mut spec } =
         Materialization::plan(context, &table, &statement, is_streaming)
             .boxed()

@@ -38,7 +38,6 @@ use crate::catalog::{StoredView, exists, table_of, warn_of_dependents};
 use crate::context::Context;
 use crate::outcome::Outcome;
 use crate::plan::Planner;
-use crate::settings::Settings;
 use crate::syntax::statement::{Name, ViewDefinition};
 pub(crate) use explain::explain;
 pub(crate) use materialized::{Materialization, create as materialize};
@@ -46,13 +45,6 @@ pub(crate) use operations::MaterializedViews;
 pub use outdated::has_outdated_plan;
 pub(crate) use refresh::refresh;
 pub(crate) use timed_rules::move_timed_rules;
-
-fn without_settings(mut stored: StoredView) -> StoredView {
-    for view in stored.uses.values_mut().chain([&mut stored.view]) {
-        view.settings = Settings::default();
-    }
-    stored
-}
 
 /// Stores a query as it was written. A view without such a text is not altered only to get one.
 fn add_text(
@@ -81,7 +73,6 @@ pub(crate) async fn create(
             format!("table {name} already exists"),
         ));
     }
-    context.require_stored_settings()?;
     let view = context.session.define(&statement);
     context
         .deadline
@@ -129,14 +120,6 @@ pub(crate) async fn create(
         }) {
             return Outcome::status(format!(
                 "view {name} already exists\nwarning: it keeps its comments; use CREATE OR REPLACE VIEW to change them"
-            ));
-        }
-        // Earlier releases ignored the settings, and the same script must still run.
-        if existing.get(VIEW_DEFINITION) != spec.properties.get(VIEW_DEFINITION)
-            && existing.get(VIEW_DEFINITION) == Some(&without_settings(stored).to_json())
-        {
-            return Outcome::status(format!(
-                "view {name} already exists\nwarning: it keeps its settings; use CREATE OR REPLACE VIEW to change them"
             ));
         }
         return Err(

@@ -277,12 +277,6 @@ impl PreparedRefresh {
         first_wanted: &mut Option<Lineage>,
     ) -> Result<Outcome> {
         let (context, table) = (self.view.context.clone(), self.view.spec.name.clone());
-        let strategy = &mut self.planned.strategy;
-        if !context.engine.host.writer().await?.allows_view_state() && strategy.has_state() {
-            strategy.is_incremental = false;
-            strategy.obstacle = Some("state tables need `tidegate cluster upgrade`".to_owned());
-            self.fingerprint = None;
-        }
 
         // This call clears `is_outgrown`, and returns a replacement for the table if its columns need new types.
         let retyped = self.planned.columns.adopt_types(

@@ -3,8 +3,6 @@
 //! A schedule is stored with a trigger of the same period, and so inherits the rule that an admin must have run the query.
 
 use tidegate_change::Result;
-use tidegate_cluster::format::Feature;
-use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::TRIGGER;
 use tidegate_engine::views::SCHEDULE;
@@ -18,7 +16,6 @@ const SETTING: &str = "tidegate.schedules";
 /// Returns a warning if the definition has a schedule that stays inactive.
 pub(super) fn activate(
     context: &Context,
-    writer: &Embedded,
     definition: &mut TableDefinition,
     is_streaming: bool,
 ) -> Result<Option<String>> {
@@ -32,7 +29,6 @@ pub(super) fn activate(
             "warning: SCHEDULE EVERY has no effect, and any earlier schedule of the view stops, unless an admin declares the view after SET {SETTING} = true"
         )));
     }
-    Feature::VIEW_SCHEDULES.require(writer.member().protocol())?;
     let declared = properties
         .get(TRIGGER)
         .and_then(|seconds| seconds.parse().ok());

@@ -1,6 +1,7 @@
 //! A checkpoint as it is stored: a head, and a part for each target table and each source table.
 //!
-//! A save writes the head and the parts that changed. Before protocol 6 there are no parts, and the head has everything.
+//! A save writes the head and the parts that changed. A checkpoint that was last saved before protocol 6 has no
+//! parts, and its head has everything.
 //! In each of them, the fields of the core and of all sources share one JSON object.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidegate_change::pipeline::{MirrorName, member_name};
 use tidegate_change::{Code, Error, Result, SharedMap};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PartChanges, PipelineParts, PipelineRecord, State};
 
 use super::{Checkpoint, SourceState, TableProgress};
@@ -320,26 +320,16 @@ pub fn table_names(parts: &Parts) -> impl Iterator<Item = &str> {
 pub fn check_room(state: &State, replaced: Option<&str>, bytes: usize) -> Result<()> {
     let records = state.pipelines.iter();
     let records = records.filter(|(name, _)| Some(name.as_str()) != replaced);
-    let (used, limit, hint): (usize, _, _) = match Feature::PIPELINE_PARTS.is_in(state.protocol) {
-        true => (
-            records.map(|(_, own)| own.parts.bytes()).sum(),
-            ADMITTED_BYTES_MAX,
-            "select fewer tables, or mirror some of them in another cluster",
-        ),
-        false => (
-            records.map(|(name, own)| own.bytes(name)).sum(),
-            PipelineRecord::TOTAL_BYTES_MAX,
-            "select fewer tables, or raise the limit with `tidegate cluster upgrade`",
-        ),
-    };
-    if used + bytes <= limit {
+    let used: usize = records.map(|(_, own)| own.parts.bytes()).sum();
+    if used + bytes <= ADMITTED_BYTES_MAX {
         return Ok(());
     }
     let message = format!(
         "the new tables need about {} KiB of pipeline state, but only {} of {} KiB are free",
         bytes.div_ceil(1024),
-        limit.saturating_sub(used) >> 10,
-        limit >> 10
+        ADMITTED_BYTES_MAX.saturating_sub(used) >> 10,
+        ADMITTED_BYTES_MAX >> 10
     );
-    Err(Error::new(Code::ResourceExhausted, message).with_hint(hint))
+    Err(Error::new(Code::ResourceExhausted, message)
+        .with_hint("select fewer tables, or mirror some of them in another cluster"))
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use tidegate_change::SharedMap;
 use tidegate_change::pipeline::MirrorName;
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{State, TableId, TableState};
 
 use super::{BATCH, Session};
@@ -86,10 +85,6 @@ impl Session {
 
     fn record_ready_tables(&mut self, obstacles: BTreeMap<String, &'static str>) -> bool {
         let state = self.host.sink.local_state();
-        // An older owner would advance `completed`, and leave these records behind.
-        if !Feature::TRIGGERED_VIEWS.is_in(state.protocol) {
-            return false;
-        }
         let obstacles: BTreeMap<_, _> = obstacles
             .into_iter()
             .map(|(name, obstacle)| (MirrorName::parse(&name).table.to_owned(), obstacle))
@@ -147,9 +142,6 @@ impl Session {
 
     fn complete(&mut self, position: Result<Option<Position>, String>) -> bool {
         let state = self.host.sink.local_state();
-        if !Feature::PIPELINE_VERSIONS.is_in(state.protocol) {
-            return false;
-        }
         let outcome = position.and_then(|position| self.record_versions(&state, position));
         let (has_changed, obstacle) = (outcome == Ok(true), outcome.err());
         let earlier = std::mem::replace(&mut self.checkpoint.obstacle, obstacle);

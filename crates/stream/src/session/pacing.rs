@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tidegate_change::outcome::CommitOverhead;
 use tidegate_change::{BatchResult, Result, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{CommitRequests, PipelineChange};
 
 use super::Session;
@@ -150,10 +149,7 @@ impl Session {
 
     pub(super) async fn set_pacing(&mut self, answered: Option<u64>) -> Result<()> {
         let sink = &self.host.sink;
-        if self.spec.trigger.is_paced()
-            && !self.options.once
-            && Feature::PACED_COMMITS.is_in(sink.local_state().protocol)
-        {
+        if self.spec.trigger.is_paced() && !self.options.once {
             sink.tables()
                 .note_paced_run(self.spec.name(), &self.pacer.run);
             let change = PipelineChange::SetPacing {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::pipeline::MirrorName;
 use tidegate_change::{Code, Error, Kind, Result, TableVersion};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind, TableState};
 
 use super::Session;
@@ -83,13 +82,11 @@ impl Session {
         }
         if self.recovery.filter.is_none() {
             let listing = Backup::of(&self.host, self.spec.name()).list().await?;
-            if self.keeps_backups() {
-                let later = Box::pin(self.later_backup(&listing)).await?;
-                if let Some(checkpoint) = later {
-                    self.spec = self.spec.clone().keeping_names(checkpoint.created_tables());
-                    check(&self.spec, &checkpoint)?;
-                    Box::pin(self.restore(checkpoint)).await?;
-                }
+            let later = Box::pin(self.later_backup(&listing)).await?;
+            if let Some(checkpoint) = later {
+                self.spec = self.spec.clone().keeping_names(checkpoint.created_tables());
+                check(&self.spec, &checkpoint)?;
+                Box::pin(self.restore(checkpoint)).await?;
             }
             let files = self
                 .saved
@@ -120,7 +117,7 @@ impl Session {
             empty,
             &record.unwrap_or_default(),
         )?;
-        if !spec.reads_database() || !session.keeps_backups() {
+        if !spec.reads_database() {
             return Ok(session.saved);
         }
         let listing = Backup::of(host, spec.name()).list().await?;
@@ -132,10 +129,6 @@ impl Session {
             }
             later => Ok(later?.unwrap_or(session.saved)),
         }
-    }
-
-    fn keeps_backups(&self) -> bool {
-        Feature::CHECKPOINT_BACKUPS.is_in(self.host.sink.local_state().protocol)
     }
 
     /// This pipeline's backup, if the metadata lacks some of its saves.
@@ -304,7 +297,7 @@ impl Session {
 
     /// Numbers a checkpoint that is about to be saved, if it will be backed up.
     pub(super) fn number_backup(&mut self, checkpoint: &mut Checkpoint) {
-        let Some(filter) = self.recovery.filter.filter(|_| self.keeps_backups()) else {
+        let Some(filter) = self.recovery.filter else {
             return;
         };
         if self.saved.backup.is_none() && filter(checkpoint).is_none() {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use futures::FutureExt;
 use tidegate_change::Result;
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineChange, PipelineEvent, PipelineRecord};
 
 use super::Session;
@@ -103,13 +102,7 @@ impl Session {
         }
         let has_events = !events.is_empty();
         self.number_backup(&mut saved);
-        if Feature::PIPELINE_PARTS.is_in(self.host.sink.local_state().protocol) {
-            Box::pin(self.store_parts(&saved, &events)).await?;
-        } else {
-            let (epoch, checkpoint) = (self.epoch, saved.whole_json()?);
-            let change = PipelineChange::Save { epoch, checkpoint }.with(events);
-            self.host.sink.change(self.spec.name(), change).await?;
-        }
+        Box::pin(self.store_parts(&saved, &events)).await?;
         self.journal.unsaved.clear();
         self.journal.failures.clone_from(&failures);
         (self.saved, self.saving.failures, self.has_failed) = (saved, failures, false);

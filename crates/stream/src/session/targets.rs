@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tidegate_change::spec::{SOURCE_TABLE, SourceFormat, TableMode};
 use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_decode::routing::{altered_table, names_its_table};
 
 use super::{BATCH, Session, producer};
@@ -183,7 +182,7 @@ impl Session {
             .ok_or_else(|| Error::internal("unknown target table"))?;
         let (sink, digest) = (&self.host.sink, target.digest());
         if !self.stored.contains_key(table) {
-            let mut spec = complete(target.spec(None, &self.new_keys(target, source_keys)?)?)?;
+            let mut spec = complete(target.spec(None, &self.new_keys(target, source_keys))?)?;
             if guards_rejects {
                 spec = spec.guarding_rejects();
             }
@@ -271,22 +270,15 @@ impl Session {
         Ok(())
     }
 
-    /// Whether a table that is created now, with so many sources, has the source in its key.
-    pub fn would_merge(&self, target: &Target, sources: usize) -> bool {
-        let is_supported = Feature::MERGED_SOURCES.is_in(self.host.sink.local_state().protocol);
-        target.merges(sources) && (is_supported || target.merge.is_some())
-    }
-
     /// The default keys of a new table. Those of a mirror name the source already if they must.
-    fn new_keys(&self, target: &Target, source_keys: &[String]) -> Result<Vec<String>> {
+    fn new_keys(&self, target: &Target, source_keys: &[String]) -> Vec<String> {
         let progress = self.checkpoint.tables.get(&target.name);
         let sources = progress.map_or(0, |own| own.sources.len());
         let mut keys = source_keys.to_vec();
-        if names_its_table(self.spec.format) && self.would_merge(target, sources) {
-            Feature::MERGED_SOURCES.require(self.host.sink.local_state().protocol)?;
+        if names_its_table(self.spec.format) && target.merges(sources) {
             keys.insert(0, SOURCE_TABLE.to_owned());
         }
-        Ok(keys)
+        keys
     }
 
     /// Warns once if a table has several sources, and a key that does not tell them apart.

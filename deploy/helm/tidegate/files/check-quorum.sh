@@ -37,7 +37,7 @@ for host in $hosts; do
   esac
 done
 
-# Earlier releases do not report their voters.
+# No pod has reported its voters.
 if [ "$voters" -eq 0 ]; then
   voters=$pods
 fi

@@ -114,7 +114,7 @@ impl<'a> Merging<'a> {
     /// Names one task for each range of the index, which merges its small runs.
     fn permit_merges(&self, tasks: &mut [MergeTask]) -> Result<()> {
         let table = &self.table.view;
-        if self.job.is_local() || !self.job.has_key_ranges() || !table.ranges.is_divided() {
+        if self.job.is_local() || !table.ranges.is_divided() {
             return Ok(());
         }
         let keys: Vec<KeyRange> = tasks.iter().map(MergeTask::keys).collect();

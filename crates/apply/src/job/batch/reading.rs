@@ -118,7 +118,7 @@ impl Reads {
             });
             let partitioning = partitioning.map(Arc::new);
             let may_load = job.width()?.is_none() && may_load(work, &spec);
-            let may_narrow = job.divides_scans();
+            let may_narrow = !job.is_local();
             let task = |sources: Vec<TaskSource>| {
                 let narrowed = may_narrow.then(|| narrowed_spec(&spec, &sources)).flatten();
                 Task::Read(ReadTask {

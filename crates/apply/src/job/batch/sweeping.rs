@@ -30,7 +30,7 @@ pub(super) async fn sweep(
     };
     let bytes = sweep.tallied.bytes().max(sweep.swept.bytes());
     let pool = match pools {
-        Some(pools) => pools.pool(bytes).await?.filter(|pool| pool.divides_scans()),
+        Some(pools) => pools.pool(bytes).await?,
         None => None,
     };
     let job = job.part(pool, table, bytes);

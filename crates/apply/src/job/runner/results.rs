@@ -24,7 +24,7 @@ impl Runner {
         rows: &mut Stage,
     ) -> Result<Box<MergeOutcome>> {
         let outline = part.outline();
-        // No other task can make change files unnecessary. For deletes alone, a coordinator of an earlier release wants none.
+        // No other task can make change files unnecessary. For deletes alone, the coordinator decides.
         if needs_feed || (outline.has_adds && decide_feed(&[outline]) == FeedDecision::Write) {
             let output = &mut part.merged.output;
             output

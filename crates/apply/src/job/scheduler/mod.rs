@@ -127,16 +127,6 @@ impl Job {
         }
     }
 
-    /// [`Pool::divides_scans`]; false without workers.
-    pub(super) fn divides_scans(&self) -> bool {
-        self.pool.as_ref().is_some_and(|pool| pool.divides_scans())
-    }
-
-    /// [`Pool::has_key_ranges`]; true without workers.
-    pub(super) fn has_key_ranges(&self) -> bool {
-        self.pool.as_ref().is_none_or(|pool| pool.has_key_ranges())
-    }
-
     pub(super) fn is_local(&self) -> bool {
         self.pool.is_none()
     }
@@ -157,8 +147,7 @@ impl Job {
     /// # Errors
     /// `UNAVAILABLE` if all workers are lost.
     pub(super) fn owners(&self, table: &TableView) -> Result<Option<Owners>> {
-        let is_owned = table.ranges.is_divided() && self.has_key_ranges();
-        let Some(pool) = self.pool.as_ref().filter(|_| is_owned) else {
+        let Some(pool) = self.pool.as_ref().filter(|_| table.ranges.is_divided()) else {
             return Ok(None);
         };
         let workers = self.expected_workers(&**pool)?.into_iter();
@@ -169,10 +158,9 @@ impl Job {
     /// cannot fetch that version, or if too few writer numbers are left.
     pub(super) fn continue_on_branch(&mut self, first_writer: u32) {
         self.next_writer.fetch_max(first_writer, Ordering::Relaxed);
-        let may_use_workers = first_writer < REPLAY_WRITERS_MAX && self.has_key_ranges();
         if let Some(table) = &mut self.table_at
             && table.served_by.is_some()
-            && may_use_workers
+            && first_writer < REPLAY_WRITERS_MAX
         {
             Arc::make_mut(table).is_uncommitted = true;
             return;

@@ -21,7 +21,7 @@ pub struct TableAt {
     pub location: String,
     /// The version that the job builds on.
     pub version: TableVersion,
-    /// The node that serves this version as [`super::Fetched::Snapshot`]. An older worker ignores it, and replays the log.
+    /// The node that serves this version as [`super::Fetched::Snapshot`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served_by: Option<Peer>,
     /// See [`crate::Work::ancestors`].

@@ -47,7 +47,7 @@ pub(super) fn table_facts(spec: &ReadSpec) -> TableFacts<'_> {
         resolved: &spec.resolved,
         stored: spec.stored.as_deref(),
         is_first_batch: spec.first,
-        identity: (!spec.has_unguarded_nodes).then_some(spec.identity),
+        identity: spec.identity,
         may_hold_hidden: spec.may_hold_hidden,
     }
 }
@@ -72,16 +72,15 @@ pub(super) fn unguarded_table(work: &Work) -> UnguardedTable<'_> {
         // A corrupt domain fails the batch when the ledger is loaded.
         has_erased_records: Erasures::of(&work.snapshot)
             .is_ok_and(|erasures| erasures.file.is_some() && erasures.hash_id.is_none()),
-        has_unguarded_nodes: work.has_unguarded_nodes,
     }
 }
 
 /// Whether the batches before a table's first guarded one may have stored hidden values.
 pub(super) fn may_hold_hidden(work: &Work) -> Result<bool> {
-    let table = unguarded_table(work);
-    if !table.becomes_guarded() {
+    if !work.resolved.spec.guards_rejects() {
         return Ok(false);
     }
+    let table = unguarded_table(work);
     let has_rejects = !progress::rejects_files(&work.snapshot)?.is_empty();
     Ok(has_rejects || table.may_reveal_values(load_masks(&work.resolved)?.as_ref()))
 }

@@ -21,7 +21,6 @@ use tidegate_query::keyed::{Answers, Owners, Wanted};
 
 use super::ClusterAccess;
 use super::read_versions::ReadVersion;
-use crate::format::Feature;
 use crate::heads::Head;
 use crate::metadata::{TableId, TableState};
 use crate::workers::LookupOrder;
@@ -47,10 +46,8 @@ impl ClusterAccess {
             self.stores.open(&table.location)
         });
         let version = self.read_versions.at((id, head), caches, open).await?;
-        let has_owners = version.ranges.is_divided()
-            && Feature::OWNER_LOOKUPS.is_in(self.known_state().protocol);
         let keyed = Arc::clone(&version.keyed);
-        let owners = has_owners.then(|| -> Arc<dyn Owners> {
+        let owners = version.ranges.is_divided().then(|| -> Arc<dyn Owners> {
             Arc::new(RangeOwners {
                 workers: Arc::clone(&self.workers),
                 id: id.clone(),

@@ -22,7 +22,6 @@ use crate::coordinator::log::resolved_spec;
 use crate::coordinator::notes::warnings;
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::Writer;
-use crate::format::Feature;
 use crate::metadata::{
     CommitKind, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState, Watermark,
 };
@@ -364,9 +363,6 @@ impl Coordinator {
             now_ms: self.cluster.clock.now_ms(),
             sources: request.sources.clone(),
             rebuild_index: batch.rebuild_index,
-            can_convert_to_doubles: Feature::DOUBLE_CONVERSIONS
-                .is_in(self.cluster.known_state().protocol),
-            has_unguarded_nodes: !Feature::HIDING.is_in(self.cluster.known_state().protocol),
             limits,
             indexes: self.cluster.indexes.clone(),
             observer: request.observer.clone(),
@@ -380,13 +376,6 @@ impl Coordinator {
         }
         if let Some(editor) = &request.editor {
             return Box::pin(tidegate_apply::edit::edit(&work, editor.as_ref())).await;
-        }
-        if work.has_unguarded_nodes && work.resolved.spec.guards_rejects() {
-            // An older worker would store what the guard withholds.
-            return request
-                .cancellation
-                .guard(tidegate_apply::execute(&work, None))
-                .await;
         }
         let manifest = self.cluster.workers.execute(work);
         request.cancellation.guard(manifest).await

@@ -15,7 +15,6 @@ use crate::coordinator::log::draft::{CommitDraft, Draft};
 use crate::coordinator::writers::TRIES_MAX;
 use crate::coordinator::writers::writer::{NO_SHARE, Stake, Writer};
 use crate::coordinator::{ClusterAccess, FileCollector, Publisher, WriterQueue};
-use crate::format::Feature;
 use crate::metadata::{
     Abort, BatchKey, CommitKind, Entry, LogProgress, OffsetRange, OpenAttempt, Outcome, Prepare,
     PreparePart, Refusal, SpecSummary, TableId, TableState, Watermark, WriterPlace,
@@ -249,9 +248,6 @@ impl Committer {
 
     /// Summarizes the spec that a commit leaves. Without a summary, readers open the log and report what is wrong with it.
     fn summary_after(&self, open: &OpenTry<'_>, draft: &CommitDraft) -> Option<SpecSummary> {
-        if !Feature::SPEC_SUMMARIES.is_in(self.cluster.known_state().protocol) {
-            return None;
-        }
         let written = draft.actions.iter().rev().find_map(|action| match action {
             Action::Domain(domain) if domain.domain == SPEC_DOMAIN => Some(&domain.configuration),
             _ => None,

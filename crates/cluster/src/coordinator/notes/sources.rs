@@ -11,7 +11,6 @@ use tidegate_rpc::v1::TableSource;
 use super::TableNotes;
 use crate::coordinator::log::marks;
 use crate::coordinator::log::sources;
-use crate::format::Feature;
 use crate::metadata::{LogProgress, PIPELINE_PREFIX, State, TableId};
 
 /// The operation in the table's history.
@@ -59,7 +58,6 @@ impl TableNotes {
         Box::pin(async move {
             let (id, _) = self.cluster.table_named(name).await?;
             let state = self.cluster.state().await?;
-            Feature::MANY_SOURCES.require(state.protocol)?;
             reject_pipelines(&state, name, sources)?;
             self.committer
                 .retry_beside_jobs(&id, name, || self.try_forget(&id, name, sources))

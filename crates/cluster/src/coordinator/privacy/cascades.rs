@@ -9,7 +9,7 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 
 use super::PrivacyCommits;
 use crate::coordinator::TableDefinitions;
-use crate::format::{self, Feature};
+use crate::format;
 use crate::metadata::TableState;
 
 const OPERATION: &str = "ERASE";
@@ -93,7 +93,6 @@ impl TableDefinitions {
         snapshot: Option<&TableSnapshot>,
         attempt: AttemptId,
     ) -> Result<Vec<Action>> {
-        Feature::TARGETED_ERASURES.require(self.cluster.known_state().protocol)?;
         let mut actions = keys
             .write(self.cluster.log(table)?.root(), snapshot, attempt)
             .await?;

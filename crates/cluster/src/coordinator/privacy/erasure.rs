@@ -18,7 +18,7 @@ use super::PrivacyCommits;
 use crate::coordinator::access::hold::Hold;
 use crate::coordinator::batch::batch_ids;
 use crate::coordinator::{Publisher, VacuumReport};
-use crate::format::{self, Feature};
+use crate::format;
 use crate::metadata::{Entry, Scrub, TableId};
 use crate::workers::with_pool;
 
@@ -30,14 +30,13 @@ impl PrivacyCommits {
     /// Commits a version whose files and index lack the keys. Batches wait meanwhile.
     ///
     /// # Errors
-    /// `UNSUPPORTED` before the cluster is upgraded, and those of any commit.
+    /// Those of any commit.
     pub fn remove_keys<'a>(
         &'a self,
         name: &'a str,
         removal: Removal<'a>,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            Feature::ERASURES.require(self.cluster.state().await?.protocol)?;
             let (id, _) = self.cluster.table_named(name).await?;
             let _quiet = self.writers.background.stop(&id).await;
             let one_try = || async {
@@ -151,14 +150,12 @@ impl PrivacyCommits {
     /// The random secret of the metadata, which is created at its first use.
     ///
     /// # Errors
-    /// `UNSUPPORTED` before the cluster is upgraded, and those of the log.
+    /// Those of the log.
     pub fn secret(&self) -> BoxFuture<'_, Result<Digest>> {
         Box::pin(async move {
-            let known = self.cluster.known_state();
-            if let Some(secret) = known.secret {
+            if let Some(secret) = self.cluster.known_state().secret {
                 return Ok(secret);
             }
-            Feature::KEYED_DIGESTS.require(known.protocol)?;
             let key = tidegate_apply::passing::new_key()?;
             self.cluster.propose(Entry::Secret { key }).await?;
             self.cluster

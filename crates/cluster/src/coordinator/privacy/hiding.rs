@@ -10,7 +10,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::batch::submit::{Submitted, Try};
 use crate::coordinator::log::marks;
 use crate::coordinator::log::resolved_spec;
-use crate::format::{self, Feature};
+use crate::format;
 use crate::metadata::{BatchMark, Entry, Job, JobChange, LogProgress, TableState};
 use crate::workers::with_pool;
 
@@ -64,7 +64,7 @@ impl PrivacyCommits {
     /// Commits a version in which no file has the clear values, unless another job has. Batches wait meanwhile.
     ///
     /// # Errors
-    /// `UNSUPPORTED` before the cluster is upgraded, those of [`HidePlan::new`], and those of any commit.
+    /// Those of [`HidePlan::new`], and those of any commit.
     pub fn hide_columns<'a>(
         &'a self,
         name: &'a str,
@@ -72,7 +72,6 @@ impl PrivacyCommits {
         name_key: Option<NameKey>,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            Feature::HIDING.require(self.cluster.state().await?.protocol)?;
             let (id, _) = self.cluster.table_named(name).await?;
             let _quiet = self.writers.background.stop(&id).await;
             let one_try = || async {
@@ -112,8 +111,7 @@ impl Coordinator {
         batch: &Submitted<'_>,
         table: &TableState,
     ) -> Result<Option<Try>> {
-        let is_supported = Feature::KEYED_DIGESTS.is_in(self.cluster.known_state().protocol);
-        let Some(keying) = batch.request.keying.filter(|_| is_supported) else {
+        let Some(keying) = batch.request.keying else {
             return Ok(None);
         };
         let snapshot = self.cluster.head_snapshot(&batch.id, table).await?;

@@ -71,7 +71,6 @@ impl Reconciler {
                 "location {location}: version {head} has no commit timestamp"
             ))
         })?;
-        let protocol = self.cluster.known_state().protocol;
         Ok(Adopt {
             table: TableId(snapshot.metadata.id.clone()),
             name: name.to_owned(),
@@ -79,7 +78,7 @@ impl Reconciler {
             head,
             head_time_ms,
             head_digest: log.read_slot(head).await?.map(|slot| Digest::of(&slot)),
-            progress: progress_of(snapshot)?.for_protocol(protocol),
+            progress: progress_of(snapshot)?,
             attempt_max: self.highest_attempt(log, head).await?,
         })
     }

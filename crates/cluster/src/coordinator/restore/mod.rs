@@ -130,9 +130,8 @@ impl Reconciler {
             |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;
         let files_added = count(|action| matches!(action, Action::Add(_)));
         let files_removed = count(|action| matches!(action, Action::Remove(_)));
-        let protocol = self.cluster.known_state().protocol;
         let progress = Progress {
-            rewind: Some(Box::new(rewind.for_protocol(protocol))),
+            rewind: Some(Box::new(rewind)),
             ..Progress::default()
         };
         let committed = self

@@ -22,7 +22,6 @@ use super::notes::warnings;
 use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
 use crate::coordinator::log::presence::is_replaced;
 use crate::coordinator::log::resolved_spec;
-use crate::format::Feature;
 use crate::metadata::{
     CreateTable, DropStage, DropTable, Entry, Refusal, State, TableId, TableState, TableStatus,
 };
@@ -122,7 +121,6 @@ impl TableDefinitions {
         spec.validate()?;
         let name = &spec.name;
         let state = self.cluster.state().await?;
-        Feature::require_for(spec, state.protocol)?;
         if state.names.contains_key(name) {
             return Err(Refusal::TableExists.into_error(name));
         }
@@ -249,14 +247,12 @@ impl TableDefinitions {
         if spec.gains_commit_times(&stored.spec)
             && let Some(columns) = &mut spec.history_columns
         {
-            Feature::ADDED_COMMIT_TIMES.require(self.cluster.known_state().protocol)?;
             // The source committed every stored event before the table's latest version.
             columns.times_since_ms = snapshot
                 .in_commit_timestamp_ms
                 .filter(|_| !snapshot.files.is_empty());
         }
         spec.validate()?;
-        Feature::require_for(&spec, self.cluster.known_state().protocol)?;
         let resolved = alter::alter(&stored, spec)?;
         if let Some(reshape) = Reshape::between(&snapshot, &stored, &resolved)? {
             let (head, warnings) = ((id, &*table, &*snapshot), &mut Vec::new());

@@ -35,7 +35,6 @@ use tokio::sync::OwnedMutexGuard;
 use super::WriterQueue;
 use crate::coordinator::access::locks::TableLocks;
 use crate::coordinator::writers::TRIES_MAX;
-use crate::format::Feature;
 use crate::metadata::{
     Arrival, Entry, NodeId, Outcome, Passage, Refusal, Role, State, TableId, Ticket, Turn,
     TurnChange, WriterPlace,
@@ -461,10 +460,6 @@ impl WriterQueue {
 
 /// Returns whether work on `node` must take a turn before it starts.
 fn needs_turn(state: &State, node: NodeId, tables: &BTreeSet<TableId>, stake: Stake) -> bool {
-    if !Feature::TURNS.is_in(state.protocol) {
-        return false;
-    }
-
     match stake {
         Stake::None => false,
         Stake::Low => state

@@ -31,14 +31,14 @@ pub enum JobChange {
     },
     /// Gives up all jobs of an owner that stops.
     Release(Epoch),
-    /// Gives up one job, so that another coordinator takes it. Needs [`Feature::WAITING_JOBS`].
+    /// Gives up one job, so that another coordinator takes it.
     HandOver {
         /// The job.
         job: JobNumber,
         /// Its owner.
         owner: Epoch,
     },
-    /// Records an outage, or its end. Needs [`Feature::WAITING_JOBS`].
+    /// Records an outage, or its end.
     Outage {
         /// The job.
         job: JobNumber,
@@ -47,7 +47,7 @@ pub enum JobChange {
         /// None if the job runs again.
         outage: Option<Box<JobOutage>>,
     },
-    /// Records that an attempt works on a branch, without holding its table. Needs [`Feature::PASSING`].
+    /// Records that an attempt works on a branch, without holding its table.
     Branch {
         /// The job.
         job: JobNumber,
@@ -56,7 +56,7 @@ pub enum JobChange {
         /// The attempt.
         attempt: u64,
     },
-    /// Records that a batch is about to pass the jobs before it. Needs [`Feature::PASSING`].
+    /// Records that a batch is about to pass the jobs before it.
     Pass {
         /// Its table.
         table: TableId,
@@ -77,7 +77,7 @@ pub enum JobChange {
         /// The proposer's time, milliseconds.
         now_ms: i64,
     },
-    /// Replaces finished jobs by copies without plain digests. Needs [`Feature::KEYED_DIGESTS`].
+    /// Replaces finished jobs by copies without plain digests.
     Redact(Vec<Job>),
     /// Records the outcome, unless the job has a prepared commit.
     Finish {

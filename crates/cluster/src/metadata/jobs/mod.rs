@@ -54,7 +54,7 @@ pub enum JobType {
     Export,
     /// Changes the spec.
     Alter,
-    /// An erasure of keys. Needs [`Feature::ERASURES`](crate::format::Feature::ERASURES).
+    /// An erasure of keys.
     Erase,
 }
 
@@ -101,7 +101,7 @@ pub struct JobRequest {
     pub work: String,
     /// The submitting node's time, milliseconds.
     pub submitted_ms: i64,
-    /// Set if later batches may pass it. Needs [`Feature::PASSING`](crate::format::Feature::PASSING).
+    /// Set if later batches may pass it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passable: Option<Passable>,
 }
@@ -178,8 +178,7 @@ pub struct JobFailure {
     pub hint: String,
     /// Underlying errors, outermost first.
     pub causes: Vec<String>,
-    /// What it has done nevertheless, as in [`JobOutcome::Succeeded`]. Needs
-    /// [`Feature::TARGETED_ERASURES`](crate::format::Feature::TARGETED_ERASURES).
+    /// What it has done nevertheless, as in [`JobOutcome::Succeeded`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<str>>,
 }

@@ -15,8 +15,9 @@ use tidegate_change::{Code, Error, Result};
 use super::store::{AppliedState, FailureCell, Published};
 use super::transport::Refused;
 use super::types::{Raft, Types};
+use crate::format::PROTOCOL_MIN;
 use crate::metadata::consensus::Applied;
-use crate::metadata::{Entry, State};
+use crate::metadata::{Entry, State, Upgrade};
 
 /// This member as a leader, if it is one.
 #[derive(Clone)]
@@ -88,6 +89,35 @@ impl Leadership {
     }
 
     async fn write(&self, entry: Entry) -> Result<Result<Applied, Fatal<Types>>, Refused> {
+        self.leave_old_protocol().await?;
+        self.append(entry).await
+    }
+
+    /// Activates [`PROTOCOL_MIN`] in a group that an earlier release left. Every proposal and read passes here first, so
+    /// no work runs under an older protocol.
+    ///
+    /// A new leader may not have applied an upgrade that is already in its log. Repeating this one changes nothing, whereas
+    /// the latest protocol would stop the nodes of the previous release.
+    async fn leave_old_protocol(&self) -> Result<(), Refused> {
+        if self.with_state(|state| state.cluster.is_none() || state.protocol >= PROTOCOL_MIN) {
+            return Ok(());
+        }
+        let upgrade = Entry::Upgrade(Upgrade {
+            protocol: PROTOCOL_MIN,
+        });
+        match Box::pin(self.append(upgrade)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(fatal)) => Err(self.stopped(&fatal).into()),
+            // The caller's own request was not tried, so it may ask again.
+            Err(refused) if refused.error.code() == Code::OutcomeUnknown => {
+                let message = "no quorum has confirmed the upgrade of the cluster's protocol";
+                Err(Error::new(Code::NotLeader, message).into())
+            }
+            Err(refused) => Err(refused),
+        }
+    }
+
+    async fn append(&self, entry: Entry) -> Result<Result<Applied, Fatal<Types>>, Refused> {
         let write = self.raft.client_write(entry);
         let Ok(written) = Types::timeout(self.timeout, write).await else {
             return Err(unknown("timed out waiting for a quorum").into());
@@ -107,6 +137,7 @@ impl Leadership {
     /// # Errors
     /// `NOT_LEADER`, also when no quorum confirms that this member leads.
     pub(crate) async fn read_index(&self) -> Result<u64, Refused> {
+        self.leave_old_protocol().await?;
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {

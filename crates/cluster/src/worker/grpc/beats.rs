@@ -67,7 +67,10 @@ impl PlacementEndpoint {
             LeaderAt::Nowhere => return Err(not_leader(None)),
         }
         let seat = seat_from(request.seat).map_err(|e| status_of(&e))?;
-        let theirs = Protocols::received(request.protocol_min, request.protocol);
+        let theirs = Protocols {
+            min: request.protocol_min,
+            max: request.protocol,
+        };
         Protocols::from_active(self.keeper.protocol())
             .check_peer(&seat.endpoint, theirs)
             .map_err(|e| status_of(&e))?;

@@ -12,7 +12,6 @@ use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{self, Erasures, Selection};
 use tidegate_change::capture::row_id_key;
 use tidegate_change::{Digest, Error, Result, Warning, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_delta::TableRoot;
 use tidegate_privacy::erasure::plan::{self, CascadeStep};
 use tidegate_rpc::v1;
@@ -118,7 +117,7 @@ impl Eraser {
     ) -> Result<()> {
         let has_condition = !asked.condition.is_empty();
         let is_needed = order.cascades || (has_condition && order.selection.has_match);
-        if !is_needed || !Feature::TARGETED_ERASURES.is_in(self.tables.member().protocol()) {
+        if !is_needed {
             return Ok(());
         }
         let keys = &work.resolved.spec.keys;

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidegate_change::Result;
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::{GroupStatus, MemberStatus};
 use tidegate_engine::runtime::{pause, within};
@@ -37,7 +36,7 @@ impl Admission {
         settings: Cluster,
     ) -> Result<()> {
         let succession = Succession {
-            node_timeout: settings.gone_after.duration(),
+            node_timeout: settings.node_timeout.duration(),
             peers_count: settings.peers.len(),
         };
         let member = self.member();
@@ -46,7 +45,7 @@ impl Admission {
         loop {
             pause(POLL_INTERVAL).await;
             let status = member.status();
-            if !status.leads() || !Feature::VOTER_REPLACEMENT.is_in(member.protocol()) {
+            if !status.leads() {
                 continue;
             }
             if led_term.replace(status.term) == Some(status.term) {

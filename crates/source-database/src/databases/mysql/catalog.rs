@@ -163,7 +163,7 @@ impl Catalog for Mysql {
         source: Table,
     ) -> BoxFuture<'a, Result<Table>> {
         Box::pin(async move {
-            check_table(session, &source)?;
+            check_table(&source)?;
             adapt::to_table(session, table, source).await
         })
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use tidegate_capture::{Address, Lsn, Problem};
 use tidegate_change::{Result, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_mysql::{
     self as my, Connection, Name, Preflight, Table, log_problems, table_problems,
 };
@@ -100,10 +99,7 @@ pub(super) fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table
 }
 
 /// Checks that the binlog can keep one table current.
-pub(super) fn check_table(session: &Session, table: &Table) -> Result<()> {
-    if table.shape.is_versioned {
-        Feature::VERSIONED_SOURCES.require(session.host.sink.local_state().protocol)?;
-    }
+pub(super) fn check_table(table: &Table) -> Result<()> {
     Problem::check(&log_problems(table))
 }
 

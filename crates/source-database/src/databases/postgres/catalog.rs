@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use tidegate_capture::Scope;
 use tidegate_capture::mirror::{Catalog, ChangeLog, Followed, Mirror, Verdict};
 use tidegate_change::{Result, WarningCode};
-use tidegate_cluster::format::Feature;
 use tidegate_postgres::{self as pg, Table, table_warnings};
 use tidegate_stream::checkpoint::parts::json_bytes;
 use tidegate_stream::source::Listing;
@@ -39,8 +38,6 @@ impl Catalog for Postgres {
                 );
                 session.follow_catalog(false, &known);
             }
-            self.may_add_and_drop =
-                Feature::OVERLAPPING_MIGRATIONS.is_in(session.host.sink.local_state().protocol);
             let (connection, capture) = (
                 &mut self.connection,
                 &mut session.checkpoint.database_mut().postgres,
@@ -157,11 +154,6 @@ impl Catalog for Postgres {
             let verdict = match pg::compare(&known.shape, known.former.as_ref(), source) {
                 pg::Verdict::Same => Verdict::Same,
                 pg::Verdict::Recopy(reason) => Verdict::Recopy(reason),
-                pg::Verdict::Alter { former, .. }
-                    if !self.may_add_and_drop && former.adds_and_drops(&source.shape) =>
-                {
-                    Verdict::Recopy("columns were both added and dropped".to_owned())
-                }
                 pg::Verdict::Alter {
                     renames,
                     fills,

@@ -45,7 +45,7 @@ impl Copier for Postgres {
     ) -> BoxFuture<'a, Result<Box<dyn TableCopy>>> {
         Box::pin(async move {
             let selection = || Selection::Postgres((&source).into());
-            // Otherwise each worker would scan the index from its start, and one of an earlier release would skip rows.
+            // Otherwise each worker would scan the index from its start.
             if source.has_seekable_key()
                 && let Some(copy) = self.divider.start(&source, selection, &plan).await?
             {

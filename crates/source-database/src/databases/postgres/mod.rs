@@ -47,8 +47,6 @@ pub(crate) struct Postgres {
     published: BTreeSet<u32>,
     /// What this run last reported, so that an acknowledgement holds until the next run.
     standby_warning: Option<Warning>,
-    /// Whether every node that may take over can read the log of a table that both gained and lost columns.
-    may_add_and_drop: bool,
 }
 
 /// Checks the slot, and notes what it retains.
@@ -251,7 +249,6 @@ impl Connector for Postgres {
                 unseen: Vec::new(),
                 published: BTreeSet::new(),
                 standby_warning: None,
-                may_add_and_drop: false,
             })
         })
     }

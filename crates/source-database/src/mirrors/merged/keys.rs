@@ -10,7 +10,6 @@ use tidegate_capture::Layout;
 use tidegate_capture::mirror::member_name;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_cluster::format::Feature;
 use tidegate_stream::spec::is_plain;
 
 use super::stored_events::{first_batch, of_sources, read};
@@ -106,9 +105,7 @@ impl MirrorSession {
         };
         let keys_differ = layouts().any(|layout| layout.keys() != key && may_join(layout));
         let is_new_key = stored.is_some() && !is_stored_key(spec, &key);
-        let is_supported = Feature::OVERLAPPING_MIGRATIONS
-            .is_in(self.host.sink.local_state().protocol)
-            && is_plain(spec)
+        let is_supported = is_plain(spec)
             && spec.mode != TableMode::Append
             && target.source_keys()?.is_empty()
             && may_join(model);

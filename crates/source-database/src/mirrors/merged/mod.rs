@@ -17,7 +17,6 @@ use tidegate_capture::Layout;
 use tidegate_capture::mirror::{Lag, Merged, MirrorName, Prepared, member_name};
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, ScdType, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::limits::OFFSETS_MAX;
 use tidegate_stream::run::Failure;
 use tidegate_stream::spec::invalid;
@@ -84,7 +83,7 @@ impl MirrorSession {
             stored.is_none() || target.merge.is_some() || (target.expects_several && sources > 1);
         let merges = match known.is_some() || is_inherited {
             true => target.poll.is_none() && target.merge != Some(false),
-            false => is_meant && self.would_merge(target, sources),
+            false => is_meant && target.merges(sources),
         };
         let version = stored.map_or(0, |own| own.next_version().0.cast_signed());
         if merges != known.is_some() {
@@ -204,7 +203,6 @@ impl MirrorSession {
     }
 
     async fn unite(&mut self, table: &str, layouts: BTreeMap<String, Layout>) -> Result<Merged> {
-        Feature::MERGED_SOURCES.require(self.host.sink.local_state().protocol)?;
         let stored = match self.stored(table) {
             Some(_) => Some(self.host.sink.resolved(table).await?),
             None => None,

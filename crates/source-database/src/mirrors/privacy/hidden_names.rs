@@ -3,7 +3,6 @@
 use tidegate_capture::{Layout, RowIds};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, SecretPlace};
-use tidegate_cluster::format::Feature;
 use tidegate_privacy::identity::{Followed, RowIdInputs, RowSelection, has_word};
 use tidegate_privacy::row_ids::RowIdKey;
 use tidegate_stream::spec::{Target, invalid};
@@ -130,12 +129,6 @@ impl MirrorSession {
             .iter()
             .map(|field| field.name().as_str());
         let RowIdInputs { omitted, keyed } = RowIdInputs::choose(&stored, &selection, fields);
-        // A node of an older release may take over, and would not find the rows of logged deletes.
-        let is_supported =
-            target.poll.is_some() || Feature::HIDING.is_in(self.host.sink.local_state().protocol);
-        if !is_supported && (keyed.is_some() || !omitted.is_empty()) {
-            return Ok(RowIds::revealing());
-        }
         if let Some(name) = keyed.filter(|_| spec.mask_secret.is_none()) {
             let message = format!(
                 "the source has no key, and a filter, transform or expectation may read hidden values of column {name}, so \

@@ -32,7 +32,7 @@ async fn follow_reports(group: &Group, mesh: &Mesh) {
             let leader = member(group, node);
             // A later round repeats a change that has failed.
             let _ = match change {
-                RoleChange::Transfer(to) => leader.transfer_leadership(to.unwrap()).await,
+                RoleChange::Transfer(to) => leader.transfer_leadership(to).await,
                 RoleChange::Presence(entry) => {
                     leader.propose(Entry::SetPresence(entry)).await.map(drop)
                 }

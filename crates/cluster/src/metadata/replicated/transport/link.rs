@@ -22,6 +22,7 @@ use tidegate_change::Error;
 use super::snapshot_stream::{SnapshotHeader, chunks_of};
 use super::wire::{AppendResponse, VoteMessage};
 use super::{Address, CallError, Request, Response, Transport, from_bytes, to_bytes};
+use crate::format::Protocols;
 use crate::metadata::replicated::store::AppliedState;
 use crate::metadata::replicated::store::Published;
 use crate::metadata::replicated::types::{Peer, Snapshot, Types, Vote};
@@ -73,7 +74,8 @@ impl Links {
             cluster: *cluster,
             from: self.me,
             to,
-            protocol: self.published.with(|state| state.protocol),
+            // The members of a group that an earlier release left must be able to elect the leader that upgrades it.
+            protocol: Protocols::from_active(self.published.with(|state| state.protocol)).min,
         })
     }
 }

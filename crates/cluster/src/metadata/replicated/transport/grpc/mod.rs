@@ -16,8 +16,7 @@ pub use self::service::{PeerService, peer_service};
 
 fn to_proto(address: Address) -> internal::Address {
     internal::Address {
-        // Nodes of protocol 1 would ignore a new field, but they reject this suffix. Raft messages use only the active
-        // protocol, so it stands for the sender's range.
+        // Raft messages use only the active protocol, so it stands for the sender's range.
         cluster_id: format!("{}/{}", address.cluster, address.protocol),
         from_node_id: address.from.0,
         to_node_id: address.to.0,
@@ -36,7 +35,10 @@ fn from_proto(address: Option<internal::Address>) -> Result<Address> {
     let protocol = protocol.parse().unwrap_or_default();
     Protocols::OWN.check_peer(
         address.from_node_id,
-        Protocols::received(protocol, protocol),
+        Protocols {
+            min: protocol,
+            max: protocol,
+        },
     )?;
     Ok(Address {
         cluster: cluster.parse()?,
