@@ -1,10 +1,21 @@
-//! What the core of a pipeline shares with the driver of a mirror: a table's lag, and the names of the members of a
-//! table that merges several sources.
+//! What the core of a pipeline shares with the driver of a mirror: a table's lag and log positions, and the names of the
+//! members of a table that merges several sources.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
+
+/// How far a mirrored table follows the log of its database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogExtent {
+    /// The table has every transaction before this position.
+    pub table_position: i64,
+    /// The end of the log when rows were last read from the database. Those rows can be as late as that.
+    pub read_position: i64,
+    /// How far the mirror has read the log.
+    pub mirror_position: i64,
+}
 
 /// How far a table is behind its source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -401,6 +401,13 @@ async fn read_versions(
         is_reread,
     } = Box::pin(open_range(session, origin, table, versions)).await?;
     let (next, schema) = (last + 1, Arc::clone(rows.schema()));
+    if let Some(sql) = session.transform_of(table) {
+        session
+            .options
+            .stop
+            .guard(session.host.prepare_transform(sql))
+            .await?;
+    }
     let turn = session
         .options
         .stop

@@ -1,7 +1,7 @@
 //! Where statements find tables and files: a local directory or a node.
 
 use std::fmt::Debug;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -28,6 +28,11 @@ pub(crate) trait Host: Debug + Send + Sync {
 
     fn node(&self) -> Option<&NodeHandle> {
         None
+    }
+
+    /// The data directory, if the host runs the statements of users.
+    fn directory(&self) -> Option<&Path> {
+        self.node().map(|node| node.embedded().directory())
     }
 }
 
@@ -70,6 +75,10 @@ impl Host for Directory {
 
     fn delta<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<ExternalTable>> {
         Box::pin(ExternalTable::anywhere(location, &self.options.stores))
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.path)
     }
 }
 

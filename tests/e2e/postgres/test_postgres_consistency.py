@@ -10,6 +10,7 @@ from support.consistent_reads import SIZES, TOTAL, check_transfers, query, start
 
 TABLES = "".join(f"CREATE TABLE {t} (id int PRIMARY KEY, balance int); INSERT INTO {t} VALUES (1, 100);" for t in "ab")
 TRANSACTION, CURRENT = "SET tidegate.readConsistency = transaction;", "SET tidegate.readConsistency = current;"
+LATEST = "SET tidegate.readConsistency = table;"
 
 
 @pytest.mark.parametrize(("sums", "writes"), SIZES)
@@ -17,23 +18,40 @@ def test_reads_see_whole_transactions_and_their_own_writes(db, serve, sums, writ
     check_transfers(db, serve, sums, writes)
 
 
-def test_half_of_a_transaction_is_read_only_by_default(db, cli):
+def test_half_of_a_transaction_is_read_only_on_request(db, cli):
     db.sql(TABLES)
     db.pipeline("[{match: public.*, name: 'shop.{table}', on_truncate: fail}]")
     db.sync()
     db.sql("BEGIN; UPDATE a SET balance = 200; TRUNCATE b; COMMIT")
     db.sync(code=1)
 
-    assert cli.json("sql", TOTAL) == [{"n": 300}]
+    done = cli.run("sql", TOTAL, "-o", "csv")
+    assert done.stdout.split() == ["n", "200"]
+    assert "last common transaction" in done.stderr and "table shop.b has an error" in done.stderr
+    assert cli.json("sql", LATEST + TOTAL) == [{"n": 300}]
+    assert cli.json("sql", "SELECT balance FROM shop.a") == [{"balance": 200}]
     assert "table shop.b has an error" in cli.fails("sql", TRANSACTION + TOTAL)
     assert cli.json("get", "shop.a", 1, "--consistency", "transaction") == [{"id": 1, "balance": 200}]
     assert "is not running" in cli.run("sql", CURRENT + TOTAL, code=None).stderr
     assert "expected tidegate.readConsistency" in cli.run("sql", "SET tidegate.readConsistency = all", code=None).stderr
 
-    # Statements that write, and the views that they define, read the latest versions.
-    cli.run("sql", f"{TRANSACTION} CREATE TABLE copy AS {TOTAL}; CREATE VIEW total AS {TOTAL}")
-    assert cli.json("sql", "SELECT * FROM copy UNION ALL SELECT * FROM total") == [{"n": 300}] * 2
+    for write in (f"CREATE TABLE copy AS {TOTAL}", f"{TRANSACTION} CREATE TABLE copy AS {TOTAL}"):
+        assert "SET tidegate.readConsistency = table" in cli.fails("sql", write)
+    cli.run("sql", f"{LATEST} CREATE TABLE copy AS {TOTAL}; CREATE VIEW total AS {TOTAL}")
+    assert "SOURCE_NOT_READY" in cli.fails("sql", f"INSERT INTO copy {TOTAL}")
+    # A view does not keep the setting.
+    assert cli.json("sql", "SELECT * FROM copy UNION ALL SELECT * FROM total ORDER BY n") == [{"n": 200}, {"n": 300}]
     assert "table shop.b has an error" in cli.fails("sql", f"{TRANSACTION} SELECT * FROM total")
+
+
+def test_a_failed_table_is_read_with_those_that_have_not_changed_since(db, cli):
+    db.sql(TABLES)
+    db.pipeline("[{match: public.*, name: 'shop.{table}', on_truncate: fail}]")
+    db.sync()
+    db.sql("TRUNCATE b")
+    db.sync(code=1)
+    assert "READ_INEXACT" not in cli.run("sql", f"CREATE TABLE copy AS {TOTAL}").stderr
+    assert cli.rows("copy") == [{"n": 200}]
 
 
 def test_a_view_at_another_transaction_warns(db, cli):

@@ -54,6 +54,12 @@ def check_transfers(db, serve, sums, writes):
         try:
             sessions = [pool.submit(write_and_read, session) for session in range(SESSIONS)]
             assert [query(lake, "transaction", TOTAL) for _ in range(sums)] == [200] * sums
+            with tidegate.connect(node.endpoint) as plain:
+                assert [plain.sql(TOTAL)["n"][0].as_py() for _ in range(sums)] == [200] * sums
+                plain.sql(f"CREATE TABLE totals AS {TOTAL}")
+                for _ in range(sums // 4):
+                    plain.sql(f"INSERT INTO totals {TOTAL}")
+                assert set(plain.read("totals")["n"].to_pylist()) == {200}
             for session in sessions:
                 session.result()
             assert query(lake, "current", TOTAL) == 200

@@ -107,14 +107,12 @@ impl<D: Database> Driver<'_, D> {
     pub(super) fn level(&self, knows_ddl: bool) -> Level {
         let position = self.capture().position.unwrap_or_default();
         let obstacle = |mirror: &Mirror<D::Tracking>| match mirror.phase() {
-            Phase::Copying | Phase::Replacing => Some("is being copied"),
-            Phase::Altering => Some("is being altered"),
+            Phase::Copying | Phase::Replacing | Phase::Altering => mirror.obstacle(),
             _ if mirror.next != position => Some("is behind the other tables"),
-            // It never has all changes, so nothing waits for its comparisons.
-            _ if mirror.compared.is_some() => None,
-            _ if mirror.is_in_doubt() => Some("is being compared with the source"),
-            Phase::CatchingUp => Some("has rows that the log has not reached"),
-            Phase::Following | Phase::Comparing => None,
+            Phase::CatchingUp if mirror.compared.is_none() => mirror
+                .obstacle()
+                .or(Some("has rows that the log has not reached")),
+            _ => mirror.obstacle(),
         };
         let active = self
             .mirrors()

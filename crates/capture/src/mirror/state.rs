@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::pipeline::LogExtent;
 use tidegate_change::{SharedMap, shared_map};
 
 use super::members::{member_name, members_of};
@@ -238,6 +239,37 @@ impl<L, T> Capture<L, T> {
         mirror.copy.is_none().then_some(reached.0)
     }
 
+    /// How far a table and all its members follow the log, or why it equals its source at no position. None unless it follows
+    /// the log, or waits for its first copy.
+    pub fn extent(&self, table: &str) -> Option<Result<LogExtent, &'static str>> {
+        let mirror_position = self.position.unwrap_or_default().0;
+        let mut extent = None;
+        for name in self.borrowed_names(table) {
+            let mirror = match self.get(name) {
+                None => return Some(Err("waits for its copy")),
+                Some(mirror) if mirror.gone.is_some() => continue,
+                Some(mirror) => mirror,
+            };
+            if let Some(obstacle) = mirror.obstacle() {
+                return Some(Err(obstacle));
+            }
+
+            let extent = extent.get_or_insert(LogExtent {
+                table_position: mirror_position,
+                read_position: 0,
+                mirror_position,
+            });
+            if !self.idle.contains_key(name) {
+                extent.table_position = extent.table_position.min(mirror.next.0);
+            }
+            // A table that the log lacks changes of is read again and again, and is never exact.
+            if mirror.compared.is_none() {
+                extent.read_position = extent.read_position.max(mirror.complete.0);
+            }
+        }
+        extent.map(Ok)
+    }
+
     /// The earliest position that any table still needs.
     pub fn needed(&self) -> Lsn {
         let tables = self.tables.values().map(|mirror| mirror.next);
@@ -370,6 +402,19 @@ impl<T> Mirror<T> {
             None if self.comparing.is_some() => Phase::Comparing,
             None if self.next < self.complete => Phase::CatchingUp,
             None => Phase::Following,
+        }
+    }
+
+    /// Why it lacks changes from before its position, if it does.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        match self.phase() {
+            Phase::Copying | Phase::Replacing => Some("is being copied"),
+            Phase::Altering => Some("is being altered"),
+            // It never has all changes, so nothing waits for its comparisons.
+            _ if self.compared.is_some() => None,
+            _ => self
+                .is_in_doubt()
+                .then_some("is being compared with the source"),
         }
     }
 

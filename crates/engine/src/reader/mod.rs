@@ -91,6 +91,15 @@ impl Reader {
         }
     }
 
+    /// The replicated state that it reads; None if it reads a directory without holding it.
+    #[must_use]
+    pub fn metadata(&self) -> Option<&State> {
+        match &self.tables {
+            Tables::State(state) => Some(state),
+            Tables::Files(..) => None,
+        }
+    }
+
     /// Sets the memory in which ordered reads sort.
     #[must_use]
     pub fn with_memory(self, memory: QueryMemory) -> Self {

@@ -1,14 +1,15 @@
 //! Views and flows over the tables of a pipeline.
 //!
 //! `points` tells which versions of mirrored tables belong to one source transaction, and `consistent` reads those.
-//! `declared` creates the views
-//! of a pipeline file, and `states` reports how current views are. `dependents` finds what reads a table.
+//! `torn_reads` checks whether the latest versions belong to one. `declared` creates the views of a pipeline file, and
+//! `states` reports how current views are. `dependents` finds what reads a table.
 
 mod consistent;
 pub(crate) mod declared;
 mod dependents;
 mod points;
 pub(crate) mod states;
+mod torn_reads;
 
 use std::path::Path;
 
@@ -24,6 +25,7 @@ pub use consistent::ConsistentRead;
 pub use dependents::Dependents;
 pub use points::{MirroredTable, Point, mirrored_table};
 pub use states::{add_local_views, local_view_survey};
+pub use torn_reads::{TornRead, find_torn_reads};
 
 /// How far a pipeline in a local data directory has read the feed from which it writes a table. Takes no lock.
 ///

@@ -109,7 +109,7 @@ pub fn mirrored_table(state: &State, table: &str) -> Result<Option<MirroredTable
 
 /// Later versions have the same transactions until the pipeline commits again. The latest of them is preferred, because
 /// an erasure or a vacuum may have deleted the recorded one. A batch's number is the version that it was planned as.
-fn latest_equivalent(
+pub(super) fn latest_equivalent(
     recorded: &CompletedTable,
     last_batch: Option<i64>,
     head: Option<TableVersion>,

@@ -289,6 +289,7 @@ impl MirrorStatus for DatabaseProgress {
                 .and_then(|polled| polled.position)
                 .or_else(|| postgres.reached(name))
                 .or_else(|| mysql.reached(name)),
+            log_extent: postgres.extent(name).or_else(|| mysql.extent(name)),
             copied_rows: postgres
                 .copied_rows(name)
                 .or_else(|| mysql.copied_rows(name)),

@@ -40,7 +40,7 @@ pub(crate) struct Context {
     pub(crate) parameters: Vec<ScalarValue>,
     pub(crate) deadline: Deadline,
     /// What the call asks for, unless its session has a setting.
-    pub(crate) consistency: ReadConsistency,
+    pub(crate) consistency: Option<ReadConsistency>,
     /// Whether `current` needs no wait, because the columns are only a preview or an earlier call has waited.
     pub(crate) skips_wait: bool,
     /// Set on a node.
@@ -81,7 +81,7 @@ impl Engine {
             session: Session::default(),
             parameters: Vec::new(),
             deadline: Deadline::default(),
-            consistency: ReadConsistency::default(),
+            consistency: None,
             skips_wait: false,
             mirrors: None,
             retry_key: None,
@@ -97,12 +97,17 @@ impl Engine {
 }
 
 impl Context {
-    /// What chooses the versions of a query; None if it reads the latest ones.
+    /// The consistency that the session or the call has chosen, if any.
+    pub(crate) fn read_consistency(&self) -> Result<Option<ReadConsistency>> {
+        Ok(self.session.read_consistency()?.or(self.consistency))
+    }
+
+    /// What chooses the versions of a query; None if it starts from the latest ones.
     pub(crate) async fn consistent_read(&self) -> Result<Option<ConsistentRead<'_>>> {
-        let consistency = match self.session.read_consistency()?.unwrap_or(self.consistency) {
-            ReadConsistency::Table => return Ok(None),
-            ReadConsistency::Current if self.skips_wait => ReadConsistency::Transaction,
-            consistency => consistency,
+        let consistency = match self.read_consistency()? {
+            None | Some(ReadConsistency::Table) => return Ok(None),
+            Some(ReadConsistency::Current) if self.skips_wait => ReadConsistency::Transaction,
+            Some(consistency) => consistency,
         };
         let host = match self.engine.host.node() {
             Some(node) => tidegate_pipeline::Host::node(node),

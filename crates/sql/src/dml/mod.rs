@@ -32,8 +32,8 @@ use crate::context::Context;
 use crate::error::{from_datafusion, invalid};
 use crate::execution::spawn;
 use crate::outcome::{Outcome, expectation_notes, rows_of};
-use crate::plan::Planner;
 use crate::plan::comparisons::RowOrder;
+use crate::plan::{Planner, ReadPurpose};
 use crate::session::settings::EVOLVES_SCHEMA;
 use crate::sources::{Subset, TableRows};
 use crate::syntax::Fragment;
@@ -228,8 +228,22 @@ impl Editor {
     }
 
     async fn plan(self, scan: Scan) -> Result<RowEdits> {
-        self.context.view_counts.clear();
         let mut planner = Planner::open(&self.context).await?;
+        let edits = self.plan_with(&mut planner, scan.clone()).boxed().await?;
+        let edited = self.new.is_none().then_some(self.table.as_str());
+        if planner
+            .align_mirrors(ReadPurpose::Write(edited))
+            .boxed()
+            .await?
+        {
+            drop(edits);
+            return self.plan_with(&mut planner, scan).boxed().await;
+        }
+        Ok(edits)
+    }
+
+    async fn plan_with(&self, planner: &mut Planner<'_>, scan: Scan) -> Result<RowEdits> {
+        self.context.view_counts.clear();
         match (&self.new, &self.statement.kind) {
             (None, _) => drop(planner.pinned.insert(self.table.clone(), scan.clone())),
             (Some(_), DmlKind::Truncate) => {
@@ -250,17 +264,15 @@ impl Editor {
             self.context.deadline,
         )?);
         match &self.statement.kind {
-            DmlKind::Merge(statement) => {
-                merge::edits(&mut planner, &target, statement).boxed().await
-            }
+            DmlKind::Merge(statement) => merge::edits(planner, &target, statement).boxed().await,
             DmlKind::Modify { action, filter } => {
-                let (edits, values) = modify(&mut planner, &target, action, filter.as_ref())
+                let (edits, values) = modify(planner, &target, action, filter.as_ref())
                     .boxed()
                     .await?;
-                lineage::record_modification(&planner, &target, &values).map(|()| edits)
+                lineage::record_modification(planner, &target, &values).map(|()| edits)
             }
             DmlKind::Truncate => {
-                let (edits, _) = modify(&mut planner, &target, &Action::Delete, None)
+                let (edits, _) = modify(planner, &target, &Action::Delete, None)
                     .boxed()
                     .await?;
                 Ok(edits)
@@ -270,24 +282,22 @@ impl Editor {
                 columns,
                 query,
                 ..
-            } => insert(&mut planner, &target, columns, query).boxed().await,
+            } => insert(planner, &target, columns, query).boxed().await,
             DmlKind::Insert {
                 columns,
                 query,
                 replaced: Some(condition),
                 ..
             } => {
-                replace(&mut planner, &target, (columns, query), condition)
+                replace(planner, &target, (columns, query), condition)
                     .boxed()
                     .await
             }
             DmlKind::Insert { columns, query, .. } => {
-                overwrite(&mut planner, &target, columns, query)
-                    .boxed()
-                    .await
+                overwrite(planner, &target, columns, query).boxed().await
             }
             DmlKind::Define { query } => {
-                overwrite(&mut planner, &target, &InsertColumns::ByPosition, query)
+                overwrite(planner, &target, &InsertColumns::ByPosition, query)
                     .boxed()
                     .await
             }

@@ -90,10 +90,9 @@ impl Handle {
         }
     }
 
-    pub(super) fn planned_with(self, consistency: ReadConsistency) -> Self {
-        let is_set = consistency != ReadConsistency::default();
+    pub(super) fn planned_with(self, consistency: Option<ReadConsistency>) -> Self {
         Self {
-            consistency: is_set.then(|| consistency.name().to_owned()),
+            consistency: consistency.map(|consistency| consistency.name().to_owned()),
             is_planned: true,
             ..self
         }
@@ -237,10 +236,10 @@ impl Handle {
             );
         }
         let asks_anew =
-            self.consistency.is_none() && context.consistency == ReadConsistency::Current;
+            self.consistency.is_none() && context.consistency == Some(ReadConsistency::Current);
         context.skips_wait |= self.is_planned && !asks_anew;
         if let Some(name) = &self.consistency {
-            context.consistency = name.parse()?;
+            context.consistency = Some(name.parse()?);
         }
         if !self.columns.is_empty() {
             let row = Some(self.values()?)

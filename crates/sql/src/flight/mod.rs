@@ -85,7 +85,7 @@ impl Service {
     fn context(&self, call: SqlCall) -> Context {
         Context {
             deadline: Deadline::after(Some(call.timeout)),
-            consistency: call.consistency.unwrap_or_default(),
+            consistency: call.consistency,
             mirrors: self.mirrors.clone(),
             ..self.engine.context(call.caller)
         }

@@ -22,7 +22,7 @@ use crate::catalog::exists;
 use crate::context::Context;
 use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
 use crate::functions::convert;
-use crate::plan::{Planner, first_column};
+use crate::plan::{Planner, ReadPurpose, first_column};
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Flow, FlowKind};
 
@@ -248,7 +248,14 @@ async fn apply(
             .provided
             .insert(CURRENT_VERSION, version.relation()?);
     }
-    let plan = context.deadline.bound(planner.query(&flow.query)).await?;
+    let mut plan = context.deadline.bound(planner.query(&flow.query)).await?;
+    if planner
+        .align_mirrors(ReadPurpose::Write(None))
+        .boxed()
+        .await?
+    {
+        plan = context.deadline.bound(planner.query(&flow.query)).await?;
+    }
     warn_of_ignored_changes(context, &planner, &plan, flow)?;
     let events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
     let mut fields = events.fields(target, flow)?;
@@ -261,7 +268,7 @@ async fn apply(
         options.snapshot = Some(Snapshot {
             version: Some(text),
             position: None,
-            scope: None,
+            ..Snapshot::default()
         });
     }
     let plan = context.deadline.bound(planner.query(&events.query)).await?;

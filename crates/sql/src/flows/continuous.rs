@@ -66,6 +66,7 @@ async fn pipeline_host(context: &Context) -> Result<Host> {
     Ok(host.with_transformer(Arc::new(SqlTransformer {
         state: Arc::clone(&context.engine.state),
         views: None,
+        refresher: None,
     })))
 }
 
@@ -278,6 +279,7 @@ async fn find_stream(
         warn_of_mirrored_streams(context, &planner).await?;
         planner.warn_of_comparisons(&plan, RowOrder::Ignored)?;
         binding.store_settings(&planner);
+        binding.joined_views = super::joined_views::find(context, &planner).await?;
         let events = events_of(&mut planner, &plan, &shape, target, flow)?;
         let warning = if shape.joins_streams() {
             repeated_pair_warning(&planner, &plan, target)?

@@ -2,13 +2,15 @@
 //!
 //! A flow's clauses become the spec of its `target`. A `continuous` flow becomes a pipeline whose `transform` is the
 //! flow's query; `ONCE` and snapshot flows are `batches` that run with their statement. Flows into one table whose
-//! clauses differ are rewritten to a `common_form`.
+//! clauses differ are rewritten to a `common_form`. A flow that keeps running refreshes its `joined_views`.
 
+mod background;
 mod batches;
 mod common_form;
 mod continuous;
 mod direct;
 mod feeds;
+mod joined_views;
 mod lineage;
 mod target;
 mod transform;
@@ -25,9 +27,11 @@ use crate::context::Context;
 use crate::outcome::{Outcome, expectation_notes};
 use crate::syntax::statement::{Flow, FlowKind, Name, TableDefinition, ViewDefinition};
 use crate::views::{self, Materialization};
+pub(crate) use background::{detached, engine_of};
 pub(crate) use common_form::mixed_targets;
 use continuous::Plan;
 pub(crate) use continuous::drop_all;
+pub(crate) use joined_views::JoinedViewRefresher;
 use target::Target;
 pub(crate) use transform::SqlTransformer;
 
@@ -64,6 +68,8 @@ pub(crate) async fn declare(
             "declared streaming table {table}; its first flow creates it"
         )),
     }?;
+    // A query that spans batches makes the table a materialized view.
+    context.session.script_views.insert(table.clone());
     if let Some(before) = before {
         warn_of_downgrade(context, &table, &before.spec).await?;
     }

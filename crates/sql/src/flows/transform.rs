@@ -13,11 +13,13 @@ use tidegate_change::Result;
 use tidegate_engine::Reader;
 use tidegate_engine::access::Caller;
 use tidegate_engine::statements::ViewCounts;
-use tidegate_pipeline::{ROW_NUMBER, TransformInput, Transformer};
+use tidegate_pipeline::{Host, ROW_NUMBER, TransformInput, Transformer};
 use tidegate_query::Rows;
 use tidegate_stream::host::{DirectBatch, Views, record_inputs, record_transform};
 
+use super::background::detached;
 use super::direct;
+use super::joined_views::{JoinedView, JoinedViewRefresher};
 use super::lineage::inputs_of;
 use crate::context::{Context, Engine};
 use crate::error::{at, from_datafusion, invalid, unsupported, without_value};
@@ -69,9 +71,25 @@ pub(super) struct Binding {
     /// Whether rows were erased in a dropped table that had the destination's name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) drops_erased_rows: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) joined_views: Vec<JoinedView>,
 }
 
 impl Binding {
+    /// None unless the transform is that of a flow.
+    fn of(sql: &str) -> Result<Option<Self>> {
+        let header = sql
+            .lines()
+            .next()
+            .and_then(|line| line.strip_prefix(HEADER));
+        let binding = header
+            .filter(|json| json.starts_with('{'))
+            .map(serde_json::from_str);
+        binding
+            .transpose()
+            .map_err(|e| invalid("invalid flow header").with_source(e))
+    }
+
     pub(super) fn store_settings(&mut self, planner: &Planner<'_>) {
         self.settings = planner.settings;
         let views = planner
@@ -114,11 +132,23 @@ pub(crate) struct SqlTransformer {
     pub(crate) state: Arc<SessionState>,
     /// None for the flow of a statement, whose script decides when views are refreshed.
     pub(crate) views: Option<&'static dyn Views>,
+    /// None for such a flow too.
+    pub(crate) refresher: Option<Arc<JoinedViewRefresher>>,
 }
 
 impl Transformer for SqlTransformer {
     fn views(&self) -> Option<&dyn Views> {
         self.views
+    }
+
+    fn prepare(&self, host: &Host, sql: &str) -> BoxFuture<'static, Result<()>> {
+        let views = Binding::of(sql).map(|binding| binding.unwrap_or_default().joined_views);
+        match (views, self.refresher.clone()) {
+            (Ok(views), Some(refresher)) if !views.is_empty() => {
+                detached(refresher.catch_up(host.clone(), views).boxed())
+            }
+            (views, _) => std::future::ready(views.map(drop)).boxed(),
+        }
     }
 
     fn inspect(&self, reader: Reader, batch: DirectBatch) -> BoxFuture<'static, Result<()>> {
@@ -172,15 +202,9 @@ impl SqlTransformer {
 }
 
 async fn run(mut context: Context, sql: String, input: TransformInput) -> Result<Rows> {
-    let header = sql
-        .lines()
-        .next()
-        .and_then(|line| line.strip_prefix(HEADER))
-        .filter(|json| json.starts_with('{'));
-    let binding = header.map(serde_json::from_str::<Binding>).transpose();
-    let mut binding = binding
-        .map_err(|e| invalid("invalid flow header").with_source(e))?
-        .unwrap_or_default();
+    let binding = Binding::of(&sql)?;
+    let is_flow = binding.is_some();
+    let mut binding = binding.unwrap_or_default();
     let mut script = syntax::parse(&sql, 0)?;
     let Some(Located {
         statement: Statement::Query(query),
@@ -195,7 +219,7 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
             .apply(statement)
             .map_err(|error| at(*start, error))?;
     }
-    if header.is_some() {
+    if is_flow {
         context.user.clone_from(&binding.user);
         context.session.variables.clone_from(&binding.variables);
     }
@@ -214,7 +238,7 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
             erasures
         }
         _ => {
-            return evaluate(context, binding, &query, header.is_none(), input)
+            return evaluate(context, binding, &query, !is_flow, input)
                 .boxed()
                 .await;
         }

@@ -28,11 +28,13 @@ mod state;
 mod stream_options;
 pub(crate) mod streams;
 mod table_functions;
+mod transactions;
 mod variables;
 mod views;
 
 pub(crate) use results::Executor;
 pub(crate) use state::session_state;
+pub(crate) use transactions::ReadPurpose;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -71,6 +73,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) pinned: HashMap<String, Scan>,
     /// Chooses those versions, unless they are the latest.
     pub(crate) consistent: Option<ConsistentRead<'a>>,
+    /// Whether those versions were chosen so that the tables of each mirror agree.
+    is_aligned: bool,
     /// Table functions without arguments that the statement provides.
     pub(crate) provided: HashMap<&'static str, Arc<dyn TableProvider>>,
     pub(crate) streams: Streams,
@@ -108,6 +112,7 @@ impl<'a> Planner<'a> {
             state,
             pinned: HashMap::new(),
             consistent: None,
+            is_aligned: false,
             provided: HashMap::new(),
             streams: Streams::default(),
             used_views: BTreeMap::new(),
@@ -131,6 +136,15 @@ impl<'a> Planner<'a> {
         query: &Fragment,
     ) -> Result<(Self, LogicalPlan)> {
         let mut consistent = context.consistent_read().await?;
+        if consistent.is_none() {
+            let mut planner = Self::open(context).await?;
+            let mut plan = planner.query(query).await?;
+            if Box::pin(planner.align_mirrors(ReadPurpose::Query)).await? {
+                plan = planner.query(query).await?;
+            }
+            return Ok((planner, plan));
+        }
+
         loop {
             let mut planner = Self::open(context).await?;
             planner.consistent = consistent;

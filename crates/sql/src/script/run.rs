@@ -253,7 +253,17 @@ impl Context {
                 views::create(self, name, *view).boxed()
             }
             Statement::CreateMaterializedView { name, view } => {
-                views::materialize(self, name, *view, false).boxed()
+                Box::pin(async move {
+                    let reader = self.engine.host.reader().await?;
+                    let table = self.session.namespace.table(&name, &reader);
+                    // With `IF NOT EXISTS`, a later run of the script does not refresh the view either.
+                    let is_refreshed = !view.if_not_exists;
+                    let outcome = views::materialize(self, name, *view, false).boxed().await?;
+                    self.session
+                        .script_views
+                        .extend(is_refreshed.then_some(table));
+                    Ok(outcome)
+                })
             }
             Statement::Refresh { name, is_full } => views::refresh(self, name, is_full).boxed(),
             Statement::DropView { name, if_exists } => views::remove(self, name, if_exists).boxed(),

@@ -2,7 +2,7 @@
 
 pub(crate) mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,9 @@ pub(crate) struct Session {
     pub(crate) views: BTreeMap<String, View>,
     /// Streaming tables that wait for their first flow, by lowercase name.
     pub(crate) declared: BTreeMap<String, TableDefinition>,
+    /// The materialized views that the session has defined, which its flows keep current.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) script_views: BTreeSet<String>,
     /// What `SET` and `--conf` assigned.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) settings: BTreeMap<String, String>,

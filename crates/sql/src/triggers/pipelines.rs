@@ -5,31 +5,30 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidegate_change::{Error, Result};
+use tidegate_change::Result;
 use tidegate_engine::access::Caller;
 use tidegate_pipeline::{Host, Transformer};
+use tidegate_server::extension::NodeHandle;
 use tidegate_stream::host::{ViewReport, Views};
 
 use super::discovery::Discovery;
 use super::status;
-use crate::context::Engine;
 use crate::error::{invalid, without_value};
-use crate::execution::spawn;
-use crate::flows::SqlTransformer;
+use crate::flows::{JoinedViewRefresher, SqlTransformer, detached, engine_of};
 use crate::plan::session_state;
 use crate::script::run::parse;
 use crate::syntax::quote_name;
 use crate::versions::pass::Pass;
-use crate::views::MaterializedViews;
 
-/// Evaluates the `transform` of pipelines within a memory limit.
+/// Evaluates the `transform` of pipelines within a memory limit. A `node` confines the paths that their views read.
 ///
 /// # Errors
 /// If the memory pool cannot be set up.
-pub fn transformer(memory_bytes: u64) -> Result<Arc<dyn Transformer>> {
+pub fn transformer(memory_bytes: u64, node: Option<NodeHandle>) -> Result<Arc<dyn Transformer>> {
     Ok(Arc::new(SqlTransformer {
         state: Arc::new(session_state(memory_bytes, None)?),
         views: Some(&PipelineViews),
+        refresher: Some(Arc::new(JoinedViewRefresher::new(node))),
     }))
 }
 
@@ -53,29 +52,6 @@ impl Views for PipelineViews {
     ) -> BoxFuture<'static, Result<Vec<ViewReport>>> {
         detached(catch_up(host.clone(), tables).boxed())
     }
-}
-
-/// The work continues if its pipeline is stopped, so that no commit is left half done.
-fn detached<T: Send + 'static>(
-    work: BoxFuture<'static, Result<T>>,
-) -> BoxFuture<'static, Result<T>> {
-    let task = tokio::spawn(spawn(work));
-    Box::pin(async {
-        task.await
-            .map_err(|e| Error::internal("failed to update a view").with_source(e))?
-    })
-}
-
-fn engine_of(host: &Host) -> Result<Engine> {
-    let tables = host.sink.tables();
-    Ok(Engine {
-        state: Arc::new(session_state(
-            tables.memory().queries(),
-            Some(tables.spill()),
-        )?),
-        host: Arc::new(host.clone()),
-        views: &MaterializedViews,
-    })
 }
 
 async fn declare(host: Host, sql: String) -> Result<String> {

@@ -262,7 +262,7 @@ fn view_origins(planner: &Planner<'_>) -> Result<Vec<(String, String)>> {
 }
 
 /// Covers the view's trigger and schedule. Any writer can set those properties, but only a refresh records this digest.
-pub(super) fn definition_digest(spec: &TableSpec) -> String {
+pub(crate) fn definition_digest(spec: &TableSpec) -> String {
     let mut definition = spec
         .properties
         .get(VIEW_DEFINITION)

@@ -54,6 +54,8 @@ pub(crate) struct RefreshRequest {
     pub(crate) new: Option<NewTable>,
     /// The versions to read, by table id, if the caller has chosen them.
     pub(crate) versions: Option<BTreeMap<String, u64>>,
+    /// The digest of the only definition that may run, if the caller has no role to check.
+    pub(crate) definition: Option<String>,
     /// Whether the view is recomputed completely, even if its inputs have not changed.
     pub(crate) is_full: bool,
     /// Whether the last attempt failed because a value did not fit the type of its column. Callers leave it `false`.
@@ -247,7 +249,11 @@ fn check_definition(
             })?;
     }
 
-    if is_redefined && request.versions.is_some() {
+    let is_other = request
+        .definition
+        .as_ref()
+        .is_some_and(|wanted| *wanted != definition_digest(&view.spec));
+    if is_other || (is_redefined && request.versions.is_some()) {
         let message = format!("view {table}: its definition has changed since its last refresh");
         return Err(
             Error::new(Code::InvalidSpec, message).with_hint("run REFRESH MATERIALIZED VIEW")

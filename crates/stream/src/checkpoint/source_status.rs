@@ -2,6 +2,7 @@
 //!
 //! Each trait has one implementation among the kinds of source, so no answers are combined.
 
+use tidegate_change::pipeline::LogExtent;
 use tidegate_engine::monitoring::PartitionLagView;
 use tidegate_rpc::v1;
 
@@ -23,6 +24,8 @@ pub struct MirroredTableStatus {
     pub shared_lag: Option<Lag>,
     /// How far the table has followed the database; none until its copy has ended.
     pub source_position: Option<i64>,
+    /// How far it follows the log, or why it equals its source at no position. None for a table that does not follow a log.
+    pub log_extent: Option<Result<LogExtent, &'static str>>,
     /// The rows that an unfinished copy has committed.
     pub copied_rows: Option<u64>,
     /// Whether the table follows the log, and so can have exactly the transactions before a position.

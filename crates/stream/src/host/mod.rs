@@ -34,6 +34,9 @@ pub trait Transformer: Debug + Send + Sync {
         view_counts: ViewCounts,
     ) -> Result<Rows>;
 
+    /// Brings the tables that a query joins up to date, if that is its pipeline's job. This can commit and wait.
+    fn prepare(&self, host: &Host, sql: &str) -> BoxFuture<'static, Result<()>>;
+
     /// Adds the warnings about a batch of files that a SQL flow applies without a transform.
     fn inspect(&self, reader: Reader, batch: DirectBatch) -> BoxFuture<'static, Result<()>>;
 
@@ -125,6 +128,14 @@ impl Host {
 
     pub fn views(&self) -> Option<&dyn Views> {
         self.transformer.as_ref()?.views()
+    }
+
+    /// Call it after the input of a batch is chosen, and before taking a staging turn, which other pipelines wait for.
+    pub async fn prepare_transform(&self, sql: &str) -> Result<()> {
+        match &self.transformer {
+            Some(transformer) => transformer.prepare(self, sql).await,
+            None => Ok(()),
+        }
     }
 
     pub(crate) async fn inspect(&self, batch: DirectBatch) -> Result<()> {

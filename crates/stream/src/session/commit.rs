@@ -170,6 +170,10 @@ impl Session {
             // Captured events arrive transformed.
             .filter(|_| !self.spec.reads_database())
         {
+            self.options
+                .stop
+                .guard(self.host.prepare_transform(sql))
+                .await?;
             // `sources` keeps the downloads until the rows are staged.
             let remote = sources.clone();
             let local = blocking(move || staging::download(remote)).await?;

@@ -152,13 +152,15 @@ impl File {
 
 /// Adds pipelines to a node.
 pub(crate) fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
-    let host = with_sql(Host::node(node), node.embedded().memory().plan().transforms)?;
+    let memory_bytes = node.embedded().memory().plan().transforms;
+    let host = Host::node(node)
+        .with_transformer(tidegate_sql::transformer(memory_bytes, Some(node.clone()))?);
     tidegate_pipeline::install(node, host, extensions);
     Ok(())
 }
 
 fn with_sql(host: Host, memory_bytes: u64) -> Result<Host> {
-    Ok(host.with_transformer(tidegate_sql::transformer(memory_bytes)?))
+    Ok(host.with_transformer(tidegate_sql::transformer(memory_bytes, None)?))
 }
 
 async fn local_host(context: &Context) -> Result<Host> {
