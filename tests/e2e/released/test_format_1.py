@@ -158,6 +158,7 @@ def test_cluster_starts_and_continues(released, serve, eventually):
         )
 
     status = eventually(complete)
+    eventually(lambda: node.json("cluster", "status")["protocol"] == 11)
     check("cluster: id", status["cluster_id"])
     check("cluster: members", sorted(n["node_id"] for n in status["nodes"]))
     for service in ("Table", "Batch", "Cluster", "Maintenance"):
