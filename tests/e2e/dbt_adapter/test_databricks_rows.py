@@ -1,4 +1,4 @@
-"""A model builds the rows that dbt-databricks builds, or its run's summary has a warning.
+"""A model builds the rows that dbt-databricks builds, or fails.
 
 The expected rows follow from the statements in the macros of dbt-databricks.
 """
@@ -71,20 +71,24 @@ def test_merge_has_the_options_of_databricks(dbt, lake):
 
 
 @pytest.mark.parametrize("flag", [None, True, False])
-def test_a_different_default_warns_until_the_project_chooses(dbt, lake, flag):
+def test_flags_select_the_rows_of_a_strategy(dbt, lake, flag):
     if flag is not None:
         set_flags(dbt, FLAGS, flag)
     old, new = [(1, None, 1), (2, "a", 1)], [(1, None, 2), (3, "b", 9)]
-    # The settings, then the rows of Databricks and of the default.
+    replaced = [old[1], *new]
+    deletes = {"incremental_strategy": "delete+insert"}
+    # Each case has its settings, its flag's default, and its rows if the flag is true and if it is false.
     cases = {
-        "listed": ({"unique_key": ["id", "part"]}, [old[1], *new], old + new),
-        "clusters": ({"incremental_strategy": "insert_overwrite", "liquid_clustered_by": "part"}, [old[1], *new], new),
+        "listed": ({"unique_key": ["id", "part"]}, True, replaced, old + new),
+        "deleted": (deletes | {"unique_key": "part"}, True, replaced, old + new),
+        "clusters": ({"incremental_strategy": "insert_overwrite", "liquid_clustered_by": "part"}, True, replaced, new),
         "filtered": (
-            {"incremental_strategy": "delete+insert", "unique_key": "id", "incremental_predicates": ["n < 5"]},
+            deletes | {"unique_key": "id", "incremental_predicates": ["n < 5"]},
+            False,
             [old[1], new[0]],
-            [old[1], *new],
+            replaced,
         ),
-        "without_nulls": ({"unique_key": ["id"]}, [old[1], *new], [old[1], *new]),
+        "without_nulls": ({"unique_key": ["id"]}, True, replaced, replaced),
     }
     for name, (config, *_) in cases.items():
         dbt.model(name, "select * from input", "incremental", **config)
@@ -92,37 +96,58 @@ def test_a_different_default_warns_until_the_project_chooses(dbt, lake, flag):
     dbt.run("run")
     load(lake, "(1, NULL, 2), (3, 'b', 9)")
 
-    assert warned(dbt.run("run")) == ({"listed", "clusters", "filtered"} if flag is None else set())
-    for name, (_, databricks, default) in cases.items():
-        assert rows(lake, name) == sorted(databricks if flag else default, key=repr), name
+    assert warned(dbt.run("run")) == set()
+    for name, (_, default, if_true, if_false) in cases.items():
+        is_true = default if flag is None else flag
+        assert rows(lake, name) == sorted(if_true if is_true else if_false, key=repr), name
 
 
-def test_packages_take_their_spark_branch_or_the_model_warns(dbt, lake):
+def test_a_null_key_does_not_overwrite_several_rows(dbt, lake):
+    old = [(1, None, 1), (1, None, 2), (2, None, 1)]
+    keys = {"unique_key": ["id", "part"]}
+    dbt.model("merged", "select * from input", "incremental", **keys)
+    dbt.model("recent", "select * from input", "incremental", incremental_predicates="DBT_INTERNAL_DEST.n > 1", **keys)
+    load(lake, "(1, NULL, 1), (1, NULL, 2), (2, string(NULL), 1)")
+    dbt.run("run")
+    load(lake, "(2, string(NULL), 0)")
+    dbt.run("run", "--select", "merged")
+
+    load(lake, "(1, string(NULL), 9)")
+    printed = dbt.run("run", succeeds=False)
+    assert "ERROR=1" in printed and "would overwrite several stored rows" in printed
+    assert rows(lake, "merged") == [*old[:2], (2, None, 0)]
+    assert rows(lake, "recent") == [old[0], (1, None, 9), old[2]]
+
+
+def test_packages_take_their_spark_branch(dbt, lake):
     load(lake, "(1, 'a')", "id, code")
     quote = "{% set q = '`' if target.type in ('spark', 'databricks') else '\"' %}"
     dbt.model("quoted", quote + "select id, {{ q }}code{{ q }} as code from input", "table")
-    dbt.model("text", 'select "other" as t, \'"code"\' as u from input -- "id"', "table")
-    assert warned(dbt.run("run")) == {"quoted"}
-
-    dbt.profile(endpoint=lake.endpoint, settings={"spark.sql.ansi.doubleQuotedIdentifiers": True})
-    assert warned(dbt.run("run", "--select", "quoted")) == set()
-    dbt.profile(endpoint=lake.endpoint, target_type="spark")
+    dbt.model("kind", "select '{{ target.type }}' as kind", "table")
     assert warned(dbt.run("run")) == set()
     assert rows(lake, "quoted") == [(1, "a")]
 
+    dbt.profile(endpoint=lake.endpoint, target_type="tidegate")
+    dbt.run("run", "--select", "kind")
+    assert rows(lake, "kind") == [("tidegate",)]
 
-def test_ignored_settings_functions_and_the_clock_warn(dbt, lake):
+
+def test_a_view_of_the_clock_warns_with_a_setting_of_the_model(dbt, lake):
     load(lake, "(1, DATE '2026-01-03')", "id, day")
-    dbt.model("filtered", "select id from input", "table", row_filter={"function": "f", "columns": ["id"]})
     dbt.model("recent", "select id from input where day < current_date()", "materialized_view")
+    printed = dbt.run("run")
+    assert warned(printed) == {"recent"}
+    assert "refresh: schedule every 1 day" in printed and "SCHEDULE EVERY" not in printed
+
+
+def test_functions_follow_dbt_unless_the_project_chooses_databricks(dbt, lake):
+    load(lake, "(1, DATE '2026-01-03')", "id, day")
     # From a Saturday to the next Sunday.
     calls = """{{ dbt.datediff('day', 'day + 1', 'week') }} as weeks, {{ dbt.split_part("'a,b'", "','", 3) }} as part"""
     dbt.model("calls", f"select {calls} from input", "table")
-    printed = dbt.run("run")
-    assert warned(printed) == {"filtered", "recent", "calls"}
-    assert "refresh: schedule every 1 day" in printed and "SET tidegate" not in printed
+    assert warned(dbt.run("run")) == set()
     assert rows(lake, "calls") == [(1, "")]
 
     set_flags(dbt, ["use_databricks_functions"], True)
-    assert warned(dbt.run("run", "--select", "calls")) == set()
+    dbt.run("run")
     assert rows(lake, "calls") == [(0, None)]

@@ -249,7 +249,7 @@ def test_a_token_is_sent_and_never_logged(dbt, serve, cli):
     assert "PERMISSION_DENIED" in dbt.run("debug", "--connection", succeeds=False)
     dbt.profile(endpoint=node.endpoint, token=token)
     assert token not in dbt.run("debug", "--connection")
-    assert "needs the admin role" in dbt.run("run")
+    assert "needs the admin role" in dbt.run("run", succeeds=False)
     assert token not in (dbt.directory / "logs/dbt.log").read_text()
 
 

@@ -2,7 +2,6 @@
 
 import hashlib
 from collections.abc import Callable
-from itertools import islice
 from typing import Any
 
 import agate
@@ -16,12 +15,9 @@ from dbt_common.exceptions import DbtDatabaseError
 
 import tidegate
 
-from . import core_extensions, quoted_names, seeds
+from . import core_extensions, seeds
 from .connections import TidegateConnectionManager, note_warning
 from .relation import TidegateColumn, TidegateRelation, quote
-
-# Each double-quoted string costs the server one plan of the model.
-_QUOTED_STRINGS_MAX = 100
 
 
 def _code(error: DbtDatabaseError) -> str | None:
@@ -68,33 +64,9 @@ class TidegateAdapter(SparkAdapter):
         note_warning(message)
 
     @available
-    def project_flag(self, name: str) -> bool | None:
-        """A flag of dbt_project.yml, or None if the project has not decided."""
-        value = self.config.flags.get(name)
-        return None if value is None else bool(value)
-
-    @available
-    def double_quoted_column(self, query: str) -> str | None:
-        """The first double-quoted string that is also a valid name in its place."""
-        candidates = list(islice(quoted_names.as_names(query), _QUOTED_STRINGS_MAX))
-        if not candidates or self._has_double_quoted_names():
-            return None
-        # Unlike `execute`, this does not log each failure.
-        session = self.connections.get_thread_connection().handle.session(on_warning=lambda _: None)
-        for text, named in candidates:
-            try:
-                session.sql(f"describe query {named}")
-            except tidegate.TidegateError as error:
-                if error.code not in ("UNKNOWN_COLUMN", "INVALID_EXPRESSION", "UNSUPPORTED", "TABLE_NOT_FOUND"):
-                    raise DbtDatabaseError(str(error)) from error
-            else:
-                return text
-        return None
-
-    def _has_double_quoted_names(self) -> bool:
-        keys = "spark.sql.ansi.doubleQuotedIdentifiers", "spark.sql.ansi.enabled"
-        quotes, ansi = (str(self.execute(f"set {key}", fetch=True)[1][0][1]).strip("'").lower() for key in keys)
-        return quotes == "true" and ansi != "false"
+    def project_flag(self, name: str, default: bool) -> bool:
+        """Returns a flag of dbt_project.yml."""
+        return bool(self.config.flags.get(name, default))
 
     def valid_incremental_strategies(self) -> list[str]:
         return ["append", "merge", "delete+insert", "insert_overwrite", "microbatch"]

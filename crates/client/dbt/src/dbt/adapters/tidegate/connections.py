@@ -22,7 +22,7 @@ from .relation import quote
 logger = AdapterLogger("Tidegate")
 
 # The server's remedy for a view that needs a schedule, which a model cannot use as it is.
-_SCHEDULE_REMEDY = re.compile(r"run SET tidegate\.schedules = true and declare it with SCHEDULE EVERY")
+_SCHEDULE_REMEDY = re.compile(r"declare it with SCHEDULE EVERY")
 
 
 @dataclass(kw_only=True)
@@ -43,8 +43,8 @@ class TidegateCredentials(Credentials):
     timeout: float | None = None
     retry_timeout: float = 30
     settings: dict[str, Any] = field(default_factory=dict)
-    # What packages see as `target.type`.
-    target_type: str = "tidegate"
+    # What packages see as `target.type`. For a type that they do not know, they put names in double quotes.
+    target_type: str = "spark"
 
     _ALIASES = {"catalog": "database"}
 

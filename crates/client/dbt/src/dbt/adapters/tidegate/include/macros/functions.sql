@@ -6,8 +6,7 @@
 
 {# Counts the boundaries between two times. dbt's weeks start on Sunday, a day before those of date_trunc and Databricks. #}
 {% macro tidegate__datediff(first_date, second_date, datepart) -%}
-  {%- set difference = 'dbt.datediff starts weeks on Sunday, whereas Databricks starts them on Monday' -%}
-  {%- set shifts = datepart | lower == 'week' and not tidegate_follows_flag('use_databricks_functions', execute, difference) -%}
+  {%- set shifts = datepart | lower == 'week' and not adapter.project_flag('use_databricks_functions', default=false) -%}
   timestampdiff({{ datepart }}
   {%- for time in [first_date, second_date] -%}
     , date_trunc('{{ datepart }}', cast({{ time }} as timestamp){{ ' + interval 1 day' if shifts }})
@@ -24,8 +23,7 @@
 
 {% macro tidegate__split_part(string_text, delimiter_text, part_number) -%}
   {%- set part -%}split_part({{ string_text }}, {{ delimiter_text }}, {{ part_number }}){%- endset -%}
-  {%- set difference = 'dbt.split_part returns an empty string for a missing part, whereas Databricks returns NULL' -%}
-  {%- if tidegate_follows_flag('use_databricks_functions', execute, difference) -%}
+  {%- if adapter.project_flag('use_databricks_functions', default=false) -%}
     case when length({{ string_text }}) - length(replace({{ string_text }}, {{ delimiter_text }}, ''))
       >= (abs({{ part_number }}) - 1) * length({{ delimiter_text }}) then {{ part }} end
   {%- else -%}

@@ -83,16 +83,23 @@
   {% set stored = config.get('target_alias') or 'DBT_INTERNAL_DEST' %}
   {% set new = config.get('source_alias') or 'DBT_INTERNAL_SOURCE' %}
   {% set keys = tidegate_columns(unique_key, dest_columns) %}
-  {% set equals = keys and tidegate_key_operator(target, source, keys) %}
   {% set updated = get_merge_update_columns(config.get('merge_update_columns'), config.get('merge_exclude_columns'), dest_columns) %}
   {% set unmatched_action = (config.get('not_matched_by_source_action') or '') | trim %}
+  {% set updates = keys and not tidegate_is_on('skip_matched_step') %}
+  {% set matches -%}
+    {{ 'true' if keys else 'false' }}
+    {%- for key in keys %} and {{ new }}.{{ key }} {{ tidegate_key_operator() }} {{ stored }}.{{ key }}{% endfor %}
+    {%- for predicate in tidegate_list(incremental_predicates) %} and ({{ predicate }}){% endfor %}
+  {%- endset %}
+  {% if updates and tidegate_key_operator() == '<=>' %}
+    {% set join = source ~ ' as ' ~ new ~ ' on ' ~ matches ~ ' ' ~ tidegate_condition('matched_condition') %}
+    {% do tidegate_reject_repeated_null_keys(target, stored, keys, join) %}
+  {% endif %}
 
   merge into {{ target }} as {{ stored }}
   using {{ source }} as {{ new }}
-  on {{ 'true' if keys else 'false' }}
-    {%- for key in keys %} and {{ new }}.{{ key }} {{ equals }} {{ stored }}.{{ key }}{% endfor %}
-    {%- for predicate in tidegate_list(incremental_predicates) %} and ({{ predicate }}){% endfor %}
-  {%- if keys and not tidegate_is_on('skip_matched_step') %}
+  on {{ matches }}
+  {%- if updates %}
   when matched {{ tidegate_condition('matched_condition') }} then update set
     {%- for column in tidegate_columns(updated, dest_columns) %} {{ column }} = {{ new }}.{{ column }}{{ ',' if not loop.last }}{% endfor %}
   {%- endif %}
@@ -104,6 +111,27 @@
   {%- if unmatched_action | lower == 'delete' or (unmatched_action | lower).startswith('update') %}
   when not matched by source {{ tidegate_condition('not_matched_by_source_condition') }} then {{ unmatched_action }}
   {%- endif %}
+{% endmacro %}
+
+{# The operator that compares unique keys. As on Databricks, a NULL matches a NULL by default. #}
+{% macro tidegate_key_operator() %}
+  {{ return('<=>' if adapter.project_flag('enable_truthy_nulls_equals_macro', default=true) else '=') }}
+{% endmacro %}
+
+{# A NULL does not identify a row, so one new row must not overwrite several that have it. `join` is the new rows with
+   the condition of an update. They are computed an additional time only if the table repeats such a key. #}
+{% macro tidegate_reject_repeated_null_keys(target, alias, keys, join) %}
+  {% set repeated %}
+    where {% for key in keys %}{{ alias }}.{{ key }} is null{{ ' or ' if not loop.last }}{% endfor %}
+    group by {% for key in keys %}{{ alias }}.{{ key }}{{ ', ' if not loop.last }}{% endfor %}
+    having count(*) > 1 limit 1
+  {% endset %}
+  {% set stored = 'select count(*) from ' ~ target ~ ' as ' ~ alias %}
+  {% if run_query(stored ~ repeated).rows and run_query(stored ~ ' left semi join ' ~ join ~ repeated).rows %}
+    {% do exceptions.raise_database_error(target ~ ': a new row has a NULL in its unique_key (' ~ keys | join(', ')
+      ~ ') and would overwrite several stored rows; delete the duplicates, run the model with --full-refresh, or set '
+      ~ '`flags: {enable_truthy_nulls_equals_macro: false}` in dbt_project.yml to add such rows instead') %}
+  {% endif %}
 {% endmacro %}
 
 {# The items of a setting as SQL. One that names a column is quoted, and any other is an expression or already quoted. #}
@@ -126,29 +154,24 @@
 {% macro tidegate__get_incremental_delete_insert_sql(arguments) %}
   {% set keys = tidegate_columns(arguments.unique_key, arguments.dest_columns) %}
   {% set predicates = tidegate_list(arguments.incremental_predicates) %}
-  {% set difference = 'incremental_predicates select the stored rows to delete, whereas on Databricks they select the new rows' %}
   {% if not keys %}
     {{ get_incremental_append_sql(arguments) }}
-  {% elif tidegate_follows_flag('use_replace_on_for_delete_insert', predicates, difference) %}
+  {% elif adapter.project_flag('use_replace_on_for_delete_insert', default=false) %}
     {% set selected = '(select * from ' ~ arguments.temp_relation ~ ' where ' ~ tidegate_all_of(predicates) ~ ')' %}
     {{ tidegate_replace_groups(dict(arguments, temp_relation=selected, incremental_predicates=none), keys, '<=>') }}
   {% else %}
-    {{ tidegate_replace_groups(arguments, keys, tidegate_key_operator(arguments.target_relation, arguments.temp_relation, keys)) }}
+    {{ tidegate_replace_groups(arguments, keys, tidegate_key_operator()) }}
   {% endif %}
 {% endmacro %}
 
 {% macro tidegate__get_incremental_insert_overwrite_sql(arguments) %}
   {% set groups = tidegate_list(config.get('partition_by', validator=validation.any[list, basestring])) %}
-  {% set clusters = tidegate_list(config.get('liquid_clustered_by')) %}
-  {% set difference = 'insert_overwrite replaced the whole table, whereas Databricks replaces only the clusters that have new rows' %}
-  {% if not groups and tidegate_follows_flag('use_replace_on_for_insert_overwrite', clusters, difference) %}
-    {% set groups = clusters %}
+  {% if not groups and adapter.project_flag('use_replace_on_for_insert_overwrite', default=true) %}
+    {% set groups = tidegate_list(config.get('liquid_clustered_by')) %}
   {% endif %}
   {% if groups %}
-    {% if arguments.incremental_predicates %}
-      {% do tidegate_warn(model.name ~ ': incremental_predicates limit the rows that insert_overwrite replaces, whereas Databricks ignores them') %}
-    {% endif %}
-    {{ tidegate_replace_groups(arguments, tidegate_columns(groups, arguments.dest_columns), '<=>') }}
+    {# Databricks ignores incremental_predicates in this strategy. #}
+    {{ tidegate_replace_groups(dict(arguments, incremental_predicates=none), tidegate_columns(groups, arguments.dest_columns), '<=>') }}
   {% else %}
     insert overwrite {{ arguments.target_relation }} by name {{ tidegate_new_rows(arguments) }}
   {% endif %}

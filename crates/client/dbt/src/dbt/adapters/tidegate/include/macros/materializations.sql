@@ -38,7 +38,6 @@
   {% set relation = this.incorporate(type='materialized_view') %}
   {% call tidegate_with_hooks(relation) %}
     {% set existing = load_cached_relation(relation) %}
-    {% if config.get('refresh') %}{% do run_query('set tidegate.schedules = true') %}{% endif %}
     {% do tidegate_replace(relation, sql) %}
     {% if existing and existing.is_materialized_view and should_full_refresh() %}
       {% do store_result('main', response=adapter.execute('refresh materialized view ' ~ relation ~ ' full')[0]) %}
