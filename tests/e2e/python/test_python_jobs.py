@@ -168,3 +168,16 @@ def test_waiting_survives_the_coordinator(hold, start_cluster, eventually):
         assert [(wait.result().version, wait.result().inserted) for wait in waits] == [(1, 2), (1, 2)]
         assert jobs[0].takeovers > 0 and jobs[0].node_id != owner
         assert patient.describe("t").version == 1
+
+
+def test_an_erasure_is_the_same_job_in_either_form_of_its_request(lake):
+    lake.apply("t", EVENTS)
+    erasure = {"keys": ['{"id": 1}']}
+
+    def submit(method, **work):
+        return lake._cluster.call("JobService", method, table="t", job_id="person", **work).job
+
+    first = submit("StartJob", erase=erasure)
+    assert submit("SubmitJob", erase_with={"erasure": erasure}).submitted_at == first.submitted_at
+    with pytest.raises(tidegate.TidegateError, match="other work"):
+        submit("SubmitJob", erase_with={"erasure": erasure, "cascade": True})
