@@ -38,8 +38,8 @@ Settings come from a YAML file (`--config FILE`), then environment variables, th
 ones. A setting's variable is its path in upper case: `limits.put_bytes` is `TIDEGATE_LIMITS_PUT_BYTES`. Lists in
 variables are comma-separated. Sizes look like `512MiB` or `1.5GiB`, and durations like `900ms` or `1h30m`.
 
-A node refuses to start with an unknown variable that begins with `TIDEGATE_TLS_` or `TIDEGATE_AUTH_`. It logs other unknown
-`TIDEGATE_` variables, such as those that Kubernetes adds for its services.
+A node refuses to start with an unknown variable that begins with `TIDEGATE_TLS_` or `TIDEGATE_AUTH_`. It logs other
+unknown `TIDEGATE_` variables, such as those that Kubernetes adds for its services.
 
 `tidegate config show` prints the effective settings, and `tidegate config validate` checks them. Commands other than
 `serve` use only `data`, `lake`, `memory_limit`, `memory`, `cache_memory`, `stores` and `catalogs`.

@@ -10,7 +10,8 @@ from pipeline_events import events_applied, pipeline, rows
 
 @pytest.mark.core
 def test_create_pause_resume_replace_and_drop_keep_secrets_out(cli, serve, kafka, db, eventually):
-    node = serve(env={"PASSWORD": "sesame", "TIDEGATE_LOG": "tidegate_pipeline=debug,tidegate_stream=debug,tidegate_source=debug"})
+    log = "tidegate_pipeline=debug,tidegate_stream=debug,tidegate_source=debug"
+    node = serve(env={"PASSWORD": "sesame", "TIDEGATE_LOG": log})
     source = kafka.source(properties={"sasl.password": "env:PASSWORD", "fetch.min.bytes": 1})
     file = pipeline(cli, source)
     file.write_text("# the password is sesame\n" + file.read_text())
