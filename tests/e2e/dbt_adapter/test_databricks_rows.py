@@ -151,3 +151,134 @@ def test_functions_follow_dbt_unless_the_project_chooses_databricks(dbt, lake):
     set_flags(dbt, ["use_databricks_functions"], True)
     dbt.run("run")
     assert rows(lake, "calls") == [(0, None)]
+
+
+def failed(printed):
+    """The setting that each failed model names."""
+    return dict(re.findall(r"(\w+): (\w+)[^\n]* is not supported", printed))
+
+
+def test_a_setting_that_would_withhold_or_reject_rows_fails_the_model(dbt, lake):
+    row_filter = {"function": "f", "columns": ["id"]}
+    for kind in ["table", "view", "incremental", "materialized_view"]:
+        dbt.model(
+            f"filtered_{kind}", "select 1 as id", kind, row_filter=row_filter, pre_hook="create table log (n int)"
+        )
+    columns = {
+        "masked": {"column_mask": {"function": "f"}},
+        "declared": {"constraints": [{"type": "not_null"}]},
+        "in_meta": {"config": {"meta": {"constraint": "not_null"}}},
+        "unconstrained": {},
+    }
+    for name in columns:
+        dbt.model(name, "select 1 as id", "table", persist_constraints=True)
+    models = [{"name": name, "columns": [{"name": "id", **column}]} for name, column in columns.items()]
+    dbt.write("models/schema.yml", {"models": models})
+    dbt.model("hudi", "select 1 as id", "table", file_format="hudi", unique_key="id")
+    dbt.model("nightly", "select 1 as id", "materialized_view", schedule={"cron": "0 0 0 * * ?"})
+
+    assert failed(dbt.run("run", succeeds=False)) == {
+        **{f"filtered_{kind}": "row_filter" for kind in ["table", "view", "incremental", "materialized_view"]},
+        "masked": "column_mask",
+        "declared": "persist_constraints",
+        "in_meta": "persist_constraints",
+        "hudi": "file_format",
+        "nightly": "schedule",
+    }
+    assert lake.tables() == ["gold.unconstrained"]
+
+
+@pytest.mark.parametrize("mode", ["static", "dynamic"])
+def test_overwrites_replace_the_same_rows_in_either_mode(dbt, lake, mode):
+    dbt.profile(endpoint=lake.endpoint, settings={"spark.sql.sources.partitionOverwriteMode": mode})
+    old, new = [(1, "a", 1), (2, "b", 1), (3, "b", 5)], [(4, "b", 9)]
+    overwrite, where = {"incremental_strategy": "insert_overwrite"}, {"incremental_strategy": "replace_where"}
+    partitioned = {"partition_by": "part"}
+    cases = {
+        "partitions": (overwrite | partitioned, [old[0], *new]),
+        "predicates": (overwrite | partitioned | {"incremental_predicates": ["n > 1"]}, [old[0], *new]),
+        "clusters": (overwrite | {"liquid_clustered_by": "part"}, [old[0], *new]),
+        "whole": (overwrite, new),
+        "selected": (where | partitioned | {"incremental_predicates": "n > 1"}, [*old[:2], *new]),
+        "unselected": (where, old + new),
+    }
+    for name, (config, _) in cases.items():
+        dbt.model(name, "select * from input", "incremental", **config)
+    dbt.model("rebuilt", "select * from input", "table", **partitioned)
+    for values in (old, new):
+        load(lake, ", ".join(map(str, values)))
+        assert warned(dbt.run("run")) == set()
+
+    assert {name: rows(lake, name) for name in cases} == {name: expected for name, (_, expected) in cases.items()}
+    assert rows(lake, "rebuilt") == new
+
+
+@pytest.mark.parametrize("field", ["session_properties", "server_side_parameters"])
+def test_the_settings_of_a_profile_reach_the_server(dbt, lake, field):
+    dbt.model("lenient", "select cast('x' as int) as n", "table")
+    dbt.profile(endpoint=lake.endpoint, **{field: {"spark.sql.session.timeZone": "Asia/Kolkata"}})
+    assert "spark.sql.session.timeZone" in dbt.run("debug", "--connection", succeeds=False)
+
+    dbt.profile(endpoint=lake.endpoint, **{field: {"spark.sql.ansi.enabled": False, "databricks.catalog": "main"}})
+    dbt.run("run")
+    assert lake.sql("SELECT n FROM main.gold.lenient").to_pylist() == [{"n": None}]
+
+
+def test_dbt_is_deleted_is_a_boolean_unless_the_snapshot_has_text(dbt, lake):
+    dbt.profile(endpoint=lake.endpoint, settings={"spark.sql.ansi.enabled": False})
+    config = "{{ config(unique_key='id', strategy='check', check_cols=['n'], hard_deletes='new_record') }}"
+    for name in ["flags", "texts"]:
+        dbt.write(f"snapshots/{name}.sql", f"{{% snapshot {name} %}}{config} select * from input {{% endsnapshot %}}")
+    load(lake, "(1, 'a', 1), (2, 'a', 1)")
+    dbt.run("snapshot")
+    as_text = "SELECT * EXCEPT (dbt_is_deleted), 'False' AS dbt_is_deleted FROM gold.flags"
+    lake.sql(f"CREATE OR REPLACE TABLE gold.texts AS {as_text}")
+    for values in ["(1, 'a', 2)", "(1, 'a', 2)", "(1, 'a', 2), (2, 'a', 1)"]:
+        load(lake, values)
+        dbt.run("snapshot")
+
+    expected = [(1, 1, False), (1, 2, False), (2, 1, False), (2, 1, True), (2, 1, False)]
+    query = "SELECT id, n, dbt_is_deleted FROM gold.{} ORDER BY id, dbt_valid_from"
+    assert list(lake.cursor().execute(query.format("flags"))) == expected
+    assert list(lake.cursor().execute(query.format("texts"))) == [(*row[:2], str(row[2])) for row in expected]
+
+
+def test_an_incremental_table_gains_new_constraints_and_properties(dbt, lake):
+    def declare(constraints, **config):
+        columns = [{"name": "n", "data_type": "int", "constraints": constraints}]
+        dbt.write("models/schema.yml", {"models": [{"name": "m", "columns": columns}]})
+        config |= {"contract": {"enforced": True}, "on_schema_change": "fail"}
+        dbt.model("m", "select int(n) as n from input", "incremental", **config)
+
+    load(lake, "(1)", "n")
+    declare([])
+    dbt.run("run")
+    declare([{"type": "not_null"}, {"type": "check", "expression": "n > 0"}], table_format="iceberg")
+    for invalid in ["(0)", "(int(NULL))"]:
+        load(lake, invalid, "n")
+        assert "EXPECTATION_FAILED" in dbt.run("run", succeeds=False)
+
+    load(lake, "(2)", "n")
+    table = lake.describe("gold.m")
+    dbt.run("run")
+    assert rows(lake, "m") == [(1,), (2,)]
+    assert table.spec["iceberg"] and lake.describe("gold.m").version == table.version + 1
+
+
+def test_a_materialized_view_has_the_schedule_and_the_change_policy_of_databricks(dbt, lake):
+    settings = {
+        "applied": {"schedule": {"every": "2 HOURS"}},
+        "continued": {"on_configuration_change": "continue"},
+        "failing": {"on_configuration_change": "fail", "schedule": {"on_update": True, "at_most_every": "2 MINUTES"}},
+    }
+    for name, config in settings.items():
+        dbt.model(name, "select 1 as n -- one", "materialized_view", **config)
+    dbt.run("run")
+    assert warned(dbt.run("run")) == set()
+    definitions = {name: lake.sql(f"SHOW CREATE TABLE gold.{name}")[0][0].as_py() for name in settings}
+    assert "SCHEDULE EVERY 7200 SECONDS" in definitions["applied"] and "'120' SECONDS" in definitions["failing"]
+
+    for name, config in settings.items():
+        dbt.model(name, "select 2 as n", "materialized_view", **config)
+    assert "WARN=1 ERROR=1" in dbt.run("run", succeeds=False)
+    assert [rows(lake, name) for name in settings] == [[(2,)], [(1,)], [(1,)]]

@@ -56,11 +56,11 @@ def test_a_project_builds_and_follows_its_source(dbt, lake, eventually):
     assert lake.describe("gold.revenue").version == version
     assert rows(lake, "ledger") == [(1, 30), (2, 20), (3, 7)]
     assert rows(lake, "history", "id, amount, dbt_valid_to IS NULL, dbt_is_deleted") == [
-        (1, 30, True, "False"),
-        (2, 20, False, "False"),
-        (2, 20, True, "True"),
-        (3, 5, False, "False"),
-        (3, 7, True, "False"),
+        (1, 30, True, False),
+        (2, 20, False, False),
+        (2, 20, True, True),
+        (3, 5, False, False),
+        (3, 7, True, False),
     ]
 
     dbt.run("docs", "generate", "--no-compile")
@@ -148,9 +148,9 @@ def test_column_changes_and_a_rejected_location_lose_nothing(dbt, lake, tmp_path
 
     dbt.model("moved", "select 2 as n", "table", location_root=str(tmp_path / "outside"))
     printed = build("double(1.125) AS n", succeeds=False)
-    assert "ERROR=3" in printed and "INVALID_LOCATION" in printed
+    assert "ERROR=4" in printed and "INVALID_LOCATION" in printed
     assert set(re.findall(r"(\w+)`: column n cannot hold", printed)) == {"appended", "history", "synced"}
-    assert rows(lake, "history", "n") == [(1.25,), (1.5,)]
+    assert rows(lake, "history", "n") == rows(lake, "appended", "n") == [(1.25,), (1.5,)]
     assert (rows(lake, "synced"), rows(lake, "moved")) == ([(1, 1.25, "b")], [(1,)])
 
 
@@ -171,7 +171,34 @@ def test_a_column_takes_a_type_that_holds_its_old_and_new_values(dbt, lake):
 
     printed = build("'1.23456'", succeeds=False)
     assert set(re.findall(r"(\w+)`: column n cannot hold", printed)) == {"appended", "history", "synced"}
-    assert [set(rows(lake, name, "n")) for name in ["history", "synced"]] == [expected] * 2
+    assert [set(rows(lake, name, "n")) for name in ["history", "appended", "synced"]] == [expected] * 3
+
+
+def test_a_new_value_is_stored_unchanged_or_fails_the_model(dbt, lake):
+    # Each case has a stored value, a new one, and the text of what is then stored, or None if the model fails.
+    cases = {
+        "fraction": ("5L", "2.75D", None),
+        "whole": ("5L", "3D", "3"),
+        "nulls": ("array(1)", "CAST(NULL AS ARRAY<DOUBLE>)", "null"),
+        "padded": ("1.25", "'1.5'", "1.50"),
+        "postal": ("1", "'01234'", None),
+        "iso": ("TIMESTAMP '2026-01-01'", "'2026-01-02T03:04:05Z'", "2026-01-02 03:04:05"),
+        "time": ("DATE '2026-01-01'", "'2026-01-02 03:04:05'", None),
+        "element": ("array(5L)", "array(2.75D)", None),
+        "entry": ("map('a', 5L)", "map('a', 2.75D)", None),
+        "field": ("named_struct('a', 5L, 'b', 1D)", "named_struct('b', 1L, 'a', 2.75D)", None),
+        "renamed": ("named_struct('a', 1)", "named_struct('b', 2)", None),
+        "reordered": ("named_struct('a', 1, 'b', 'x')", "named_struct('b', 'y', 'a', 2)", "{2, y}"),
+    }
+    for name, (stored, new, _) in cases.items():
+        query = f"{{% if is_incremental() %}} select 2 id, {new} n {{% else %}} select 1 id, {stored} n {{% endif %}}"
+        dbt.model(name, query, "incremental", unique_key="id")
+    dbt.run("run")
+
+    failed = set(re.findall(r"(\w+)`: column n cannot hold", dbt.run("run", succeeds=False)))
+    found = {name: dict(rows(lake, name, "id, coalesce(string(n), 'null')")).get(2) for name in cases}
+    assert found == {name: expected for name, (*_, expected) in cases.items()}
+    assert failed == {name for name in cases if found[name] is None}
 
 
 def test_a_documented_view_keeps_its_columns_by_name(dbt, lake):

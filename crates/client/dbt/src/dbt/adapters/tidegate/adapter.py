@@ -1,6 +1,7 @@
 """What the macros need from Python, and where Tidegate's catalog and constraints differ from Spark's."""
 
 import hashlib
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -15,13 +16,20 @@ from dbt_common.exceptions import DbtDatabaseError
 
 import tidegate
 
-from . import core_extensions, seeds
+from . import conversions, core_extensions, seeds
 from .connections import TidegateConnectionManager, note_warning
 from .relation import TidegateColumn, TidegateRelation, quote
 
 
 def _code(error: DbtDatabaseError) -> str | None:
     return error.__cause__.code if isinstance(error.__cause__, tidegate.TidegateError) else None
+
+
+def _check_rule(name: str | None, expression: str) -> tuple[str, str]:
+    """Returns the name and the condition of the expectation that enforces a check constraint."""
+    name = name or f"check_{hashlib.sha256(expression.encode()).hexdigest()[:8]}"
+    # NULL passes a check, but would fail an expectation.
+    return name, f"coalesce({expression}, true)"
 
 
 class TidegateAdapter(SparkAdapter):
@@ -69,7 +77,7 @@ class TidegateAdapter(SparkAdapter):
         return bool(self.config.flags.get(name, default))
 
     def valid_incremental_strategies(self) -> list[str]:
-        return ["append", "merge", "delete+insert", "insert_overwrite", "microbatch"]
+        return ["append", "merge", "delete+insert", "insert_overwrite", "replace_where", "microbatch"]
 
     def get_columns_in_relation(self, relation: TidegateRelation) -> list[TidegateColumn]:
         try:
@@ -99,13 +107,15 @@ class TidegateAdapter(SparkAdapter):
         stored_types = {column.name.lower(): column.dtype for column in self.get_columns_in_relation(table)}
         unfit = []
         for column in self.get_columns_in_relation(new_rows):
-            stored = str(stored_types.get(column.name.lower(), column.dtype))
-            if stored == column.dtype:
+            if stored_types.get(column.name.lower(), column.dtype) == column.dtype:
                 continue
+            stored = f"select {column.quoted} from {table}"
+            new = f"select {column.quoted} from {new_rows}"
             try:
-                if not self._can_hold(stored, new_rows, column):
-                    wider = self._common_type(table, new_rows, column)
-                    if not (self._can_hold(wider, new_rows, column) and self.try_alter_type(table, column.name, wider)):
+                if not self._can_hold(stored, new):
+                    both = f"{stored} union all {new}"
+                    wider = str(self.get_column_schema_from_query(both)[0].dtype)
+                    if not (self._can_hold(both, new) and self.try_alter_type(table, column.name, wider)):
                         unfit.append(column)
             except DbtDatabaseError as error:
                 # The two types cannot be converted into each other.
@@ -114,15 +124,21 @@ class TidegateAdapter(SparkAdapter):
                 unfit.append(column)
         return unfit
 
-    def _can_hold(self, data_type: str, rows: TidegateRelation, column: TidegateColumn) -> bool:
-        # Maps cannot be compared, but their text can.
-        restored = f"string(try_cast(try_cast({column.quoted} as {data_type}) as {column.dtype}))"
-        query = f"select 1 from {rows} where not ({restored} <=> string({column.quoted})) limit 1"
-        return not self.connections.add_select_query(query)[1].rowcount
-
-    def _common_type(self, first: TidegateRelation, second: TidegateRelation, column: TidegateColumn) -> str:
-        union = f"select {column.quoted} from {first} union all select {column.quoted} from {second}"
-        return str(self.get_column_schema_from_query(union)[0].dtype)
+    def _can_hold(self, stored: str, new: str) -> bool:
+        """Whether the column types of the query `stored` keep all values of the query `new`, matched by name."""
+        stored_types = {column.name.lower(): str(column.dtype) for column in self.get_column_schema_from_query(stored)}
+        for column in self.get_column_schema_from_query(new):
+            stored_type = stored_types.get(column.name.lower())
+            if stored_type == column.dtype:
+                continue
+            if stored_type and (parts := conversions.parts_of(column, stored_type)):
+                fits = self._can_hold(f"select {parts} from ({stored})", f"select {parts} from ({new})")
+            else:
+                query = f"select 1 from ({new}) where not ({conversions.keeps_value(column, stored_type)}) limit 1"
+                fits = not self.connections.add_select_query(query)[1].rowcount
+            if not fits:
+                return False
+        return True
 
     @available
     def try_alter_type(self, table: TidegateRelation, column_name: str, data_type: str) -> bool:
@@ -151,11 +167,43 @@ class TidegateAdapter(SparkAdapter):
     @classmethod
     def render_model_constraint(cls, constraint: ModelLevelConstraint) -> str | None:
         if constraint.type == ConstraintType.check and constraint.expression:
-            name = constraint.name or f"check_{hashlib.sha256(constraint.expression.encode()).hexdigest()[:8]}"
-            # NULL passes a check, but would fail an expectation.
-            return f"constraint {quote(name)} expect (coalesce({constraint.expression}, true)) on violation fail update"
+            name, condition = _check_rule(constraint.name, constraint.expression)
+            return f"constraint {quote(name)} expect ({condition}) on violation fail update"
         rendered: str | None = super().render_model_constraint(constraint)
         return rendered
+
+    @available
+    def enforce_constraints(self, table: TidegateRelation, constraints: list[dict[str, Any]]) -> None:
+        """Adds an expectation for each `check` or `not_null` constraint that a table was created without."""
+        spec = self._spec(table)
+        properties = spec.get("properties", {})
+        not_null = {key.lower() for key, value in properties.items() if value == "true"}
+        wanted = []
+        for constraint in map(self._parse_model_constraint, constraints):
+            if constraint.type == ConstraintType.check and constraint.expression:
+                wanted.append(_check_rule(constraint.name, constraint.expression))
+            elif constraint.type == ConstraintType.not_null:
+                for name in (column.strip("`") for column in constraint.columns):
+                    if f"column.{name}.notnull".lower() not in not_null:
+                        wanted.append((f"{name}_not_null", f"{quote(name)} is not null"))
+
+        stored = {rule["name"]: rule for rule in spec.get("expectations", [])}
+        rules = stored | {name: {"name": name, "expect": expect, "on_violation": "fail"} for name, expect in wanted}
+        if rules != stored:
+            value = tidegate.sql_literal(json.dumps(list(rules.values())))
+            self.execute(f"alter table {table} set tblproperties ('tidegate.expectations' = {value})")
+
+    @available
+    def has_query(self, view: TidegateRelation, definition: str) -> bool:
+        """Whether a CREATE statement has the stored query of a materialized view, apart from its white space."""
+        stored = self.execute(f"show create table {view}", fetch=True)[1][0][0]
+        query = stored.partition("\nAS ")[2]
+        return definition.split()[-len(query.split()) - 1 :] == ["as", *query.split()]
+
+    def _spec(self, table: TidegateRelation) -> dict[str, Any]:
+        session = self.connections.get_thread_connection().handle
+        with self.connections.exception_handler("describe"):
+            return dict(session.describe(session.sql(f"describe detail {table}")["name"][0].as_py()).spec)
 
     @available
     def with_seed_rows(self, seed: agate.Table, staging: TidegateRelation, caller: Callable[[str], str]) -> str:

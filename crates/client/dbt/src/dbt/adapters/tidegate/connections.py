@@ -46,9 +46,11 @@ class TidegateCredentials(Credentials):
     # What packages see as `target.type`. For a type that they do not know, they put names in double quotes.
     target_type: str = "spark"
 
-    _ALIASES = {"catalog": "database"}
+    # dbt would ignore the names that dbt-databricks and dbt-spark have for `settings`.
+    _ALIASES = {"catalog": "database", "session_properties": "settings", "server_side_parameters": "settings"}
 
     def __post_init__(self) -> None:
+        self.database = self.settings.pop("databricks.catalog", self.database)
         if self.target_type not in ("tidegate", "spark"):
             raise DbtConfigError(f"target_type: expected spark or tidegate, found {self.target_type}")
         if self.target_type != "tidegate":

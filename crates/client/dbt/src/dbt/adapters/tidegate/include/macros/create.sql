@@ -28,15 +28,40 @@
   {%- if config.persist_relation_docs() and model.description %}
     comment {{ adapter.literal(model.description) }}
   {%- endif %}
-  {%- for key, value in (config.get('tblproperties') or {}).items() %}
-    {{ 'tblproperties (' if loop.first }}{{ adapter.literal(key) }} =
-    {{- adapter.literal(value | lower if value is boolean else value | string) }}{{ ')' if loop.last else ',' }}
-  {%- endfor %}
+  {{ tidegate_properties_clause(relation) }}
   {%- if relation.is_materialized_view %}
-    {{ config.get('refresh', 'trigger on update') or '' }}
+    {{ tidegate_schedule_clause() if config.get('refresh') is none else config.get('refresh') or '' }}
   {%- endif %}
   as {{ sql }}
 {% endmacro %}
+
+{# As in Delta for Spark, the `options` of a table are properties too. #}
+{% macro tidegate_properties_clause(relation) -%}
+  {%- set properties = {} -%}
+  {%- if not relation.is_view -%}
+    {%- do properties.update(config.get('options') or {}) -%}
+    {%- if config.get('table_format') | lower == 'iceberg' -%}
+      {%- do properties.update({'delta.universalFormat.enabledFormats': 'iceberg'}) -%}
+    {%- endif -%}
+  {%- endif -%}
+  {%- do properties.update(config.get('tblproperties') or {}) -%}
+  {%- for key, value in properties.items() -%}
+    {{ 'tblproperties (' if loop.first }}{{ adapter.literal(key) }} =
+    {{- adapter.literal(value | lower if value is boolean else value | string) }}{{ ')' if loop.last else ', ' }}
+  {%- endfor -%}
+{%- endmacro %}
+
+{# The `schedule` setting of dbt-databricks. Without one, a view follows its inputs. #}
+{% macro tidegate_schedule_clause() -%}
+  {%- set schedule = config.get('schedule') or {} -%}
+  {%- if schedule is not mapping or schedule.get('cron') -%}
+    {%- do tidegate_reject('schedule: ' ~ schedule, 'the view would change at other times; use `schedule: {every: 1 DAY}`') -%}
+  {%- elif schedule.get('every') -%}
+    schedule every {{ schedule.every }}
+  {%- else -%}
+    trigger on update{{ ' at most every interval ' ~ schedule.at_most_every if schedule.get('at_most_every') }}
+  {%- endif -%}
+{%- endmacro %}
 
 {% macro tidegate_list(value) %}
   {{ return([value] if value is string else value or []) }}
@@ -50,15 +75,23 @@
   {{ return({}) }}
 {% endmacro %}
 
+{# The constraints of the model, followed by those of its columns. #}
+{% macro tidegate_contract_constraints() %}
+  {% set constraints = model.constraints | list %}
+  {% for column in model.columns.values() %}
+    {% for constraint in column.get('constraints', []) %}
+      {% do constraints.append(dict(constraint, columns=[adapter.quote(column.name.strip('`'))])) %}
+    {% endfor %}
+  {% endfor %}
+  {{ return(constraints) }}
+{% endmacro %}
+
 {% macro tidegate_column_definitions(relation, sql, with_constraints) %}
   {% set definitions = [] %}
-  {% set constraints = model.constraints | list if with_constraints else [] %}
+  {% set constraints = tidegate_contract_constraints() if with_constraints else [] %}
   {% for column in adapter.get_column_schema_from_query(sql) %}
     {% set declared = tidegate_declared_column(column.name) %}
     {% set words = [column.quoted] + ([column.data_type] if relation.is_table or with_constraints else []) %}
-    {% for constraint in declared.get('constraints', []) if with_constraints %}
-      {% do constraints.append(dict(constraint, columns=[column.quoted])) %}
-    {% endfor %}
     {% set required = constraints | selectattr('type', 'eq', 'not_null') | sum(attribute='columns', start=[]) %}
     {% if column.name | lower in required | map('trim', '`') | map('lower') %}
       {% do words.append('not null') %}
@@ -100,10 +133,12 @@
 {% endmacro %}
 
 {% macro tidegate__create_table_as(temporary, relation, sql) -%}
+  {%- if not temporary %}{% do tidegate_reject_unsupported_settings() %}{% endif -%}
   {{ create_temporary_view(relation, sql) if temporary else tidegate_create(relation.incorporate(type='table'), sql) }}
 {%- endmacro %}
 
 {% macro tidegate__create_view_as(relation, sql) -%}
+  {%- do tidegate_reject_unsupported_settings() -%}
   {{ tidegate_create(relation.incorporate(type='view'), sql) }}
 {%- endmacro %}
 

@@ -18,9 +18,10 @@
       {% endif %}
       {% set columns = process_schema_changes(on_schema_change, new_rows, relation) %}
       {% for column in adapter.widen_columns(relation, new_rows) %}
-        {% set report = exceptions.raise_database_error if on_schema_change == 'sync_all_columns' else tidegate_warn %}
-        {% do report(tidegate_unfit_message(relation, column) ~ '; run it with --full-refresh') %}
+        {% set hint = '; cast it in the query, or run the model with --full-refresh' %}
+        {% do exceptions.raise_database_error(tidegate_unfit_message(relation, column) ~ hint) %}
       {% endfor %}
+      {% do tidegate_apply_config_changes(relation) %}
       {% call statement('main') %}
         {# With --empty, a strategy that overwrites would delete the stored rows. #}
         {{ 'select * from ' ~ new_rows ~ ' limit 0' if flags.EMPTY else strategy({
@@ -40,6 +41,17 @@
   {% endcall %}
   {{ return({'relations': [relation]}) }}
 {% endmaterialization %}
+
+{# Gives an existing table the properties and constraints that the model has gained since the table was created. #}
+{% macro tidegate_apply_config_changes(relation) %}
+  {% if config.get('incremental_apply_config_changes', true) | lower != 'false' %}
+    {% set properties = tidegate_properties_clause(relation) %}
+    {% if properties %}{% do run_query('alter table ' ~ relation ~ ' set ' ~ properties) %}{% endif %}
+    {% if config.get('contract').enforced %}
+      {% do adapter.enforce_constraints(relation, tidegate_contract_constraints()) %}
+    {% endif %}
+  {% endif %}
+{% endmacro %}
 
 {# Columns are dropped only after the new rows have committed, so that a failed run loses no values. A column that cannot
    take its new type stays as it is, if it can hold the new values. #}
@@ -175,6 +187,14 @@
   {% else %}
     insert overwrite {{ arguments.target_relation }} by name {{ tidegate_new_rows(arguments) }}
   {% endif %}
+{% endmacro %}
+
+{# dbt looks for this name, because the strategy is not one of its own. #}
+{% macro get_incremental_replace_where_sql(arguments) %}
+  {% set predicates = tidegate_list(arguments.incremental_predicates) %}
+  insert into {{ arguments.target_relation }} by name
+  {{ 'replace where ' ~ tidegate_all_of(predicates) if predicates }}
+  {{ tidegate_new_rows(arguments) }}
 {% endmacro %}
 
 {% macro tidegate__get_incremental_microbatch_sql(arguments) %}

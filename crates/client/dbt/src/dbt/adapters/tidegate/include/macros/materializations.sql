@@ -1,9 +1,9 @@
 {# Runs the body of a call block between the model's hooks. #}
 {% macro tidegate_with_hooks(relation) %}
+  {% do tidegate_reject_unsupported_settings() %}
   {% do run_hooks(pre_hooks, inside_transaction=false) %}
   {% do run_hooks(pre_hooks) %}
   {% do tidegate_run_header() %}
-  {% do tidegate_warn_of_differences() %}
   {% do caller() %}
   {% do apply_grants(relation, config.get('grants'), should_revoke=false) %}
   {% do run_hooks(post_hooks) %}
@@ -38,8 +38,16 @@
   {% set relation = this.incorporate(type='materialized_view') %}
   {% call tidegate_with_hooks(relation) %}
     {% set existing = load_cached_relation(relation) %}
-    {% do tidegate_replace(relation, sql) %}
-    {% if existing and existing.is_materialized_view and should_full_refresh() %}
+    {% set was_built = existing and existing.is_materialized_view %}
+    {% set on_change = config.get('on_configuration_change') or 'apply' %}
+    {% if not was_built or should_full_refresh() or on_change == 'apply' or adapter.has_query(relation, tidegate_create(relation, sql)) %}
+      {% do tidegate_replace(relation, sql) %}
+    {% else %}
+      {% set report = tidegate_warn if on_change == 'continue' else exceptions.raise_compiler_error %}
+      {% do report(relation ~ ' keeps its earlier query, because on_configuration_change is ' ~ on_change ~ '; run it with --full-refresh') %}
+      {% do store_raw_result('main', message='skip ' ~ relation, code='skip', rows_affected=-1) %}
+    {% endif %}
+    {% if was_built and should_full_refresh() %}
       {% do store_result('main', response=adapter.execute('refresh materialized view ' ~ relation ~ ' full')[0]) %}
     {% endif %}
   {% endcall %}
@@ -73,23 +81,7 @@
 
 {% macro tidegate__get_binding_char() %}{{ return('?') }}{% endmacro %}
 
-{# dbt-spark's snapshots and clones require a file_format, and its snapshots mishandle composite keys. #}
-{% materialization snapshot, adapter='tidegate' %}
-  {% do tidegate_run_header() %}
-  {% do tidegate_warn_of_differences() %}
-  {{ return(materialization_snapshot_default()) }}
-{% endmaterialization %}
-
-{% macro tidegate__snapshot_merge_sql(target, source, insert_cols) %}
-  {# A snapshot cannot be rebuilt, so it must not store rounded values. dbt checks the types of its own columns. #}
-  {% set meta_columns = config.get('snapshot_table_column_names') or get_snapshot_table_column_names() %}
-  {% for column in adapter.widen_columns(target, source) if column.name not in meta_columns.values() %}
-    {% set hint = '; cast it in the query, or convert the table with CREATE OR REPLACE TABLE' %}
-    {% do exceptions.raise_database_error(tidegate_unfit_message(target, column) ~ hint) %}
-  {% endfor %}
-  {{ return(default__snapshot_merge_sql(target, source, insert_cols)) }}
-{% endmacro %}
-
+{# dbt-spark's clones require a file_format. #}
 {% materialization clone, adapter='tidegate' %}
   {{ return(materialization_clone_default()) }}
 {% endmaterialization %}
