@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+from pyspark.errors import AnalysisException
 from pyspark.sql import Window
 from pyspark.sql import functions as F
 
@@ -109,6 +110,82 @@ ACTIONS = """
 [c.createOrReplaceTempView('named'), c.sparkSession.table('named').count()]
 """.strip().splitlines()
 
+# These repeat a name, or match by name. Spark rejects many of them.
+NAMES = """
+a.join(b, a.id == b.id).select('k')
+a.join(b, 'id').where("k = 'A'")
+a.join(b, 'id').select('n').where("k = 'A'")
+a.join(b, 'id').select('n').orderBy('k')
+a.join(b, 'id').select(a.k, 'n').select('n').where("k = 'A'")
+a.join(b, 'id', 'left').drop('id').where('id = 2').select('n')
+a.join(b, 'id').groupBy('k').count()
+a.join(b, 'id').select(a.join(b, 'id').k)
+a.join(b, 'id').withColumn('y', F.upper('k'))
+a.join(b, 'id').withColumn('k', F.lit(1))
+a.join(b, 'id').withColumn('k', F.lit(1)).select('k')
+a.join(b, 'id').withColumnRenamed('k', 'y').select('y')
+a.join(b, 'id').drop('k')
+a.join(b, 'id').drop(F.col('k'))
+a.join(b, 'id').dropDuplicates(['k']).select('id')
+a.join(b, 'id').dropna(subset=['k'])
+a.join(b, 'id').fillna('z', ['k']).select('id')
+a.join(b, 'id').fillna({'k': 'z'}).select('id')
+a.join(b, 'id').replace('A', 'Z', ['k']).select('id')
+a.join(b, 'id').replace('A', 'Z').select('id')
+a.join(b, 'id').join(b.select('k'), 'k').select('id')
+a.join(b, 'id').unpivot('id', ['k'], 'name', 'value')
+a.join(b, F.col('id') == 1)
+a.join(b, F.col('id'))
+a.join(b, a.id)
+a.join(b, 'id').alias('t').select('t.k')
+a.select('id', 'id').select('id')
+a.select('id', 'ID').where('id = 1')
+a.select('id', '*').distinct().groupBy('id').count()
+a.select('id', 'id').join(c).select('id')
+a.select('id', 'id').union(b.select('id', 'm')).select('id')
+a.select('id', a.n.alias('id')).select('id')
+a.select('id', a.id.alias('id')).select('id')
+a.select('id', a.n.alias('ID')).select('id')
+a.withColumns({'y': a.id, 'Y': a.n})
+a.alias('t').withColumn('y', a.id).select('t.y')
+a.alias('t').withColumn('n', a.id).select('t.n')
+a.alias('t').fillna(0).select('t.n')
+a.alias('t').groupBy('k').agg(F.max('n').alias('n')).select('t.n')
+a.join(a, 'id').select(a.k)
+a.join(a, 'id').select(a.id)
+a.join(a, 'id').select(a['*'])
+a.where('id > 1').join(a.where('n = 10'), 'id', 'left').select(a.k)
+a.where('id > 1').join(a.where('n = 10'), 'id', 'left').select(a['*'])
+a.where('id > 1').join(a.where('n = 10'), 'id', 'left').drop(a.k)
+a.join(a, a.id < a.n).select(F.count('*').alias('p'))
+a.join(a, a.id > a.id).select(F.count('*').alias('p'))
+a.join(a, a.id == a.id).where(a.id == a.id).select(F.count('*').alias('p'))
+a.alias('l').join(a.alias('r'), 'id').select(a.k)
+a.alias('l').join(a.alias('r'), a.id == a.id).select(F.count('*').alias('p'))
+a.join(b, 'id').join(a.select('id', F.col('k').alias('z')), 'id').select(a.k)
+a.join(b, 'id').join(a, 'id').select(a.k)
+viewed(a.join(b, 'id')).select('k')
+viewed(a.join(b, 'id')).select('n')
+viewed(a.join(b, 'id'))
+c.unionByName(b)
+b.unionByName(c)
+a.join(b, 'id').unionByName(a.join(b, 'id'))
+c.unionByName(a.join(b, 'id'), allowMissingColumns=True)
+c.select('k', 'k').unionByName(c.select('k', 'k'))
+c.unionByName(c.toDF('M', 'K').select('K', 'M'))
+united("named_struct('p', 1, 'q', 2)", "named_struct('Q', 3, 'p', 4)")
+united("named_struct('p', 1, 'q', 2)", "CAST(NULL AS STRUCT<q: INT, p: INT>)")
+united("named_struct('p', 1, 'q', 2)", "named_struct('p', 3, 'r', 4)")
+united("named_struct('p', 1)", "named_struct('p', 3, 'r', 4)")
+united("named_struct('p', 1, 'q', 2)", "named_struct('r', 3, 'p', 4L)", allowMissingColumns=True)
+united("named_struct('a b', 1, 'c:d', 2)", "named_struct('c:d', 3, 'a b', 4)")
+united("named_struct('o', named_struct('p', 1, 'q', 2))", "named_struct('o', named_struct('q', 3, 'p', 4))")
+united("array(named_struct('p', 1, 'q', 2))", "array(named_struct('q', 3, 'p', 4), NULL)")
+united("array(array(named_struct('p', 1, 'q', 2)))", "array(array(named_struct('q', 3, 'p', 4)))")
+united("array(named_struct('p', 1))", "array(named_struct('q', 3))", allowMissingColumns=True)
+united("map(1, named_struct('p', 1, 'q', 2))", "map(1, named_struct('q', 3, 'p', 4))")
+""".strip().splitlines()
+
 # Each takes a DataFrame and the name of its first column.
 NEXT_STEPS = {
     "withColumn": lambda frame, first: frame.withColumn("added", F.lit(1)),
@@ -130,9 +207,31 @@ def results(spark, is_complete=True):
         frame = eval(method, names)
         for step in NEXT_STEPS if is_complete else (projection, others[number % len(others)]):
             result = NEXT_STEPS[step](frame, frame.columns[0])
-            yield f"{method}, then {step}", [result.columns, sorted(str(list(row)) for row in result.collect())]
+            yield f"{method}, then {step}", table(result)
     for action in ACTIONS:
         yield action, json.loads(json.dumps(eval(action, names)))
+    yield from name_results(spark, names)
+
+
+def name_results(spark, names):
+    def viewed(frame):
+        frame.createOrReplaceTempView("viewed")
+        return spark.table("viewed")
+
+    def united(first, second, **options):
+        union = spark.sql(f"SELECT {first} AS v").unionByName(spark.sql(f"SELECT {second} AS v"), **options)
+        # Spark's optimizer fails to push this projection into some unions.
+        return union.repartition(1).select(F.to_json("v").alias("v"))
+
+    for case in NAMES:
+        try:
+            yield case, table(eval(case, names | {"viewed": viewed, "united": united}))
+        except AnalysisException:
+            yield case, "fails"
+
+
+def table(frame):
+    return [frame.columns, sorted(str(list(row)) for row in frame.collect())]
 
 
 def differences(found):

@@ -88,6 +88,89 @@ def test_settings_hold_for_the_pipeline_or_for_one_dataset(cli, pipeline):
     assert rows(cli, "SELECT n FROM table_changes('parsed', 0) WHERE _change_type = 'update_postimage'") == [(0,)]
 
 
+SCOPED_SETTINGS = """
+import dlt
+
+def quoted():
+    return spark.sql('SELECT "n" AS v FROM (SELECT 1 AS n)')
+
+spark.conf.set("a note", "x")
+spark.conf.set("template", "it's ${day}; -- /* \\\\")
+spark.conf.set("spark.sql.shuffle.partitions", 8)
+dlt.table(quoted, name="names", spark_conf={"spark.sql.ansi.doubleQuotedIdentifiers": True})
+dlt.table(quoted, name="texts")
+"""
+
+
+def test_a_setting_of_one_dataset_does_not_reach_the_next(cli, pipeline):
+    cli.write("p.py", SCOPED_SETTINGS)
+    pipeline("p.py")
+    assert (cli.rows("names"), cli.rows("texts")) == ([{"v": 1}], [{"v": "n"}])
+
+
+def test_a_reset_holds_for_the_later_definitions_of_a_sql_file(cli, pipeline):
+    key, query = "spark.sql.ansi.doubleQuotedIdentifiers", 'SELECT "n" AS v FROM (SELECT 1 AS n)'
+    names, texts = (f"CREATE MATERIALIZED VIEW {name} AS {query}" for name in ("names", "texts"))
+    cli.write("p.sql", f"SET {key} = true; {names}; RESET {key}; {texts}")
+    pipeline("p.sql")
+    assert (cli.rows("names"), cli.rows("texts")) == ([{"v": 1}], [{"v": "n"}])
+
+
+@pytest.mark.parametrize(
+    ("statement", "dataset_conf", "arguments"),
+    [
+        ("spark.conf.set('spark.sql.caseSensitive', True)", {}, []),
+        ("SparkSession.builder.config('spark.sql.caseSensitive', 'true')", {}, []),
+        ("", {"spark.sql.caseSensitive": "true"}, []),
+        ("", {}, ["--conf", "spark.sql.caseSensitive=true"]),
+    ],
+)
+def test_the_server_rejects_a_setting_from_any_source(cli, pipeline, statement, dataset_conf, arguments):
+    definition = f"dlt.table(lambda: spark.range(1), name='t', spark_conf={dataset_conf})"
+    cli.write("p.py", f"import dlt\nfrom pyspark.sql import SparkSession\n{statement}\n{definition}\n")
+    printed = pipeline("p.py", *arguments, code=1).stderr
+    assert "error[UNSUPPORTED]" in printed and "spark.sql.caseSensitive" in printed
+    assert cli.json("table", "list") == []
+
+
+REPEATED_NAMES = """
+import dlt
+
+a, b = spark.sql("SELECT 1 AS id, 2 AS n"), spark.sql("SELECT 3 AS id")
+dlt.view(lambda: a.crossJoin(b), name="v")
+"""
+
+
+@pytest.mark.parametrize(
+    ("definition", "message"),
+    [
+        ("dlt.table(lambda: spark.sql('SELECT id FROM v'), name='t')", "view v: expected unique column names"),
+        ("dlt.create_auto_cdc_from_snapshot_flow('t', 'v', ['id'])", "view v: expected unique column names"),
+        ("dlt.table(dlt.expect('e', 'id > 1')(lambda: dlt.read('v').select('n')), name='t')", "id is ambiguous"),
+    ],
+)
+def test_sql_does_not_read_the_first_of_two_columns_with_one_name(cli, pipeline, definition, message):
+    cli.write("p.py", REPEATED_NAMES + definition)
+    assert message in pipeline("p.py", code=1).stderr
+
+
+STREAMED_STRUCTS = """
+import dlt
+
+@dlt.table
+def places():
+    return dlt.read_stream("homes").unionByName(dlt.read_stream("shops"))
+"""
+
+
+def test_streams_are_united_by_the_names_of_their_fields(cli, pipeline):
+    cli.run("sql", "CREATE TABLE homes AS SELECT named_struct('city', 'Goa', 'street', 'Elm') AS at")
+    cli.run("sql", "CREATE TABLE shops AS SELECT named_struct('street', 'Oak', 'city', 'Agra') AS at")
+    cli.write("p.py", STREAMED_STRUCTS)
+    pipeline("p.py")
+    assert rows(cli, "SELECT at.city, at.street FROM places ORDER BY 1") == [("Agra", "Oak"), ("Goa", "Elm")]
+
+
 GOLD = """
 import dlt
 
@@ -221,6 +304,9 @@ def test_a_backfill_and_a_stream_that_is_read_twice(cli, pipeline):
         ("return spark.range(1).select(F.udf(len)('id'))", "UNSUPPORTED]: p.py line 5: udf is not supported"),
         ("return spark.range(1).withColumn('f', F.input_file_name())", "p.py line 3: "),
         ("return dlt.read('t')", "p.py line 5: datasets read each other in a cycle: t -> t"),
+        ("return spark.range(1).crossJoin(spark.range(2)).select('id')", "p.py line 5: column id is ambiguous"),
+        ("return spark.range(1).crossJoin(spark.range(2))", "table t: expected unique column names, found id"),
+        ("return spark.range(1).unionByName(spark.sql('SELECT 1 id, 2 fee'))", "line 5: unionByName: expected fee"),
     ],
 )
 def test_what_cannot_be_translated_is_an_error_with_its_line(cli, pipeline, body, message):

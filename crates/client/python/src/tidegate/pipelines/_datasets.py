@@ -1,7 +1,7 @@
 """The datasets of a pipeline, each updated once and after those that it reads."""
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -9,7 +9,9 @@ from typing import NamedTuple
 from .. import Connection, TidegateError
 from .._statements import identifier, name_parts, qualified
 from ._failure import caller, defined_at
+from ._scope import require_unique
 from ._settings import Settings
+from ._steps import Output
 from ._warnings import Warnings
 
 Key = tuple[str, ...]
@@ -50,10 +52,11 @@ class Datasets:
     def __init__(self, connection: Connection, catalog: str, schema: str) -> None:
         self.connection = connection
         self.warnings = Warnings(connection)
-        self.settings = Settings(connection, self.warnings.print)
+        self.settings = Settings(connection)
         self.namespace = Namespace()
         self._all: dict[Key, _Dataset] = {}
         self._running: list[Key] = []
+        self._view_columns: dict[Key, dict[str, str]] = {}
         self._enter(Namespace(catalog, schema))
 
     def use(self, statement: str) -> None:
@@ -109,6 +112,20 @@ class Datasets:
     def is_streaming_view(self, name: str) -> bool:
         dataset = self._all.get(self._find(name))
         return dataset is not None and dataset.is_stream
+
+    def note_view_columns(self, view: str, columns: Sequence[Output]) -> None:
+        """Records the names of a DataFrame's temporary view, which may repeat, unlike those on the server."""
+        self._view_columns[self._view_key(view)] = {column.key: column.name for column in columns}
+
+    def view_columns(self, name: str) -> Mapping[str, str]:
+        """Returns the DataFrame's name for each column of a temporary view, or nothing for another relation."""
+        return self._view_columns.get(self._view_key(name), {})
+
+    def sql_relation(self, name: str) -> str:
+        """Like `relation`, for a statement that would read only the first of two columns with one name."""
+        relation = self.relation(name)
+        require_unique(list(self.view_columns(name).values()), f"view {name}")
+        return relation
 
     def relation(self, name: str) -> str:
         """The SQL name of a table or view, which is up to date if the pipeline defines it."""

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from .. import TidegateError
 from ._failure import unsupported
-from ._settings import Settings
+from ._settings import Settings, setting_text
 
 
 class Conf:
@@ -25,13 +25,15 @@ class Conf:
         raise TidegateError("INVALID_ARGUMENT", f"setting {key} is not defined", f"pass --conf {key}=VALUE")
 
     def set(self, key: str, value: object) -> None:
-        if key == "spark.sql.session.timeZone" and value not in ("UTC", "Etc/UTC", "GMT"):
-            raise unsupported(f"time zone {value}", "the session time zone is UTC; use from_utc_timestamp")
         self._settings.set(key, value)
-        self.store(key, str(value).lower() if isinstance(value, bool) else str(value))
+        self.store(key, setting_text(value))
 
     def store(self, key: str, value: str) -> None:
         self._values[key] = value
+
+    def forget(self, key: str) -> None:
+        self._values.pop(key, None)
+        self._settings.forget(key)
 
     def set_default(self, name: str, defaultValue: str, *presentation: object, **named: object) -> None:
         self._values.setdefault(name, defaultValue)

@@ -11,6 +11,7 @@ from . import _expressions, _types
 from ._datasets import Datasets
 from ._failure import unsupported
 from ._frame import DataFrame
+from ._scope import require_unique
 from ._session import Session
 
 Query = Callable[[], DataFrame]
@@ -77,6 +78,7 @@ class Definitions:
         def update(name: str, query: Query) -> None:
             frame = self._frame(name, query)
             self._create_view(name, *self._tested(name, frame, _constraints(query)))
+            self._datasets.note_view_columns(name, frame._step.visible)
             if frame.isStreaming:
                 self._datasets.mark_stream(name)
 
@@ -103,8 +105,10 @@ class Definitions:
         _table_options(options, allowed=set())
 
         def update(name: str, query: Query) -> None:
+            frame = self._frame(name, query)
+            require_unique(frame.columns, f"flow {name}")
             insert = f"INSERT INTO {'ONCE ' if once else ''}{qualified(target)} BY NAME"
-            self._connection.sql(f"CREATE FLOW {qualified(name)} AS {insert} {self._frame(name, query).to_sql()}")
+            self._connection.sql(f"CREATE FLOW {qualified(name)} AS {insert} {frame.to_sql()}")
 
         def decorator(query: Query) -> Query:
             self._datasets.add_flow(
@@ -124,7 +128,7 @@ class Definitions:
         clauses = repr([flow.get(clause) or None for clause in _OWN_CLAUSES])
 
         def update() -> None:
-            source = self._datasets.relation(flow["source"])
+            source = self._datasets.sql_relation(flow["source"])
             if predicate:
                 rows = source if flow.get("once") else f"STREAM({source})"
                 source = _statements.identifier(f"{flow['target']}_{flow.get('name') or 'source'}".replace(".", "_"))
@@ -144,7 +148,7 @@ class Definitions:
             if callable(flow["source"]):
                 self._apply_snapshots(**flow)
             else:
-                flow["source"] = Sql(self._datasets.relation(flow["source"]))
+                flow["source"] = Sql(self._datasets.sql_relation(flow["source"]))
                 self._datasets.declare(flow["target"])
                 self._connection.create_auto_cdc_from_snapshot_flow(**flow)
 
@@ -158,6 +162,7 @@ class Definitions:
         latest = self._connection.latest_snapshot_version(table)
         while (snapshot := source(latest)) is not None:
             frame, version = snapshot
+            require_unique(frame.columns, f"table {target}")
             before, latest = latest, version
             if before is not None and not _expressions.is_later(version, before):
                 message = f"table {target}: expected a snapshot version above {before}, found {version}"
@@ -173,6 +178,7 @@ class Definitions:
 
         def update(name: str, query: Query) -> None:
             frame = self._frame(name, query)
+            require_unique(frame.columns, f"table {name}")
             rows, constraints = self._tested(name, frame, _constraints(query))
             rules = {"constraints": constraints}
             create = _statements.create_dataset(kind(frame) or "MATERIALIZED VIEW", name, checked | rules)
@@ -199,7 +205,8 @@ class Definitions:
             return frame.to_sql(), constraints
         view = "_".join([*_statements.name_parts(self._datasets.table_name(name)), "input"])
         self._create_view(f"_{view}", frame.to_sql([own for rule in early for own in dropped[rule]]), early)
-        rows = f"SELECT {', '.join(map(_statements.identifier, frame.columns))} FROM {qualified(f'_{view}')}"
+        names = ", ".join(_statements.identifier(column.key) for column in frame._step.visible)
+        rows = f"SELECT {names} FROM {qualified(f'_{view}')}"
         return rows, [rule for rule in constraints if rule not in early]
 
     def _create_view(self, name: str, rows: str, constraints: list[Constraint]) -> None:

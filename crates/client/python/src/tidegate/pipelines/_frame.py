@@ -10,14 +10,14 @@ from sqlframe.base.column import Column
 from sqlglot import exp
 
 from .._statements import identifier
-from . import _expressions, _joins, _types
+from . import _by_name, _expressions, _joins, _types
 from ._datasets import Namespace
 from ._expressions import aliased
 from ._failure import unsupported
 from ._grouped import GroupedData
 from ._missing import NaFunctions, Subset
 from ._projection import Projection
-from ._scope import METADATA, ORIGIN, Scope, parsed, reference, spellings
+from ._scope import METADATA, ORIGIN, Scope, parsed, reference, require_unique, spellings, unambiguous
 from ._steps import Output, SortKey, Step, Text, Visibility, to_sql
 
 if TYPE_CHECKING:
@@ -43,21 +43,20 @@ class DataFrame:
     def __init__(self, session: "Session", step: Step) -> None:
         self.sparkSession = session
         self._step = step
-        self._warn = session.datasets.warnings.print
 
     def to_sql(self, restored: Sequence[str] = ()) -> str:
         """`restored` are dropped columns to add to the result."""
         step = self._step
         if restored:
             scope = self._scope(sees_dropped=True)
-            added = dict.fromkeys(column for name in restored for column in scope.named(name))
+            added = dict.fromkeys(column for name in restored for column in scope.named(name)[:1])
             step = step.then(scope.visible + [replace(column, visibility=Visibility.VISIBLE) for column in added])
         return to_sql(step, self.sparkSession.relation)
 
     def dropped_among(self, names: Sequence[str]) -> list[str]:
         """Those of the columns that only an earlier step has."""
         scope = self._scope(sees_dropped=True)
-        return [name for name in names if any(not column.is_visible for column in scope.named(name))]
+        return [name for name in names if (column := unambiguous(scope.named(name))) and not column.is_visible]
 
     @property
     def columns(self) -> list[str]:
@@ -137,6 +136,7 @@ class DataFrame:
         return self.withColumns({colName: col})
 
     def withColumns(self, colsMap: Mapping[str, Any]) -> "DataFrame":
+        require_unique(list(colsMap), "withColumns")
         scope = self._scope()
         new = {
             name.lower(): Output(name, scope.text(aliased(column, name).expression)) for name, column in colsMap.items()
@@ -167,7 +167,9 @@ class DataFrame:
         for node in (parsed(column) for column in cols if not isinstance(column, str)):
             # A column of another DataFrame does not mean the one of its name.
             if isinstance(node, exp.Column) and (ORIGIN not in node.meta or scope.same_as(node.meta[ORIGIN])):
-                column, fields = scope.find(node)
+                found, fields = scope.candidates(node)
+                # As in Spark, a DataFrame's column means the left one if both sides of a self-join have it.
+                column = unambiguous(found[:1] if ORIGIN in node.meta else found)
                 dropped += [column] if column and not fields else []
         return self._project([column for column in scope.visible if column not in dropped])
 
@@ -250,7 +252,7 @@ class DataFrame:
 
     def join(self, other: "DataFrame", on: Any = None, how: str | None = None) -> "DataFrame":
         conditions = [] if on is None else _listed([on])
-        return self._next(_joins.join(self._step, other._step, conditions, how or "inner", self._warn))
+        return self._next(_joins.join(self._step, other._step, conditions, how or "inner"))
 
     def crossJoin(self, other: "DataFrame") -> "DataFrame":
         return self.join(other)
@@ -261,7 +263,7 @@ class DataFrame:
     unionAll = union
 
     def unionByName(self, other: "DataFrame", allowMissingColumns: bool = False) -> "DataFrame":
-        return self._next(_joins.union_by_name(self._step, other._step, allowMissingColumns, self._warn))
+        return self._next(_by_name.union(self, other, allowMissingColumns))
 
     def intersect(self, other: "DataFrame") -> "DataFrame":
         return self._combined("INTERSECT", other)
@@ -286,6 +288,7 @@ class DataFrame:
 
     def createOrReplaceTempView(self, name: str) -> None:
         self.sparkSession.create_view(name, self.to_sql())
+        self.sparkSession.datasets.note_view_columns(name, self._step.visible)
 
     def collect(self) -> list[Any]:
         return self.sparkSession.rows(self.to_sql())
@@ -335,7 +338,7 @@ class DataFrame:
         return DataFrame(self.sparkSession, step)
 
     def _scope(self, sees_dropped: bool = False) -> Scope:
-        return Scope(self._step.passed(), self._warn, sees_dropped)
+        return Scope(self._step.passed(), sees_dropped)
 
     def _project(self, outputs: list[Output]) -> "DataFrame":
         return self._next(self._step.then(outputs))
@@ -369,6 +372,7 @@ class DataFrame:
         resolved = [column.source for column in found if column.source and column.is_visible and not fields]
         if not (columns := self._named(name) or resolved):
             raise ValueError(f"unknown column {name}; available columns: {', '.join(self.columns)}")
+        unambiguous(columns)
         return columns
 
     def _by_position(self, cols: Sequence[Any]) -> list[Any]:
@@ -385,7 +389,7 @@ class DataFrame:
         """A filter or a sort can also read dropped columns, and further aggregates of the step before it."""
         root = exp.Paren(this=node.unalias().copy())
         if self._step.is_aggregate:
-            grouped = Scope(self._step.inputs[0].passed(), self._warn)
+            grouped = Scope(self._step.inputs[0].passed())
             for call in list(_expressions.aggregates(root)):
                 call.replace(reference(self._step.add_hidden(grouped.text(call)), "aggregate").expression)
         return self._scope(sees_dropped=True).text(root.this)

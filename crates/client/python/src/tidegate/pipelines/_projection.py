@@ -21,7 +21,7 @@ class Projection:
         self._session = session
         self._step = step
         self._is_aggregate = is_aggregate
-        self._scope = Scope(step.passed(), session.datasets.warnings.print)
+        self._scope = Scope(step.passed())
 
     def outputs(self, columns: Iterable[Any]) -> list[Output]:
         return [output for column in columns for output in self._expanded(parsed(column))]

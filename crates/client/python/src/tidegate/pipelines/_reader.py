@@ -8,7 +8,6 @@ from .._statements import identifier, literal, name_parts
 from . import _types
 from ._failure import unsupported
 from ._frame import DataFrame, Source
-from ._settings import FILE_RULES
 
 if TYPE_CHECKING:
     from ._session import Session
@@ -50,7 +49,8 @@ class Reader:
             _take(options, "skipChangeCommits")
         relation = table_relation(name, options, self._is_stream)
         is_stream = self._is_stream or is_streaming_view
-        return self._spark.frame(Source(relation, is_stream, datasets.namespace, table=name_parts(tableName)[-1]))
+        source = Source(relation, is_stream, datasets.namespace, table=name_parts(tableName)[-1])
+        return self._spark.frame(source, renamed=datasets.view_columns(tableName))
 
     def load(
         self, path: str | None = None, format: str | None = None, schema: Any = None, **options: object
@@ -70,7 +70,7 @@ class Reader:
             settings["rescuedDataColumn"] = "_rescued_data"
         relation = ("STREAM " if self._is_stream else "") + file_relation(location, kind, settings)
         # The setting that gives this column to SQL files holds for the whole session.
-        has_spark_rules = self._spark.datasets.settings.current[FILE_RULES] == "spark"
+        has_spark_rules = self._spark.datasets.settings.file_rules() == "spark"
         is_rescuing_stream = has_spark_rules and self._is_stream and not _has(settings, "schema")
         hidden = None if is_rescuing_stream or _has(settings, "rescuedDataColumn") else "_rescued_data"
         return self._spark.frame(Source(relation, self._is_stream, is_files=True), hidden)

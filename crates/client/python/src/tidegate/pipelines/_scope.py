@@ -1,13 +1,15 @@
 """Finds the columns that an expression reads: `df.name` by its identity, and `col("name")` by its name."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Sequence
 from typing import Any
 
 from sqlframe.base import functions
 from sqlframe.base.column import Column
 from sqlglot import exp
 
+from .. import TidegateError
 from . import _expressions
 from ._steps import LEFT, Output, Text, Visibility
 
@@ -45,20 +47,35 @@ def spellings(name: str) -> set[str]:
     return {name.lower(), generated_name(name).lower(), name.lower().replace("count(1)", "count(*)")}
 
 
+def unambiguous(columns: Sequence[Output]) -> Output | None:
+    """Returns the column that a name means, if any. As in Spark, a column that was selected twice is still one."""
+    if len({column.identity() for column in columns}) > 1:
+        hint = "qualify it with the alias of its DataFrame, or rename or drop the others"
+        message = f"column {columns[0].name} is ambiguous: expected one column, found {len(columns)}"
+        raise TidegateError("INVALID_EXPRESSION", message, hint)
+    return next(iter(columns), None)
+
+
+def require_unique(names: Sequence[str], subject: str) -> None:
+    """Fails if two of the names are equal, ignoring case."""
+    counts = Counter(name.lower() for name in names)
+    if repeated := [name for name, count in counts.items() if count > 1]:
+        message = f"{subject}: expected unique column names, found {', '.join(repeated)} more than once"
+        raise TidegateError("INVALID_EXPRESSION", message, "rename or drop one of the columns")
+
+
 class Scope:
     """The input columns of a new step, as that step would pass them on."""
 
-    def __init__(self, columns: Sequence[Output], warn: Callable[[str], None], sees_dropped: bool = False) -> None:
+    def __init__(self, columns: Sequence[Output], sees_dropped: bool = False) -> None:
         self._columns = [column for column in columns if sees_dropped or column.visibility is not Visibility.DROPPED]
-        self._warn = warn
         self.visible = [column for column in columns if column.is_visible]
 
     def named(self, name: str, qualifier: str | None = None) -> list[Output]:
-        """The visible columns of this name, or else the hidden one that was visible last."""
+        """The visible columns of this name, or else the hidden ones that were visible last."""
         names = spellings(name)
         found = [column for column in self._columns if column.name.lower() in names]
-        found = [column for column in found if qualifier in (None, column.qualifier)]
-        return [column for column in found if column.is_visible] or found[:1]
+        return _last_visible([column for column in found if qualifier in (None, column.qualifier)])
 
     def same_as(self, origin: Output) -> list[Output]:
         """The columns that pass on a column of an earlier DataFrame, or else the one that it passes on itself."""
@@ -72,7 +89,7 @@ class Scope:
                     if reader.side:
                         joined.append(column)
             if found := joined or inherited:
-                return [column for column in found if column.is_visible] or found[:1]
+                return _last_visible(found)
         return []
 
     def candidates(self, node: Any) -> tuple[list[Output], list[str]]:
@@ -82,19 +99,14 @@ class Scope:
             return found, rest
         if rest and (found := self.named(rest[0], first.lower())):
             return found, rest[1:]
-        if found := self.named(first):
-            return found, rest
-        # Unlike Spark, an alias also qualifies the columns that were computed after it.
-        is_alias = any(step.qualifier == first.lower() for column in self._columns for step in column.lineage())
-        return (self.named(rest[0], "") if rest and is_alias else []), rest[1:]
+        return self.named(first), rest
 
     def find(self, node: Any) -> tuple[Output | None, list[str]]:
         found, fields = self.candidates(node)
         if len(found) > 1 and found[0].side != found[-1].side and _is_compared_with_itself(node):
-            return found[-1 if node.arg_key == "expression" else 0], fields
-        if len(found) > 1:
-            self._warn(f"warning: column {found[0].name} is ambiguous, so the first is used; qualify it with an alias")
-        return next(iter(found), None), fields
+            side = found[-1 if node.arg_key == "expression" else 0].side
+            found = [column for column in found if column.side == side]
+        return unambiguous(found), fields
 
     def starred(self, node: Any) -> list[Output]:
         """The columns of `*`, `alias.*` or `df["*"]`. There are none for the star of a struct."""
@@ -137,6 +149,12 @@ class Scope:
                 is_listed = argument.index is not None and not isinstance(argument.parent, exp.Bracket)
                 if is_listed and (columns := self.starred(node)):
                     argument.replace([reference(column.source or column).expression for column in columns])
+
+
+def _last_visible(columns: list[Output]) -> list[Output]:
+    """Returns the visible columns, or else those that the same step hid as the first."""
+    visible = [column for column in columns if column.is_visible]
+    return visible or [column for column in columns if column.hidden_steps() == columns[0].hidden_steps()]
 
 
 def _is_compared_with_itself(node: Any) -> bool:

@@ -91,6 +91,8 @@ class Session(StandaloneSession):
         if setting := _script.setting(statement):
             self.conf.store(*setting)
             self.datasets.settings.note(*setting)
+        elif reset := re.fullmatch(r"\s*RESET\s+`?([^\s`]+)`?", statement, re.IGNORECASE):
+            self.conf.forget(reset[1])
 
     def is_stream(self, query: str) -> bool:
         return _script.reads_stream(query) or any(map(self.datasets.is_streaming_view, _script.tables(query)))
@@ -118,13 +120,15 @@ class Session(StandaloneSession):
                     kind.set("this", exp.DataType.Type.TIMESTAMPTZ)
         return self._frame_of(Source(f"({_expressions.sql(frame.expression)})", False), frame.expression.named_selects)
 
-    def frame(self, source: Source, hidden: str | None = None) -> DataFrame:
-        """All columns of a relation, except `hidden`."""
+    def frame(self, source: Source, hidden: str | None = None, renamed: Mapping[str, str] | None = None) -> DataFrame:
+        """All columns of a relation, except `hidden`. `renamed` has the names that they take in the DataFrame."""
         names = [name for name, _ in self.describe(f"SELECT * FROM {source.relation}")]
-        return self._frame_of(source, [name for name in names if name != hidden])
+        return self._frame_of(source, [name for name in names if name != hidden], renamed)
 
-    def _frame_of(self, source: Source, names: list[str]) -> DataFrame:
-        columns = [Output(name, Text(identifier(name)), qualifier=source.table.lower()) for name in names]
+    def _frame_of(self, source: Source, names: list[str], renamed: Mapping[str, str] | None = None) -> DataFrame:
+        renamed = renamed or {}
+        qualifier = source.table.lower()
+        columns = [Output(renamed.get(name, name), Text(identifier(name)), qualifier=qualifier) for name in names]
         if source.is_files:
             columns.append(Output(METADATA, Text(METADATA), visibility=Visibility.IMPLICIT))
         step = Step(columns, source=f"__source_{len(self.sources)}", is_stream=source.is_stream)
@@ -146,7 +150,7 @@ class Session(StandaloneSession):
 
     def _update_inputs(self, statement: str) -> None:
         for name in _script.tables(statement):
-            self.datasets.relation(name)
+            self.datasets.sql_relation(name)
 
     def _table_exists(self, tableName: str) -> bool:
         name = self.datasets.table_name(tableName).lower()

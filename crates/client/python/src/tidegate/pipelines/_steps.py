@@ -77,6 +77,15 @@ class Output:
             yield column
             column = column.source
 
+    def identity(self) -> tuple["Output", tuple[str, ...]]:
+        """Returns the column that computed its values, and the sides of the joins that they have passed."""
+        lineage = list(self.lineage())
+        return lineage[-1], tuple(column.side for column in lineage if column.side)
+
+    def hidden_steps(self) -> int | None:
+        """Returns the number of steps since the column was last visible, or None if it never was."""
+        return next((steps for steps, column in enumerate(self.lineage()) if column.is_visible), None)
+
     def passed(self, side: str | None = None) -> "Output":
         """The same column in the next step."""
         sql = f"{side}.{identifier(self.key)}" if side else identifier(self.key)

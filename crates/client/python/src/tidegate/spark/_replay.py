@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from .._connection import Connection
 from .._errors import TidegateError
@@ -47,7 +48,7 @@ def _report_mismatch(lake: Connection, options: Options, write: WriteId, committ
         hint = f"write the missing rows with a new {identity}, or set on_replay_mismatch to warn to skip the replay"
         raise TidegateError("BATCH_CONTENT_MISMATCH", message, hint)
     _log.warning("REPLAY_MISMATCH: %s", message)
-    report = {"batch_id": write.batch_id, "committed_rows": committed, "replayed_rows": replayed}
+    report: dict[str, Any] = {"batch_id": write.batch_id, "committed_rows": committed, "replayed_rows": replayed}
     lake._cluster.call("TableService", "ReportReplayMismatch", table=options.table, **report)
 
 
