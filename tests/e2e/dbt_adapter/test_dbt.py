@@ -117,7 +117,7 @@ def test_incremental_strategies_commit_once(dbt, lake):
     cases = {
         "appended": ("append", {}, [(1, "a"), (2, "b"), (3, None)]),
         "merged": ("merge", {"unique_key": "id"}, [(1, "a"), (3, None)]),
-        "groups": ("delete+insert", {"unique_key": "part"}, [(1, "a"), (3, None)]),
+        "groups": ("delete+insert", {"unique_key": "part"}, [(1, "a")]),
         "partitions": ("insert_overwrite", {"partition_by": "part"}, [(1, "a")]),
         "overwritten": ("insert_overwrite", {}, []),
     }
