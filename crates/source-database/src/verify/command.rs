@@ -1,6 +1,6 @@
 //! Verifies a pipeline on request. The stored state of each source table decides whether it is compared.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::Serialize;

@@ -57,7 +57,7 @@ impl Kafka {
             ));
         }
         if readable.is_empty() {
-            Schemas::new(&self.host, &self.spec)?.check().await?;
+            Schemas::new(&self.spec)?.check().await?;
         }
         Ok(inventory)
     }

@@ -181,7 +181,7 @@ impl KafkaReader {
             client: settings.prefetching(prefetch_bytes).connect()?,
             _prefetch: prefetch,
             host: host.clone(),
-            encoder: Encoder::new(spec.format, Schemas::new(host, kafka)?),
+            encoder: Encoder::new(spec.format, Schemas::new(kafka)?),
             max_events: spec.trigger.max_events.get(),
             format: spec.format,
             is_paced: spec.trigger.is_paced(),

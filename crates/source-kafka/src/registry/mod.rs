@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use serde::de::IgnoredAny;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::AvroSchema;
-use tidegate_stream::host::Host;
 use tokio::runtime::Handle;
 
 use crate::protobuf::ProtobufSchema;
@@ -82,13 +81,12 @@ enum Server {
 
 /// The schemas of a source. Without a registry, it has none.
 pub(crate) struct Schemas {
-    host: Host,
     server: Option<Server>,
     known: BTreeMap<SchemaId, Schema>,
 }
 
 impl Schemas {
-    pub(crate) fn new(host: &Host, spec: &KafkaSpec) -> Result<Self> {
+    pub(crate) fn new(spec: &KafkaSpec) -> Result<Self> {
         let connect = |registry: &RegistrySpec| match &registry.glue {
             Some(glue) => GlueRegistry::new(glue.region.as_deref().or(spec.aws_region.as_deref()))
                 .map(Server::Glue),
@@ -96,7 +94,6 @@ impl Schemas {
         };
         let server = spec.schema_registry.as_ref().map(connect).transpose();
         Ok(Self {
-            host: host.clone(),
             server: server.map_err(|e| e.context("schema_registry"))?,
             known: BTreeMap::new(),
         })
