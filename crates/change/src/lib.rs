@@ -33,6 +33,7 @@ pub mod mutants;
 pub mod outcome;
 pub mod pipeline;
 pub mod position;
+pub mod quoting;
 pub mod row_digest;
 mod secret;
 pub mod sequence;

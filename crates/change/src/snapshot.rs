@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::history::typed_value;
-use crate::spec::TableMode;
+use crate::spec::{Dialect, TableMode};
 use crate::{Code, Digest, Error, Result, TableSpec, json, types};
 
 /// Marks a batch as a complete snapshot. Values are text, as on the command line; a struct is a JSON object.
@@ -24,6 +24,9 @@ pub struct Snapshot {
     /// For `mode: snapshot`: a SQL condition. The snapshot replaces only the rows for which it holds (R-P8).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scope: Option<String>,
+    /// The dialect of `scope`, which the coordinator sets. Without it, the scope is in the legacy dialect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scope_dialect: Option<Dialect>,
 }
 
 impl Snapshot {

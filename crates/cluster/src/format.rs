@@ -103,13 +103,7 @@ pub struct Feature {
 }
 
 impl Feature {
-    /// An older node cannot read a spec with a revision.
-    pub const SPEC_REVISIONS: Self = Self {
-        name: "revisions of table specs",
-        protocol: 12,
-    };
-
-    /// An older node would evaluate a condition in the legacy dialect.
+    /// An older node knows only the legacy dialect for a snapshot's scope, and as the default of a pipeline.
     pub const SPARK_CONDITIONS: Self = Self {
         name: "conditions in Spark's dialect",
         protocol: 12,

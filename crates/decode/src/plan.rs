@@ -158,7 +158,7 @@ impl DecodePlan {
             envelope,
             unnamed: UnnamedField::of(table),
             absent: table.absent_fields,
-            unrepresentable: table.on_unrepresentable,
+            unrepresentable: table.on_unrepresentable(),
             change: ChangeFormat::new(spec),
             tabular: Tabular::new(spec)?,
             placeholder: Placeholder::new(source.unavailable_value.as_deref()),

@@ -125,7 +125,11 @@ impl TableDefinition {
             }
             _ => {}
         }
-        if snapshot.domains.get(SPEC_DOMAIN) != Some(&self.spec.configuration) {
+        // A spec of an earlier revision is rewritten only when its settings change.
+        let read = |text: &str| serde_json::from_str::<ResolvedSpec>(text).ok();
+        let wanted = &self.spec.configuration;
+        let is_current = |stored: &String| stored == wanted || read(stored) == read(wanted);
+        if !snapshot.domains.get(SPEC_DOMAIN).is_some_and(is_current) {
             actions.push(Action::Domain(self.spec.clone()));
         }
         actions

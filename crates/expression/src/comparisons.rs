@@ -7,9 +7,11 @@ use datafusion_sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value}
 use tidegate_change::Result;
 use tidegate_change::spec::Dialect;
 
-use crate::{names, parse};
+use crate::Compiled;
+use crate::parse::{self, Parsed};
+use crate::spark::AnsiMode;
 
-/// The comparisons of a condition in the legacy dialect.
+/// The comparisons of a condition in Spark's dialect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparisons {
     /// The columns and the strings that it compares with `=`, `<>` or `IN`.
@@ -30,7 +32,8 @@ impl Comparisons {
             is_lookup: true,
             ..Self::default()
         };
-        let mut pending = vec![parse::parse(Dialect::Legacy, sql)?.tree];
+        let Parsed { tree, operators } = parse::parse(Dialect::Spark, sql)?;
+        let mut pending = vec![tree];
         while let Some(expression) = pending.pop() {
             match expression {
                 Expr::Nested(inner) => pending.push(*inner),
@@ -46,12 +49,15 @@ impl Comparisons {
                     found.is_lookup = false;
                     pending.push(*expr);
                 }
-                mut term => {
-                    let used = names::resolve(Dialect::Legacy, sql, &mut term, schema)?;
-                    if !found.add_comparison(&term) {
+                term => {
+                    let tree = term.clone();
+                    let parsed = Parsed { tree, operators };
+                    let compiled =
+                        Compiled::from_parsed(Dialect::Spark, AnsiMode::On, sql, parsed, schema)?;
+                    let column = compiled.columns().next();
+                    if !column.is_some_and(|column| found.add_comparison(column, &term)) {
                         found.is_lookup = false;
-                        let names = used.into_iter().map(|at| schema.field(at).name().clone());
-                        found.computed.extend(names);
+                        found.computed.extend(compiled.columns().map(str::to_owned));
                     }
                 }
             }
@@ -59,8 +65,8 @@ impl Comparisons {
         Ok(found)
     }
 
-    /// Returns false unless the term compares a column with literals.
-    fn add_comparison(&mut self, term: &Expr) -> bool {
+    /// Returns false unless the term compares its column, which has this name, with literals.
+    fn add_comparison(&mut self, name: &str, term: &Expr) -> bool {
         let (column, operands, is_equality): (&Expr, &[Expr], bool) = match term {
             Expr::BinaryOp {
                 left,
@@ -86,10 +92,7 @@ impl Comparisons {
             Expr::IsNull(column) | Expr::IsNotNull(column) => (&**column, &[][..], false),
             _ => return false,
         };
-        let Expr::Identifier(column) = column else {
-            return false;
-        };
-        if !operands.iter().all(is_literal) {
+        if !matches!(column, Expr::Identifier(_)) || !operands.iter().all(is_literal) {
             return false;
         }
         self.is_lookup &= is_equality;
@@ -97,7 +100,7 @@ impl Comparisons {
             if let Expr::Value(literal) = operand
                 && let Value::SingleQuotedString(text) = &literal.value
             {
-                self.strings.insert((column.value.clone(), text.clone()));
+                self.strings.insert((name.to_owned(), text.clone()));
             }
         }
         true
@@ -127,7 +130,7 @@ mod tests {
 
     #[test]
     fn only_equalities_make_a_lookup() {
-        let lookup = analyzed("('a' = EMAIL OR email IN ('b')) AND name = -1");
+        let lookup = analyzed(r#"('a' = EMAIL OR `email` IN ("b")) AND name = -1"#);
         assert!(lookup.is_lookup);
         assert_eq!(
             lookup.strings,

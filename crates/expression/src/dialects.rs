@@ -1,37 +1,42 @@
-//! Conditions whose author named no dialect, so that they may be written in either.
+//! The two dialects of conditions, which differ most dangerously in double quotes.
 //!
-//! A client marks such a table with the property `dialect.assumed`. In its conditions a double-quoted name of a column
-//! means that column, and text that Spark's dialect rejects is read in the legacy one. Until the client sets
-//! `dialect.confirmed`, a batch also warns where the two dialects disagree.
+//! `"email" <> ''` compares a column in the legacy dialect. In Spark's it compares two strings, and holds for every row.
+//! A condition whose author named no dialect is therefore refused if a double-quoted string is evidently a name.
+//!
+//! Stored tables may have the property `dialect.assumed`. In their conditions a double-quoted name of a column means that
+//! column, and text that Spark's dialect rejects is read in the legacy one.
 
-use arrow::array::RecordBatch;
-use arrow::buffer::BooleanBuffer;
+use std::ops::ControlFlow;
+
 use arrow::datatypes::Schema;
-use datafusion_common::tree_node::TreeNode;
-use datafusion_expr::Operator;
-use datafusion_physical_expr::ScalarFunctionExpr;
-use datafusion_physical_expr::expressions::BinaryExpr;
+use datafusion_sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, visit_expressions};
 use datafusion_sql::sqlparser::tokenizer::{Token, Tokenizer};
 use tidegate_change::spec::Dialect;
-use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
+use tidegate_change::{Result, TableSpec};
 
-use crate::Compiled;
 use crate::spark::AnsiMode;
 use crate::spark::syntax::Databricks;
+use crate::{Compiled, parse};
 
 const ASSUMED: &str = "dialect.assumed";
-/// The value of [`ASSUMED`] on a table that applied batches before it had the property.
-const LATE: &str = "late";
-const CONFIRMED: &str = "dialect.confirmed";
+
+/// Compiles the condition of a read, an erasure or a snapshot, which is in Spark's dialect.
+///
+/// # Errors
+/// Those of [`Compiled::condition_in`], and `INVALID_EXPRESSION` for a name in double quotes.
+pub fn row_condition(sql: &str, schema: &Schema) -> Result<Compiled> {
+    refuse_quoted_names(sql, |name| schema.column_with_name(name).is_some())?;
+    Compiled::condition_in(Dialect::Spark, sql, schema)
+}
 
 /// Compiles the delete or truncate condition of a spec.
 ///
 /// # Errors
 /// Those of [`Compiled::condition_in`] in the spec's dialect.
 pub fn spec_condition(spec: &TableSpec, sql: &str, schema: &Schema) -> Result<Compiled> {
-    if spec.dialect == Dialect::Legacy || !is_assumed(spec) {
+    if spec.dialect() == Dialect::Legacy || !is_assumed(spec) {
         return Compiled::new_with(
-            spec.dialect,
+            spec.dialect(),
             AnsiMode::of(spec),
             sql,
             &*spec.sql_schema(schema)?,
@@ -44,105 +49,73 @@ pub(crate) fn is_assumed(spec: &TableSpec) -> bool {
     spec.properties.contains_key(ASSUMED)
 }
 
-/// A condition that may not mean what its author intended.
-#[derive(Debug)]
-pub struct Ambiguity {
-    warning: Warning,
-    /// The condition in both dialects, if only the events show whether they differ.
-    readings: Option<[Compiled; 2]>,
+/// Refuses a double-quoted string that equals a column's name, or that is compared with no column at all. The second
+/// rule finds misspelled names, and those of columns that are not known yet.
+pub(crate) fn refuse_quoted_names(sql: &str, is_column: impl Fn(&str) -> bool) -> Result<()> {
+    // The compiler reports invalid text.
+    let tokens = Tokenizer::new(&Databricks, sql).tokenize();
+    let mut previous = &Token::EOF;
+    let mut strings = Vec::new();
+    for token in tokens.iter().flatten() {
+        let is_raw =
+            matches!(previous, Token::Word(prefix) if prefix.value.eq_ignore_ascii_case("r"));
+        if let (Token::DoubleQuotedString(text), false) = (token, is_raw) {
+            strings.push(text.clone());
+        }
+        previous = token;
+    }
+    if strings.is_empty() {
+        return Ok(());
+    }
+
+    let column = strings.into_iter().find(|text| is_column(text));
+    let Some(name) = column.or_else(|| name_in_constant_term(sql)) else {
+        return Ok(());
+    };
+    let hint = format!(
+        "quote a column with backticks, as in `{}`, and a string with single quotes",
+        name.replace('`', "``")
+    );
+    Err(parse::invalid(sql, &format!("\"{name}\" is a string, not a column")).with_hint(hint))
 }
 
-impl Ambiguity {
-    /// The ambiguities of a spec's conditions. There are none unless its dialect is assumed and unconfirmed.
-    ///
-    /// # Errors
-    /// `INTERNAL` if an expression cannot be inspected.
-    pub fn of(spec: &TableSpec, schema: &Schema) -> Result<Vec<Self>> {
-        let mut found = Vec::new();
-        if !is_assumed(spec) || spec.properties.contains_key(CONFIRMED) {
-            return Ok(found);
-        }
-        for (setting, sql) in [
-            ("apply_as_deletes", &spec.apply_as_deletes),
-            ("apply_as_truncates", &spec.apply_as_truncates),
-        ] {
-            if let Some(sql) = sql {
-                found.extend(Self::of_condition(spec, setting, sql, schema)?);
+/// The first double-quoted text of an operand of `AND`, `OR` or `NOT` that has no other name.
+fn name_in_constant_term(sql: &str) -> Option<String> {
+    // The legacy grammar keeps the two kinds of quotes apart.
+    let mut pending = vec![parse::parse(Dialect::Legacy, sql).ok()?.tree];
+    while let Some(expression) = pending.pop() {
+        match expression {
+            Expr::Nested(inner)
+            | Expr::UnaryOp {
+                op: UnaryOperator::Not,
+                expr: inner,
+            } => pending.push(*inner),
+            Expr::BinaryOp {
+                left,
+                op: BinaryOperator::And | BinaryOperator::Or,
+                right,
+            } => pending.extend([*right, *left]),
+            term => {
+                let mut first = None;
+                let search = visit_expressions(&term, |part| {
+                    let name = match part {
+                        Expr::Identifier(name) => Some(name),
+                        Expr::CompoundIdentifier(path) => path.first(),
+                        _ => None,
+                    };
+                    if name.is_some_and(|name| name.quote_style != Some('"')) {
+                        return ControlFlow::Break(());
+                    }
+                    first = first.take().or(name.map(|name| name.value.clone()));
+                    ControlFlow::Continue(())
+                });
+                if search.is_continue() && first.is_some() {
+                    return first;
+                }
             }
         }
-        Ok(found)
     }
-
-    /// The warning for a batch of events, if they are affected. `position` describes a row.
-    ///
-    /// # Errors
-    /// Those of [`Compiled::verdicts`].
-    pub fn check(
-        &self,
-        events: &RecordBatch,
-        position: impl Fn(usize) -> String,
-    ) -> Result<Option<Warning>> {
-        let warning = self.warning.clone();
-        let count = events.num_rows() as u64;
-        let Some([spark, legacy]) = &self.readings else {
-            return Ok((count > 0).then(|| warning.times(count)));
-        };
-        let differing = match (spark.predicate(events), legacy.predicate(events)) {
-            (Ok(spark), Ok(legacy)) => spark.values() ^ legacy.values(),
-            (Err(_), Err(_)) => {
-                let (spark, legacy) = (outcomes(spark, events)?, outcomes(legacy, events)?);
-                let pairs = spark.iter().zip(&legacy);
-                pairs.map(|(a, b)| a != b).collect::<BooleanBuffer>()
-            }
-            // Finding the rows that only one dialect fails on can take two evaluations for each.
-            _ => return Ok(Some(warning)),
-        };
-        let count = differing.count_set_bits() as u64;
-        let first = differing.set_indices().next();
-        Ok(first.map(|row| warning.at(position(row)).times(count)))
-    }
-
-    fn of_condition(
-        spec: &TableSpec,
-        setting: &str,
-        sql: &str,
-        schema: &Schema,
-    ) -> Result<Option<Self>> {
-        // A condition that compiles in only one dialect has only one meaning.
-        let Ok(spark) = in_spark(sql, schema) else {
-            return Ok(None);
-        };
-        let legacy = Compiled::condition(sql, schema).ok();
-        let (used, other) = match spec.dialect {
-            Dialect::Spark => ("spark", "legacy"),
-            Dialect::Legacy => ("legacy", "spark"),
-        };
-        let ambiguity = |problem: &str, readings| {
-            let message = format!(
-                "{setting} {problem}; the table uses dialect {used}: pass dialect=\"{used}\" to the flow to confirm \
-                 its rows, or reload it with dialect=\"{other}\""
-            );
-            let warning = Warning::new(WarningCode::AmbiguousDialect, message);
-            Ok(Some(Self { warning, readings }))
-        };
-        let is_late = spec.properties.get(ASSUMED).is_some_and(|own| own == LATE);
-        if spec.dialect == Dialect::Spark && is_late && quote_columns(sql, schema).is_some() {
-            let problem = "has a double-quoted column name, which earlier batches read as a string";
-            return ambiguity(problem, None);
-        }
-        if spark.columns().next().is_none() && sql.contains(['"', '\'']) {
-            return ambiguity("reads no column, because its quoted text is a string", None);
-        }
-        let Some(legacy) = legacy else {
-            return Ok(None);
-        };
-        if divides_or_indexes(&legacy)? {
-            let problem = "divides integers or indexes an array, which the dialects do differently";
-            return ambiguity(problem, None);
-        }
-        let problem = "has different results in the dialects spark and legacy";
-        ambiguity(problem, Some([spark, legacy]))
-    }
+    None
 }
 
 fn in_spark(sql: &str, schema: &Schema) -> Result<Compiled> {
@@ -176,38 +149,13 @@ pub(crate) fn quote_columns(sql: &str, schema: &Schema) -> Option<String> {
     is_changed.then_some(text)
 }
 
-/// Whether a legacy expression truncates a quotient or counts elements from 1.
-fn divides_or_indexes(legacy: &Compiled) -> Result<bool> {
-    let (physical, schema) = legacy.physical();
-    let found = physical.exists(|node| {
-        if let Some(binary) = node.downcast_ref::<BinaryExpr>() {
-            return Ok(*binary.op() == Operator::Divide && node.data_type(schema)?.is_integer());
-        }
-        let call = node.downcast_ref::<ScalarFunctionExpr>();
-        Ok(call.is_some_and(|call| call.name() == "array_element"))
-    });
-    found.map_err(|e| Error::internal("failed to walk an expression").with_source(e))
-}
-
-/// Whether a condition holds for each row; None where it fails.
-fn outcomes(condition: &Compiled, events: &RecordBatch) -> Result<Vec<Option<bool>>> {
-    let verdicts = condition.verdicts(events)?;
-    let mut outcomes: Vec<_> = verdicts.holds.iter().collect();
-    for failed in verdicts.failed {
-        if let Some(outcome) = outcomes.get_mut(failed.row) {
-            *outcome = None;
-        }
-    }
-    Ok(outcomes)
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use arrow::array::{ArrayRef, Int64Array, ListArray, StringArray, StructArray};
+    use arrow::array::{ArrayRef, Int64Array, ListArray, RecordBatch, StringArray, StructArray};
     use arrow::datatypes::Int64Type;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -228,23 +176,22 @@ mod tests {
         RecordBatch::try_from_iter(columns).unwrap()
     }
 
-    /// The rows that a condition deletes, and its warnings.
-    fn run(dialect: &str, properties: &Value, sql: &str) -> (Vec<usize>, Vec<Warning>) {
+    fn rows(condition: &Compiled) -> Vec<usize> {
+        let holds = condition.verdicts(&events()).unwrap().holds;
+        holds.values().set_indices().collect()
+    }
+
+    /// The rows that the condition of a table with an assumed dialect deletes.
+    fn deleted(dialect: &str, sql: &str) -> Vec<usize> {
         let spec = json!({"name": "t", "keys": ["n"], "sequence_by": "n", "dialect": dialect,
-            "apply_as_deletes": sql, "properties": properties});
+            "apply_as_deletes": sql, "properties": {ASSUMED: "true"}});
         let spec = TableSpec::from_yaml(&spec.to_string()).unwrap();
         crate::check_conditions(&spec).unwrap();
-        let events = events();
-        let condition = spec_condition(&spec, sql, events.schema_ref()).unwrap();
-        let holds = condition.verdicts(&events).unwrap().holds;
-        let ambiguities = Ambiguity::of(&spec, events.schema_ref()).unwrap();
-        let check = |own: &Ambiguity| own.check(&events, |row| format!("row {row}")).unwrap();
-        let warnings = ambiguities.iter().filter_map(check).collect();
-        (holds.values().set_indices().collect(), warnings)
+        rows(&spec_condition(&spec, sql, events().schema_ref()).unwrap())
     }
 
     #[test]
-    fn conditions_with_one_meaning_do_not_warn() {
+    fn an_assumed_dialect_keeps_quoted_names_and_legacy_functions() {
         for (sql, rows) in [
             (r#""Op" = 'D'"#, vec![0]),
             (r#""Op" = "D""#, vec![0]),
@@ -258,49 +205,51 @@ mod tests {
             ("CAST(note AS INT) = 7", vec![1]),
             ("false", vec![]),
         ] {
-            let found = run("spark", &json!({ASSUMED: "true"}), sql);
-            assert_eq!(found, (rows, vec![]), "{sql}");
+            assert_eq!(deleted("spark", sql), rows, "{sql}");
         }
     }
 
     #[test]
-    fn differing_conditions_keep_the_dialect_and_warn_until_it_is_confirmed() {
+    fn a_stored_dialect_decides_where_the_two_differ() {
         for (sql, spark, legacy) in [
             ("n / 2 = 3", vec![0], vec![0, 1]),
-            (r#""n" / 2 = 9"#, vec![], vec![]),
             ("list[1] = 1", vec![1], vec![0]),
             ("substr(Op, 0, 1) = 'D'", vec![0], vec![]),
             ("concat(Op, note) = 'U'", vec![], vec![2]),
             (r"Op = '\u0044'", vec![0], vec![]),
         ] {
-            for (dialect, rows) in [("spark", spark), ("legacy", legacy)] {
-                let (found, warnings) = run(dialect, &json!({ASSUMED: "true"}), sql);
-                assert_eq!((&found, warnings.len()), (&rows, 1), "{dialect}: {sql}");
-                let confirmed = json!({ASSUMED: "true", CONFIRMED: "true"});
-                assert_eq!(run(dialect, &confirmed, sql), (rows, vec![]), "{sql}");
-            }
+            assert_eq!(deleted("spark", sql), spark, "{sql}");
+            assert_eq!(deleted("legacy", sql), legacy, "{sql}");
         }
     }
 
     #[test]
-    fn a_warning_names_the_first_differing_event() {
-        let (_, warnings) = run("spark", &json!({ASSUMED: "true"}), "concat(Op, note) = 'U'");
-        let position = warnings[0].position.as_deref();
-        assert_eq!((position, warnings[0].count), (Some("row 2"), 1));
+    fn a_row_condition_is_in_the_dialect_of_spark() {
+        for (sql, expected) in [
+            ("n / 2 = 3", vec![0]),
+            ("list[1] = 1", vec![1]),
+            (r#"`op` = "D" OR (NOT meta.Kind <> "U")"#, vec![0, 2]),
+            (r#"Op = 'Op' /* "n" */"#, vec![1]),
+            (r#"Op = r"Op""#, vec![1]),
+            ("TRUE", vec![0, 1, 2]),
+        ] {
+            let condition = row_condition(sql, events().schema_ref()).unwrap();
+            assert_eq!(rows(&condition), expected, "{sql}");
+        }
     }
 
     #[test]
-    fn a_name_that_is_or_was_read_as_a_string_warns() {
-        let sql = r#""Op" = 'D'"#;
-        assert_eq!(run("spark", &json!({}), sql), (vec![], vec![]));
-        assert_eq!(
-            run("legacy", &json!({ASSUMED: LATE}), sql),
-            (vec![0], vec![])
-        );
-        let (rows, warnings) = run("spark", &json!({ASSUMED: LATE}), sql);
-        assert_eq!(rows, [0]);
-        assert!(warnings[0].message.contains("earlier batches"));
-        let (_, warnings) = run("spark", &json!({ASSUMED: "true"}), r#""OP" = 'D'"#);
-        assert!(warnings[0].message.contains("reads no column"));
+    fn a_row_condition_refuses_a_name_in_double_quotes() {
+        for (sql, quoted) in [
+            (r#""note" <> ''"#, "`note`"),
+            (r#"Op <> "note""#, "`note`"),
+            (r#""a ""`b" = Op"#, "`a \"``b`"),
+            (r#""meta"."Kind" = 'D'"#, "`meta`"),
+            (r#""NOTE" <> ''"#, "`NOTE`"),
+            (r#"n = 6 OR NOT (lower("ntoe") = 'x')"#, "`ntoe`"),
+        ] {
+            let error = row_condition(sql, events().schema_ref()).unwrap_err();
+            assert!(error.hint().unwrap().contains(quoted), "{sql}: {error}");
+        }
     }
 }

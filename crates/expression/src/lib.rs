@@ -10,7 +10,7 @@
 //! - `overflow` has arithmetic fail where it would wrap.
 //!
 //! These steps are all of the legacy dialect. For Spark's, [`spark`] also supplies the syntax, the types and the
-//! functions; SQL statements use the same module. `dialects` handles conditions that may be written in either.
+//! functions; SQL statements use the same module. `dialects` chooses between them, and refuses text that confuses them.
 //!
 //! DataFusion then coerces types, folds constants and plans. Only the columns that the expression uses
 //! are planned, so that the width of a table costs nothing. Rules: R-D1 (a condition that is NULL is
@@ -33,7 +33,7 @@ mod type_words;
 pub use comparisons::Comparisons;
 pub use compiled::{Compiled, FailedRow, Verdicts};
 pub use datafusion_sql::sqlparser::{self, ast};
-pub use dialects::{Ambiguity, spec_condition};
+pub use dialects::{row_condition, spec_condition};
 pub use expansion::{expanded_size, inlined_size};
 pub use spec::check_conditions;
 pub use syntax_tree::SyntaxTree;

@@ -11,7 +11,8 @@ use crate::{Compiled, dialects};
 /// Checks the conditions of a spec, so that a table is not created that refuses every batch.
 ///
 /// Columns that the spec does not declare may come with the events, unless it declares all of a flat
-/// source: then an unknown name is refused like in every other field (R-CL1).
+/// source: then an unknown name is refused like in every other field (R-CL1). A spec that names no dialect must not have a
+/// column's name in double quotes.
 ///
 /// # Errors
 /// `INVALID_EXPRESSION` or `UNKNOWN_COLUMN`, naming the table and the field.
@@ -48,13 +49,17 @@ pub fn check_conditions(spec: &TableSpec) -> Result<()> {
     let context = |field: &str| format!("table {}: {field}", spec.name);
     for (field, sql) in conditions {
         let Some(sql) = sql else { continue };
-        let checked = match dialects::is_assumed(spec) && spec.dialect == Dialect::Spark {
+        if spec.dialect.is_none() {
+            dialects::refuse_quoted_names(sql, |name| schema.column_with_name(name).is_some())
+                .map_err(|error| error.context(context(field)))?;
+        }
+        let checked = match dialects::is_assumed(spec) && spec.dialect() == Dialect::Spark {
             true => {
                 let quoted = dialects::quote_columns(sql, &schema);
                 check(Dialect::Spark, quoted.as_deref().unwrap_or(sql))
                     .or_else(|error| check(Dialect::Legacy, sql).map_err(|_| error))
             }
-            false => check(spec.dialect, sql),
+            false => check(spec.dialect(), sql),
         };
         checked.map_err(|error| error.context(context(field)))?;
     }
@@ -97,6 +102,22 @@ mod tests {
             checked("apply_as_truncates: \"random() > 0.5\""),
             Some(Code::InvalidExpression)
         );
+    }
+
+    #[test]
+    fn a_quoted_name_is_refused_unless_the_spec_names_its_dialect() {
+        let refused = Some(Code::InvalidExpression);
+        for (fields, condition, expected) in [
+            ("", r#""op" = 'D'"#, refused),
+            ("", r#"op = "D""#, None),
+            ("source: {format: debezium}", r#""later" = 'D'"#, refused),
+            ("source: {format: debezium}", r#"later = "D""#, None),
+            ("dialect: legacy", r#""op" = 'D'"#, None),
+            ("dialect: spark", r#"op = "op""#, None),
+        ] {
+            let text = format!("{fields}\napply_as_deletes: {condition:?}");
+            assert_eq!(checked(&text), expected, "{text}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use tidegate_change::Result;
 use tidegate_change::spec::Dialect;
 
 use crate::Compiled;
-use crate::dialects::quote_columns;
+use crate::dialects::{quote_columns, refuse_quoted_names};
 use crate::parse::{self, Parsed};
 use crate::spark::AnsiMode;
 
@@ -49,6 +49,17 @@ impl SyntaxTree {
             sql: sql.to_owned(),
             operators: parsed.operators,
         })
+    }
+
+    /// Refuses a double-quoted string that is compared with no column, as a misspelled name is in Spark's dialect.
+    ///
+    /// # Errors
+    /// `INVALID_EXPRESSION`.
+    pub fn refuse_quoted_names(&self) -> Result<()> {
+        match self.dialect {
+            Dialect::Spark => refuse_quoted_names(&self.sql, |_| false),
+            Dialect::Legacy => Ok(()),
+        }
     }
 
     /// Compiles a part of the condition, or a rewritten form of it. Errors quote the original text.

@@ -102,7 +102,7 @@ impl MergeRules {
             layout: layout.clone(),
             mode,
             row_mode: spec.is_row_mode(),
-            later_wins: !spec.ties.is_by_value()
+            later_wins: !spec.ties().is_by_value()
                 && spec.mode == TableMode::Cdc
                 && mode != MergeMode::First,
             feed: spec.change_data_feed == FeedMode::True,

@@ -24,7 +24,7 @@ static CORES: LazyLock<usize> =
 pub struct ReadOptions {
     /// Names of the columns, in that order; None = all.
     pub columns: Option<Vec<String>>,
-    /// SQL over the table's columns; rows where it is not true are left out.
+    /// Spark SQL over the table's columns; rows where it is not true are left out.
     pub filter: Option<String>,
     /// The columns to order by, as `TableSpec::order_columns` names them; None = as the files come.
     pub order_by: Option<Vec<String>>,
@@ -88,7 +88,7 @@ pub fn read_scan(scan: &Scan, options: &ReadOptions, share: Option<Share>) -> Re
     let filter = options
         .filter
         .as_ref()
-        .map(|sql| Compiled::condition(sql, table))
+        .map(|sql| tidegate_expression::row_condition(sql, table))
         .transpose()?;
     if table.fields().is_empty() {
         // The first batch has yet to define the columns, the key included.

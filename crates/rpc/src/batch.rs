@@ -60,7 +60,7 @@ impl From<Snapshot> for tidegate_change::Snapshot {
         Self {
             version,
             position,
-            scope: None,
+            ..Self::default()
         }
     }
 }

@@ -313,6 +313,8 @@ impl FileReader<'_> {
                 version: Some(export.version),
                 position: None,
                 scope: export.scope.or(whole),
+                // The ledger identifies an export by this text, which is written for the legacy dialect.
+                scope_dialect: None,
             }),
             ..Delivery::default()
         })))

@@ -8,6 +8,5 @@ schema:
   - {name: _airbyte_extracted_at, type: timestamp}
 keys: [id]
 sequence_by: [_ab_cdc_lsn, _airbyte_extracted_at]
-dialect: spark
 apply_as_deletes: _ab_cdc_deleted_at IS NOT NULL
 except_column_list: [_ab_cdc_lsn, _ab_cdc_deleted_at, _airbyte_extracted_at]

@@ -7,6 +7,5 @@ schema:
   - {name: _fivetran_synced, type: timestamp}
 keys: [id]
 sequence_by: _fivetran_synced
-dialect: spark
 apply_as_deletes: _fivetran_deleted
 except_column_list: [_fivetran_synced, _fivetran_deleted]

@@ -7,6 +7,5 @@ schema:
   - {name: updated_at, type: timestamp}
 keys: [id]
 sequence_by: updated_at
-dialect: spark
 apply_as_deletes: operation = 'D'
 except_column_list: [operation, updated_at]

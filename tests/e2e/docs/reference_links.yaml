@@ -69,7 +69,6 @@ settings:
   stores: {cloud stores: cloud-stores.md}
   stores.cache.size: {disk cache: cloud-stores.md#disk-cache}
 warnings:
-  AMBIGUOUS_DIALECT: {may not mean what you intended: python.md#the-dialect-of-conditions}
   AMBIGUOUS_EXPORT: {export's: snapshots.md#a-landing-zone-of-snapshots}
   BEYOND_DEDUP_HORIZON: {deduplication horizon: semantics.md#remove-duplicates-deduplication}
   BINLOG_FILTERED: {binlog filter: mysql.md#binlog-filters}

@@ -120,7 +120,7 @@ def test_a_row_enters_with_a_large_value_that_the_filter_reads(db):
 
 def test_another_collation_or_dialect_corrects_the_rows(db, icu):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, name text); INSERT INTO t VALUES (1, 'a'), (2, 'Z'), (3, 'b')")
-    filtered(db, t="name < 'c' AND \"id\" / 2 > 0")
+    filtered(db, {"dialect": "legacy"}, t="name < 'c' AND \"id\" / 2 > 0")
     db.sync()
     assert ids(db, "t") == [2, 3]
     db.sql('ALTER TABLE t ALTER name TYPE text COLLATE "en-x-icu"')
@@ -130,6 +130,16 @@ def test_another_collation_or_dialect_corrects_the_rows(db, icu):
     db.sync()
     assert ids(db, "t") == [1, 3]
     assert db.recopies() == {}
+
+
+def test_a_file_without_a_dialect_keeps_that_of_each_existing_table(db, cli):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (6), (7)")
+    filtered(db, {"dialect": "legacy"}, old="id / 2 = 3")
+    db.sync()
+    filtered(db, old="id / 2 = 3", new="id / 2 = 3")
+    db.sync()
+    assert (ids(db, "old"), ids(db, "new")) == ([6, 7], [6])
+    cli.run("pipeline", "verify", "shop")
 
 
 def test_a_filter_that_the_database_cannot_evaluate_warns(db, cli):

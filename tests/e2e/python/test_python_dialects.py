@@ -1,4 +1,4 @@
-"""The `dialect` of a flow's conditions, on new tables and on those of earlier releases."""
+"""The `dialect` of a flow's conditions, on new tables and on existing ones."""
 
 import pytest
 import tidegate
@@ -29,8 +29,8 @@ def source(request):
 
 
 @pytest.fixture
-def flow(dp, node, source):
-    """Runs a flow on new events of every key. Returns the keys that it keeps, and the table's lasting warnings."""
+def flow(dp, source):
+    """Runs a flow on new events of every key. Returns the keys that it keeps."""
     sequences = iter(range(2, 100))
 
     def run(table, condition, **arguments):
@@ -40,36 +40,28 @@ def flow(dp, node, source):
             dp.apply(f"{table}_cdc", data)
             data = f"{table}_cdc"
         dp.create_auto_cdc_flow(table, data, ["id"], "seq", apply_as_deletes=condition, **arguments)
-        warnings = node.json("table", "describe", table).get("warnings", [])
-        return dp.read(table, order=True)["id"].to_pylist(), [warning["code"] for warning in warnings]
+        return dp.read(table, order=True)["id"].to_pylist()
 
     return run
 
 
-def create_as_released(dp, table, condition, **dialect):
-    """Release 0.2.0 sent no dialect, and 0.3.0 sent `spark`."""
-    dp.create_table({"name": table, "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": condition, **dialect})
-    dp.apply(table, events(1))
-
-
-def test_a_double_quoted_column_is_a_column_and_other_text_a_string(flow):
-    for table, condition in {"name": QUOTED, "text": 'Op = "D"', "both": '"Op" = "D" AND Op <> \'"n"\''}.items():
-        for _ in range(2):
-            assert flow(table, condition) == ([6, 7], []), condition
+def create(dp, condition, **fields):
+    dp.create_table({"name": "t", "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": condition, **fields})
+    dp.apply("t", events(1))
 
 
 @pytest.mark.core
-def test_a_differing_condition_warns_until_its_dialect_is_confirmed(flow, node):
-    assert flow("t", DIVIDED) == ([7, 8], ["AMBIGUOUS_DIALECT"])
-    with pytest.raises(tidegate.TidegateError, match="INVALID_ALTER.*dialect"):
-        flow("t", DIVIDED, dialect="legacy")
-    flow("t", DIVIDED, dialect="spark")
-    node.run("table", "acknowledge", "t")
-    assert flow("t", DIVIDED, dialect="spark") == ([7, 8], [])
-    assert flow("function", "substr(Op, 0, 1) = 'D'") == ([6, 7], ["AMBIGUOUS_DIALECT"])
+def test_the_default_is_the_dialect_of_spark(flow):
+    for _ in range(2):
+        assert flow("t", f'{DIVIDED} OR `Op` = "D"') == [7]
 
 
-def test_a_given_dialect_decides_and_does_not_warn(flow):
+def test_a_double_quoted_column_is_refused(flow):
+    with pytest.raises(tidegate.TidegateError, match="(?s)INVALID_EXPRESSION.*backticks"):
+        flow("t", QUOTED)
+
+
+def test_a_given_dialect_decides(flow):
     cases = [
         ("spark", f"{DIVIDED} OR {QUOTED}", [7, 8]),
         ("legacy", f"{DIVIDED} OR {QUOTED}", []),
@@ -77,50 +69,19 @@ def test_a_given_dialect_decides_and_does_not_warn(flow):
     ]
     for number, (dialect, condition, kept) in enumerate(cases):
         for _ in range(2):
-            assert flow(f"t{number}", condition, dialect=dialect) == (kept, []), (dialect, condition)
+            assert flow(f"t{number}", condition, dialect=dialect) == kept, (dialect, condition)
     with pytest.raises(tidegate.TidegateError, match="INVALID_ARGUMENT.*dialect"):
         flow("other", QUOTED, dialect="ansi")
 
 
-def test_tables_of_earlier_releases_keep_their_dialect(flow, dp):
-    create_as_released(dp, "legacy_name", QUOTED)
-    assert flow("legacy_name", QUOTED) == ([6, 7], [])
-    create_as_released(dp, "legacy_division", DIVIDED)
-    assert flow("legacy_division", DIVIDED) == ([8], ["AMBIGUOUS_DIALECT"])
-    create_as_released(dp, "spark_division", DIVIDED, dialect="spark")
-    assert flow("spark_division", DIVIDED) == ([7, 8], ["AMBIGUOUS_DIALECT"])
+def test_an_existing_table_keeps_its_dialect(flow, dp):
+    condition = f"{DIVIDED} OR {QUOTED}"
+    create(dp, condition, dialect="legacy")
+    assert flow("t", condition) == []
+    with pytest.raises(tidegate.TidegateError, match="INVALID_ALTER"):
+        flow("t", condition, dialect="spark")
 
 
-@pytest.mark.parametrize("source", ["frame"])
-def test_a_table_that_lost_deletes_applies_them_and_warns(flow, dp, node):
-    create_as_released(dp, "t", QUOTED, dialect="spark")
-    assert dp.read("t").num_rows == 3
-    assert flow("t", QUOTED) == ([6, 7], ["AMBIGUOUS_DIALECT"])
-    node.run("table", "acknowledge", "t")
-    assert flow("t", QUOTED, dialect="spark") == ([6, 7], [])
-
-
-@pytest.mark.parametrize("source", ["frame"])
-def test_a_function_of_the_legacy_dialect_needs_no_argument(flow, dp):
-    condition = "starts_with(\"Op\", 'D')"
-    create_as_released(dp, "old", condition)
-    assert flow("old", condition) == flow("new", condition) == ([6, 7], [])
-    with pytest.raises(tidegate.TidegateError, match="INVALID_EXPRESSION"):
-        flow("invalid", "no_such_function(Op)")
-
-
-@pytest.mark.parametrize("source", ["table"])
-def test_a_flow_on_the_node_that_stored_a_string_continues_and_warns(flow, dp):
-    create_as_released(dp, "t", "'Op' = 'D'", dialect="spark")
-    assert flow("t", QUOTED) == ([6, 7, 8], ["AMBIGUOUS_DIALECT"])
-
-
-def test_double_quotes_work_on_directories_streaming_views_and_feeds(cli, binary, tmp_path):
-    landing = cli.write("landing/1.jsonl", events(1)).parent
-    with tidegate.connect(local=tmp_path / "data", binary=binary) as dp:
-        dp.create_table({"name": "bronze", "mode": "append"})
-        dp.apply("bronze", events(1))
-        dp.sql("CREATE TEMPORARY VIEW v AS SELECT * FROM STREAM(bronze)")
-        for table, source in {"files": landing, "viewed": "v", "fed": "table_changes('bronze')"}.items():
-            dp.create_auto_cdc_flow(table, source, ["id"], "seq", apply_as_deletes='"Op" = "D"')
-            assert dp.read(table, order=True)["id"].to_pylist() == [6, 7], table
+def test_a_table_with_an_assumed_dialect_still_reads_a_double_quoted_column(flow, dp):
+    create(dp, QUOTED, dialect="spark", properties={"dialect.assumed": "true"})
+    assert flow("t", QUOTED) == [6, 7]

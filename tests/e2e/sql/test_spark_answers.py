@@ -28,7 +28,7 @@ def test_answers_are_those_of_spark(cli, setting, recorded, cases):
     assert list(differences(run, answers)) == []
 
 
-@pytest.mark.parametrize(("dialect", "kept"), [({"dialect": "spark"}, [1]), ({}, [2])])
+@pytest.mark.parametrize(("dialect", "kept"), [({}, [1]), ({"dialect": "legacy"}, [2])])
 @pytest.mark.core
 def test_the_dialect_decides_what_a_condition_means(cli, dialect, kept):
     condition = "substr(op, 0, 1) = 'D' OR qty / 10 = 0"

@@ -60,7 +60,7 @@ pub(super) fn of_batch(
         SequenceSource::Position | SequenceSource::None => None,
     };
     if counters.ties > 0 {
-        let message = match spec.ties.is_by_value() {
+        let message = match spec.ties().is_by_value() {
             true => {
                 "different events have the same key and sequence, so their values decided the winner; `sequence_by` \
                 should be unique within a key, or set `ties: later_batch` to let the later batch win"

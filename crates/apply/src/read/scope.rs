@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::buffer::BooleanBuffer;
-use tidegate_change::spec::TableLayout;
+use tidegate_change::spec::{Dialect, TableLayout};
 use tidegate_change::{Code, Error, Result};
-use tidegate_expression::Compiled;
+use tidegate_expression::{Compiled, row_condition};
 
 use crate::events::event_part::EventPart;
 
@@ -17,8 +17,15 @@ pub(crate) struct Scope(Option<Compiled>);
 impl Scope {
     /// # Errors
     /// `INVALID_EXPRESSION` or `UNKNOWN_COLUMN`.
-    pub(crate) fn new(condition: Option<&str>, layout: &TableLayout) -> Result<Self> {
-        let compile = |sql| Compiled::condition(sql, &layout.table_schema());
+    pub(crate) fn new(
+        condition: Option<&str>,
+        dialect: Option<Dialect>,
+        layout: &TableLayout,
+    ) -> Result<Self> {
+        let compile = |sql| match dialect {
+            Some(Dialect::Spark) => row_condition(sql, &layout.table_schema()),
+            Some(Dialect::Legacy) | None => Compiled::condition(sql, &layout.table_schema()),
+        };
         let compiled = condition.map(compile).transpose();
         Ok(Self(compiled.map_err(|e| e.context("snapshot scope"))?))
     }

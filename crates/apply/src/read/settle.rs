@@ -46,6 +46,9 @@ pub struct Settled {
     /// The condition that limits a snapshot (R-P8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_scope: Option<String>,
+    /// The dialect of that condition. Without it, the condition is in the legacy dialect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope_dialect: Option<tidegate_change::spec::Dialect>,
     /// Whether the events set columns that are added later to NULL (R-N5).
     #[serde(default)]
     pub authors_future_columns: bool,
@@ -209,6 +212,7 @@ fn conclude(
     let settled = Settled {
         snapshot: serde_json::Value::Null,
         snapshot_scope: None,
+        scope_dialect: None,
         resolved: resolved.clone(),
         evolved: spec.evolved,
         authors_future_columns: !findings.has_fixed_fields

@@ -47,7 +47,11 @@ impl ReadSpec {
             }
         }
         // This round may still add the scope's columns. Settling reports a scope that stays invalid.
-        if let Ok(scope) = Scope::new(snapshot.given.scope.as_deref(), &layout) {
+        if let Ok(scope) = Scope::new(
+            snapshot.given.scope.as_deref(),
+            snapshot.given.scope_dialect,
+            &layout,
+        ) {
             scope.check(&spec.name, &layout, &part)?;
         }
         Ok(part)
@@ -224,8 +228,12 @@ impl Settled {
             TableMode::Snapshot => known_or_empty(&self.resolved, self.resolved.layout())?,
             _ => self.resolved.layout()?,
         };
-        Scope::new(snapshot.given.scope.as_deref(), &layout)
-            .map_err(|e| e.context(format!("table {}", table.name)))?;
+        Scope::new(
+            snapshot.given.scope.as_deref(),
+            snapshot.given.scope_dialect,
+            &layout,
+        )
+        .map_err(|e| e.context(format!("table {}", table.name)))?;
         if table.mode == TableMode::Cdc && self.counts.events > 0 {
             for warning in missing_columns(&self.resolved, &layout, &self.carried) {
                 self.counts.warnings.push(warning);
@@ -247,6 +255,7 @@ impl Settled {
         }
         self.snapshot = sequence;
         self.snapshot_scope.clone_from(&snapshot.given.scope);
+        self.scope_dialect = snapshot.given.scope_dialect;
         Ok(self)
     }
 }

@@ -5,6 +5,7 @@ use arrow::datatypes::{DataType, TimestampMicrosecondType};
 use serde_json::Value;
 
 use super::{HistoryLayout, typed_value};
+use crate::quoting::{quote_name, quote_text};
 use crate::snapshot::{GivenSequence, parse_sequence};
 use crate::spec::ResolvedSpec;
 use crate::text::time::write_timestamp;
@@ -43,8 +44,8 @@ pub fn as_of_filter(resolved: &ResolvedSpec, text: &str) -> Result<String> {
     };
     let is_open = is_open(&history, &sequence)?;
     let (started, ended) = (
-        at_most(&quoted(start), &given)?,
-        at_most(&quoted(end), &given)?,
+        at_most(&quote_name(start), &given)?,
+        at_most(&quote_name(end), &given)?,
     );
     Ok(format!("{started} AND ({is_open} OR NOT {ended})"))
 }
@@ -91,17 +92,9 @@ fn bounds(resolved: &ResolvedSpec) -> Result<Option<(HistoryLayout, DataType)>> 
 fn is_open(history: &HistoryLayout, sequence: &DataType) -> Result<String> {
     let open_end = history.open_end_value(sequence)?;
     match open_end.filter(|(name, _)| *name == history.end) {
-        Some((name, value)) => equals(&quoted(name), &value),
-        None => Ok(format!("{} IS NULL", quoted(&history.end))),
+        Some((name, value)) => equals(&quote_name(name), &value),
+        None => Ok(format!("{} IS NULL", quote_name(&history.end))),
     }
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-fn string(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// The scalar parts of a column in comparison order, each with its literal; None for NULL.
@@ -112,7 +105,7 @@ fn parts(column: &str, value: &ArrayRef, members: usize) -> Result<Vec<(String, 
     let mut all = Vec::new();
     for (field, member) in value.fields().iter().zip(value.columns()).take(members) {
         all.extend(parts(
-            &format!("{column}[{}]", string(field.name())),
+            &format!("{column}[{}]", quote_text(field.name())),
             member,
             usize::MAX,
         )?);
@@ -133,9 +126,9 @@ fn literal(value: &ArrayRef) -> Result<Option<String>> {
         DataType::Decimal128(precision, scale) => {
             format!("CAST('{text}' AS DECIMAL({precision},{scale}))")
         }
-        DataType::Float32 => format!("CAST('{text}' AS REAL)"),
+        DataType::Float32 => format!("CAST('{text}' AS FLOAT)"),
         DataType::Float64 => format!("CAST('{text}' AS DOUBLE)"),
-        DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..) => string(&text),
+        DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..) => quote_text(&text),
         _ => text,
     }))
 }

@@ -13,6 +13,7 @@ use crate::{Code, Error, Result, types};
 /// # Errors
 /// `INVALID_ALTER` that names the field which may not change, or what is wrong with the new spec.
 pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> {
+    new.dialect = new.dialect.or(stored.spec.dialect);
     new.source.epoch = new.source.epoch.max(stored.spec.source.epoch);
     if !new.gains_commit_times(&stored.spec)
         && let Some(columns) = &mut new.history_columns
@@ -41,6 +42,7 @@ pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> 
     let (columns, changed) = merge_columns(stored, &new)?;
     let schema_number = stored.schema_number + u32::from(changed);
     let mut resolved = ResolvedSpec {
+        revision: stored.revision,
         spec: new,
         columns,
         sequence_type: stored.sequence_type.clone(),

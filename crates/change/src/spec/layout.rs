@@ -90,7 +90,11 @@ impl From<ResolvedColumn> for StoredColumn {
 
 /// A spec with everything that the first batches fixed; stored in `tidegate.spec`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct ResolvedSpec {
+    /// The revision of the stored form. Reading a spec converts it to the current one.
+    #[serde(default)]
+    pub revision: u32,
     /// The spec as written.
     pub spec: TableSpec,
     /// All source columns in payload order: declared ones first, then inferred ones.
@@ -177,6 +181,7 @@ impl ResolvedSpec {
     /// A spec of which nothing but the declaration is known.
     #[must_use]
     pub fn declared(mut spec: TableSpec) -> Self {
+        spec.dialect = Some(spec.dialect());
         let requested = spec.take_column_changes().into_iter();
         let column_changes = requested
             .map(|(name, to)| ColumnChange::new(&name, to.as_deref()))
@@ -191,6 +196,7 @@ impl ResolvedSpec {
             })
             .collect();
         Self {
+            revision: super::revision::REVISION,
             spec,
             columns,
             sequence_type: None,

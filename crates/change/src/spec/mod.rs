@@ -13,6 +13,7 @@ pub mod layout;
 mod options;
 mod parse;
 mod privacy;
+mod revision;
 mod source;
 mod source_format;
 mod text_comparison;
@@ -149,9 +150,11 @@ pub struct TableSpec {
     /// SQL over the source columns: true is a truncate (R-X1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_as_truncates: Option<String>,
-    /// The SQL semantics of `apply_as_deletes` and `apply_as_truncates`.
-    #[serde(default, skip_serializing_if = "Dialect::is_legacy")]
-    pub dialect: Dialect,
+    /// The SQL semantics of `apply_as_deletes` and `apply_as_truncates`. Without it, a new table gets `spark`, and an
+    /// existing table keeps its dialect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Dialect")]
+    pub dialect: Option<Dialect>,
     /// Data-quality rules for inserted and updated rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expectations: Vec<Expectation>,
@@ -161,9 +164,10 @@ pub struct TableSpec {
     /// All columns but these are stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub except_column_list: Option<Vec<String>>,
-    /// What decides between batches at an equal sequence.
-    #[serde(default, skip_serializing_if = "Ties::is_by_value")]
-    pub ties: Ties,
+    /// What decides between batches at an equal sequence. The default is `greatest_value`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Ties")]
+    pub ties: Option<Ties>,
     /// Columns whose values are hashed or removed before they are stored.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     #[serde(deserialize_with = "privacy::masks::deserialize")]
@@ -269,9 +273,11 @@ pub struct TableSpec {
     /// What truncate records of the source do (R-X6).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_truncate: Option<OnTruncate>,
-    /// What happens to values that Delta cannot hold (R-K9).
-    #[serde(default)]
-    pub on_unrepresentable: OnUnrepresentable,
+    /// What happens to values that Delta cannot hold (R-K9). The default is `null`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "options::chosen")]
+    #[schemars(with = "OnUnrepresentable")]
+    pub on_unrepresentable: Option<OnUnrepresentable>,
     /// For an insert-only table: the column that `dedup_horizon` applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_time: Option<String>,
@@ -308,6 +314,24 @@ pub struct TableSpec {
 }
 
 impl TableSpec {
+    /// The dialect of the conditions: the named one, or else that of a new table.
+    #[must_use]
+    pub fn dialect(&self) -> Dialect {
+        self.dialect.unwrap_or_default()
+    }
+
+    /// The rule for ties: the chosen one, or else the default.
+    #[must_use]
+    pub fn ties(&self) -> Ties {
+        self.ties.unwrap_or_default()
+    }
+
+    /// The policy for values that Delta cannot hold: the chosen one, or else the default.
+    #[must_use]
+    pub fn on_unrepresentable(&self) -> OnUnrepresentable {
+        self.on_unrepresentable.unwrap_or_default()
+    }
+
     /// Whether the table is published as Iceberg v3.
     #[must_use]
     pub fn is_iceberg_v3(&self) -> bool {

@@ -17,6 +17,13 @@ pub(super) fn fraction<'de, D: Deserializer<'de>>(
     }
 }
 
+/// Reads a field that is present. Unlike a plain `Option`, it leaves `null` to the field's type, as one of its words.
+pub(super) fn chosen<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
+}
+
 pub(super) fn seven_days() -> Retention {
     Retention::For { ms: 7 * 86_400_000 }
 }
@@ -92,19 +99,12 @@ words! {
 words! {
     /// The SQL semantics of a spec's conditions.
     Dialect {
-        /// DataFusion's, which specs without the field keep.
+        /// Apache DataFusion's.
         Legacy = "legacy",
         /// Spark's in ANSI mode, as in queries.
         Spark = "spark",
-    } default Legacy
+    } default Spark
 }
-
-impl Dialect {
-    pub(super) fn is_legacy(&self) -> bool {
-        *self == Self::Legacy
-    }
-}
-
 words! {
     /// What happens to events below the purge horizon.
     LatePolicy {

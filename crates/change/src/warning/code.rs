@@ -11,8 +11,6 @@ crate::codes::documented_codes! {
     /// Every event was older than the table. That is expected for a replay; otherwise check the sequence. It is kept
     /// only for tables with `sequence_by`.
     AllLate = "ALL_LATE";
-    /// A Python flow has no `dialect`, and its delete or truncate condition may not mean what you intended.
-    AmbiguousDialect = "AMBIGUOUS_DIALECT";
     /// The names of an export's files suggest several exports, a missing part or a missing `scope_by`. Or it has only a
     /// `_SUCCESS` file.
     AmbiguousExport = "AMBIGUOUS_EXPORT";

@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
         conflicts_with = "snapshot_version"
     )]
     pub(crate) snapshot_position: Option<String>,
-    /// SQL condition that limits the snapshot, such as "region = 'eu'": only rows for which it holds are deleted.
+    /// Spark SQL condition that limits the snapshot, such as "region = 'eu'": only rows for which it holds are deleted.
     #[arg(long, value_name = "CONDITION", requires = "snapshot_version")]
     pub(crate) snapshot_scope: Option<String>,
 }
@@ -69,6 +69,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         version: arguments.snapshot_version.clone(),
         position: arguments.snapshot_position.clone(),
         scope: arguments.snapshot_scope.clone(),
+        scope_dialect: None,
     };
     let request = ApplyRequest {
         snapshot: (arguments.snapshot || snapshot != Snapshot::default()).then_some(snapshot),

@@ -21,7 +21,7 @@ pub(crate) struct Arguments {
     /// Columns to print, in order.
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     pub(crate) columns: Option<Vec<String>>,
-    /// Print only rows that match this SQL condition.
+    /// Print only rows that match this Spark SQL condition.
     #[arg(long = "where", value_name = "SQL")]
     pub(crate) filter: Option<String>,
     /// Print rows in primary key order, or in source order for an append table.

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_apply::BatchObserver;
+use tidegate_change::spec::Dialect;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion, Warning};
 use tidegate_cluster::coordinator::ViewCounts;
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
 use tidegate_cluster::{BatchRequest, Cancellation, Workers};
@@ -32,6 +34,8 @@ pub struct ApplyOptions {
     pub format: Option<FileFormat>,
     /// Set if the sources are a complete snapshot.
     pub snapshot: Option<tidegate_change::Snapshot>,
+    /// The dialect of the snapshot's scope. It is legacy anyway while a worker may know no other.
+    pub scope_dialect: Dialect,
     /// Apply again what was applied before.
     pub force: bool,
     /// Execute and count, but commit nothing.
@@ -183,6 +187,10 @@ impl Embedded {
                 DigestKeys::key_request
             };
             let is_plain = keys.is_empty() && !submission.sources.files.is_empty();
+            if let Some(snapshot) = &mut submission.options.snapshot {
+                let has_dialects = Feature::SPARK_CONDITIONS.is_in(self.member().protocol());
+                snapshot.scope_dialect = has_dialects.then_some(submission.options.scope_dialect);
+            }
             let request = BatchRequest {
                 keying: is_plain.then_some(keying),
                 key: BatchKey {

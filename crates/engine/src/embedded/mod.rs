@@ -364,13 +364,8 @@ impl Embedded {
         spec: TableSpec,
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
-            check_conditions(&spec)?;
-            tidegate_apply::check_supported(&spec)?;
-            self.entry_files.check_entry_location(&spec)?;
-            let version = self.coordinator.definitions.alter(name, spec).await?;
-            self.after_commit(name).await;
-            self.compact_after_alter(name);
-            Ok(version)
+            spec.validate()?;
+            self.alter_table_with(name, &|_| Ok(spec.clone())).await
         })
     }
 
@@ -406,7 +401,8 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
             let checked = |stored: &ResolvedSpec| {
-                let spec = derive(stored)?;
+                let mut spec = derive(stored)?;
+                spec.dialect = spec.dialect.or(stored.spec.dialect);
                 check_conditions(&spec)?;
                 tidegate_apply::check_supported(&spec)?;
                 self.entry_files.check_entry_location(&spec)?;

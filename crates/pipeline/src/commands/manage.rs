@@ -1,7 +1,6 @@
 //! Creates and drops stored pipelines.
 
-use serde_json::Value;
-use tidegate_change::{Code, Digest, Error, Result, yaml};
+use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::metadata::{PipelineChange, PipelineEventKind as Kind, PipelineRecord};
 use tidegate_engine::stores::Address;
 use tidegate_stream::checkpoint::published;
@@ -40,13 +39,14 @@ pub(super) async fn store(
     PipelineSpec::from_yaml(&spec.json)?;
     let state = host.sink.state().await?;
     let record = state.pipelines.get(spec.name());
-    let event = match record.and_then(|record| record.definition.as_ref()) {
+    let earlier = record.and_then(|record| record.definition.as_deref());
+    let definition = spec.definition(earlier, state.protocol)?;
+    let event = match earlier {
         None => Some((Kind::Created, "the pipeline file was stored")),
-        Some(old) if *old != spec.json => Some((Kind::Replaced, "the pipeline file was replaced")),
+        Some(old) if old != definition => Some((Kind::Replaced, "the pipeline file was replaced")),
         Some(_) => None,
     };
     let event = event.map(|(kind, text)| history::requested(host.now_ms(), kind, text, by));
-    let definition = spec.json.clone();
     let define = match basis {
         Some(basis) => PipelineChange::Redefine { definition, basis },
         None => PipelineChange::Define {

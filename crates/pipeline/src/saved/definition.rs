@@ -9,7 +9,7 @@ use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_engine::config::SecretPlace;
 use tidegate_stream::checkpoint::{parts, published};
 use tidegate_stream::host::Host;
-use tidegate_stream::spec::{is_bare_login_module, is_secret};
+use tidegate_stream::spec::{REVISION, is_bare_login_module, is_secret};
 use url::Url;
 
 const MASK: &str = "REDACTED";
@@ -62,6 +62,9 @@ pub(crate) fn not_stored(name: &str) -> Error {
 pub(crate) fn without_secrets(json: &str) -> Result<Value> {
     let mut file: Value = serde_json::from_str(json)
         .map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))?;
+    if let Some(fields) = file.as_object_mut() {
+        fields.remove(REVISION);
+    }
     if let Some(source) = file.get_mut("source") {
         mask("source", source);
     }

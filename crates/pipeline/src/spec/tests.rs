@@ -85,3 +85,16 @@ fn a_stored_file_keeps_names_that_yaml_reads_as_other_types() {
         assert!(stored.exclusion(word).is_some(), "{word}");
     }
 }
+
+#[test]
+fn a_stored_file_has_a_revision_if_its_pipeline_began_in_protocol_12() {
+    let spec = spec("{format: debezium}", "[{match: '*'}]").unwrap();
+    let unrevised = spec.definition(None, 11).unwrap();
+    let revised = spec.definition(None, 12).unwrap();
+    assert_eq!(unrevised, spec.json);
+    assert!(revised.contains(r#""revision":1"#));
+
+    let copied = PipelineSpec::from_yaml(&revised).unwrap();
+    assert_eq!(copied.definition(Some(&unrevised), 12).unwrap(), unrevised);
+    assert_eq!(spec.definition(Some(&revised), 12).unwrap(), revised);
+}

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_apply::work::{SourceFile, SourceInput};
+use tidegate_change::spec::Dialect;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{
     BatchKey, Job, JobOutcome, JobRequest, JobType, OffsetRange, Passable, ProducerSequence,
     TableId, WORK_BYTES_MAX,
@@ -131,6 +133,7 @@ fn options_of(asked: &v1::SubmitBatchRequest) -> ApplyOptions {
         version: own.version,
         position: own.position,
         scope: own.scope,
+        scope_dialect: None,
     };
     ApplyOptions {
         batch_id: Some(asked.batch_id.clone()).filter(|id| !id.is_empty()),
@@ -213,7 +216,14 @@ pub(crate) async fn accept(
         // The id has not expired, and the batches that pass the job must not expire it.
         asked.logical_time = None;
     }
-    let work = stored::encode(&asked);
+    let mut work = stored::encode(&asked);
+    let has_scope = asked
+        .snapshot
+        .iter()
+        .any(|snapshot| snapshot.scope.is_some());
+    if has_scope && Feature::SPARK_CONDITIONS.is_in(embedded.member().protocol()) {
+        work.push_str(stored::SPARK_SCOPE);
+    }
     let is_uploading = named_id
         .as_ref()
         .is_some_and(|id| runs_without_job(serving, &table, id));
@@ -468,7 +478,11 @@ pub(super) async fn run(
             None => relist(serving, &run.job, &asked).await?,
         };
         run.source_bytes.get_or_init(|| listed.bytes());
-        batches::submit(serving, listed.into_submission(serving, &asked).await?).await
+        let mut submission = listed.into_submission(serving, &asked).await?;
+        if !run.job.request.work.ends_with(stored::SPARK_SCOPE) {
+            submission.options.scope_dialect = Dialect::Legacy;
+        }
+        batches::submit(serving, submission).await
     };
     let record = run.claim.cancellation.guard(Box::pin(submitted)).await?;
     run.batch.send_replace(Some(Arc::clone(&record)));

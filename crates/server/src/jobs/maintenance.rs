@@ -206,7 +206,7 @@ async fn stored_spec(serving: &Serving, table: &str) -> Result<ResolvedSpec> {
 
 async fn spec_digest(serving: &Serving, table: &str) -> Result<String> {
     let spec = stored_spec(serving, table).await?.spec;
-    Ok(Digest::of(spec.to_json()?.as_bytes()).to_hex())
+    Ok(spec.digest()?.to_hex())
 }
 
 fn request_and_basis(job: &Job) -> (&str, &str) {

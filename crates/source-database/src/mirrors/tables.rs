@@ -135,7 +135,7 @@ impl Tables for MirrorSession {
                     || !spec.expectations.is_empty()
                     || spec.apply_as_deletes.is_some()
                     || spec.on_invalid == OnInvalid::Quarantine
-                    || spec.on_unrepresentable == OnUnrepresentable::Quarantine,
+                    || spec.on_unrepresentable() == OnUnrepresentable::Quarantine,
                 can_compare: !appends && target.on_truncate != OnTruncate::Ignore,
                 keeps_history: spec.stored_as_scd_type == ScdType::Two || spec.is_soft_delete(),
             })

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::AsArray;
 use tidegate_change::Result;
+use tidegate_change::quoting::{quote_name, quote_text};
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_privacy::identity::{Lineage, Rules, SourceIdentity, Suspicions, reused_names};
 use tidegate_query::ReadOptions;
@@ -62,14 +63,11 @@ async fn has_guarded_values(
         "IS NOT NULL"
     };
     let scope = member
-        .map(|source| format!(" AND {SOURCE_TABLE} = '{}'", source.replace('\'', "''")))
+        .map(|source| format!(" AND {SOURCE_TABLE} = {}", quote_text(source)))
         .unwrap_or_default();
     let options = ReadOptions {
         columns: Some(vec![name.to_owned()]),
-        filter: Some(format!(
-            "\"{}\" {condition}{scope}",
-            name.replace('"', "\"\"")
-        )),
+        filter: Some(format!("{} {condition}{scope}", quote_name(name))),
         ..ReadOptions::default()
     };
     let sink = &session.host.sink;

@@ -85,7 +85,7 @@ pub(crate) fn filter_of(spec: &TableSpec, target: &Target) -> Option<&'static st
         (spec.apply_as_deletes.is_some(), "apply_as_deletes"),
         (spec.on_invalid == OnInvalid::Quarantine, "on_invalid"),
         (
-            spec.on_unrepresentable == OnUnrepresentable::Quarantine,
+            spec.on_unrepresentable() == OnUnrepresentable::Quarantine,
             "on_unrepresentable",
         ),
     ];

@@ -9,6 +9,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{Field, SchemaRef};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, StagedWriter};
+use tidegate_change::quoting::{quote_name, quote_text};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Code, Error, Result, TableSpec, capture, types};
@@ -60,7 +61,7 @@ pub(crate) fn check_deletes(limit: Option<f64>, comparison: &Comparison) -> Resu
 
 /// The condition for a table's live rows, or for those of one of its sources.
 pub(crate) fn row_filter(resolved: &ResolvedSpec, source: Option<&str>) -> Result<Option<String>> {
-    let own = source.map(|name| format!("{SOURCE_TABLE} = '{}'", name.replace('\'', "''")));
+    let own = source.map(|name| format!("{SOURCE_TABLE} = {}", quote_text(name)));
     let conditions = live_filter(resolved)?.into_iter().chain(own);
     Ok(conditions.reduce(|live, own| format!("({live}) AND {own}")))
 }
@@ -110,9 +111,9 @@ impl Stored {
             let is_integer = known.is_some_and(|known| known.is_ok_and(|known| known.is_integer()));
             let literal = |text: &str| match is_integer {
                 true => text.to_owned(),
-                false => format!("'{}'", text.replace('\'', "''")),
+                false => quote_text(text),
             };
-            ranges.condition(&format!("\"{}\"", name.replace('"', "\"\"")), literal)
+            ranges.condition(&quote_name(name), literal)
         });
         let conditions = row_filter(&self.resolved, self.source.as_deref())?;
         let conditions = conditions.into_iter().chain(within);

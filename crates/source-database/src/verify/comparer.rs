@@ -179,12 +179,13 @@ impl Comparer<'_> {
         source: &str,
         extent: Extent,
     ) -> Result<Compared> {
-        let Some(target) = self.target(table, source) else {
+        let Some(mut target) = self.target(table, source) else {
             return Ok(Compared::skipped(
                 "the pipeline file does not select its source",
             ));
         };
         let (_, resolved) = self.mirrored.describe(table).await?;
+        target.implied_dialect = resolved.spec.dialect();
         if let Some(setting) = filter_of(&resolved.spec, &target) {
             return Ok(Compared::skipped(format!(
                 "its `{setting}` setting makes it differ from the source"

@@ -2,6 +2,7 @@
 
 use arrow::datatypes::DataType;
 use tidegate_change::Result;
+use tidegate_change::quoting::quote_name;
 use tidegate_change::spec::ResolvedSpec;
 
 use crate::rows::{Relation, renamed};
@@ -44,7 +45,7 @@ impl KeyRange {
             (is_number || (is_ordered && *source_type == stored_type)).then(|| Self {
                 source_table,
                 source_column,
-                stored_column: format!("\"{}\"", name.replace('"', "\"\"")),
+                stored_column: quote_name(name),
                 is_number,
                 after: None,
                 until: None,

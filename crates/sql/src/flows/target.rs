@@ -140,7 +140,7 @@ impl Target {
         let definition = self.definition.as_ref();
         let declared = definition.and_then(|own| own.properties.get("tidegate.dialect"));
         match (&self.stored, declared.map(String::as_str)) {
-            (Some(stored), _) => stored.spec.dialect,
+            (Some(stored), _) => stored.spec.dialect(),
             (None, Some("legacy")) => Dialect::Legacy,
             (None, _) => Dialect::Spark,
         }
@@ -312,17 +312,7 @@ impl Events {
             context.engine.host.writer().await?,
         );
         match target.stored {
-            None => match writer.create_table(spec.clone()).await {
-                // Until a cluster is upgraded, its flows keep the earlier rule.
-                Err(error) if error.code() == Code::Unsupported && !spec.ties.is_by_value() => {
-                    let spec = TableSpec {
-                        ties: Ties::GreatestValue,
-                        ..spec
-                    };
-                    writer.create_table(spec).await.map(drop)
-                }
-                created => created.map(drop),
-            },
+            None => writer.create_table(spec).await.map(drop),
             Some(_) => {
                 let derive = |stored: &ResolvedSpec| {
                     let mut current = target.clone();
@@ -340,16 +330,10 @@ impl Events {
     /// The target's spec with these fields. Those of an existing table must not change.
     pub(super) fn table_spec(&self, target: &Target, fields: &Value) -> Result<TableSpec> {
         let Some(stored) = &target.stored else {
-            let ties = if fields["mode"] == "cdc" {
-                Ties::LaterBatch
-            } else {
-                Ties::GreatestValue
-            };
-            return self.spec(
-                json!({"name": target.name, "dialect": "spark", "ties": ties}),
-                fields,
-                target,
-            );
+            let ties = (fields["mode"] == "cdc").then_some(Ties::LaterBatch);
+            let mut spec = self.spec(json!({"name": target.name}), fields, target)?;
+            spec.ties = spec.ties.or(ties);
+            return Ok(spec);
         };
         if stored.spec.properties.contains_key(VIEW_DEFINITION) {
             return Err(target.has_no_flows());

@@ -163,9 +163,7 @@ fn spec_properties(spec: &TableSpec) -> Result<Vec<(String, String)>> {
         "mode": implied_mode(&spec.keys, spec.sequence_by.is_some()),
         "dialect": "spark",
     }))?);
-    let mut fields = json!(spec);
-    // A serialized spec omits the legacy dialect.
-    fields["dialect"] = json!(spec.dialect);
+    let fields = json!(spec);
     let fields = fields.as_object().into_iter().flatten();
     let properties = fields
         .filter(|(field, value)| implied[field.as_str()] != **value)

@@ -3,6 +3,7 @@
 use datafusion::sql::sqlparser::ast::{Expr, Query};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use tidegate_change::Result;
+pub(crate) use tidegate_change::quoting::{quote_name, quote_text};
 use tidegate_expression::spark::syntax::for_parser;
 
 use super::cursor::Cursor;
@@ -89,12 +90,4 @@ impl Fragment {
 fn is_long(word: &str) -> bool {
     word.strip_suffix(['l', 'L'])
         .is_some_and(|digits| digits.parse::<u64>().is_ok())
-}
-
-pub(crate) fn quote_name(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
-pub(crate) fn quote_text(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }

@@ -94,6 +94,8 @@ pub struct Session {
     collisions: BTreeMap<String, String>,
     /// The version at which each target was last seen without hidden columns.
     without_hidden: BTreeMap<String, Option<TableVersion>>,
+    /// The targets whose specs are known to have the choices of the pipeline file.
+    with_choices: BTreeSet<String>,
     /// By table, or by member of a merged table.
     retries: BTreeMap<String, Retry>,
     reports: BTreeMap<String, TableReport>,
@@ -133,6 +135,7 @@ impl Session {
         options: RunOptions,
         empty: Checkpoint,
     ) -> Result<Self> {
+        let spec = Box::pin(spec.with_stored_dialects(&host)).await?;
         let (node, definition) = (host.sink.node_id(), options.definition);
         let known = host.sink.local_state().pipelines.get(spec.name()).cloned();
         let events = Vec::from_iter(claim_event(host.now_ms(), known.as_deref(), node));
@@ -200,6 +203,7 @@ impl Session {
             targets: BTreeMap::new(),
             collisions: BTreeMap::new(),
             without_hidden: BTreeMap::new(),
+            with_choices: BTreeSet::new(),
             retries: BTreeMap::new(),
             reports: BTreeMap::new(),
             matched_sources: None,

@@ -215,6 +215,10 @@ impl Session {
                     kept.join(", ")
                 )));
             }
+        } else if target.chooses_former_default() && !self.with_choices.contains(table) {
+            sink.alter(table, &|stored| target.with_choices(&stored.spec))
+                .await?;
+            self.with_choices.insert(table.to_owned());
         }
         if guards_rejects {
             self.host

@@ -2,14 +2,15 @@
 
 use serde_json::{Value, json};
 use tidegate_change::spec::alter::alter;
-use tidegate_change::spec::{ResolvedSpec, TextComparisons};
+use tidegate_change::spec::{OnUnrepresentable, ResolvedSpec, TextComparisons, Ties};
 use tidegate_change::{Result, TableSpec};
 
 use super::Target;
 use super::rules::{Fields, parse};
 
 /// The fields that a table gets from its source or its lake if the file omits them.
-const DERIVED_FIELDS: [&str; 7] = [
+const DERIVED_FIELDS: [&str; 8] = [
+    "dialect",
     "name",
     "location",
     "schema",
@@ -45,6 +46,31 @@ impl Target {
             !self.fields.contains_key(name) && !DERIVED_FIELDS.contains(&name.as_str())
         });
         Ok(names)
+    }
+
+    /// Whether the file chooses a value that a stored spec without a revision cannot tell from the default.
+    pub(crate) fn chooses_former_default(&self) -> bool {
+        self.fields
+            .get("ties")
+            .is_some_and(|ties| ties == "greatest_value")
+            || self
+                .fields
+                .get("on_unrepresentable")
+                .is_some_and(|policy| policy.is_null() || policy == "null")
+    }
+
+    /// The spec of a table to which these settings were applied before, with the choices that it did not record then.
+    pub(crate) fn with_choices(&self, stored: &TableSpec) -> Result<TableSpec> {
+        let chosen = self.settings()?;
+        let ties = chosen.ties.filter(|ties| *ties == Ties::GreatestValue);
+        let policy = chosen
+            .on_unrepresentable
+            .filter(|policy| *policy == OnUnrepresentable::Null);
+        Ok(TableSpec {
+            ties: stored.ties.or(ties),
+            on_unrepresentable: stored.on_unrepresentable.or(policy),
+            ..stored.clone()
+        })
     }
 
     /// The settings that `table alter` can override. Lists and mappings are left out, because they follow the source's

@@ -1,6 +1,7 @@
 //! The pipeline file: one source, a trigger, and rules that map source tables to target tables.
 
 mod column_names;
+mod dialects;
 mod differences;
 pub mod duration;
 mod exports;
@@ -24,9 +25,10 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidegate_change::spec::SourceFormat;
+use tidegate_change::spec::{Dialect, SourceFormat};
 use tidegate_change::{Code, Error, Result, yaml};
 
+pub use dialects::REVISION;
 pub use differences::changed_fields;
 pub use exports::{Export, ExportNames};
 pub use notify::{NotifyFormat, NotifySpec};
@@ -72,6 +74,10 @@ pub struct StreamSpec {
     kept_names: BTreeMap<String, BTreeSet<String>>,
     /// Empty for a database, whose new tables always get distinct names.
     table_names: table_names::TableNames,
+    /// The dialect of a new table whose settings name none.
+    default_dialect: Dialect,
+    /// The dialects of the existing tables that may have a `filter`.
+    kept_dialects: BTreeMap<String, Dialect>,
 }
 
 /// When a batch ends.
@@ -164,6 +170,10 @@ struct Document<S> {
     /// Materialized views that the pipeline keeps current.
     #[serde(default)]
     views: Vec<ViewSpec>,
+    /// Only a stored file has this field; see [`dialects`].
+    #[serde(default, rename = "revision")]
+    #[schemars(skip)]
+    _revision: Option<u32>,
 }
 
 pub fn invalid(message: impl Into<String>) -> Error {
@@ -209,6 +219,8 @@ impl StreamSpec {
                 .collect::<Result<_>>()?,
             kept_names: BTreeMap::new(),
             table_names: table_names::TableNames::default(),
+            default_dialect: Dialect::default(),
+            kept_dialects: BTreeMap::new(),
             defaults: document.defaults,
             rules: document
                 .tables

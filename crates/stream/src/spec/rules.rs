@@ -16,14 +16,14 @@ use super::{Content, ExportNames, Layers, PollSpec, StreamSpec, Target, invalid}
 pub(super) type Fields = Map<String, Value>;
 
 /// Placeholders for the parts of a source name, last part first.
-const PLACEHOLDERS: [&str; 3] = ["{table}", "{schema}", "{database}"];
+pub(super) const PLACEHOLDERS: [&str; 3] = ["{table}", "{schema}", "{database}"];
 
 #[derive(Clone, Debug)]
 pub(super) struct Rule {
     matcher: SourcePattern,
-    name: String,
+    pub(super) name: String,
     transform: Option<String>,
-    filter: Option<String>,
+    pub(super) filter: Option<String>,
     exports: Option<ExportNames>,
     pub(super) fields: Fields,
 }
@@ -349,6 +349,7 @@ impl StreamSpec {
         let is_family = |part: &str| part != "*" && part.contains(['*', '?', '[']);
         Target {
             layers: layers.with(&rule.fields, is_for_one_table),
+            implied_dialect: self.implied_dialect(&name),
             template,
             merge,
             expects_several: name == rule.name && rule.matcher.text().split('.').any(is_family),

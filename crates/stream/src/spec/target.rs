@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use tidegate_change::spec::{
-    ColumnSpec, OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, SourceFormat, TableMode, documents,
+    ColumnSpec, Dialect, OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, SourceFormat, TableMode,
+    documents,
 };
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_decode::routing::names_its_table;
@@ -29,6 +30,8 @@ pub struct Target {
     pub expects_several: bool,
     /// What `defaults` and its entries hide.
     pub layers: Layers,
+    /// The dialect if its settings name none: that of the existing table, or else the pipeline's default.
+    pub implied_dialect: Dialect,
     /// The `name` of its first entry, with the placeholders.
     pub(super) template: String,
     /// As the entries give them, for a later entry to override.
@@ -179,6 +182,10 @@ impl Target {
             }
         }
         let mut spec = parse(&fields)?;
+        // Spark's dialect stays implicit, so that a new table refuses a column's name in double quotes.
+        if self.implied_dialect == Dialect::Legacy {
+            spec.dialect.get_or_insert(Dialect::Legacy);
+        }
         // The file's `properties` replace the table's, but a mirror's marks come from its source.
         if let Some(marks) = existing
             .map(TableSpec::text_comparisons)

@@ -103,7 +103,7 @@ impl Composer {
         {
             settled.counts.warnings.push(snapshot::stale_position());
         }
-        let has_scope = Missing::new(&self.means, settled.snapshot_scope.as_deref())?.has_scope();
+        let has_scope = Missing::new(&self.means, settled)?.has_scope();
         if table.resolved.spec.max_delete_fraction.is_some() && !self.unseen_files()?.is_empty() {
             self.files_where(|_, _| true)
         } else if has_scope {

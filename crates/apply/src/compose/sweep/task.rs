@@ -150,7 +150,7 @@ impl SweepTask {
         limits: &Limits,
     ) -> Result<Tally> {
         let opened = self.open(table, writer, limits)?;
-        let missing = Missing::new(&opened.means, self.plan.settled.snapshot_scope.as_deref())?;
+        let missing = Missing::new(&opened.means, &self.plan.settled)?;
         missing.tally(&opened.data_files, &opened.skipped).await
     }
 
@@ -176,7 +176,7 @@ impl SweepTask {
         let output = &mut merged.output;
         match (SweepKind::of(&means), &means.history) {
             (SweepKind::Missing, _) => {
-                let missing = Missing::new(&means, self.plan.settled.snapshot_scope.as_deref())?;
+                let missing = Missing::new(&means, &self.plan.settled)?;
                 Box::pin(missing.delete(data_files, &skipped, output)).await?;
             }
             (SweepKind::History, Some(rules)) => {

@@ -22,6 +22,7 @@ use crate::merge::slice::unseen::{UnseenKeys, projection};
 use crate::merge::writing::attempt_output::AttemptOutput;
 use crate::merge::writing::dead_rows::DeadRows;
 use crate::read::scope::Scope;
+use crate::read::settle::Settled;
 use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 
@@ -114,12 +115,16 @@ pub(crate) struct Missing<'a> {
 impl<'a> Missing<'a> {
     /// # Errors
     /// Those of an invalid scope.
-    pub(crate) fn new(means: &'a SliceMeans, scope: Option<&str>) -> Result<Self> {
+    pub(crate) fn new(means: &'a SliceMeans, settled: &Settled) -> Result<Self> {
         let sequence = means.snapshot.as_ref();
         Ok(Self {
             means,
             sequence: sequence.ok_or_else(|| Error::internal("the batch is not a snapshot"))?,
-            scope: Scope::new(scope, &means.table.layout)?,
+            scope: Scope::new(
+                settled.snapshot_scope.as_deref(),
+                settled.scope_dialect,
+                &means.table.layout,
+            )?,
         })
     }
 

@@ -31,7 +31,7 @@ use tidegate_change::source::{InvalidEvent, SourceBatch};
 use tidegate_change::spec::layout::{SequenceSource, pseudo_column_type};
 use tidegate_change::spec::{PSEUDO_COLUMNS, TableLayout, TableMode, TableSpec};
 use tidegate_change::{Error, ExpectationReport, Result, Warning, json};
-use tidegate_expression::{Ambiguity, Compiled, spec_condition};
+use tidegate_expression::{Compiled, spec_condition};
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use self::classes::{Class, Part};
@@ -88,7 +88,6 @@ pub(crate) struct Classifier {
     batch: batch_values::BatchValues,
     deletes: Option<Compiled>,
     truncates: Option<Compiled>,
-    ambiguities: Vec<Ambiguity>,
     rules: Vec<Rule>,
     resyncs: appended::Resyncs,
 }
@@ -129,7 +128,6 @@ impl Classifier {
             batch: batch_values::BatchValues::default(),
             deletes,
             truncates,
-            ambiguities: Ambiguity::of(spec, &nameable)?,
             rules,
             sequence_type: layout
                 .sequence_type
@@ -168,10 +166,6 @@ impl Classifier {
         checked
             .warnings
             .extend(self.null_violations(&part, &classes));
-        let position = |row| format!("{} {}", batch.origin.file, batch.origin.place(row));
-        for ambiguity in &self.ambiguities {
-            checked.warnings.extend(ambiguity.check(&source, position)?);
-        }
 
         let picked = |wanted: fn(Class) -> bool| -> UInt32Array {
             (0u32..)

@@ -130,7 +130,14 @@ async fn create(embedded: &Embedded, yaml: &str) -> Result<bool> {
     match embedded.create_table(spec.clone()).await {
         Ok(_) => Ok(true),
         Err(error) if error.code() == Code::TableExists => {
-            if embedded.reader().resolved(&spec.name).await?.spec == spec {
+            let stored = embedded.reader().resolved(&spec.name).await?.spec;
+            let dialect = stored.dialect;
+            if stored
+                == (TableSpec {
+                    dialect,
+                    ..spec.clone()
+                })
+            {
                 return Ok(false);
             }
             Err(error.with_hint(

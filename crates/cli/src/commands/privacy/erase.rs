@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// A file with one key on each line, or - for standard input.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// Erase the keys of all rows that match this SQL condition.
+    /// Erase the keys of all rows that match this Spark SQL condition.
     #[arg(long = "where", value_name = "SQL", allow_hyphen_values = true)]
     condition: Option<String>,
     /// Show the versions that would be lost, who has not read them, and the bytes to rewrite.

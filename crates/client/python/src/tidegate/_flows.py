@@ -1,24 +1,27 @@
 """AUTO CDC flows, with the function names and arguments of Databricks."""
 
-import functools
 import os
+import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
-from . import _dialects, _statements
+from . import _statements
 from ._client import Client, SnapshotVersion
 from ._cluster import Cluster
-from ._dialects import Dialect
 from ._errors import TidegateError
 from ._results import TableInfo
 from ._statements import Constraint, Sql
 from ._upload import Data, Rows, StrPath
 
+Dialect: TypeAlias = Literal["spark", "legacy"]
 NextSnapshot: TypeAlias = Callable[[Any], tuple[Data, SnapshotVersion] | None]
 
 # Options of `create_streaming_table` that a table spec can express.
 _SPEC_FIELDS = {"partition_cols": "partition_by", "path": "location"}
+_CONDITIONS = ("apply_as_deletes", "apply_as_truncates")
+# The comments, quoted names and strings of the legacy dialect.
+_LEGACY_TOKENS = re.compile(r"""--[^\n]*|/\*.*?\*/|`[^`]*`|'(?:[^']|'')*'|"(?:[^"]|"")*\"""", re.DOTALL)
 
 
 class FlowClient(Client):
@@ -84,8 +87,8 @@ class FlowClient(Client):
 
         `source` is a table, a temporary view, a directory or URL, or a data frame. Calling it again is safe.
 
-        `dialect` is that of the two conditions. Without it, a double-quoted name of a column means that column, and
-        any other difference between the dialects raises the lasting warning `AMBIGUOUS_DIALECT`.
+        `dialect` is that of the two conditions. Without it, a new table gets Spark's, and an existing table keeps
+        its dialect.
         """
         _reject(system_sequence_by=system_sequence_by, depends_on=depends_on)
         if dialect not in (None, "spark", "legacy"):
@@ -109,7 +112,7 @@ class FlowClient(Client):
         elif ignore_null_updates_except_column_list is not None:
             spec["ignore_null_updates"] = {"except": excluded} if excluded else True
         if isinstance(source, str | os.PathLike):
-            self._run_in_dialect(name or target, source, spec, once, dialect)
+            self._run_on_server(name or target, source, spec, once, dialect)
         else:
             self._ensure_table(spec, dialect)
             self.apply(target, source)
@@ -163,37 +166,15 @@ class FlowClient(Client):
         return _statements.create_dataset("STREAMING TABLE", name, options)
 
     def _run_on_server(
-        self, name: str, source: StrPath, spec: dict[str, Any], once: bool, properties: dict[str, str] | None = None
+        self, name: str, source: StrPath, spec: dict[str, Any], once: bool, dialect: Dialect | None = None
     ) -> None:
+        properties = {"tidegate.dialect": dialect} if dialect else None
+        if dialect == "legacy":
+            spec = spec | {field: _from_legacy(spec[field]) for field in _CONDITIONS if spec[field] is not None}
         flow = _statements.create_flow(name, _statements.relation(source), spec, once)
         # A pipeline has declared the target itself, perhaps in a SQL file or under another of its names.
         is_declared = isinstance(source, Sql)
         self.sql(flow if is_declared else f"{self.streaming_table_statement(spec['name'], properties)};\n{flow}")
-
-    def _run_in_dialect(
-        self, name: str, source: StrPath, spec: dict[str, Any], once: bool, dialect: Dialect | None
-    ) -> None:
-        """SQL reads double quotes as strings, so the names among them are rewritten first."""
-        properties = _dialects.properties(spec, dialect)
-        if dialect:
-            spec = _dialects.rewritten(spec, _dialects.from_legacy) if dialect == "legacy" else spec
-            self._run_on_server(name, source, spec, once, properties | {"tidegate.dialect": dialect})
-            return
-        if isinstance(source, Sql):
-            # The flow of a Databricks pipeline file, whose conditions are always Spark's.
-            self._run_on_server(name, source, spec, once)
-            return
-        rows = _statements.relation(source)
-        query = f"DESCRIBE QUERY SELECT * FROM {rows if once else f'STREAM({rows})'}"
-        columns = functools.cache(lambda: self.sql(query)["col_name"].to_pylist())
-        quoted = _dialects.rewritten(spec, lambda text: _dialects.quote_columns(text, lambda own: own in columns()))
-        try:
-            self._run_on_server(name, source, quoted, once, properties)
-        except TidegateError as error:
-            if quoted == spec or error.code != "INVALID_ALTER" or "APPLY AS" not in error.message:
-                raise
-            # An existing table stored the name as a string, and its conditions cannot change.
-            self._run_on_server(name, source, spec, once, properties)
 
     def _ensure_table(self, spec: dict[str, Any], dialect: Dialect | None, **on_create: str) -> None:
         name = spec["name"]
@@ -202,30 +183,16 @@ class FlowClient(Client):
         _reject(**{f"{option} with Python data as source": True for option in options if option not in _SPEC_FIELDS})
         declared = {_SPEC_FIELDS[option]: value for option, value in options.items()}
         declared |= {"expectations": rules} if rules else {}
-        properties = _dialects.properties(spec, dialect)
+        if dialect and any(spec[field] is not None for field in _CONDITIONS):
+            declared["dialect"] = dialect
         if (table := self._find_table(name)) is None:
-            settings = {"dialect": dialect or "spark", "properties": properties, **on_create}
-            self._create_target(spec | declared | settings)
+            ties = {"ties": "later_batch"} if spec["mode"] == "cdc" else {}
+            self.create_table(spec | declared | ties | on_create, exist_ok=True)
             table = self.describe(name)
         declared.pop("location", None)
-        declared |= {"dialect": dialect} if dialect and properties else {}
-        stored = {"dialect": "legacy", **table.spec}
-        if changed := [field for field, value in (spec | declared).items() if stored.get(field) != value]:
+        if changed := [field for field, value in (spec | declared).items() if table.spec.get(field) != value]:
             message = f"table {name} already exists with different settings: {', '.join(changed)}"
             raise TidegateError("INVALID_ALTER", message, "use another target, or drop the table and reload it")
-        if missing := _dialects.missing_properties(table.spec, dialect, table.watermark is not None):
-            self.alter_table(name, table.spec | {"properties": table.spec.get("properties", {}) | missing})
-
-    def _create_target(self, spec: dict[str, Any]) -> None:
-        if spec.get("mode", "cdc") == "cdc":
-            try:
-                self.create_table(spec | {"ties": "later_batch"}, exist_ok=True)
-                return
-            except TidegateError as error:
-                # An older cluster keeps the earlier rule.
-                if "ties" not in str(error):
-                    raise
-        self.create_table(spec, exist_ok=True)
 
     def _find_table(self, name: str) -> TableInfo | None:
         try:
@@ -259,6 +226,19 @@ def snapshot_spec(
         **_selection("track_history_", track_history_column_list, track_history_except_column_list),
         "mode": "snapshot",
     }
+
+
+def _from_legacy(condition: str) -> str:
+    """Writes the names and strings of a legacy condition as a SQL statement needs them."""
+
+    def replace(token: re.Match[str]) -> str:
+        quote = token[0][0]
+        content = token[0][1:-1].replace(quote * 2, quote)
+        if quote == '"':
+            return _statements.identifier(content)
+        return _statements.literal(content) if quote == "'" else token[0]
+
+    return _LEGACY_TOKENS.sub(replace, condition)
 
 
 def _expectation(rule: Constraint) -> dict[str, str]:

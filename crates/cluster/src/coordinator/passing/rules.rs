@@ -26,7 +26,7 @@ impl OrderEffect {
             || spec.columns_to_update.is_some()
         {
             Self::Events
-        } else if spec.ties.is_by_value() {
+        } else if spec.ties().is_by_value() {
             Self::None
         } else {
             Self::Ties

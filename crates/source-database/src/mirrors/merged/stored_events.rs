@@ -46,7 +46,7 @@ pub(super) struct StoredEvents {
 pub(super) fn of_sources<'a>(sources: impl IntoIterator<Item = &'a str>) -> String {
     let literals = sources
         .into_iter()
-        .map(|name| format!("'{}'", name.replace('\'', "''")));
+        .map(tidegate_change::quoting::quote_text);
     format!(
         "{SOURCE_TABLE} IN ({})",
         Vec::from_iter(literals).join(", ")

@@ -75,7 +75,12 @@ fn parse(target: &Target, schema: &Schema) -> Result<Option<SyntaxTree>> {
     let Some(sql) = &target.filter else {
         return Ok(None);
     };
-    SyntaxTree::parse(target.settings()?.dialect, sql, schema).map(Some)
+    let named = target.settings()?.dialect;
+    let tree = SyntaxTree::parse(named.unwrap_or(target.implied_dialect), sql, schema)?;
+    if named.is_none() {
+        tree.refuse_quoted_names()?;
+    }
+    Ok(Some(tree))
 }
 
 fn scope<'a>(tree: &'a SyntaxTree, schema: &'a Schema, types: &'a FilterTypes) -> Scope<'a> {

@@ -8,7 +8,7 @@ use tidegate_change::spec::Mask;
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_delta::TableSchema;
 use tidegate_delta::actions::AddFile;
-use tidegate_expression::{Comparisons, Compiled};
+use tidegate_expression::{Comparisons, Compiled, row_condition};
 use tidegate_privacy::guard::StoredMasks;
 use tidegate_privacy::masks::{Masks, is_hash};
 
@@ -71,7 +71,7 @@ struct Condition {
 /// `INVALID_EXPRESSION`, or `INVALID_ARGUMENT` without the secret of a hashed column.
 pub fn condition_test(work: &VerifyWork, sql: &str) -> Result<Box<dyn RowTest>> {
     let schema = work.snapshot.schema().arrow();
-    let compiled = Compiled::condition(sql, schema)?;
+    let compiled = row_condition(sql, schema)?;
     let comparisons = Comparisons::of(sql, schema)?;
     let masked = work.resolved.masks();
     let mut warnings = Vec::new();

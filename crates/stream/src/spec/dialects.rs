@@ -1,0 +1,89 @@
+//! The dialect of a pipeline's conditions and filters, where its file names none.
+//!
+//! An existing table keeps its dialect. A new table gets Spark's, unless the pipeline is stored without a revision: then it
+//! gets the legacy dialect, which the file was written for. A pipeline keeps that default when its file is replaced.
+
+use serde_json::{Value, json};
+use tidegate_change::spec::Dialect;
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::format::Feature;
+
+use super::{StreamSpec, pattern};
+use crate::host::Host;
+
+/// The field of a stored file that makes Spark's dialect its default.
+pub const REVISION: &str = "revision";
+
+fn parse(json: &str) -> Result<Value> {
+    serde_json::from_str(json)
+        .map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))
+}
+
+fn has_revision(definition: &str) -> Result<bool> {
+    Ok(parse(definition)?.get(REVISION).is_some())
+}
+
+impl StreamSpec {
+    /// The file as a cluster with this protocol stores it, in place of an `earlier` one.
+    ///
+    /// # Errors
+    /// `CORRUPT` if the earlier file is not JSON.
+    pub fn definition(&self, earlier: Option<&str>, protocol: u32) -> Result<String> {
+        let is_revised = match earlier {
+            Some(earlier) => has_revision(earlier)?,
+            None => Feature::SPARK_CONDITIONS.is_in(protocol),
+        };
+        let mut file = parse(&self.json)?;
+        if is_revised {
+            file[REVISION] = json!(1);
+        } else if let Some(fields) = file.as_object_mut() {
+            fields.remove(REVISION);
+        }
+        Ok(file.to_string())
+    }
+
+    /// Takes the default dialect from the stored pipeline of this name, and the dialects of filters from their tables.
+    ///
+    /// # Errors
+    /// If the metadata or a table's spec cannot be read.
+    pub async fn with_stored_dialects(mut self, host: &Host) -> Result<Self> {
+        let state = host.sink.state().await?;
+        let record = state.pipelines.get(self.name());
+        let stored = record.and_then(|record| record.definition.as_deref());
+        if !has_revision(&self.definition(stored, state.protocol)?)? {
+            self.default_dialect = Dialect::Legacy;
+        }
+
+        let filtered = self.rules.iter().filter(|rule| rule.filter.is_some());
+        let names = filtered.map(|rule| pattern(&with_wildcards(&rule.name)));
+        let names = names.collect::<Result<Vec<_>>>()?;
+        for table in state.tables.values().filter(|table| table.head.is_some()) {
+            if !names.iter().any(|name| name.is_match(&table.name)) {
+                continue;
+            }
+            match host.sink.resolved(&table.name).await {
+                Ok(stored) => {
+                    self.kept_dialects
+                        .insert(table.name.clone(), stored.spec.dialect());
+                }
+                // Such a table takes no batch, and must not stop the others.
+                Err(error) if matches!(error.code(), Code::TableNotFound | Code::Corrupt) => {
+                    tracing::warn!(table = %table.name, %error, "failed to read a table's dialect");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self)
+    }
+
+    pub(super) fn implied_dialect(&self, table: &str) -> Dialect {
+        let kept = self.kept_dialects.get(table).copied();
+        kept.unwrap_or(self.default_dialect)
+    }
+}
+
+/// The pattern for all names that a template can give.
+fn with_wildcards(template: &str) -> String {
+    let placeholders = super::rules::PLACEHOLDERS.iter();
+    placeholders.fold(template.to_owned(), |text, name| text.replace(name, "?*"))
+}
