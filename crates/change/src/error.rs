@@ -71,8 +71,8 @@ codes! {
     TruncateRefused = "TRUNCATE_REFUSED", Invalid;
     /// The snapshot version is not higher than the last one (R-P2).
     OutOfOrderSnapshotVersion = "OUT_OF_ORDER_SNAPSHOT_VERSION", Invalid;
-    /// A snapshot repeats a key, SQL violates a primary key, or several `MERGE` source rows match one target row
-    /// (R-P3).
+    /// A snapshot repeats a key, SQL or a batch violates a primary key, or several `MERGE` source rows match one target
+    /// row (R-P3, R-I1).
     DuplicateKey = "DUPLICATE_KEY", Invalid;
     /// The snapshot has no version (R-P6). Pass `--snapshot-version`.
     NullSnapshotVersion = "NULL_SNAPSHOT_VERSION", Invalid;

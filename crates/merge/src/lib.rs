@@ -46,6 +46,7 @@ pub use feed::CHANGE_TYPE;
 pub use group::key_order::KeyOrder;
 pub use group::order::key_rows;
 pub use group::{Grouped, group};
+pub use resolve::conflicts::first_conflict;
 pub use resolve::{Merged, resolve};
 pub use rules::{FileBounds, MergeContext, MergeMode, MergeRules, SourceTruncates};
 pub use stored::{RowHead, Spared, Stored, StoredRef};

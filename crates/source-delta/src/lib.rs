@@ -540,7 +540,12 @@ async fn stage_events(
     if let Some(sql) = session.transform_of(table) {
         rows = session
             .host
-            .transform(sql, TransformInput::Rows(rows, range), view_counts)
+            .transform(
+                sql,
+                TransformInput::Rows(rows, range),
+                Some(table),
+                view_counts,
+            )
             .await?;
     } else if is_flat && !spec.source.columns.contains_key(CHANGE_TYPE) {
         rows = events::inserts_only(rows);

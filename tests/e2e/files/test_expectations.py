@@ -62,16 +62,6 @@ def test_an_update_of_only_some_columns_of_a_rule_warns(cli, partial):
     assert "covered" in warning["message"]
 
 
-@pytest.mark.parametrize("key", ["", "PRIMARY KEY"])
-def test_null_in_a_not_null_column_warns(cli, key):
-    cli.run("sql", f"CREATE TABLE t (id INT {key}, total INT NOT NULL, note STRING)")
-    assert cli.apply("t", [dict(id=1, total=1, note=None)])["warnings"] == []
-    for source in [[dict(id=2, total=None), dict(id=3, total=3)], cli.write("narrow.csv", "id,note\n4,a\n")]:
-        (warning,) = cli.apply("t", source)["warnings"]
-        assert (warning["code"], warning["column"], warning["count"]) == ("NOT_NULL_VIOLATED", "total", 1)
-    assert totals(cli) == {1: 1, 2: None, 3: 3, 4: None}
-
-
 def test_statements_obey_the_rules(cli):
     rules = [rule("small", "total < 100", "drop"), rule("positive", "total > 0", "quarantine")]
     cli.create(SPEC | dict(except_column_list=["op"], expectations=[*rules, rule("unstored", "op = 'U'", "fail")]))

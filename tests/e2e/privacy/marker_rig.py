@@ -23,7 +23,8 @@ SETTINGS = {
 }
 TARGETS = {"shop.people": {}, "shop.history": {"stored_as_scd_type": 2}}
 DERIVED = """
-    CREATE OR REFRESH STREAMING TABLE audit AS SELECT {key}, name FROM STREAM table_changes('shop.people');
+    CREATE OR REFRESH STREAMING TABLE audit AS
+        SELECT {key}, name, _change_type FROM STREAM table_changes('shop.people');
     CREATE OR REFRESH MATERIALIZED VIEW names AS SELECT name, count(*) AS n FROM shop.history GROUP BY name;
     CREATE OR REFRESH MATERIALIZED VIEW last_name AS SELECT max(name) AS name FROM names"""
 

@@ -32,7 +32,7 @@ def test_files_give_the_rows_of_spark(cli):
 
 def test_the_default_rules_stay_and_warn_where_spark_differs(any_cli):
     cases = [
-        ("ID,Full Name\n1,x\n", "name", ", schema => 'id INT, name STRING'", None, "Spark matches by position"),
+        ("name,ID\nx,1\n", "name", ", schema => 'id INT, name STRING'", "x", "Spark matches by position"),
         ("d\n.50\n9\n10.25\n", "max(d)", "", "9", "inferred string, where Spark infers double"),
         ("id\n7\n", "hash(id)", "", 1293116811, "other hashes"),
         ('id,v\n1,""\n', "v", "", "", "where Spark reads NULL"),
@@ -67,13 +67,15 @@ def test_a_node_logs_the_warnings_that_follow_its_response(serve, eventually):
     eventually(lambda: "MALFORMED_RECORDS" in node.log.read_text())
 
 
-def test_a_stream_warns_of_a_later_header(cli):
+def test_a_stream_stops_at_a_later_header_with_another_name(cli):
     script = STREAM.format("in', schema => 'id INT, name STRING")
     cli.write("in/1.csv", "id,name\n1,x\n")
     assert "warning" not in cli.run("sql", script).stderr
     cli.write("in/2.csv", "id,Full Name\n2,y\n")
-    assert "warning[SPARK_DIFFERS]: column name" in cli.run("sql", script).stderr
-    assert [warning["code"] for warning in cli.json("table", "describe", "t")["warnings"]] == ["SPARK_DIFFERS"]
+    assert "2.csv: the header lacks the declared column name" in cli.fails("sql", script, code=None)
+    assert cli.rows("t") == [{"id": 1, "name": "x"}]
+    cli.run("sql", SPARK + script)
+    assert sorted(row["name"] for row in cli.rows("t")) == ["x", "y"]
 
 
 def test_a_plain_stream_compares_later_files_unless_its_rules_are_chosen(cli):

@@ -10,8 +10,8 @@ def test_a_table_gains_a_primary_key_once_its_rows_are_unique(any_cli):
     add = "ALTER TABLE shop.t ADD CONSTRAINT pk PRIMARY KEY (id)"
     any_cli.run("sql", "CREATE TABLE shop.t AS SELECT * FROM VALUES (1, 'a'), (1, 'b'), (2, 'c') v(Id, v)")
     assert "DUPLICATE_KEY" in any_cli.fails("sql", add)
-    added = any_cli.run("sql", f"DELETE FROM shop.t WHERE v = 'b'; {add}; {add}")
-    assert "apply skips rows whose key exists" in added.stderr
+    any_cli.run("sql", f"DELETE FROM shop.t WHERE v = 'b'; {add}; {add}")
+    assert "DUPLICATE_KEY" in any_cli.fails("apply", "shop.t", any_cli.write("a.jsonl", [dict(Id=1, v="z")]))
     assert any_cli.json("sql", "SELECT * FROM shop.t ORDER BY id") == [dict(Id=1, v="a"), dict(Id=2, v="c")]
     assert len(any_cli.json("sql", "SELECT * FROM shop.t VERSION AS OF 0")) == 3
     assert "DUPLICATE_KEY" in any_cli.fails("sql", "INSERT INTO shop.t VALUES (2, 'd')")

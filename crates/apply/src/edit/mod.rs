@@ -9,6 +9,7 @@
 
 mod expectations;
 mod keys;
+mod partitions;
 mod rules;
 mod updates;
 
@@ -37,7 +38,7 @@ use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::progress::{self, StateManifest};
 use crate::table::{Attempt, TableView};
 use crate::work::{Manifest, Work};
-pub use rules::{needs_stored_values, only_compares_stored_values};
+pub use rules::{is_unsequenced, needs_stored_values, only_compares_stored_values};
 
 /// A statement that creates a table edits version 0, as does the next one. Their rows need different numbers.
 const FIRST_REPLACING_ROW: u64 = 1 << 63;
@@ -49,6 +50,18 @@ pub trait RowEditor: Debug + Send + Sync {
 
     /// The spec of the table, if the statement creates or replaces it. The edits then start from no rows.
     fn replacement(&self) -> Option<&TableSpec>;
+
+    /// Whether the statement empties the table, so that the same files can be loaded again. The edits must delete all
+    /// rows of the version that they get, which may have none.
+    fn empties_table(&self) -> bool;
+
+    /// Whether the table must read exactly the values that it is given, as a materialized view must.
+    ///
+    /// # Errors
+    /// `CORRUPT` if the spec has an invalid definition.
+    fn is_exact(&self, _spec: &TableSpec) -> Result<bool> {
+        Ok(false)
+    }
 
     /// The edits of a version. Each stored row appears at most once.
     fn edits<'a>(
@@ -90,7 +103,11 @@ pub struct TargetRows {
 /// `NULL_KEY` and `DUPLICATE_KEY` for a violated primary key; `FOREIGN_DUPLICATE` and `FOREIGN_REWRITE` for an edit
 /// that the table's sequencing cannot represent; errors of the editor and of storage.
 pub async fn edit(work: &Work, editor: &dyn RowEditor) -> Result<Manifest> {
-    let layout = rules::editable_layout(&work.resolved)?;
+    let layout = work.resolved.layout()?;
+    // Any table can be emptied if that needs no edit.
+    if !editor.empties_table() {
+        rules::check_editable(&work.resolved.spec, &layout)?;
+    }
     let attempt = Attempt {
         id: work.attempt,
         now_ms: work.now_ms,
@@ -116,11 +133,13 @@ pub async fn edit(work: &Work, editor: &dyn RowEditor) -> Result<Manifest> {
         released: keys::Released::default(),
         appended: editor.replacement().map_or(0, |_| FIRST_REPLACING_ROW),
         checks: expectations::Checks::new(&table)?,
+        is_exact: editor.is_exact(&work.resolved.spec)?,
         erased: Ledger::load_if_any(&work.root, &work.snapshot).await?,
     };
     let mut edits = editor.edits(&work.root, &work.snapshot).await?;
     let applied = async {
         while let Some(edit) = edits.try_next().await? {
+            rules::check_editable(&table.resolved.spec, &table.layout)?;
             pass.take(edit).await?;
         }
         pass.settle_keys().await?;
@@ -144,6 +163,8 @@ struct Pass<'a> {
     /// The number of the next row in a table without a key.
     appended: u64,
     checks: expectations::Checks,
+    /// The answer of [`RowEditor::is_exact`].
+    is_exact: bool,
     erased: Option<Ledger>,
 }
 
@@ -152,18 +173,18 @@ impl Pass<'_> {
         if !matches!(edit, RowEdit::Delete(_)) {
             rules::check_unmasked(self.table)?;
         }
-        let counters = &mut self.output.counters;
         match edit {
             RowEdit::Insert(rows) => {
                 let rows = match self.checks.kept(&rows)? {
                     Some(kept) => updates::select(&rows, &kept)?,
                     None => rows,
                 };
-                counters.inserted += rows.num_rows() as u64;
+                let rows = self.stored_form(&rows)?;
+                self.output.counters.inserted += rows.num_rows() as u64;
                 self.arrivals.push(rows)
             }
             RowEdit::Delete(old) => {
-                counters.deleted += old.rows.num_rows() as u64;
+                self.output.counters.deleted += old.rows.num_rows() as u64;
                 self.release(old)
             }
             RowEdit::Update(old, new) => {
@@ -171,6 +192,7 @@ impl Pass<'_> {
                     Some(kept) => (old.select(&kept)?, updates::select(&new, &kept)?),
                     None => (old, new),
                 };
+                let new = self.stored_form(&new)?;
                 self.update(&old, &new).await
             }
         }

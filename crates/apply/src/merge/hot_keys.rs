@@ -18,6 +18,7 @@ use crate::events::regrouping::Regrouping;
 use crate::merge::lookup;
 use crate::merge::lookup::need::Need;
 use crate::merge::slice;
+use crate::merge::slice::constraints::{check_key, check_omitted_columns};
 use crate::merge::slice::{SliceMeans, SliceOutput};
 use crate::merge::{history, snapshot};
 use crate::resources::spill::{SpilledBatch, batched};
@@ -130,6 +131,7 @@ impl Condensing {
             rows: &found.rows,
             tombstones: &found.tombstones,
         };
+        check_key(table, rules, (&grouped, Some(&slice.places)), &stored)?;
         let condensed = condense(rules, &grouped, &stored)?;
         self.counters.add(&condensed.counters);
         let rejects = slice::rejects_of(table, &slice.places, &grouped, &condensed.rejects)?;
@@ -159,7 +161,9 @@ impl Condensing {
             rows: &found.rows,
             tombstones: &found.tombstones,
         };
+        check_key(table, rules, (&grouped, None), &stored)?;
         let mut merged = resolve(rules, &grouped, &stored)?;
+        check_omitted_columns(table, (&grouped, None), &stored, &merged)?;
         merged.counters = Counters {
             late: self.counters.late,
             duplicates: self.counters.duplicates,

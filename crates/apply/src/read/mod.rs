@@ -8,7 +8,9 @@
 
 pub(crate) mod chunks;
 pub(crate) mod classify;
+pub(crate) mod constraints;
 pub(crate) mod deliveries;
+pub(crate) mod empty_partitions;
 pub(crate) mod expectations;
 mod former_keys;
 pub(crate) mod known_rows;

@@ -54,9 +54,6 @@ crate::codes::documented_codes! {
     DdlNotApplied = "DDL_NOT_APPLIED";
     /// `scale` read a column as base64, but all its values look like decimal text.
     DecimalText = "DECIMAL_TEXT";
-    /// A flow reads a change feed and stores its deletes like other rows. Add `APPLY AS DELETE WHEN` on `_change_type`,
-    /// or filter them out.
-    DeletesIgnored = "DELETES_IGNORED";
     /// At their current growth, the tables of a local lake will fill its disk before their retention ends. The warning
     /// cannot be acknowledged, and ends with its cause.
     DiskFilling = "DISK_FILLING";
@@ -64,7 +61,8 @@ crate::codes::documented_codes! {
     DroppedColumn = "DROPPED_COLUMN";
     /// A Delta source has several rows of one key, and its mirror keeps the one written last.
     DuplicateSourceKey = "DUPLICATE_SOURCE_KEY";
-    /// An empty string in a partition column was stored as NULL.
+    /// An empty string in a partition column was stored as NULL, as in Delta for Spark. A key, a `NOT NULL` column and a
+    /// materialized view refuse it instead.
     EmptyPartitionValue = "EMPTY_PARTITION_VALUE";
     /// A snapshot had no rows, so all older rows were deleted.
     EmptySnapshot = "EMPTY_SNAPSHOT";
@@ -152,9 +150,6 @@ crate::codes::documented_codes! {
     /// The webhook under `notify` did not accept an alert, or its URL cannot be read. Check it with
     /// `pipeline test-alert`. The warning ends when the pipeline delivers an alert.
     NotifyFailed = "NOTIFY_FAILED";
-    /// A batch had NULL in a column that SQL declared `NOT NULL`, and its rows were kept. An expectation can reject
-    /// such rows.
-    NotNullViolated = "NOT_NULL_VIOLATED";
     /// A MySQL table is not in InnoDB, so its copy may disagree with the binlog.
     NotTransactional = "NOT_TRANSACTIONAL";
     /// A PostgreSQL table has no replica identity, and `mode: append` or `on_truncate: ignore` rules out comparing
@@ -307,7 +302,8 @@ crate::codes::documented_codes! {
     /// succeeds, even if you acknowledge the warning. A query of a `failed` or `blocked` view also warns.
     ViewFailed = "VIEW_FAILED";
     /// A read with the consistency `transaction` or `current` includes a table that is not as of the source transaction: a
-    /// view at another one, a polled or excluded table, or one whose log lacks some changes.
+    /// view at another one, a polled or excluded table, or one whose log lacks some changes. A query without a
+    /// consistency warns if it reads the last common transaction of a mirror, because one of its tables is behind.
     ReadInexact = "READ_INEXACT";
     /// A materialized view does not read its inputs as of one source transaction, was changed outside of a refresh, or
     /// comes from an earlier release that may round a column. It also reports that the earlier rows of a streaming

@@ -8,7 +8,7 @@ use tidegate_change::{Result, Warning, WarningCode, json};
 use tidegate_privacy::guard::samples::ValueForm;
 
 use super::layout::{CsvLayout, describe};
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, Content};
 use crate::column::normalize;
 use crate::findings::FieldOrder;
 use crate::plan::{DecodePlan, Decoded};
@@ -94,6 +94,24 @@ pub(crate) fn decode_csv(
         batches,
         findings: fields.findings(),
     })
+}
+
+impl DecodePlan {
+    /// The position of the first column that a CSV header lacks, although it has an unknown name in that position.
+    #[must_use]
+    pub fn misnamed_column(&self, chunk: &Chunk) -> Option<usize> {
+        let Content::Csv { header, .. } = &chunk.content else {
+            return None;
+        };
+        let bound = self.names.bind(&header.names);
+        let is_filled = |column: usize| {
+            let mut directories = chunk.path.iter();
+            bound.contains(&Some(column))
+                || directories.any(|directory| self.names.get(&directory.name) == Some(&column))
+        };
+        (0..self.columns.len().min(header.width()))
+            .find(|column| bound.get(*column) == Some(&None) && !is_filled(*column))
+    }
 }
 
 /// What the cells of a record are, by position.

@@ -4,6 +4,7 @@
 //! [`decide`] joins key by key, [`visible`] finds what readers would see change, [`count`] counts events,
 //! [`output`] gathers. SCD types differ in [`decide`] alone.
 
+pub(crate) mod conflicts;
 pub(crate) mod count;
 mod decide;
 mod output;

@@ -170,7 +170,10 @@ impl Transform {
     async fn run_query(&self, rows: RecordBatch) -> Result<RecordBatch> {
         let count_max = rows.num_rows();
         let input = TransformInput::Numbered(Rows::new(rows.schema(), stream::iter([Ok(rows)])));
-        let mut result = self.host.transform(&self.sql, input, &self.lookups).await?;
+        let mut result = self
+            .host
+            .transform(&self.sql, input, None, &self.lookups)
+            .await?;
         let (mut batches, mut count) = (Vec::new(), 0);
         while let Some(batch) = result.next_batch().await? {
             count += batch.num_rows();

@@ -1,6 +1,7 @@
 //! Which tables and views exist, and their specs and history. Nothing here plans a query, so the planner can use it.
 
 mod alter;
+pub(crate) mod constraints;
 mod dependents;
 mod history;
 pub(crate) mod listing;

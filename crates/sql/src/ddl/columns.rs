@@ -10,6 +10,7 @@ use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_engine::{Embedded, Reader};
 
+use crate::catalog::constraints::drop_not_null;
 use crate::catalog::listing::CatalogEntry;
 use crate::catalog::spec::{column_comment, find_column};
 use crate::context::Context;
@@ -60,6 +61,18 @@ fn edited(stored: &ResolvedSpec, columns: &Schema, edits: &[DefinitionEdit]) -> 
                 };
                 spec.properties.remove(&key);
                 spec.properties.extend(text.clone().map(|text| (key, text)));
+            }
+            DefinitionEdit::DropNotNull { .. } if spec.properties.contains_key(VIEW_DEFINITION) => {
+                return Err(unsupported("DROP NOT NULL on a view's column")
+                    .with_hint("define the view again without NOT NULL"));
+            }
+            DefinitionEdit::DropNotNull { column } => {
+                let name = find_column(columns, column)?;
+                if spec.keys.contains(&name) {
+                    return Err(unsupported(&format!("NULL in the key column {name}"))
+                        .with_hint("create a table with another key, and insert the rows"));
+                }
+                drop_not_null(&mut spec, &name);
             }
             DefinitionEdit::Type { .. } if spec.properties.contains_key(VIEW_DEFINITION) => {
                 return Err(unsupported("changing the type of a view's column")

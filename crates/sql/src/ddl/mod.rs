@@ -86,7 +86,8 @@ pub(crate) async fn new_spec(
     let has_sequence = definition.properties.contains_key("tidegate.sequence_by");
     let mode = implied_mode(&definition.primary_key, has_sequence);
     let base = parse_spec(&json!({"name": table, "mode": mode, "dialect": "spark"}))?;
-    definition.apply_to(context.session.with_table_defaults(base))
+    let spec = definition.apply_to(context.session.with_table_defaults(base))?;
+    Ok(definition.with_key_rule(spec))
 }
 
 /// The mode of a table whose properties name none.

@@ -31,11 +31,11 @@ pub(super) async fn add(
             .collect(),
     );
     spec.mode = TableMode::InsertOnly;
-    let spec = TableDefinition {
+    let definition = TableDefinition {
         primary_key,
         ..TableDefinition::default()
-    }
-    .apply_to(spec)?;
+    };
+    let spec = definition.with_key_rule(definition.apply_to(spec)?);
     if spec.keys == stored.spec.keys {
         return Outcome::status(format!("table {table} already has this primary key"));
     }
@@ -49,10 +49,6 @@ pub(super) async fn add(
         namespace.to_sql(),
         quote_name(name)
     ))?;
-    let note = format!(
-        "warning: table {table} now has the mode insert_only, so tidegate apply skips rows whose key exists; \
-         use MERGE to update them"
-    );
     dml::define(
         context,
         writer,
@@ -63,7 +59,6 @@ pub(super) async fn add(
         Some(rows),
     )
     .await
-    .map(|outcome| outcome.with_notes(vec![note]))
     .map_err(|error| match error.code() {
         Code::InvalidAlter => error.with_hint(ALTERNATIVE),
         _ => error,

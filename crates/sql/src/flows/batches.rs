@@ -16,7 +16,7 @@ use tidegate_query::output::{OutputFormat, row_writer};
 use tidegate_stream::host::record_inputs;
 
 use super::continuous::uses_feed;
-use super::feeds::warn_of_ignored_changes;
+use super::feeds::FeedGuard;
 use super::target::{Events, Target};
 use crate::catalog::exists;
 use crate::context::Context;
@@ -256,7 +256,6 @@ async fn apply(
     {
         plan = context.deadline.bound(planner.query(&flow.query)).await?;
     }
-    warn_of_ignored_changes(context, &planner, &plan, flow)?;
     let events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
     let mut fields = events.fields(target, flow)?;
     if let Some(Version { value, .. }) = version {
@@ -271,7 +270,14 @@ async fn apply(
             ..Snapshot::default()
         });
     }
+    planner.streams.hooks_functions = matches!(flow.kind, FlowKind::Changes);
+    let guard = flow
+        .once
+        .then(|| FeedGuard::install(context, &mut planner, &events.query));
     let plan = context.deadline.bound(planner.query(&events.query)).await?;
+    if let Some(guard) = guard.filter(|_| planner.streams.has_feed()) {
+        guard.arm(&planner, &plan, events.table_spec(target, &fields)?)?;
+    }
     record_inputs(&options.view_counts, planner.lineage(&plan)?.inputs);
     let mut rows = context.deadline.stream(planner.result(plan).await?);
     let writer = context.engine.host.writer().await?;

@@ -14,7 +14,7 @@ use tidegate_pipeline::{Host, PipelineSpec, stored_names};
 use tidegate_stream::host::FLOW_PREFIX;
 
 use super::direct::store_rules;
-use super::feeds::{warn_of_ignored_changes, warn_of_mirrored_streams};
+use super::mirrored::warn_of_mirrored_streams;
 use super::plain_name;
 use super::target::{Events, Target};
 use super::transform::{Binding, HEADER, SqlTransformer};
@@ -275,7 +275,6 @@ async fn find_stream(
         if target.spans_batches()? && sources.iter().all(StreamSource::is_whole_table) {
             return Ok(Plan::Whole(target.has_no_flows()));
         }
-        warn_of_ignored_changes(context, &planner, &plan, flow)?;
         warn_of_mirrored_streams(context, &planner).await?;
         planner.warn_of_comparisons(&plan, RowOrder::Ignored)?;
         binding.store_settings(&planner);

@@ -16,6 +16,7 @@ use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_expression::spark::AnsiMode;
 
 use super::common_form;
+use crate::catalog::constraints::{drop_undeclared_not_null, not_null_rule};
 use crate::catalog::spec::{columns_of, declared_columns, find_column, parse_spec};
 use crate::catalog::{StoredView, check_no_view, exists};
 use crate::context::Context;
@@ -402,10 +403,13 @@ impl Events {
                 return Err(unsupported(&what));
             }
             definition.expectations.push(Expectation {
-                name: format!("{} NOT NULL", column.name),
+                name: not_null_rule(&column.name),
                 expect: format!("{} IS NOT NULL", quote_name(&column.name)),
                 on_violation: OnViolation::Fail,
             });
+        }
+        if target.definition.is_some() {
+            drop_undeclared_not_null(&mut spec, &definition);
         }
         spec.expectations
             .retain(|own| target.definition.is_none() && own.name != WHERE_RULE);

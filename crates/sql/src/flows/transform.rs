@@ -19,6 +19,7 @@ use tidegate_stream::host::{DirectBatch, Views, record_inputs, record_transform}
 
 use super::background::detached;
 use super::direct;
+use super::feeds::FeedGuard;
 use super::joined_views::{JoinedView, JoinedViewRefresher};
 use super::lineage::inputs_of;
 use crate::context::{Context, Engine};
@@ -73,6 +74,9 @@ pub(super) struct Binding {
     pub(super) drops_erased_rows: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) joined_views: Vec<JoinedView>,
+    /// The table that receives the batch. The pipeline knows it, so it is not stored.
+    #[serde(skip)]
+    pub(super) receiver: Option<String>,
 }
 
 impl Binding {
@@ -161,9 +165,10 @@ impl Transformer for SqlTransformer {
         reader: &'b Reader,
         sql: &'c str,
         input: TransformInput,
+        target: Option<String>,
         view_counts: ViewCounts,
     ) -> BoxFuture<'f, Result<Rows>> {
-        self.start(reader, sql, input, view_counts)
+        self.start(reader, sql, input, target, view_counts)
     }
 }
 
@@ -185,11 +190,12 @@ impl SqlTransformer {
         reader: &'a Reader,
         sql: &'a str,
         input: TransformInput,
+        target: Option<String>,
         view_counts: ViewCounts,
     ) -> BoxFuture<'a, Result<Rows>> {
         Box::pin(async move {
             let context = self.context(reader.clone(), view_counts);
-            let rows = spawn(run(context, sql.to_owned(), input).boxed());
+            let rows = spawn(run(context, sql.to_owned(), input, target).boxed());
             let rows = rows
                 .await
                 .map_err(|error| without_value(error).context("transform"))?;
@@ -201,7 +207,12 @@ impl SqlTransformer {
     }
 }
 
-async fn run(mut context: Context, sql: String, input: TransformInput) -> Result<Rows> {
+async fn run(
+    mut context: Context,
+    sql: String,
+    input: TransformInput,
+    target: Option<String>,
+) -> Result<Rows> {
     let binding = Binding::of(&sql)?;
     let is_flow = binding.is_some();
     let mut binding = binding.unwrap_or_default();
@@ -220,6 +231,7 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
             .map_err(|error| at(*start, error))?;
     }
     if is_flow {
+        binding.receiver = target;
         context.user.clone_from(&binding.user);
         context.session.variables.clone_from(&binding.variables);
     }
@@ -291,7 +303,13 @@ async fn evaluate(
             binding.read(&files, &planner.reader).boxed().await?
         }
     });
+    let receiver = binding.receiver.as_deref();
+    let guard = receiver.map(|table| (FeedGuard::install(&context, &mut planner, query), table));
     let mut plan = planner.query(query).await?;
+    if let Some((guard, table)) = guard.filter(|_| planner.streams.has_feed()) {
+        let spec = planner.reader.resolved(table).await?.spec;
+        guard.arm(&planner, &plan, spec)?;
+    }
     let identity = planner.streams.check(&plan, &binding.destination)?.identity;
     let source = range.as_ref().map(|range| &range.source);
     let inputs = inputs_of(&planner, &plan, source)?;

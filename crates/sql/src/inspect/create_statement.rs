@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use arrow::datatypes::{DataType, Schema};
 use serde_json::{Value, json};
+use tidegate_apply::{ENFORCED_KEY, enforces_key};
+use tidegate_change::spec::TableMode;
 use tidegate_change::{Result, TableSpec};
 use tidegate_cluster::metadata::SpecSummary;
 use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_engine::views::{SCHEDULE, schedule};
 
 use crate::catalog::StoredView;
+use crate::catalog::constraints::MODE_PROPERTY;
 use crate::catalog::spec::{column_comment, declared_columns, is_not_null, parse_spec};
 use crate::ddl::implied_mode;
 use crate::plan::definitions::EntryDefinition;
@@ -31,6 +34,7 @@ pub(super) fn user_properties(spec: &TableSpec) -> BTreeMap<String, String> {
             VIEW_TEXT,
             SpecSummary::COMMENT,
             "view.typedColumns",
+            ENFORCED_KEY,
         ]
         .contains(&key.as_str()),
     });
@@ -51,6 +55,9 @@ pub(super) fn create_statement(table: &EntryDefinition) -> Result<String> {
         columns(table, &table.columns)?
     } else {
         properties.extend(spec_properties(spec)?);
+        if stored.is_none() && spec.mode == TableMode::InsertOnly && !enforces_key(spec) {
+            properties.insert(MODE_PROPERTY.to_owned(), "insert_only".to_owned());
+        }
         columns(table, &*declared_columns(spec)?)?
     };
     if !spec.keys.is_empty() {
@@ -78,7 +85,6 @@ pub(super) fn create_statement(table: &EntryDefinition) -> Result<String> {
             .map(|path| format!("LOCATION {}", quote_text(path))),
     );
     if let Some(period) = schedule(spec).filter(|_| kind == "MATERIALIZED VIEW") {
-        lines.insert(0, "SET tidegate.schedules = true;".to_owned());
         lines.push(format!("SCHEDULE EVERY {} SECONDS", period.as_secs()));
         // A schedule implies a trigger with its period.
         if properties.remove(SCHEDULE).as_ref() == properties.get(TRIGGER) {

@@ -80,9 +80,14 @@ impl Planner<'_> {
             return self.stream(relation).await;
         }
         if let Some(arguments) = relation.arguments {
-            return self
+            let rows = self
                 .table_function(&relation.name.join("."), arguments)
-                .await;
+                .await?;
+            return Ok(if self.streams.hooks_functions {
+                self.streams.hooked(rows)
+            } else {
+                rows
+            });
         }
         if let ([marker, name @ ..], None) = (relation.name.as_slice(), &relation.version)
             && marker == HISTORY

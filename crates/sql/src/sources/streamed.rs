@@ -11,7 +11,7 @@ use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, TableScan, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
@@ -63,6 +63,35 @@ impl StreamedRows {
             })
         };
         Self::new(description, &columns, vec![Arc::new(open)])
+    }
+
+    /// The same relation, with only these rows.
+    pub(crate) fn holding(&self, rows: Option<RecordBatch>) -> Self {
+        let open = move || stream::iter(rows.clone()).map(Ok).boxed();
+        Self {
+            parts: vec![Arc::new(open)],
+            ..self.clone()
+        }
+    }
+
+    /// The same relation, with each batch passed through a step that can wait.
+    pub(crate) fn then(
+        &self,
+        step: impl Fn(RecordBatch) -> BoxFuture<'static, Result<RecordBatch>>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        let map = |part: &Part| -> Part {
+            let part = Arc::clone(part);
+            let step = step.clone();
+            Arc::new(move || part().and_then(step.clone()).boxed())
+        };
+        Self {
+            parts: self.parts.iter().map(map).collect(),
+            ..self.clone()
+        }
     }
 
     fn mapped(&self, step: Step) -> Vec<Part> {

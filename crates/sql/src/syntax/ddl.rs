@@ -180,10 +180,13 @@ impl Cursor {
                 text,
             });
         }
+        if self.take("DROP NOT NULL") {
+            return Ok(DefinitionEdit::DropNotNull { column });
+        }
         if !self.take("TYPE") {
-            return Err(self
-                .unsupported("clause")
-                .with_hint("ALTER COLUMN supports COMMENT and TYPE of a top-level column"));
+            return Err(self.unsupported("clause").with_hint(
+                "ALTER COLUMN supports COMMENT, TYPE and DROP NOT NULL of a top-level column",
+            ));
         }
         let start = self.location();
         let data_type = arrow_type(&self.parse(|parser| parser.parse_data_type())?)

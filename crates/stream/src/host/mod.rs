@@ -26,11 +26,13 @@ pub use views::{PendingViews, ViewReport, Views};
 #[async_trait]
 pub trait Transformer: Debug + Send + Sync {
     /// Runs a query in which the relation `source` is one batch of input. Its views count in `view_counts`.
+    /// `target` is the table that receives the result, unless that is a database's mirror.
     async fn transform(
         &self,
         reader: &Reader,
         sql: &str,
         input: TransformInput,
+        target: Option<String>,
         view_counts: ViewCounts,
     ) -> Result<Rows>;
 
@@ -153,6 +155,7 @@ impl Host {
         &self,
         sql: &str,
         input: TransformInput,
+        target: Option<&str>,
         view_counts: &ViewCounts,
     ) -> Result<Rows> {
         let Some(transformer) = &self.transformer else {
@@ -166,6 +169,7 @@ impl Host {
                 &self.sink.tables().reader(),
                 sql,
                 input,
+                target.map(str::to_owned),
                 view_counts.clone(),
             )
             .await

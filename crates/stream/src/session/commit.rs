@@ -180,7 +180,12 @@ impl Session {
             let _turn = self.options.stop.guard(self.host.staging_turn()).await?;
             let rows = self
                 .host
-                .transform(sql, TransformInput::Files(local), &delivery.view_counts)
+                .transform(
+                    sql,
+                    TransformInput::Files(local),
+                    Some(table),
+                    &delivery.view_counts,
+                )
                 .await?;
             let scratch = delivery.staged.insert(self.host.scratch()?);
             sources = vec![staging::stage(rows, &id, scratch.path()).await?.0];

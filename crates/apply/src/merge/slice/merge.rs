@@ -6,6 +6,7 @@ use tidegate_change::spec::TableMode;
 use tidegate_change::{Error, Result};
 use tidegate_merge::{Grouped, Stored, group, resolve};
 
+use super::constraints::{check_key, check_omitted_columns};
 use super::{
     MergedSlice, SliceMeans, SliceOutput, Sliced, accepted_max, rejects_of, tie_example,
     write_together,
@@ -14,6 +15,7 @@ use crate::events::event_part::{Places, Sources};
 use crate::events::partition::Slice;
 use crate::merge::lookup::need::Need;
 use crate::merge::lookup::{self, Found};
+use crate::read::constraints::enforces_key;
 
 /// Merges one slice whatever stored rows it needs.
 ///
@@ -25,7 +27,7 @@ pub(crate) async fn merge_whole(means: &SliceMeans, mut slice: Slice) -> Result<
     // A resync reads all rows, so that its counters show how far the table had drifted.
     let need = match means.snapshot.is_some() && table.resolved.spec.mode == TableMode::Cdc {
         true => Need::All,
-        false => Need::Merge(rules, &grouped),
+        false => need_of(means, &grouped),
     };
     let found = lookup::find(table, grouped.key_columns(), need).await?;
     let resolved = merge(means, (&grouped, &slice.places), found)?;
@@ -43,7 +45,7 @@ pub(crate) async fn merge_slice(
 ) -> Result<Sliced<MergedSlice>> {
     let SliceMeans { table, rules, .. } = means;
     let grouped = group(rules, slice.take_events()?)?;
-    let need = Need::Merge(rules, &grouped);
+    let need = need_of(means, &grouped);
     let sought = lookup::seek(table, grouped.key_columns(), need).await?;
     if let Some(ranges) = sought.ranges(table, stored_bytes_max)? {
         return cut(&grouped, &slice.places, &ranges).map(Sliced::Cut);
@@ -51,6 +53,15 @@ pub(crate) async fn merge_slice(
     let found = sought.read(table).await?;
     let resolved = merge(means, (&grouped, &slice.places), found)?;
     Ok(Sliced::Merged(Box::new(resolved)))
+}
+
+/// An enforced primary key compares each event with the stored row, although the merge keeps that row anyway.
+fn need_of<'a>(means: &'a SliceMeans, grouped: &'a Grouped) -> Need<'a> {
+    if enforces_key(&means.table.resolved.spec) {
+        Need::All
+    } else {
+        Need::Merge(&means.rules, grouped)
+    }
 }
 
 /// The events of ranges of groups as slices, so that what they write follows each other as the groups do.
@@ -89,7 +100,9 @@ fn merge(
         rows: &found.rows,
         tombstones: &found.tombstones,
     };
+    check_key(table, rules, (grouped, Some(places)), &stored)?;
     let mut merged = resolve(rules, grouped, &stored)?;
+    check_omitted_columns(table, (grouped, Some(places)), &stored, &merged)?;
     merged.counters.late += found.late;
     Ok(MergedSlice {
         rejects: rejects_of(table, places, grouped, &merged.rejects)?,

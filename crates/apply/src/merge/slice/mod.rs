@@ -21,12 +21,14 @@
 //! The parts of this module are:
 //!
 //! - `merge`: groups, finds and resolves the events of a table without history;
+//! - `constraints`: fails a batch that violates a primary key or `NOT NULL`;
 //! - `output`: writes the result;
 //! - `report`: computes the rejects, the watermark and an example of a tie;
 //! - `unseen`: finds the keys of the rows that no slice has touched.
 //!
 //! The sibling modules `history` and `snapshot` build on this one, and `dispatch` chooses among the three.
 
+pub(crate) mod constraints;
 mod merge;
 mod output;
 mod report;

@@ -14,6 +14,7 @@ use tidegate_merge::EventKind;
 
 use super::Classifier;
 use crate::events::reject::rule_reject;
+use crate::read::constraints::enforces_key;
 
 /// Bytes of a directory's name with the slash behind it, as Linux takes them.
 const DIRECTORY_BYTES_MAX: usize = 256;
@@ -23,7 +24,7 @@ pub(super) enum Class {
     Change(EventKind),
     Truncate,
     Ignored,
-    /// An update or delete where rows are only appended (R-K7).
+    /// An update or delete where rows are only appended (R-K7), or a delete under an enforced primary key (R-I1).
     NoInsert,
     /// A condition of the spec has no result for the event.
     Undecided,
@@ -75,7 +76,11 @@ impl Classifier {
                 self.source_truncate(batch, row)?
             } else if insert_only && *operation == SourceOperation::Delete {
                 // It has no row to insert, and often nothing but the key (R-I1).
-                Class::Ignored
+                if enforces_key(&self.spec) {
+                    Class::NoInsert
+                } else {
+                    Class::Ignored
+                }
             } else if appends && (is_delete() || is_update(batch, row)) {
                 Class::NoInsert
             } else if !insert_only && is_delete() {

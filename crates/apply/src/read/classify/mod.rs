@@ -10,9 +10,8 @@ mod batch_values;
 mod classes;
 mod expectations;
 pub(crate) mod nanoseconds;
-pub(crate) mod not_null;
+mod not_null;
 mod operation_column;
-mod partitions;
 mod payload;
 mod sequence;
 
@@ -160,12 +159,8 @@ impl Classifier {
         };
         let mut classes = self.classes(&part, &mut rejects)?;
         let mut checked = self.check_expectations(&part, &mut classes, &mut rejects)?;
-        checked
-            .warnings
-            .extend(self.empty_partitions(batch, &source, &classes));
-        checked
-            .warnings
-            .extend(self.null_violations(&part, &classes));
+        let emptied = self.check_nulls(&part, &mut classes, &mut rejects);
+        checked.warnings.extend(emptied);
 
         let picked = |wanted: fn(Class) -> bool| -> UInt32Array {
             (0u32..)

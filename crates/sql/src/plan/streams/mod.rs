@@ -13,6 +13,7 @@ use std::sync::Arc;
 use arrow::datatypes::{Field, Schema};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_query::{ChangesStart, FeedBounds, stream_changes};
 
 use super::Planner;
@@ -55,7 +56,10 @@ pub(crate) enum Role {
     Empty(Option<Box<FileOptions>>),
 }
 
-#[derive(Default)]
+/// Replaces the rows of a feed. It gets the number of the feed in its query, and the position of `_change_type`.
+type FeedHook = Arc<dyn Fn(usize, usize, &StreamedRows) -> StreamedRows + Send + Sync>;
+
+#[derive(Clone, Default)]
 pub(crate) struct Streams {
     /// The batch, while a transform is planned.
     pub(crate) input: Option<StreamedRows>,
@@ -82,6 +86,11 @@ pub(crate) struct Streams {
     pub(super) opened: Vec<Provider>,
     /// The views with expectations.
     pub(crate) tested: Vec<(Provider, Arc<TestedView>)>,
+    /// Applies to each stream that has the column `_change_type`.
+    pub(crate) feed_hook: Option<FeedHook>,
+    /// Whether it also applies to table functions that are not streamed.
+    pub(crate) hooks_functions: bool,
+    hooked_count: usize,
 }
 
 pub(super) fn outside_of_flow() -> Error {
@@ -92,6 +101,23 @@ pub(super) fn outside_of_flow() -> Error {
 impl Streams {
     pub(crate) fn note(&mut self, fragment: &Fragment) {
         self.wants_feed |= FEED_COLUMNS.iter().any(|column| fragment.mentions(column));
+    }
+
+    /// Whether `feed_hook` has applied to a relation.
+    pub(crate) fn has_feed(&self) -> bool {
+        self.hooked_count > 0
+    }
+
+    pub(super) fn hooked(&mut self, relation: Provider) -> Provider {
+        if let Some(hook) = &self.feed_hook
+            && let Some(rows) = relation.downcast_ref::<StreamedRows>()
+            && let Ok(column) = rows.columns.index_of(CHANGE_TYPE)
+        {
+            let replaced = hook(self.hooked_count, column, rows);
+            self.hooked_count += 1;
+            return Arc::new(replaced);
+        }
+        relation
     }
 
     /// The relation that holds the batch.
@@ -296,6 +322,7 @@ impl Planner<'_> {
     }
 
     fn opened(&mut self, stream: Provider) -> Provider {
+        let stream = self.streams.hooked(stream);
         self.streams.opened.push(Arc::clone(&stream));
         stream
     }

@@ -22,7 +22,7 @@ use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::variant::has_variant;
 use tidegate_change::{Code, Error, Result, SourceBatch, WarningCode, types};
-use tidegate_decode::{Chunks, DecodePlan, Decoded, FileFormat, Input};
+use tidegate_decode::{Chunk, Chunks, DecodePlan, Decoded, FileFormat, Input};
 use tidegate_engine::statements::QueryFiles;
 use tidegate_expression::spark::{CastMode, read_variants};
 use tidegate_server::extension::NodeHandle;
@@ -31,6 +31,7 @@ use super::StreamedRows;
 use super::partitions::Part;
 use crate::context::Context;
 use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
+use crate::names::FILE_RULES;
 use crate::syntax::METADATA;
 use crate::warnings::StatementWarnings;
 use crate::wording::reworded;
@@ -141,6 +142,8 @@ struct Decoder {
     files: Files,
     format: Option<FileFormat>,
     plan: Arc<DecodePlan>,
+    /// The declared columns, if a CSV header must not have other names in their positions.
+    checked_names: Arc<[String]>,
 }
 
 impl Decoder {
@@ -150,6 +153,7 @@ impl Decoder {
             files: files.clone(),
             format: format.transpose()?,
             plan: Arc::new(DecodePlan::new(&options.spec(true)?)?),
+            checked_names: options.checked_names(),
         })
     }
 
@@ -176,11 +180,30 @@ impl Decoder {
                     chunks.map_or_else(|| decoder.open(&decoder.files.selected[file]), Ok)?;
                 let decoded = chunks
                     .next()
-                    .map(|chunk| decoder.plan.decode(&chunk?))
+                    .map(|chunk| decoder.decode(file, &chunk?))
                     .transpose()?;
                 Ok(decoded.map(|decoded| (decoded, (decoder, Some(chunks)))))
             });
         chunks.boxed()
+    }
+
+    fn decode(&self, file: usize, chunk: &Chunk) -> Result<Decoded> {
+        let decoded = self.plan.decode(chunk)?;
+        if decoded.batches.iter().any(|batch| !batch.is_empty())
+            && let Some(position) = self.plan.misnamed_column(chunk)
+            && let Some(name) = self.checked_names.get(position)
+        {
+            // The header's text may be a row of a file that has no header, so it is not shown.
+            let message = format!(
+                "{}: the header lacks the declared column {name}, and has an undeclared name in its position ({})",
+                self.files.selected[file].name,
+                position + 1
+            );
+            return Err(Error::new(Code::UnknownColumn, message).with_hint(format!(
+                "use the header's names in the schema; or SET {FILE_RULES} = spark to match by position, or = tidegate to read NULL"
+            )));
+        }
+        Ok(decoded)
     }
 
     fn open(&self, file: &SourceFile) -> Result<Chunks> {

@@ -1,5 +1,7 @@
 //! The options of `read_files` and `cloud_files`. Pure.
 
+use std::sync::Arc;
+
 use arrow::datatypes::{DataType, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -282,6 +284,17 @@ impl FileOptions {
             Some(known) => *known = column,
             None => self.columns.push(column),
         }
+    }
+
+    /// The columns of a `schema` that a CSV header must not name differently. There are none if the script has chosen
+    /// its rules, or rescues the values of undeclared columns.
+    pub(super) fn checked_names(&self) -> Arc<[String]> {
+        let is_checked = self.is_fixed
+            && !self.is_single_variant
+            && self.rules == FileRules::Warn
+            && self.rescued.is_none();
+        let columns = self.columns.iter().filter(|_| is_checked);
+        columns.map(|(name, _)| name.clone()).collect()
     }
 
     /// Whether a table's own decoding reads the files in the same way.
