@@ -106,7 +106,9 @@ fn name_in_constant_term(sql: &str) -> Option<String> {
                     if name.is_some_and(|name| name.quote_style != Some('"')) {
                         return ControlFlow::Break(());
                     }
-                    first = first.take().or(name.map(|name| name.value.clone()));
+                    if first.is_none() {
+                        first = name.map(|name| name.value.clone());
+                    }
                     ControlFlow::Continue(())
                 });
                 if search.is_continue() && first.is_some() {

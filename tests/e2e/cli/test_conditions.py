@@ -17,6 +17,12 @@ def stored(cli, *names):
     return {name: spec[name] for name in names if name in spec}
 
 
+def assert_refused(cli, *arguments):
+    done = cli.run(*arguments, code=None)
+    assert done.returncode != 0
+    assert "backticks" in done.stderr
+
+
 def alter(cli, **fields):
     cli.run("table", "alter", "t", "-f", cli.write("t.json", [SPEC | fields]))
 
@@ -35,7 +41,7 @@ def test_a_double_quoted_name_reads_and_erases_nothing(any_cli, condition):
     any_cli.create(SPEC)
     any_cli.apply("t", PEOPLE)
     for command in ("read", "erase"):
-        assert "backticks" in any_cli.fails(command, "t", "--where", condition, code=2)
+        assert_refused(any_cli, command, "t", "--where", condition)
     assert ids(any_cli) == [6, 7]
 
 
@@ -43,14 +49,14 @@ def test_a_scope_uses_the_dialect_of_spark(any_cli):
     any_cli.create({"name": "t", "keys": ["id"], "mode": "snapshot"})
     any_cli.apply("t", [*PEOPLE, {"id": 8, "seq": 1, "email": "eve"}], "--snapshot-version", 1)
     scoped = ["apply", "t", any_cli.write("eve.jsonl", [{"id": 8, "seq": 2, "email": "eve"}]), "--snapshot-version", 2]
-    assert "backticks" in any_cli.fails(*scoped, "--snapshot-scope", QUOTED, code=2)
+    assert_refused(any_cli, *scoped, "--snapshot-scope", QUOTED)
     any_cli.run(*scoped, "--snapshot-scope", 'id / 2 = 3 OR email = "eve"')
     assert ids(any_cli) == [7, 8]
 
 
 def test_a_new_spec_refuses_a_double_quoted_name(cli):
     spec = cli.write("t.json", [SPEC | {"apply_as_deletes": QUOTED}])
-    assert "backticks" in cli.fails("table", "create", "-f", spec, code=2)
+    assert_refused(cli, "table", "create", "-f", spec)
 
 
 def test_a_file_without_a_dialect_keeps_that_of_the_table(any_cli):

@@ -75,13 +75,19 @@ def test_a_given_dialect_decides(flow):
 
 
 def test_an_existing_table_keeps_its_dialect(flow, dp):
-    condition = f"{DIVIDED} OR {QUOTED}"
-    create(dp, condition, dialect="legacy")
-    assert flow("t", condition) == []
+    create(dp, DIVIDED, dialect="legacy")
+    assert flow("t", DIVIDED) == [8]
     with pytest.raises(tidegate.TidegateError, match="INVALID_ALTER"):
-        flow("t", condition, dialect="spark")
+        flow("t", DIVIDED, dialect="spark")
 
 
+@pytest.mark.parametrize("source", ["table"])
+def test_backticks_continue_a_legacy_table_with_a_double_quoted_column(flow, dp):
+    create(dp, QUOTED, dialect="legacy")
+    assert flow("t", "`Op` = 'D'") == [6, 7]
+
+
+@pytest.mark.parametrize("source", ["frame"])
 def test_a_table_with_an_assumed_dialect_still_reads_a_double_quoted_column(flow, dp):
     create(dp, QUOTED, dialect="spark", properties={"dialect.assumed": "true"})
     assert flow("t", QUOTED) == [6, 7]

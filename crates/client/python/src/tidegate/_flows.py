@@ -112,6 +112,9 @@ class FlowClient(Client):
         elif ignore_null_updates_except_column_list is not None:
             spec["ignore_null_updates"] = {"except": excluded} if excluded else True
         if isinstance(source, str | os.PathLike):
+            # The conditions of a pipeline file are written for Spark.
+            if dialect is None and not isinstance(source, Sql):
+                self._refuse_quoted_columns(source, spec, once)
             self._run_on_server(name or target, source, spec, once, dialect)
         else:
             self._ensure_table(spec, dialect)
@@ -175,6 +178,18 @@ class FlowClient(Client):
         # A pipeline has declared the target itself, perhaps in a SQL file or under another of its names.
         is_declared = isinstance(source, Sql)
         self.sql(flow if is_declared else f"{self.streaming_table_statement(spec['name'], properties)};\n{flow}")
+
+    def _refuse_quoted_columns(self, source: StrPath, spec: dict[str, Any], once: bool) -> None:
+        """A SQL statement reads a name in double quotes as a string, so the flow would silently lose its deletes."""
+        tokens = [token for field in _CONDITIONS for token in _LEGACY_TOKENS.findall(spec[field] or "")]
+        if not (strings := [token[1:-1].replace('""', '"') for token in tokens if token.startswith('"')]):
+            return
+        rows = _statements.relation(source)
+        described = self.sql(f"DESCRIBE QUERY SELECT * FROM {rows if once else f'STREAM({rows})'}")
+        columns = {column.lower() for column in described["col_name"].to_pylist()}
+        if name := next((text for text in strings if text.lower() in columns), None):
+            hint = f"quote a column with backticks, as in `{name}`, and a string with single quotes"
+            raise TidegateError("INVALID_EXPRESSION", f'table {spec["name"]}: "{name}" is a string, not a column', hint)
 
     def _ensure_table(self, spec: dict[str, Any], dialect: Dialect | None, **on_create: str) -> None:
         name = spec["name"]
