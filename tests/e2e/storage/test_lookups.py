@@ -102,3 +102,29 @@ def test_a_repeated_key_counts_against_the_memory_limit(cli):
     cli.create(SPEC)
     cli.apply("t", [event(1, 1) | {"v": "x" * 200_000}])
     assert "RESOURCE_EXHAUSTED" in cli.run("get", "t", *[1] * 10_000, code=None).stderr
+
+
+TEXT_KEYS = ["{3F2504E0-4F89}", "[1]", "1", "1E3", "null", '"open', '{"other": 1}', '"both"', "both", "AB   "]
+
+
+def load_text_keys(cli):
+    cli.create(SPEC | {"schema": [{"name": name, "type": "string"} for name in ("id", "seq", "op", "v")]})
+    cli.apply("t", [event(key, "1") for key in TEXT_KEYS])
+
+
+@pytest.mark.core
+def test_a_text_key_is_written_as_it_is_stored(any_cli):
+    load_text_keys(any_cli)
+    assert [row["id"] for row in any_cli.json("get", "t", *TEXT_KEYS)] == TEXT_KEYS
+    assert [any_cli.json("explain", "t", "--key", key)["row"]["id"] for key in TEXT_KEYS] == TEXT_KEYS
+    assert [row["id"] for row in any_cli.json("get", "t", '"[1]"', '{"id": "both"}')] == ["[1]", "both"]
+
+
+def test_an_erasure_takes_exactly_the_written_text_key(cli):
+    load_text_keys(cli)
+    assert "including its quotes" in cli.fails("erase", "t", "--key", '"both"', code=2)
+    assert "line 1" in cli.fails("erase", "t", "--keys", cli.write("padded", "AB   \n"), code=2)
+
+    cli.run("erase", "t", "--key", "[1]", "--key", "1E3", "--key", json.dumps({"id": '"both"'}))
+    cli.run("erase", "t", "--keys", cli.write("keys", '{3F2504E0-4F89}\n null \n"AB   "\n'))
+    assert {row["id"] for row in cli.json("read", "t")} == {"1", '"open', '{"other": 1}', "both"}

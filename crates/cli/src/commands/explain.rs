@@ -1,9 +1,9 @@
 //! `tidegate explain`
 
 use clap::Args;
-use serde_json::Value;
 use tidegate_change::Result;
 
+use crate::commands::keys::{OnAmbiguity, WrittenKey, parse_keys};
 use crate::context::Context;
 use crate::render;
 
@@ -13,23 +13,16 @@ pub(crate) struct Arguments {
     /// Table name.
     table: String,
     /// The key, such as '{"region": "eu", "id": 7}'. A single-column key may be a bare value.
-    #[arg(long, value_name = "JSON", allow_hyphen_values = true, value_parser = parse_key)]
-    key: Value,
-}
-
-/// Text that does not look like JSON is a string.
-pub(super) fn parse_key(text: &str) -> serde_json::Result<Value> {
-    let is_json = text.trim_start().starts_with(['{', '[', '"']);
-    match text.parse() {
-        Err(_) if !is_json => Ok(text.into()),
-        parsed => parsed,
-    }
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    key: String,
 }
 
 pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> {
+    let written = WrittenKey::arguments(std::slice::from_ref(&arguments.key));
+    let keys = parse_keys(context, &arguments.table, &written, OnAmbiguity::TakeStored).await?;
     let explanation = context
         .backend()
-        .explain(&arguments.table, &arguments.key)
+        .explain(&arguments.table, &keys[0])
         .await?;
     render::object(context, &explanation)
 }

@@ -9,6 +9,7 @@ use tidegate_engine::reader::require_version;
 use tidegate_query::Rows;
 
 use crate::commands;
+use crate::commands::keys::{OnAmbiguity, WrittenKey, parse_keys};
 use crate::context::Context;
 use crate::edition;
 
@@ -18,8 +19,8 @@ pub(crate) struct Arguments {
     /// Table name.
     table: String,
     /// Up to 10,000 keys. A key of several columns is JSON, such as '{"region": "eu", "id": 7}' or '["eu", 7]'.
-    #[arg(value_name = "KEY", required = true, allow_negative_numbers = true, value_parser = parse_key)]
-    keys: Vec<Value>,
+    #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
+    keys: Vec<String>,
     /// Columns to print, in order.
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     columns: Vec<String>,
@@ -31,14 +32,6 @@ pub(crate) struct Arguments {
     consistency: ReadConsistency,
 }
 
-/// Only the column's type tells whether `1e3` is a number, so a bare value stays text.
-fn parse_key(text: &str) -> serde_json::Result<Value> {
-    match text.trim_start().starts_with(['{', '[', '"']) {
-        true => text.parse(),
-        false => Ok(text.into()),
-    }
-}
-
 struct Found {
     version: TableVersion,
     rows: RecordBatch,
@@ -47,14 +40,17 @@ struct Found {
 }
 
 pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> {
+    let written = WrittenKey::arguments(&arguments.keys);
+    let keys = parse_keys(context, &arguments.table, &written, OnAmbiguity::TakeStored).await?;
+
     // Only the process that holds the directory knows which versions belong to one transaction.
     let node = match arguments.consistency {
         ReadConsistency::Table => context.cluster(),
         _ => context.node()?,
     };
     let found = match node {
-        Some(client) => Box::pin(on_node(client, arguments)).await?,
-        None => Box::pin(in_directory(context, arguments)).await?,
+        Some(client) => Box::pin(on_node(client, arguments, &keys)).await?,
+        None => Box::pin(in_directory(context, arguments, &keys)).await?,
     };
 
     let rows = Rows::new(found.rows.schema(), futures::stream::iter([Ok(found.rows)]));
@@ -73,8 +69,8 @@ pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> 
     Ok(())
 }
 
-async fn on_node(client: &Client, arguments: &Arguments) -> Result<Found> {
-    let keys = Vec::from_iter(arguments.keys.iter().map(Value::to_string));
+async fn on_node(client: &Client, arguments: &Arguments, keys: &[Value]) -> Result<Found> {
+    let keys = Vec::from_iter(keys.iter().map(Value::to_string));
     let options = GetRowsOptions {
         columns: arguments.columns.clone(),
         min_version: TableVersion(arguments.min_version.cast_unsigned()),
@@ -89,8 +85,8 @@ async fn on_node(client: &Client, arguments: &Arguments) -> Result<Found> {
     })
 }
 
-async fn in_directory(context: &Context, arguments: &Arguments) -> Result<Found> {
-    let Arguments { table, keys, .. } = arguments;
+async fn in_directory(context: &Context, arguments: &Arguments, keys: &[Value]) -> Result<Found> {
+    let table = &arguments.table;
     let (scan, warnings) = match arguments.consistency {
         ReadConsistency::Table => (context.reader()?.scan(table, None).await?, Vec::new()),
         consistency => Box::pin(edition::consistent_scan(context, table, consistency)).await?,

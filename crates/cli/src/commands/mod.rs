@@ -14,6 +14,7 @@ pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod init;
 pub(crate) mod job;
+mod keys;
 pub(crate) mod maintenance;
 #[cfg(feature = "full")]
 pub(crate) mod pipeline;

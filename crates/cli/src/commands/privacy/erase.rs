@@ -1,15 +1,15 @@
 //! `tidegate erase`
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use serde_json::Value;
-use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_client::v1;
 use tidegate_engine::lineage::VIEW_DEFINITION;
 
-use crate::commands::explain::parse_key;
 use crate::commands::job::Detach;
+use crate::commands::keys::{OnAmbiguity, WrittenKey, parse_keys};
 use crate::context::Context;
 use crate::render;
 use crate::text_file::read_text;
@@ -21,8 +21,8 @@ pub(crate) struct Arguments {
     /// Table name.
     table: String,
     /// A key, such as '{"region": "eu", "id": 7}'. A single-column key may be a bare value. Repeatable.
-    #[arg(long, value_name = "JSON", allow_hyphen_values = true, value_parser = parse_key)]
-    key: Vec<Value>,
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    key: Vec<String>,
     /// A file with one key on each line, or - for standard input.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
@@ -48,22 +48,20 @@ pub(crate) struct Arguments {
     detach: Detach,
 }
 
-fn read_keys(path: &Path) -> Result<Vec<Value>> {
-    let text = read_text(path)?;
-    let lines = text
-        .lines()
-        .zip(1..)
-        .filter(|(line, _)| !line.trim().is_empty());
-    let parse = |(line, number): (&str, u64)| {
-        let invalid = || {
-            Error::new(
-                Code::InvalidArgument,
-                format!("{} line {number}: invalid JSON", path.display()),
-            )
-        };
-        parse_key(line.trim()).map_err(|e| invalid().with_source(e))
-    };
-    lines.map(parse).collect()
+/// The keys of `--key`, and then those of the file.
+async fn requested_keys(context: &Context, arguments: &Arguments) -> Result<Vec<Value>> {
+    let text = arguments.keys.as_deref().map(read_text).transpose()?;
+    let mut written = WrittenKey::arguments(&arguments.key);
+    if let Some((path, text)) = arguments.keys.as_ref().zip(text.as_ref()) {
+        let lines = text
+            .lines()
+            .zip(1_u64..)
+            .filter(|(line, _)| !line.trim().is_empty());
+        written.extend(lines.map(|(line, number)| {
+            WrittenKey::line(line, format!("{} line {number}", path.display()))
+        }));
+    }
+    parse_keys(context, &arguments.table, &written, OnAmbiguity::Fail).await
 }
 
 /// The erasure itself reports a table that cannot be read.
@@ -84,19 +82,9 @@ async fn warn_if_view(context: &Context, table: &str) {
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
-    let listed = arguments
-        .keys
-        .as_deref()
-        .map(read_keys)
-        .transpose()?
-        .unwrap_or_default();
+    let keys = requested_keys(context, &arguments).await?;
     let erasure = v1::Erasure {
-        keys: arguments
-            .key
-            .iter()
-            .chain(&listed)
-            .map(Value::to_string)
-            .collect(),
+        keys: keys.iter().map(Value::to_string).collect(),
         condition: arguments.condition.unwrap_or_default(),
         block: arguments.block,
         force: arguments.force,
