@@ -229,7 +229,7 @@ impl<V: Serialize> StoredView<V> {
 }
 
 /// Rises with each release whose planner corrects results, so that the views of earlier ones are planned again.
-pub const PLANNER_REVISION: u32 = 2;
+pub const PLANNER_REVISION: u32 = 3;
 
 /// How a materialized view was last refreshed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

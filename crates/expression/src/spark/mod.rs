@@ -8,6 +8,7 @@
 
 mod cache;
 mod cast;
+mod extremes;
 mod functions;
 mod higher_order;
 mod json;
@@ -25,6 +26,6 @@ pub use higher_order::higher_order;
 pub use json::variant::read_variants;
 pub use kernel::guard_constants;
 pub use records::{JsonColumns, RowBuilder, TimeFormats, UnreadMembers};
-pub use resolve::{AnsiMode, Resolver, Typed, carrier, function_names};
+pub use resolve::{AnsiMode, EXTREME_BY, Resolver, Typed, carrier, function_names};
 pub use sorted_maps::{has_map, with_sorted_maps};
 pub use types::{common_type, sql_type, table_type};

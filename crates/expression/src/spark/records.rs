@@ -43,6 +43,7 @@ impl TimeFormats {
     fn reading(&self, fails_fast: bool) -> Reading<'_> {
         Reading {
             fails_fast,
+            unwraps: false,
             date_format: &self.date,
             timestamp_format: &self.timestamp,
         }

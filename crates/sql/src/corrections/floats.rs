@@ -5,13 +5,13 @@
 //! SELECT x > 1, count(*) OVER (PARTITION BY x * 0) FROM VALUES (-1D), (1D), (-double('NaN')) t (x)
 //! ```
 //!
-//! In Spark, all NaNs are equal and greater than every number, and the zeros are equal.
+//! In Spark, all NaNs are equal and greater than every number, and the zeros are equal, also in nested values.
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray, make_array};
 use arrow::datatypes::{DataType, FieldRef, Float32Type, Float64Type};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -19,6 +19,10 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable, LogicalPlan, Operator, ReturnFieldArgs, ScalarFunctionArgs,
     ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
+use tidegate_change::types::contains;
+
+/// The aggregate and window functions that compare their arguments even without `DISTINCT`.
+const COMPARING_FUNCTIONS: [&str; 3] = ["min", "max", "approx_distinct"];
 
 /// Gives equal floats equal bits wherever an optimized plan compares them. Earlier, it would hide filters from scans.
 pub(super) fn compare_by_value(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -28,52 +32,175 @@ pub(super) fn compare_by_value(node: LogicalPlan) -> Result<Transformed<LogicalP
     }
     let schema = merge_schema(&inputs);
 
-    // The expressions of these operators start with their keys.
-    let mut keys = match &node {
+    let names = NamePreserver::new(&node);
+    let correct = |value: Expr, is_key: bool| {
+        let name = names.save(&value);
+        let mut value = value.transform_up(|term| with_canonical_operands(term, &schema))?;
+        if is_key {
+            value = value.transform_data(|key| canonical(key, &schema))?;
+        }
+        Ok(value.update_data(|value| name.restore(value)))
+    };
+    let mut keys = 0..key_count(&node);
+    node.map_expressions(|value| {
+        let is_key = keys.next().is_some();
+        match value {
+            Expr::GroupingSet(_) => value.map_children(|member| correct(member, true)),
+            other => correct(other, is_key),
+        }
+    })
+}
+
+/// Corrects the comparisons of constants, which the optimizer evaluates by itself.
+pub(super) fn compare_constants(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let search = node.apply_expressions(|value| Ok(stop_if(value.exists(compares_constants)?)))?;
+    if search != TreeNodeRecursion::Stop {
+        return Ok(Transformed::no(node));
+    }
+
+    let names = NamePreserver::new(&node);
+    let correct = |value: Expr| {
+        let name = names.save(&value);
+        let value = value.transform_up(|term| {
+            if !compares_constants(&term)? {
+                return Ok(Transformed::no(term));
+            }
+            with_canonical_operands(term, &DFSchema::empty())
+        })?;
+        Ok(value.update_data(|value| name.restore(value)))
+    };
+    node.map_expressions(|value| match value {
+        Expr::GroupingSet(_) => value.map_children(&correct),
+        other => correct(other),
+    })
+}
+
+fn compares_constants(term: &Expr) -> Result<bool> {
+    let first = match term {
+        Expr::BinaryExpr(test) if is_comparison(test.op) => &test.left,
+        Expr::InList(test) => &test.expr,
+        Expr::Between(test) => &test.expr,
+        Expr::Case(case) if let Some(operand) = &case.expr => operand,
+        _ => return Ok(false),
+    };
+    if term.any_column_refs() || !has_floats(first, &DFSchema::empty()) {
+        return Ok(false);
+    }
+    let varies = term.exists(|part| {
+        Ok(matches!(
+            part,
+            Expr::ScalarSubquery(_)
+                | Expr::OuterReferenceColumn(..)
+                | Expr::LambdaVariable(_)
+                | Expr::AggregateFunction(_)
+                | Expr::WindowFunction(_)
+        ))
+    })?;
+    Ok(!varies && !term.is_volatile())
+}
+
+/// Whether an operator compares floats in a place where release 0.7.0 compared their bits.
+pub(super) fn had_bitwise_comparison(node: &LogicalPlan) -> Result<bool> {
+    let inputs = node.inputs();
+    if inputs.is_empty() {
+        return Ok(false);
+    }
+    let schema = merge_schema(&inputs);
+
+    let is_float = |value: &Expr| has_floats(value, &schema);
+    let is_nested = |value: &Expr| {
+        is_float(value) && value.get_type(&schema).is_ok_and(|found| found.is_nested())
+    };
+    let is_affected = |term: &Expr| {
+        let has_plain_floats = match term {
+            Expr::Case(case) => case.expr.as_deref().is_some_and(is_float),
+            Expr::GroupingSet(sets) => sets.distinct_expr().into_iter().any(is_float),
+            Expr::AggregateFunction(call) => {
+                !call.params.distinct && call.params.order_by.iter().any(|key| is_float(&key.expr))
+            }
+            Expr::WindowFunction(call) => {
+                compares_arguments(call.fun.name(), call.params.distinct)
+                    && call.params.args.iter().any(is_float)
+            }
+            _ => false,
+        };
+        let mut term = term.clone();
+        Ok(has_plain_floats
+            || compared_operands(&mut term)
+                .iter()
+                .any(|operand| is_nested(operand)))
+    };
+    let mut keys = 0..key_count(node);
+    let search = node.apply_expressions(|value| {
+        let is_key = keys.next().is_some();
+        Ok(stop_if(
+            (is_key && is_nested(value)) || value.exists(is_affected)?,
+        ))
+    })?;
+    Ok(search == TreeNodeRecursion::Stop)
+}
+
+fn stop_if(is_found: bool) -> TreeNodeRecursion {
+    if is_found {
+        TreeNodeRecursion::Stop
+    } else {
+        TreeNodeRecursion::Continue
+    }
+}
+
+/// The expressions of these operators start with their keys.
+fn key_count(node: &LogicalPlan) -> usize {
+    match node {
         LogicalPlan::Sort(sort) => sort.expr.len(),
         LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.len(),
         LogicalPlan::Join(join) => 2 * join.on.len(),
         _ => 0,
-    };
-    let names = NamePreserver::new(&node);
-    node.map_expressions(|value| {
-        let name = names.save(&value);
-        let mut value = value.transform_up(|term| with_canonical_operands(term, &schema))?;
-        if keys > 0 {
-            keys -= 1;
-            value = value.transform_data(|key| Ok(canonical(key, &schema)))?;
-        }
-        Ok(value.update_data(|value| name.restore(value)))
-    })
-}
-
-fn with_canonical_operands(term: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    let compares = match &term {
-        Expr::BinaryExpr(test) => is_comparison(test.op),
-        Expr::InList(_) | Expr::Between(_) => true,
-        Expr::AggregateFunction(call) => {
-            call.params.distinct || ["min", "max"].contains(&call.func.name())
-        }
-        Expr::WindowFunction(_) => return Ok(with_canonical_keys(term, schema)),
-        _ => false,
-    };
-    if !compares {
-        return Ok(Transformed::no(term));
     }
-    term.map_children(|operand| Ok(canonical(operand, schema)))
 }
 
-fn with_canonical_keys(mut window: Expr, schema: &DFSchema) -> Transformed<Expr> {
+fn with_canonical_operands(mut term: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let mut is_changed = false;
-    if let Expr::WindowFunction(call) = &mut window {
-        let order = call.params.order_by.iter_mut().map(|key| &mut key.expr);
-        for key in call.params.partition_by.iter_mut().chain(order) {
-            let replaced = canonical(std::mem::take(key), schema);
-            is_changed |= replaced.transformed;
-            *key = replaced.data;
-        }
+    for operand in compared_operands(&mut term) {
+        let replaced = canonical(std::mem::take(operand), schema)?;
+        is_changed |= replaced.transformed;
+        *operand = replaced.data;
     }
-    Transformed::new_transformed(window, is_changed)
+    Ok(Transformed::new_transformed(term, is_changed))
+}
+
+/// The operands that a term compares, sorts or groups.
+fn compared_operands(term: &mut Expr) -> Vec<&mut Expr> {
+    let mut operands: Vec<&mut Expr> = Vec::new();
+    match term {
+        Expr::BinaryExpr(test) if is_comparison(test.op) => {
+            operands.extend([&mut *test.left, &mut *test.right]);
+        }
+        Expr::InList(test) => operands.extend(test.list.iter_mut().chain([&mut *test.expr])),
+        Expr::Between(test) => operands.extend([&mut *test.expr, &mut *test.low, &mut *test.high]),
+        Expr::Case(case) if case.expr.is_some() => {
+            operands.extend(case.expr.as_deref_mut());
+            operands.extend(case.when_then_expr.iter_mut().map(|(key, _)| &mut **key));
+        }
+        Expr::AggregateFunction(call) => {
+            if compares_arguments(call.func.name(), call.params.distinct) {
+                operands.extend(&mut call.params.args);
+            }
+            operands.extend(call.params.order_by.iter_mut().map(|key| &mut key.expr));
+        }
+        Expr::WindowFunction(call) => {
+            if compares_arguments(call.fun.name(), call.params.distinct) {
+                operands.extend(&mut call.params.args);
+            }
+            operands.extend(&mut call.params.partition_by);
+            operands.extend(call.params.order_by.iter_mut().map(|key| &mut key.expr));
+        }
+        _ => {}
+    }
+    operands
+}
+
+fn compares_arguments(function: &str, is_distinct: bool) -> bool {
+    is_distinct || COMPARING_FUNCTIONS.contains(&function)
 }
 
 fn is_comparison(operator: Operator) -> bool {
@@ -84,20 +211,52 @@ fn is_comparison(operator: Operator) -> bool {
     )
 }
 
-fn canonical(value: Expr, schema: &DFSchema) -> Transformed<Expr> {
-    let is_plain = match &value {
-        Expr::Literal(ScalarValue::Float32(number), _) => !number.is_some_and(f32::is_nan),
-        Expr::Literal(ScalarValue::Float64(number), _) => !number.is_some_and(f64::is_nan),
-        other => !matches!(
-            other.get_type(schema),
-            Ok(DataType::Float32 | DataType::Float64)
-        ),
-    };
-    if is_plain {
-        return Transformed::no(value);
-    }
-    let function = ScalarUDF::new_from_impl(Canonical(Signature::any(1, Volatility::Immutable)));
-    Transformed::yes(function.call(vec![value]))
+fn has_floats(value: &Expr, schema: &DFSchema) -> bool {
+    let data_type = value.get_type(schema);
+    data_type.is_ok_and(|found| contains(&found, &DataType::is_floating))
+}
+
+fn canonical(value: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    Ok(match &value {
+        _ if !has_floats(&value, schema) => Transformed::no(value),
+        Expr::ScalarFunction(call) if call.func.inner().downcast_ref::<Canonical>().is_some() => {
+            Transformed::no(value)
+        }
+        Expr::Literal(constant, metadata) => {
+            let plain = ScalarValue::try_from_array(&canonical_values(constant.to_array()?)?, 0)?;
+            let is_changed = plain != *constant;
+            Transformed::new_transformed(Expr::Literal(plain, metadata.clone()), is_changed)
+        }
+        _ => {
+            let function = Canonical(Signature::any(1, Volatility::Immutable));
+            Transformed::yes(ScalarUDF::new_from_impl(function).call(vec![value]))
+        }
+    })
+}
+
+fn canonical_values(values: ArrayRef) -> Result<ArrayRef> {
+    Ok(match values.data_type() {
+        DataType::Float32 => {
+            let floats = values.as_primitive::<Float32Type>();
+            Arc::new(
+                floats.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x + 0.0 }),
+            )
+        }
+        DataType::Float64 => {
+            let doubles = values.as_primitive::<Float64Type>();
+            Arc::new(
+                doubles.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x + 0.0 }),
+            )
+        }
+        nested if nested.is_nested() => {
+            let data = values.to_data();
+            let children = data.child_data().iter().cloned().map(make_array);
+            let children = children.map(|child| Ok(canonical_values(child)?.to_data()));
+            let children = children.collect::<Result<Vec<_>>>()?;
+            make_array(data.into_builder().child_data(children).build()?)
+        }
+        _ => values,
+    })
 }
 
 /// Replaces every NaN with the same one, and -0.0 with 0.0.
@@ -122,17 +281,6 @@ impl ScalarUDFImpl for Canonical {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let values = call.args[0].to_array(call.number_rows)?;
-        let values: ArrayRef = if let Some(floats) = values.as_primitive_opt::<Float32Type>() {
-            Arc::new(
-                floats.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x + 0.0 }),
-            )
-        } else {
-            let doubles = values.as_primitive::<Float64Type>();
-            Arc::new(
-                doubles.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x + 0.0 }),
-            )
-        };
-        Ok(ColumnarValue::Array(values))
+        canonical_values(call.args[0].to_array(call.number_rows)?).map(ColumnarValue::Array)
     }
 }

@@ -3,12 +3,14 @@
 //! A view's state is named by the text of its optimized plan. A correction therefore changes only plans that have the
 //! fault: their views are recomputed once, and the others keep their state.
 
+mod changed_results;
 mod distinct_pairs;
 mod floats;
 mod laterals;
 mod map_groups;
 mod null_safe_joins;
 mod orderings;
+mod ties;
 mod totals;
 mod uniqueness;
 
@@ -19,6 +21,7 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
+pub(crate) use changed_results::has_changed_results;
 pub(crate) use distinct_pairs::DistinctPairs;
 pub(crate) use map_groups::{SortedMapGroups, may_group_maps};
 pub(crate) use null_safe_joins::has_mixed_joins;
@@ -30,7 +33,8 @@ type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 type Correction = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
 
 /// Each correction runs before the rule of that name. It skips the rule for a node by returning `Jump`.
-const CORRECTIONS: [(&str, Correction); 7] = [
+const CORRECTIONS: [(&str, Correction); 8] = [
+    ("simplify_expressions", floats::compare_constants),
     ("eliminate_join", uniqueness::correct),
     ("optimize_projections", uniqueness::correct),
     (
@@ -63,7 +67,9 @@ pub(crate) fn optimizer_rules() -> Vec<Rule> {
 /// Corrects an optimized plan for the faults of the physical planner and of its operators.
 pub(crate) fn correct_optimized(plan: LogicalPlan) -> Result<LogicalPlan> {
     let corrected = plan.transform_up_with_subqueries(|node| {
-        floats::compare_by_value(node)?.transform_data(orderings::hide_false_orderings)
+        floats::compare_by_value(node)?
+            .transform_data(ties::prefer_last_row)?
+            .transform_data(orderings::hide_false_orderings)
     });
     Ok(corrected?.data)
 }

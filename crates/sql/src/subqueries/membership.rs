@@ -1,13 +1,14 @@
 //! Writes `NOT IN (subquery)` with tests that are never NULL.
 //!
 //! As in Spark, `IN` and `NOT IN` are false where the standard has NULL. `NOT` therefore moves down to them first:
-//! `NOT (1 IN (SELECT NULL))` is false, like `1 NOT IN (SELECT NULL)`.
+//! `NOT (1 IN (SELECT NULL))` is false, like `1 NOT IN (SELECT NULL)`. In a join's condition, both are NULL as in the
+//! standard, which is written as a `CASE` over the two tests.
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
 use datafusion::functions_aggregate::expr_fn::count;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, lit};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, lit, when};
 
 use super::native;
 use super::operators::{aggregate, copy, filter};
@@ -21,6 +22,54 @@ pub(super) fn expand(value: Expr, schema: &DFSchema) -> Result<Transformed<Expr>
 /// Expands a filter's condition, except for the conjuncts that DataFusion runs as one hash join.
 pub(super) fn expand_condition(condition: Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(expand_conjuncts(move_negations(condition)?.data, schema)?.data)
+}
+
+/// Makes the tests of a join's condition NULL where neither `IN` nor `NOT IN` holds.
+pub(super) fn three_valued(condition: Expr) -> Result<Expr> {
+    Ok(in_condition(move_negations(condition)?.data)?.data)
+}
+
+/// Rewrites a value for which NULL and false are the same, so that a test at its top can stay.
+fn in_condition(value: Expr) -> Result<Transformed<Expr>> {
+    match &value {
+        Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
+            value.map_children(|side| in_condition(side))
+        }
+        _ => in_operands(value),
+    }
+}
+
+fn in_operands(value: Expr) -> Result<Transformed<Expr>> {
+    // The children of a `CASE` without an operand are its pairs of a condition and a result, and then the default.
+    let conditions = match &value {
+        Expr::IsTrue(_) | Expr::IsNotTrue(_) => 1,
+        Expr::Case(case) if case.expr.is_none() => case.when_then_expr.len(),
+        _ => 0,
+    };
+    let mut are_conditions = [true, false].into_iter().cycle().take(2 * conditions);
+    value.map_children(|operand| {
+        if are_conditions.next() == Some(true) {
+            return in_condition(operand);
+        }
+        in_operands(operand)?.transform_data(|term| match term {
+            Expr::InSubquery(test) => null_if_unknown(test).map(Transformed::yes),
+            other => Ok(Transformed::no(other)),
+        })
+    })
+}
+
+/// A test that is NULL where neither it nor its negation holds.
+pub(super) fn null_if_unknown(test: InSubquery) -> Result<Expr> {
+    let if_member = !test.negated;
+    let member = |negated| {
+        Expr::InSubquery(InSubquery {
+            negated,
+            ..test.clone()
+        })
+    };
+    when(member(false), lit(if_member))
+        .when(member(true), lit(!if_member))
+        .end()
 }
 
 fn expand_conjuncts(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {

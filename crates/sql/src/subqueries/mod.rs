@@ -204,7 +204,7 @@ impl Decorrelator {
     /// A subquery in `ON` becomes a filter above an inner join, and otherwise a column of the side that it uses.
     fn join(&mut self, mut join: Join) -> Result<LogicalPlan> {
         let columns = join.schema.columns();
-        let Some(condition) = take_subquery_conditions(&mut join) else {
+        let Some(condition) = take_subquery_conditions(&mut join)? else {
             return self.rewrite_native(LogicalPlan::Join(join));
         };
         if join.join_type == JoinType::Inner {
@@ -233,7 +233,7 @@ impl Decorrelator {
     /// A join whose right side uses columns of its left side.
     fn lateral_join(&mut self, mut join: Join) -> Result<LogicalPlan> {
         use JoinType::{Inner, Left, LeftAnti, LeftSemi};
-        if let Some(condition) = take_subquery_conditions(&mut join) {
+        if let Some(condition) = take_subquery_conditions(&mut join)? {
             if join.join_type != Inner {
                 return not_impl_err!(
                     "a subquery in the ON clause of an outer, semi or anti lateral join is not supported"
@@ -278,14 +278,16 @@ impl Decorrelator {
 }
 
 /// Removes the parts of a join's condition that have a subquery which must be joined.
-fn take_subquery_conditions(join: &mut Join) -> Option<Expr> {
+fn take_subquery_conditions(join: &mut Join) -> Result<Option<Expr>> {
     let needs_join = |condition: &Expr| has_term(condition, native::needs_join);
-    let condition = join.filter.take_if(|condition| needs_join(condition))?;
+    let Some(condition) = join.filter.take_if(|condition| needs_join(condition)) else {
+        return Ok(None);
+    };
     let (taken, kept): (Vec<_>, Vec<_>) = split_conjunction_owned(condition)
         .into_iter()
         .partition(needs_join);
     join.filter = conjunction(kept);
-    conjunction(taken)
+    conjunction(taken).map(membership::three_valued).transpose()
 }
 
 /// Whether a plan joins three relations or more, and lacks a condition for one of them.

@@ -7,8 +7,9 @@ use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::functions_aggregate::expr_fn::{max, min};
 use datafusion::logical_expr::expr::{InSubquery, SetComparison, SetQuantifier};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, lit, when};
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
 
+use super::membership::null_if_unknown;
 use super::operators::{aggregate, project};
 use super::references::is_correlated;
 
@@ -47,16 +48,11 @@ fn reduced(test: SetComparison) -> Result<Transformed<Expr>> {
 
 /// `= ANY` and `<> ALL` are NULL where neither `IN` nor `NOT IN` holds.
 fn as_membership(test: &SetComparison, if_member: bool) -> Result<Expr> {
-    let member = |negated| {
-        Expr::InSubquery(InSubquery::new(
-            test.expr.clone(),
-            test.subquery.clone(),
-            negated,
-        ))
-    };
-    when(member(false), lit(if_member))
-        .when(member(true), lit(!if_member))
-        .end()
+    null_if_unknown(InSubquery::new(
+        test.expr.clone(),
+        test.subquery.clone(),
+        !if_member,
+    ))
 }
 
 /// Keeps only the rows that can decide an inequality: one extreme, and one NULL.

@@ -19,7 +19,7 @@ use tidegate_query::QueryMemory;
 use super::operations::MaterializedViews;
 use super::query::ViewQuery;
 use crate::context::Engine;
-use crate::corrections::{any_node, has_total, may_group_maps};
+use crate::corrections::{any_node, has_changed_results, has_total, may_group_maps};
 use crate::error::from_datafusion;
 use crate::execution::spawn;
 use crate::plan::comparisons::ignores_padding;
@@ -50,17 +50,42 @@ async fn compare_plans(reader: Reader, view: String, recorded: Lineage) -> Resul
 
     // The text of such a plan has the time of its refresh, so the digests always differ.
     if recorded.has_other_inputs {
-        let is_affected = has_corrected_form(&planned.query).map_err(from_datafusion)?;
-        return Ok(is_affected || ignores_padding(&planned.query).map_err(from_datafusion)?);
+        return has_corrections_after(last.planner, &planned.query).map_err(from_datafusion);
     }
     planned.keep_view_origins(last);
     Ok(view.record(&planned.strategy.plan, &planned)?.plan != last.plan)
 }
 
+/// Whether a plan has a form that was corrected after this revision of the planner.
+fn has_corrections_after(revision: u32, plan: &LogicalPlan) -> PlanResult<bool> {
+    if revision < REVISION_OF_0_7 && (has_corrected_form(plan)? || ignores_padding(plan)?) {
+        return Ok(true);
+    }
+    Ok(has_changed_results(plan)? || any_node(plan, has_changed_plan)?)
+}
+
+/// Whether an operator has `min_by` or `max_by` over a window, or `IN (subquery)` in a join's condition.
+fn has_changed_plan(node: &LogicalPlan) -> bool {
+    let is_changed = |term: &Expr| {
+        Ok(match term {
+            Expr::WindowFunction(call) => matches!(call.fun.name(), "last_min" | "last_max"),
+            Expr::InSubquery(_) => matches!(node, LogicalPlan::Join(_)),
+            _ => false,
+        })
+    };
+    let values = node.expressions();
+    values
+        .iter()
+        .any(|value| matches!(value.exists(is_changed), Ok(true)))
+}
+
+/// The revision of the planner in release 0.7.0.
+const REVISION_OF_0_7: u32 = 2;
+
 /// The aggregate functions whose results have been corrected.
 const CORRECTED_FUNCTIONS: [&str; 2] = ["regr_r2", "__joined_bytes"];
 
-/// Whether a plan has one of the forms whose results have been corrected. Not every such plan was wrong.
+/// Whether a plan has one of the forms whose results release 0.7.0 corrected. Not every such plan was wrong.
 fn has_corrected_form(plan: &LogicalPlan) -> PlanResult<bool> {
     let is_total =
         |node: &LogicalPlan| matches!(node, LogicalPlan::Aggregate(total) if has_total(total));

@@ -22,7 +22,7 @@ use super::rewrites::StreamShape;
 use crate::catalog::StoredView;
 use crate::catalog::spec::declared_columns;
 use crate::context::Context;
-use crate::corrections::{has_mixed_joins, sorts_after_offset};
+use crate::corrections::{has_changed_results, has_mixed_joins, sorts_after_offset};
 use crate::error::{from_datafusion, invalid, unsupported};
 use crate::plan::{Executor, Planner};
 use crate::sources::TableRows;
@@ -234,6 +234,9 @@ impl ViewQuery {
         }
         if sorts_after_offset(plan).map_err(from_datafusion)? {
             parts.push("sorted after an offset".to_owned());
+        }
+        if has_changed_results(plan).map_err(from_datafusion)? {
+            parts.push("nested floats or wrapped JSON".to_owned());
         }
         Ok(RefreshRecord {
             planner: PLANNER_REVISION,

@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use datafusion_common::Result;
 use tidegate_change::variant::VARIANT;
 
+use super::extended::unwrapped;
 use super::{Json, is_integer, separate, write_float, write_name, write_string};
 use crate::spark::cast::{self, text};
 use crate::spark::time::{DAY, SECOND, pattern};
@@ -17,6 +18,8 @@ use crate::spark::value::{Value, invalid_value};
 pub(in crate::spark) struct Reading<'a> {
     /// Whether a value that does not fit is an error.
     pub fails_fast: bool,
+    /// Whether MongoDB's wrapped numbers and dates fit their types. Files are read exactly as in Spark.
+    pub unwraps: bool,
     /// Empty for the default formats.
     pub date_format: &'a str,
     pub timestamp_format: &'a str,
@@ -106,6 +109,11 @@ pub(in crate::spark) fn typed(json: &Json<'_>, to: &DataType, how: Reading<'_>) 
                 }
             });
             values.collect::<Option<_>>().map(Value::Struct)
+        }
+        _ if how.unwraps
+            && let Some(wrapped) = unwrapped(json, to) =>
+        {
+            wrapped.ok()
         }
         (Json::Object(members), _) => {
             let (_, values) = map_parts(to)?;

@@ -2,6 +2,7 @@
 //! ignored. `serde_json` does none of these.
 
 pub(super) mod convert;
+mod extended;
 pub(super) mod path;
 pub(super) mod schema;
 pub(super) mod variant;

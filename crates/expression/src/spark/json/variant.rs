@@ -5,6 +5,7 @@ use arrow::datatypes::DataType;
 use datafusion_common::Result;
 use tidegate_change::variant::VARIANT;
 
+use super::extended::unwrapped;
 use super::path::{Step, steps};
 use super::{Json, is_integer, separate, write_name};
 use crate::spark::cast::{self, CastMode, quoted};
@@ -118,7 +119,7 @@ pub(in crate::spark) fn get(
     found.map_or(Ok(Value::Null), |json| convert(json, to, mode))
 }
 
-fn convert(json: &Json<'_>, to: &DataType, mode: CastMode) -> Result<Value> {
+pub(super) fn convert(json: &Json<'_>, to: &DataType, mode: CastMode) -> Result<Value> {
     let scalar = |text: &str, from: DataType| {
         let value = cast::cast(&text.into(), &DataType::Utf8, &from, CastMode::Strict)?;
         cast::cast(&value, &from, to, CastMode::Strict)
@@ -149,6 +150,7 @@ fn convert(json: &Json<'_>, to: &DataType, mode: CastMode) -> Result<Value> {
                 .map(|(name, own)| Ok((name.as_str().into(), convert(own, values, mode)?)));
             entries.collect::<Result<_>>().map(Value::Map)
         }
+        _ if let Some(wrapped) = unwrapped(json, to) => wrapped,
         (Json::Text(text), _) if !to.is_nested() => scalar(text, DataType::Utf8),
         (Json::Bool(flag), _) if to.is_numeric() || *to == DataType::Boolean => {
             scalar(&flag.to_string(), DataType::Boolean)

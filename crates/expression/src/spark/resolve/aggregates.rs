@@ -1,5 +1,6 @@
 //! Aggregate and window functions, composed of DataFusion's.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
@@ -17,10 +18,14 @@ use super::nested::member;
 use super::numeric::number;
 use super::{AnsiMode, Typed, call, mismatch};
 use crate::spark::cast::CastMode;
+use crate::spark::extremes::last_extreme;
 use crate::spark::functions::numbers::divide;
 use crate::spark::kernel::Body;
 use crate::spark::types::{bounded_decimal, digits};
 use crate::spark::value::build;
+
+/// The alias that marks a `first_value` which computes `min_by` or `max_by`.
+pub const EXTREME_BY: &str = "extreme_by";
 
 const NAMES: [&str; 26] = [
     "sum",
@@ -160,7 +165,8 @@ impl Clauses<'_> {
                     .into_iter()
                     .fold(has_key, |both, filter| both.and(*filter)),
             ));
-            return self.apply(first_last::first_value_udaf(), value);
+            let first = Arc::unwrap_or_clone(first_last::first_value_udaf());
+            return self.apply(Arc::new(first.with_aliases([EXTREME_BY])), value);
         }
         let pair = call(
             "named_struct",
@@ -172,17 +178,12 @@ impl Clauses<'_> {
             ],
         )?;
         let pair = Typed::new(when(has_key, pair.expr).end()?, pair.data_type);
-        member(
-            &self.apply(
-                if is_least {
-                    min_max::min_udaf()
-                } else {
-                    min_max::max_udaf()
-                },
-                &pair,
-            )?,
-            "value",
-        )
+        let better = if is_least {
+            Ordering::Less
+        } else {
+            Ordering::Greater
+        };
+        member(&self.apply(last_extreme(better), &pair)?, "value")
     }
 
     /// `listagg`, which joins bytes as bytes, and everything else as text.

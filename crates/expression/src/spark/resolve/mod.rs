@@ -30,6 +30,7 @@ use tidegate_change::variant::{UNORDERED, has_variant};
 use super::functions::{self, Implementation};
 use super::types::display;
 use crate::expanded_size;
+pub use aggregates::EXTREME_BY;
 pub(super) use aggregates::is_aggregate;
 pub use ansi::AnsiMode;
 pub use typed::Typed;

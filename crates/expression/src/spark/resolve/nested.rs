@@ -119,6 +119,7 @@ fn serialization(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
             let body = Body::Strict(|a| {
                 let how = Reading {
                     fails_fast: a[1].is_true(),
+                    unwraps: true,
                     date_format: a[2].text(),
                     timestamp_format: a[3].text(),
                 };

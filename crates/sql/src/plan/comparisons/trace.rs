@@ -342,8 +342,8 @@ impl Trace {
         }
         match function_of(value) {
             Some((
-                "min" | "max" | "least" | "greatest" | "sort_array" | "array_sort" | "array_min"
-                | "array_max",
+                "min" | "max" | "last_min" | "last_max" | "least" | "greatest" | "sort_array"
+                | "array_sort" | "array_min" | "array_max",
                 count,
             )) => self.note(&operands[..count], Usage::Sort),
             Some(("array_contains", _)) => self.compare(operands, Operator::Eq),
