@@ -212,8 +212,16 @@ impl<H: Harness> Recorded<H> {
     }
 }
 
-/// Members of a result that the machine's speed and the length of names decide.
-pub const INCIDENTAL: [&str; 2] = ["seconds", "bytes_written"];
+/// Members of a result that the machine's speed, the length of names or the way of asking for it decide.
+pub const INCIDENTAL: [&str; 3] = ["seconds", "bytes_written", "repeated"];
+
+/// Whether two results of a batch describe the same commit, whichever submission made it.
+#[must_use]
+pub fn is_same_commit(one: &Value, other: &Value) -> bool {
+    let mut one = one.clone();
+    one["repeated"] = other["repeated"].clone();
+    one == *other
+}
 
 impl<H: Harness> Harness for Recorded<H> {
     fn create(&self, spec: &str) -> Answer<()> {

@@ -207,8 +207,8 @@ impl ExpectationCounts {
 /// Counts by the name of the expectation.
 pub type ExpectationReport = BTreeMap<String, ExpectationCounts>;
 
-/// The answer to a batch; the same for every retry of the same batch id.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+/// The answer to a batch. Apart from `repeated`, it is the same for every retry of the same batch id.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct BatchResult {
     /// The table's name.
     pub table: String,
@@ -218,6 +218,8 @@ pub struct BatchResult {
     /// The version that holds the batch.
     #[schemars(with = "u64")]
     pub version: TableVersion,
+    /// Whether an earlier submission committed the batch. This one then changed nothing, and the other fields describe that commit.
+    pub repeated: bool,
     /// The highest sequence that the table has accepted (R-W1); null before the first event.
     pub watermark: Value,
     /// Next offset by `topic/partition`, as found in records or sent by the submitter.
@@ -239,6 +241,36 @@ pub struct BatchResult {
     /// Known only to the process that wrote the commit, and zero elsewhere.
     #[serde(skip)]
     pub overhead: CommitOverhead,
+}
+
+/// Two results are equal if they describe the same commit, so a retry's result equals the original one.
+impl PartialEq for BatchResult {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            table,
+            batch_id,
+            version,
+            repeated: _,
+            watermark,
+            offsets,
+            counters,
+            other: other_records,
+            expectations,
+            seconds,
+            warnings,
+            overhead: _,
+        } = self;
+        *table == other.table
+            && *batch_id == other.batch_id
+            && *version == other.version
+            && *watermark == other.watermark
+            && *offsets == other.offsets
+            && *counters == other.counters
+            && *other_records == other.other
+            && *expectations == other.expectations
+            && *seconds == other.seconds
+            && *warnings == other.warnings
+    }
 }
 
 /// The part of a commit's cost that fewer, larger commits would save.
@@ -281,19 +313,14 @@ impl CommitOverhead {
     }
 }
 
-/// Comparisons ignore it, so that a result equals its stored copy.
-impl PartialEq for CommitOverhead {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 /// The members of a stored result that stand beside its counters.
 #[derive(Deserialize)]
 struct StoredResult {
     table: String,
     batch_id: BatchId,
     version: TableVersion,
+    #[serde(default)]
+    repeated: bool,
     #[serde(default)]
     watermark: Value,
     #[serde(default)]
@@ -309,6 +336,15 @@ struct StoredResult {
 }
 
 impl BatchResult {
+    /// Returns this result as the response to a later submission of its batch.
+    #[must_use]
+    pub fn into_repeated(self) -> Self {
+        Self {
+            repeated: true,
+            ..self
+        }
+    }
+
     /// The result that this JSON holds. Counters that it lacks are 0: an older writer did not know them.
     ///
     /// # Errors
@@ -322,6 +358,7 @@ impl BatchResult {
             table: stored.table,
             batch_id: stored.batch_id,
             version: stored.version,
+            repeated: stored.repeated,
             watermark: stored.watermark,
             offsets: stored.offsets,
             counters,
@@ -345,6 +382,7 @@ mod tests {
             table: "t".into(),
             batch_id: BatchId("b".into()),
             version: TableVersion(7),
+            repeated: true,
             watermark: serde_json::json!({"lsn": 9_007_199_254_740_993_i64}),
             offsets: BTreeMap::from([("orders/0".into(), 12)]),
             counters: Counters {
@@ -368,6 +406,7 @@ mod tests {
         let text = serde_json::to_string(&result).unwrap();
         let json: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(BatchResult::from_json(&json).unwrap(), result);
+        assert!(BatchResult::from_json(&json).unwrap().repeated);
         let damaged = serde_json::json!({"table": "t", "batch_id": "b", "version": "seven"});
         assert_eq!(
             BatchResult::from_json(&damaged).unwrap_err().code(),

@@ -14,10 +14,12 @@ use arrow_flight::flight_service_client::FlightServiceClient;
 use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt};
 use tidegate_change::{BatchResult, Code, Error, Result, Snapshot};
+use tidegate_rpc::batch::result_message;
 use tidegate_rpc::flight::{
     CHUNK, FILE, FILE_NUMBER, PARTITIONS, PutAnswer, PutContent, PutOffsets, PutRequest,
     PutSequence, from_json, to_json,
 };
+use tidegate_rpc::v1;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -80,14 +82,40 @@ impl Client {
         files: Vec<SentFile>,
         options: &SubmitOptions,
     ) -> Result<String> {
+        Ok(self.upload(table, files, options).await?.batch_id)
+    }
+
+    /// Like [`Self::send`], but returns the batch's status, as [`Self::submit`] does. If the table already holds the batch,
+    /// the status has its result, with `repeated` set.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub async fn upload(
+        &self,
+        table: &str,
+        files: Vec<SentFile>,
+        options: &SubmitOptions,
+    ) -> Result<v1::Batch> {
         let options = SubmitOptions {
             dry_run: false,
             ..options.clone()
         };
+        let mut batch = v1::Batch {
+            table: table.to_owned(),
+            ..v1::Batch::default()
+        };
         match self.put(table, files, &options).await? {
-            PutOutcome::Taken(batch_id) => Ok(batch_id),
-            PutOutcome::Done(result) => Ok(result.batch_id.0),
+            PutOutcome::Taken(batch_id) => {
+                batch.set_state(v1::BatchState::Running);
+                batch.batch_id = batch_id;
+            }
+            PutOutcome::Done(result) => {
+                batch.set_state(v1::BatchState::Succeeded);
+                batch.result = Some(result_message(&result));
+                batch.batch_id = result.batch_id.0;
+            }
         }
+        Ok(batch)
     }
 
     /// Sends files up and counts what they would do; commits nothing.
@@ -216,7 +244,10 @@ async fn try_put(
 fn outcome_in(answer: &[u8]) -> Result<Option<PutOutcome>> {
     match from_json::<PutAnswer>("an answer", answer)? {
         PutAnswer::Received { .. } | PutAnswer::Progress { .. } => Ok(None),
-        PutAnswer::Taken { batch_id } => Ok(Some(PutOutcome::Taken(batch_id))),
+        // The result of a repeated batch follows at once.
+        PutAnswer::Taken { batch_id, repeated } => {
+            Ok((!repeated).then_some(PutOutcome::Taken(batch_id)))
+        }
         PutAnswer::Result(result) => {
             let result = BatchResult::from_json(&result)?;
             Ok(Some(PutOutcome::Done(Box::new(result))))

@@ -109,6 +109,12 @@ impl Feature {
         protocol: 12,
     };
 
+    /// An older node would still find the forgotten ids of files in the archive, and skip their reload.
+    pub(crate) const FORGOTTEN_BATCH_IDS: Self = Self {
+        name: "statements that empty a table with more than 256 batches",
+        protocol: 12,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

@@ -71,6 +71,7 @@ pub fn result_message(result: &BatchResult) -> v1::BatchResult {
     let counters = &result.counters;
     v1::BatchResult {
         version: version_message(result.version),
+        repeated: result.repeated,
         watermark: result.watermark.to_string(),
         offsets: result.offsets.clone(),
         events: counters.events,
@@ -109,6 +110,7 @@ pub fn result_from(table: &str, batch_id: &str, message: v1::BatchResult) -> Res
         table: table.to_owned(),
         batch_id: BatchId(batch_id.to_owned()),
         version: version_from(message.version)?,
+        repeated: message.repeated,
         watermark: json_from("watermark", &message.watermark)?,
         offsets: message.offsets,
         counters: Counters {
@@ -226,6 +228,7 @@ mod tests {
             table: "t".into(),
             batch_id: BatchId("b".into()),
             version: TableVersion(7),
+            repeated: false,
             overhead: Default::default(),
             watermark: serde_json::from_str("{\"lsn\":18446744073709551615,\"rank\":2}").unwrap(),
             offsets: BTreeMap::from([("topic/0".to_owned(), 12)]),

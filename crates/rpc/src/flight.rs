@@ -232,6 +232,9 @@ pub enum PutAnswer {
     Taken {
         /// Id of the batch.
         batch_id: String,
+        /// Whether the table already holds the batch. The result then follows at once.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        repeated: bool,
     },
     /// The batch runs.
     Progress {
@@ -301,6 +304,7 @@ mod tests {
     fn an_answer_says_in_one_member_what_it_tells() {
         let taken = PutAnswer::Taken {
             batch_id: "b".into(),
+            repeated: false,
         };
         let text = String::from_utf8(to_json("answer", &taken).unwrap()).unwrap();
         assert_eq!(text, "{\"taken\":{\"batch_id\":\"b\"}}");

@@ -39,7 +39,7 @@ def test_a_restored_backup_catches_up(cli, log_expires):
     cli.create(spec("later"))
     roll_back(cli)
 
-    assert cli.apply("t", "batch-3.jsonl", "--batch-id", "b3") == results[2]
+    assert cli.apply("t", "batch-3.jsonl", "--batch-id", "b3") == results[2] | {"repeated": True}
     cli.apply("t", [up(4, 1, "a")])
     cli.run("vacuum", "t")
     assert sorted(values(cli)) == [1, 2, 3, 4]

@@ -17,8 +17,9 @@ def test_a_retry_needs_neither_the_file_nor_its_name(cli, serve, path):
     result = node.apply("t", source(first), "--batch-id", "b")
     renamed = first.rename(first.with_name("done.jsonl"))
 
-    assert node.apply("t", source(first), "--batch-id", "b") == result
-    assert node.apply("t", source(renamed), "--batch-id", "b") == result
+    assert not result["repeated"]
+    assert node.apply("t", source(first), "--batch-id", "b") == result | {"repeated": True}
+    assert node.apply("t", source(renamed), "--batch-id", "b") == result | {"repeated": True}
 
     other = cli.write("in/other.jsonl", [up(1, 1, "b")])
     assert "BATCH_CONTENT_MISMATCH" in node.fails("apply", "t", source(other), "--batch-id", "b")

@@ -9,6 +9,7 @@ use tidegate_tests::binary::Binary;
 use tidegate_tests::cluster::Cluster;
 use tidegate_tests::harness::{EventFile, Harness};
 use tidegate_tests::ledger::{self, TABLE};
+use tidegate_tests::served::is_same_commit;
 use tidegate_tests::workspace;
 
 /// Events of a batch that takes long enough for others to meet it.
@@ -48,7 +49,10 @@ fn one_batch_at_all_nodes_at_once_is_one_version_with_one_answer() -> Result<()>
         })?;
         let first = answers.first().context("no answer")?;
         ensure!(first.get("version") == Some(&json!(round + 1)), "{first}");
-        ensure!(answers.iter().all(|answer| answer == first), "{answers:?}");
+        ensure!(
+            answers.iter().all(|answer| is_same_commit(answer, first)),
+            "{answers:?}"
+        );
     }
     Ok(())
 }
@@ -64,7 +68,10 @@ fn check_answers(
     for node in 0..3 {
         let client = cluster.client(node)?;
         let again = client.apply(TABLE, id, std::slice::from_ref(own))?;
-        ensure!(again == *expected, "{id} at node {node}: {again}");
+        ensure!(
+            is_same_commit(&again, expected),
+            "{id} at node {node}: {again}"
+        );
         let other = client.apply(TABLE, id, std::slice::from_ref(other));
         let code = other.err().map(|refusal| refusal.code);
         ensure!(
@@ -102,7 +109,10 @@ fn a_batch_has_one_answer_during_a_failover_and_after_a_restart_of_everything() 
     let answers = answers.with_context(|| cluster.logs())?;
     let first = answers.first().context("no answer")?;
     ensure!(first.get("version") == Some(&json!(1)), "{first}");
-    ensure!(answers.iter().all(|answer| answer == first), "{answers:?}");
+    ensure!(
+        answers.iter().all(|answer| is_same_commit(answer, first)),
+        "{answers:?}"
+    );
     cluster.launch(leader)?;
     cluster.wait_for_voters(3)?;
     check_answers(&cluster, "b1", [&own, &other], first)?;

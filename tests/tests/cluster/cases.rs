@@ -30,8 +30,14 @@ const BUCKETS: [u32; 7] = [1, 2, 4, 8, 16, 32, 64];
 /// Jobs that run at once.
 const THREADS: usize = 2;
 /// Members of results that differ by nature: by speed, by lengths of names, and by how many workers and buckets
-/// write files.
-const INCIDENTAL: [&str; 4] = ["seconds", "bytes_written", "files_written", "files_touched"];
+/// write files. Only the response to a submission has `repeated`, and this harness asks for the status.
+const INCIDENTAL: [&str; 5] = [
+    "seconds",
+    "bytes_written",
+    "files_written",
+    "files_touched",
+    "repeated",
+];
 
 /// A table that shows who works on it.
 const SPEC: &str = "\

@@ -14,7 +14,7 @@ use tidegate_tests::binary::Binary;
 use tidegate_tests::case::{self, Case};
 use tidegate_tests::embedded::InProcess;
 use tidegate_tests::harness::{EventFile, Harness};
-use tidegate_tests::served::{Recorded, Served};
+use tidegate_tests::served::{Recorded, Served, is_same_commit};
 use tidegate_tests::workspace::{self, output_of};
 
 fn spec(table: &str) -> String {
@@ -83,7 +83,10 @@ fn two_clients_with_one_batch_get_one_version_and_the_same_answer() -> Result<()
         answers.collect::<Result<Vec<Value>>>()
     })?;
     let first = results.first().context("no client")?;
-    ensure!(results.iter().all(|result| result == first), "{results:?}");
+    ensure!(
+        results.iter().all(|result| is_same_commit(result, first)),
+        "{results:?}"
+    );
     ensure!(first.get("version") == Some(&json!(1)), "{first}");
     let other = served.client()?.apply("t", "run-1", &[events(3)]);
     let code = other.err().map(|refusal| refusal.code);

@@ -261,12 +261,17 @@ impl Composer {
         let greatest = self.merged.max_sequence.clone().filter(|_| has_sequence);
         let watermark = before.max(greatest).max(numbers.max_truncate.clone());
         let watermark = watermark.max(numbers.snapshot.clone());
+        let mut former_watermark = table.progress.former_watermark.clone();
+        if sequence_from_json(encoder, &former_watermark)? <= watermark {
+            former_watermark = serde_json::Value::Null;
+        }
         let mut watermark = sequence_to_json(encoder, watermark.as_ref())?;
         if table.layout.sequence_by == SequenceSource::Position {
             watermark = tidegate_decode::without_unused_members(watermark);
         }
         Ok(Progress {
             watermark,
+            former_watermark,
             source: self.plan.settled.source.clone(),
             truncates: numbers.remembered(table, self.means.rules.mode())?,
             horizon: sequence_to_json(encoder, numbers.horizon.as_ref())?,

@@ -69,7 +69,7 @@ impl Pass<'_> {
             }
             rules::check_delete(table)?;
             self.record(&rows, DELETE)?;
-            match rules::is_unsequenced(table) {
+            match rules::is_unsequenced(&table.layout, table.resolved.spec.mode) {
                 true => self.forget(&rows).await?,
                 false => self.leave_tombstones(&rows).await?,
             }

@@ -1,9 +1,7 @@
 //! Which edits a table accepts.
 
 use tidegate_change::spec::layout::SequenceSource;
-use tidegate_change::spec::{
-    FeedMode, LatePolicy, ResolvedSpec, ScdType, TableLayout, TableMode, TableSpec,
-};
+use tidegate_change::spec::{FeedMode, LatePolicy, ScdType, TableLayout, TableMode, TableSpec};
 use tidegate_change::{Code, Error, Result};
 use tidegate_index::is_said_twice;
 
@@ -11,15 +9,14 @@ use crate::table::TableView;
 
 const SEND_EVENT: &str = "apply a change event with a later sequence instead";
 
-/// The layout of a table that can be edited.
-pub(super) fn editable_layout(resolved: &ResolvedSpec) -> Result<TableLayout> {
-    let (spec, layout) = (&resolved.spec, resolved.layout()?);
+/// Rejects a table whose rows cannot be edited.
+pub(super) fn check_editable(spec: &TableSpec, layout: &TableLayout) -> Result<()> {
     let when = if spec.stored_as_scd_type == ScdType::Two {
         "on an SCD type 2 table"
     } else if layout.sequence_type.is_none() {
         "before the first batch has fixed the type of the sequence"
     } else {
-        return Ok(layout);
+        return Ok(());
     };
     Err(Error::new(
         Code::Unsupported,
@@ -28,10 +25,11 @@ pub(super) fn editable_layout(resolved: &ResolvedSpec) -> Result<TableLayout> {
 }
 
 /// Whether rows have no order between their versions, so that a deleted row leaves nothing behind.
-pub(super) fn is_unsequenced(table: &TableView) -> bool {
-    match table.resolved.spec.mode {
+#[must_use]
+pub fn is_unsequenced(layout: &TableLayout, mode: TableMode) -> bool {
+    match mode {
         TableMode::Append => true,
-        TableMode::InsertOnly => table.layout.sequence_by == SequenceSource::None,
+        TableMode::InsertOnly => layout.sequence_by == SequenceSource::None,
         TableMode::Cdc | TableMode::Snapshot => false,
     }
 }
@@ -60,7 +58,7 @@ fn keeps_tombstones(table: &TableView) -> bool {
 }
 
 pub(super) fn check_delete(table: &TableView) -> Result<()> {
-    if is_unsequenced(table) || keeps_tombstones(table) {
+    if is_unsequenced(&table.layout, table.resolved.spec.mode) || keeps_tombstones(table) {
         return Ok(());
     }
     let message =

@@ -31,6 +31,9 @@ const REJECTS_VERSIONS: u64 = 64;
 pub struct Progress {
     /// Greatest sequence of any accepted event (R-W1).
     pub watermark: Value,
+    /// The watermark from before a statement emptied the table, until the current one reaches it.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub former_watermark: Value,
     /// Truncates: the greatest with hard deletes, all with soft deletes (R-X3); ascending.
     pub truncates: Vec<Value>,
     /// Greatest sequence of a purged delete (R-G4).
@@ -46,6 +49,19 @@ pub struct Progress {
     /// Whether a batch has had the warning `MANY_PARTITIONS`. Partitions cannot be removed, so it is not repeated.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_warned_of_partitions: bool,
+}
+
+impl Progress {
+    /// Returns the greatest sequence that the table has accepted, even if it was emptied since. An erasure drops the
+    /// events up to it, so that a reload cannot bring an erased key back.
+    #[must_use]
+    pub fn highest_watermark(&self) -> &Value {
+        if self.former_watermark.is_null() {
+            &self.watermark
+        } else {
+            &self.former_watermark
+        }
+    }
 }
 
 /// The hidden state files of a version.

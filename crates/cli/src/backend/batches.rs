@@ -20,14 +20,6 @@ pub(crate) struct ApplyRequest {
     pub(crate) timeout: Option<Duration>,
 }
 
-/// The outcome of an [`ApplyRequest`].
-#[derive(Debug)]
-pub(crate) struct Applied {
-    pub(crate) status: BatchStatus,
-    /// The table's version before the request, if the backend knows it without another round trip.
-    pub(crate) version_before: Option<TableVersion>,
-}
-
 /// A batch's result, or its state if it has none.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]

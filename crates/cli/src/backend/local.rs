@@ -22,7 +22,7 @@ use tidegate_server::{
     VacuumReport, VerifyOptions, open_ticket,
 };
 
-use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
+use super::{ApplyRequest, Backend, BatchLine, BatchStatus};
 use crate::context::Context;
 use crate::edition;
 use crate::progress::BatchBars;
@@ -101,7 +101,7 @@ impl Backend for Local<'_> {
         self.context.reader()?.history(table, limit).await
     }
 
-    async fn apply(&self, request: &ApplyRequest) -> Result<Applied> {
+    async fn apply(&self, request: &ApplyRequest) -> Result<BatchStatus> {
         if request.no_wait || request.timeout.is_some() {
             self.context.require_cluster("--no-wait and --timeout")?;
         }
@@ -113,13 +113,12 @@ impl Backend for Local<'_> {
         let mut options = apply_options(request.options.clone())?;
         options.snapshot.clone_from(&request.snapshot);
         let embedded = self.context.writer().await?;
-        let version_before = embedded.newest_version(&request.table).await?;
         let bars = BatchBars::start(self.context, &request.table);
         options.observer = bars.observer();
         let result = embedded.apply(&request.table, &sources, &options).await;
         bars.finish();
         let mut result = result?;
-        if !options.dry_run && Some(result.version) > version_before {
+        if !options.dry_run && !result.repeated {
             // The batch is committed, so this check must not fail it.
             match edition::modification_warning(embedded, &request.table).await {
                 Ok(warning) => result.warnings.extend(warning),
@@ -128,10 +127,7 @@ impl Backend for Local<'_> {
                 )),
             }
         }
-        Ok(Applied {
-            status: BatchStatus::Done(Box::new(result)),
-            version_before,
-        })
+        Ok(BatchStatus::Done(Box::new(result)))
     }
 
     async fn list_batches(&self, table: &str, limit: usize) -> Result<Vec<BatchLine>> {

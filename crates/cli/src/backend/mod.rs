@@ -16,7 +16,7 @@ use tidegate_server::{
     VacuumReport,
 };
 
-pub(crate) use batches::{Applied, ApplyRequest, BatchLine, BatchStatus};
+pub(crate) use batches::{ApplyRequest, BatchLine, BatchStatus};
 pub(crate) use local::Local;
 pub(crate) use remote::Remote;
 pub(crate) use remote::responses::{check_of, optimized_of, report_of};
@@ -59,7 +59,7 @@ pub(crate) trait Backend: Send + Sync {
     async fn history(&self, table: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>>;
 
     /// Applies a batch and shows its progress.
-    async fn apply(&self, request: &ApplyRequest) -> Result<Applied>;
+    async fn apply(&self, request: &ApplyRequest) -> Result<BatchStatus>;
 
     /// Lists the batches of a table, latest first.
     async fn list_batches(&self, table: &str, limit: usize) -> Result<Vec<BatchLine>>;

@@ -94,15 +94,16 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
             request.options.dry_run,
         );
     }
-    let applied = context.writing_backend()?.apply(&request).await?;
+    let status = context.writing_backend()?.apply(&request).await?;
     if request.options.dry_run {
         context.say("dry run: nothing is applied");
-    } else if let BatchStatus::Done(result) = &applied.status
-        && Some(result.version) <= applied.version_before
+    }
+    if let BatchStatus::Done(result) = &status
+        && result.repeated
     {
         context.say(&format!("already applied, as version {}", result.version));
     }
-    batch::report(context, &applied.status, request.options.dry_run)
+    batch::report(context, &status, request.options.dry_run)
 }
 
 impl Arguments {

@@ -6,6 +6,7 @@ mod batch_ids;
 mod checkpoints;
 mod crashes;
 mod drops;
+mod emptying;
 mod lost_answers;
 mod lost_files;
 mod overlapping_jobs;

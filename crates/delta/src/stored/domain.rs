@@ -34,6 +34,8 @@ named_enum! {
         Batches = "tidegate.batches.",
         /// The runs of older batch ids.
         BatchIds = "tidegate.batch_ids",
+        /// The version at which a statement last emptied the table.
+        Emptied = "tidegate.batch_ids.emptied",
         /// The sequence numbers of sources.
         Producers = "tidegate.producers",
         /// The restores.
@@ -85,6 +87,7 @@ impl Domain {
             Self::Ranges          => (Restore::Rewound, Replace::Reset,     Branch::Replaced, Files::No,  Erase::Purged,  Values::Keys),
             Self::Batches         => (Restore::Rewound, Replace::Kept,      Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
             Self::BatchIds        => (Restore::Rewound, Replace::Kept,      Branch::Updated,  Files::Yes, Erase::Emptied, Values::No),
+            Self::Emptied         => (Restore::Rewound, Replace::Kept,      Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Producers       => (Restore::Updated, Replace::Kept,      Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
             Self::Restores        => (Restore::Updated, Replace::Kept,      Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Passing         => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),

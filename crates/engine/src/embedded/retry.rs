@@ -54,6 +54,7 @@ impl Embedded {
             self.coordinator
                 .result_of(table, &BatchId(id.to_owned()))
                 .await?
+                .map(BatchResult::into_repeated)
                 .ok_or(error)
         })
     }

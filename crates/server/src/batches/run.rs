@@ -132,7 +132,10 @@ pub(crate) async fn settle(
     };
     if let Standing::Final { .. } = table.standing(key) {
         let answer = coordinator.answer_to(&record.table, key).await;
-        return answer.ok().flatten().ok_or_else(|| unknown(error));
+        let mut result = answer.ok().flatten().ok_or_else(|| unknown(error))?;
+        // The commit is the one that this submission prepared.
+        result.repeated = false;
+        return Ok(result);
     }
     let runner = Runner::of(&table, &record.batch_id, serving.embedded.member().node());
     let is_prepared = runner.is_some_and(|runner| runner.is_prepared);

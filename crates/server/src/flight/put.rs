@@ -113,7 +113,8 @@ impl Put {
             .await?;
         conclude_with_batch(&caller, &record);
         let batch_id = record.batch_id.0.clone();
-        self.tell(PutAnswer::Taken { batch_id }).await;
+        let repeated = matches!(record.status(), BatchStatus::Succeeded(result) if result.repeated);
+        self.tell(PutAnswer::Taken { batch_id, repeated }).await;
         let result = Box::pin(self.follow(&record));
         let result = self
             .serving

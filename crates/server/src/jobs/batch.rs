@@ -236,7 +236,7 @@ pub(crate) async fn accept(
         return run_directly(serving, &asked, listed).await;
     }
     if let Some(result) = earlier_result(serving, fingerprint, is_committed).await? {
-        return Ok(Submitted::succeeded(&result));
+        return Ok(Submitted::succeeded(&result.into_repeated()));
     }
     let request = JobRequest {
         id: super::new_id(serving),

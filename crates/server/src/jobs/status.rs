@@ -136,7 +136,7 @@ pub(super) async fn result(serving: &Serving, job: &Job) -> Result<Option<Done>>
     })
 }
 
-/// The result of a committed batch; None if its table no longer holds it, after a drop or a restore.
+/// The result of a committed batch; None if its table no longer holds it, after a drop, a restore or an emptying.
 pub(crate) async fn batch_result(serving: &Serving, job: &Job) -> Result<Option<BatchResult>> {
     let Some(JobOutcome::Committed {
         version,
@@ -158,7 +158,9 @@ pub(crate) async fn batch_result(serving: &Serving, job: &Job) -> Result<Option<
         .result_of(&job.request.table_name, id);
     // The batch has committed, so a client must not conclude that nothing was done.
     let result = serving.unless_cut_off(Code::OutcomeUnknown, result).await?;
-    Ok(result.filter(|result| result.version == *version))
+    let result = result.filter(|result| result.version == *version);
+    let repeated = Some(*version) <= job.version_before;
+    Ok(result.map(|result| BatchResult { repeated, ..result }))
 }
 
 /// Adds what only its owner knows to the summary of a job that has started, unless the owner does not respond.

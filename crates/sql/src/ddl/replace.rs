@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::dml::{self, NewTable};
 use crate::outcome::Outcome;
 use crate::syntax::Fragment;
-use crate::syntax::statement::{Dml, DmlKind, InsertColumns};
+use crate::syntax::statement::{Dml, DmlKind};
 
 pub(super) async fn replace(
     context: &Context,
@@ -29,17 +29,17 @@ pub(super) async fn replace(
     altered.dialect = stored.spec.dialect;
     let kept = alter(stored, altered.clone()).ok();
     let property = |name| stored.spec.properties.get(name);
+    if property(APPEND_ONLY).is_some_and(|value| value == "true") {
+        let message = format!("table {table} only accepts inserts");
+        return Err(Error::new(Code::AppendOnly, message)
+            .with_hint(format!("set its property {APPEND_ONLY} to false")));
+    }
     let is_same =
         |new: &ResolvedSpec| new.columns == stored.columns && new.spec.has_columns_of(&stored.spec);
     if kept.as_ref().is_some_and(is_same) && property(VIEW_DEFINITION).is_none() {
         return overwrite(context, writer, stored, altered, query)
             .boxed()
             .await;
-    }
-    if property(APPEND_ONLY).is_some_and(|value| value == "true") {
-        let message = format!("table {table} only accepts inserts");
-        return Err(Error::new(Code::AppendOnly, message)
-            .with_hint(format!("set its property {APPEND_ONLY} to false")));
     }
     if kept.is_none() {
         context.caller.require_on(Permission::Admin, table)?;
@@ -65,12 +65,7 @@ async fn overwrite(
     let statement = Dml {
         table: vec![table.clone()],
         alias: None,
-        kind: query.map_or(DmlKind::Truncate, |query| DmlKind::Insert {
-            overwrite: true,
-            replaced: None,
-            columns: InsertColumns::ByPosition,
-            query,
-        }),
+        kind: query.map_or(DmlKind::Truncate, |query| DmlKind::Define { query }),
     };
     match dml::edit(context, writer, table, statement).boxed().await {
         Ok(outcome) => {

@@ -17,7 +17,7 @@ use tidegate_server::{
 };
 
 use super::local::absolute_if_directory;
-use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
+use super::{ApplyRequest, Backend, BatchLine, BatchStatus};
 use crate::context::Context;
 
 /// Entries requested per page.
@@ -107,11 +107,7 @@ impl Backend for Remote<'_> {
         Ok(lines)
     }
 
-    async fn apply(&self, request: &ApplyRequest) -> Result<Applied> {
-        let version_before = match self.context.cluster() {
-            Some(_) => None,
-            None => Some(self.describe_table(&request.table).await?.version),
-        };
+    async fn apply(&self, request: &ApplyRequest) -> Result<BatchStatus> {
         let client = request.snapshot.clone().map(|own| {
             let (version, position) = (own.version, own.position);
             self.client
@@ -123,20 +119,18 @@ impl Backend for Remote<'_> {
             request,
         )
         .await;
-        let status = match (submitted, &request.options.batch_id) {
+        match (submitted, &request.options.batch_id) {
             // The files of a committed batch may have been archived since.
             (Err(error), Some(id)) if error.code() == Code::NotFound => {
                 match self.batch(&request.table, id).await {
-                    Ok(done @ BatchStatus::Done(_)) => done,
-                    _ => return Err(error),
+                    Ok(BatchStatus::Done(result)) => {
+                        Ok(BatchStatus::Done(Box::new(result.into_repeated())))
+                    }
+                    _ => Err(error),
                 }
             }
-            (submitted, _) => submitted?,
-        };
-        Ok(Applied {
-            status,
-            version_before,
-        })
+            (submitted, _) => submitted,
+        }
     }
 
     async fn list_batches(&self, table: &str, limit: usize) -> Result<Vec<BatchLine>> {

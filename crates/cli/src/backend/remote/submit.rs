@@ -82,12 +82,18 @@ async fn one_try(
     tries: &mut Resubmission,
     bars: &BatchBars,
 ) -> Result<BatchStatus> {
-    let (batch_id, job_id) = match take(client, request, &tries.options).await? {
+    let batch = match take(client, request, &tries.options).await? {
         Taken::Counted(result) => return Ok(BatchStatus::Done(result)),
-        Taken::Runs(batch_id, job_id) => (batch_id, job_id),
+        Taken::Runs(batch) => *batch,
     };
+    let batch_id = batch.batch_id;
+    let job_id = Some(batch.job_id).filter(|id| !id.is_empty());
     if request.no_wait {
         return Ok(BatchStatus::running(&request.table, &batch_id, job_id));
+    }
+    if let Some(result) = batch.result.filter(|result| result.repeated) {
+        let result = result_from(&request.table, &batch_id, result)?;
+        return Ok(BatchStatus::Done(Box::new(result)));
     }
     tries.take(&batch_id);
     // Another node continues a job, and a resubmission would undo its cancellation.
@@ -109,8 +115,8 @@ async fn one_try(
 
 /// What the cluster made of a batch.
 enum Taken {
-    /// It runs under this batch id, as this job if it is one.
-    Runs(String, Option<String>),
+    /// It runs, or has run, with this status.
+    Runs(Box<v1::Batch>),
     /// It was a dry run.
     Counted(Box<BatchResult>),
 }
@@ -122,10 +128,7 @@ async fn take(client: &Client, request: &ApplyRequest, options: &SubmitOptions) 
     if request.sources.iter().all(is_address) {
         let batch = client.submit(table, &request.sources, options).await?;
         if !options.dry_run {
-            return Ok(Taken::Runs(
-                batch.batch_id,
-                Some(batch.job_id).filter(|id| !id.is_empty()),
-            ));
+            return Ok(Taken::Runs(Box::new(batch)));
         }
         let result = batch
             .result
@@ -157,5 +160,6 @@ async fn take(client: &Client, request: &ApplyRequest, options: &SubmitOptions) 
         let result = client.send_dry_run(table, files, options).await?;
         return Ok(Taken::Counted(Box::new(result)));
     }
-    Ok(Taken::Runs(client.send(table, files, options).await?, None))
+    let batch = client.upload(table, files, options).await?;
+    Ok(Taken::Runs(Box::new(batch)))
 }

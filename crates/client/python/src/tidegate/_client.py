@@ -8,6 +8,7 @@ import uuid
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
@@ -302,7 +303,7 @@ class Client:
                 earlier = self.batch(table, batch_id) if batch_id else None
                 if earlier is None or earlier.result is None:
                     raise
-                return earlier
+                return replace(earlier, result=replace(earlier.result, repeated=True))
 
     def _send_rows(
         self, table: str, rows: Upload, batch_id: str | None, scratch: Path, send: Callable[[Upload], Batch]

@@ -36,7 +36,8 @@ class ExpectationCounts:
 class BatchResult:
     """The outcome of a batch, with the fields of `tidegate apply -o json`.
 
-    `watermark` is a JSON value: a number, an ISO 8601 string, or a dict for a composite sequence.
+    `watermark` is a JSON value: a number, an ISO 8601 string, or a dict for a composite sequence. If `repeated` is true,
+    an earlier submission committed the batch, and the result equals that of the earlier submission.
     """
 
     table: str
@@ -64,6 +65,7 @@ class BatchResult:
     other: dict[str, int]
     warnings: list[BatchWarning]
     expectations: dict[str, ExpectationCounts] = field(default_factory=dict)
+    repeated: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True)
@@ -190,7 +192,7 @@ def result_from_json(result: Mapping[str, Any]) -> BatchResult:
     ]
     rules = result.get("expectations", {}).items()
     expectations = {rule: ExpectationCounts(counts["passed"], counts["failed"]) for rule, counts in rules}
-    values = {"other": {}, **result, "warnings": warnings, "expectations": expectations}
+    values = {"other": {}, "repeated": False, **result, "warnings": warnings, "expectations": expectations}
     return BatchResult(**{own.name: values[own.name] for own in fields(BatchResult)})
 
 

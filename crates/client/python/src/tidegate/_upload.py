@@ -57,7 +57,8 @@ class Upload:
                 if "result" in response:
                     result = result_from_json(response["result"])
                     return Batch(table, result.batch_id, "succeeded", result)
-                if "taken" in response and not wait:
+                # The result of a repeated batch follows at once.
+                if "taken" in response and not wait and not response["taken"].get("repeated"):
                     return Batch(table, response["taken"]["batch_id"], "running")
         raise TidegateError("OUTCOME_UNKNOWN", f"table {table}: the upload ended without a result")
 

@@ -5,7 +5,7 @@
 //! the commit, so collisions and expired entries are harmless. Ids that no run covers, because an older
 //! release wrote them or a run is damaged, are read from the log and archived by the next batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use tidegate_delta::{DeltaLog, Domain, SidePath};
 use super::replay::{CommittedBatch, committed_between, committed_in};
 use crate::coordinator::ClusterAccess;
 use crate::coordinator::commit::attempt::OpenTry;
+use crate::coordinator::log::emptied as last_emptying;
 use crate::coordinator::log::restores::Restores;
 use crate::metadata::limits::BATCH_MARKS_MAX;
 use crate::metadata::{TableId, TableState};
@@ -132,13 +133,30 @@ impl BatchIdArchive {
             return Ok(None);
         }
         let log = self.cluster.log(table)?;
+        let head = self.cluster.head_snapshot(id, table).await?;
+        let last_emptied = last_emptying::version_of(&head)?;
         for version in self.archive(id, table, &log).await?.candidates(batch) {
             let mut batches = committed_in(log.clone(), version).await?.into_iter();
-            if let Some(found) = batches.find(|found| found.id == *batch) {
+            if let Some(found) = batches.find(|found| found.id == *batch)
+                && (version >= last_emptied || found.is_statement())
+            {
                 return Ok(Some(found));
             }
         }
         Ok(None)
+    }
+
+    /// Whether the archive has the id of a batch of files, even one that an emptying has forgotten.
+    pub(super) async fn has_batch_of_files(&self, open: &OpenTry<'_>) -> Result<bool> {
+        let archive = self.archive(open.id, open.table, open.log).await?;
+        let versions: BTreeSet<_> = archive.parts().flatten().map(version_of).collect();
+        for version in versions.into_iter().rev() {
+            let batches = committed_in(open.log.clone(), version).await?;
+            if !batches.iter().all(CommittedBatch::is_statement) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Writes a run if the attempt's commit would otherwise forget an id, and returns the action that adds it.

@@ -23,7 +23,8 @@ use crate::coordinator::notes::warnings;
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::Writer;
 use crate::metadata::{
-    CommitKind, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState, Watermark,
+    CommitKind, LogProgress, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState,
+    Watermark,
 };
 
 /// The first half of a try.
@@ -62,6 +63,7 @@ impl Submitted<'_> {
             table: table.name.clone(),
             batch_id: self.request.key.id.clone(),
             version: table.next_version(),
+            repeated: false,
             watermark: manifest.watermark.clone(),
             offsets: next_offsets(&manifest.offsets, &self.request.offsets),
             counters: manifest.counters,
@@ -104,7 +106,11 @@ impl Coordinator {
         // `Prepare` expects the head of this lookup, so no commit can come between the two.
         if batch.tries_count == 0 || !is_on(Mutant::NoDedup) {
             match self.replayed(id, &table, key).await {
-                Ok(Some(result)) => return Ok(Executed::Ended(Try::Answered(Box::new(result)))),
+                Ok(Some(mut result)) => {
+                    // A try whose response was lost may have made that commit.
+                    result.repeated = batch.losses_count == 0;
+                    return Ok(Executed::Ended(Try::Answered(Box::new(result))));
+                }
                 Ok(None) => {}
                 // The stored digest may have been keyed while this retry waited.
                 Err(error) if error.code() == Code::BatchContentMismatch => {
@@ -206,12 +212,19 @@ impl Coordinator {
         open: &OpenTry<'_>,
         table: &Arc<TableState>,
         batch: &Submitted<'_>,
-        base: StartingVersion,
+        mut base: StartingVersion,
         mut manifest: Manifest,
         started_ns: u64,
     ) -> Result<Executed> {
         let request = batch.request;
         let snapshot = Arc::clone(&base.snapshot);
+        let rewound = base.rewound.take();
+        let open = &OpenTry {
+            table: rewound.as_deref().unwrap_or(open.table),
+            ..*open
+        };
+        manifest.counters.deleted += base.removed_rows;
+        manifest.counters.events += base.removed_rows;
         watermark::check(&table.name, &snapshot, &manifest.actions)?;
         let elapsed = seconds(self.cluster.clock.monotonic_ns().saturating_sub(started_ns));
         manifest.warnings.extend(request.view_counts.warnings());
@@ -254,7 +267,9 @@ impl Coordinator {
         let progress = Progress {
             offsets: ranges(&offsets, &request.offsets),
             watermark: watermark(&manifest.watermark),
-            rewind: None,
+            rewind: rewound
+                .as_ref()
+                .map(|table| Box::new(LogProgress::without_sources(table, &[]))),
         };
         request.cancellation.check()?;
         let part = self

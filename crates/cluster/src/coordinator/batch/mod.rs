@@ -1,6 +1,7 @@
 //! Applies each batch once, and gives a retry the stored result.
 
 pub(super) mod batch_ids;
+mod emptying;
 pub(super) mod execution;
 pub(super) mod replacement;
 pub(super) mod replay;

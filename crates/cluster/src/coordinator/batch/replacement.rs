@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use tidegate_apply::Manifest;
+use tidegate_apply::progress::{PROGRESS, Progress};
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableSpec};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata};
@@ -55,18 +56,28 @@ impl fmt::Debug for Replacement {
 
 /// What a batch builds on.
 pub(crate) struct StartingVersion {
-    /// The head, or an empty table with the new definition.
+    /// The head, or what remains of it after the batch has replaced its definition or emptied it.
     pub(crate) snapshot: Arc<TableSnapshot>,
     /// The actions that turn the head into `snapshot`.
-    actions: Vec<Action>,
+    pub(super) actions: Vec<Action>,
+    /// The rows that an emptying removes with these actions.
+    pub(super) removed_rows: u64,
+    /// The table's replicated state, if an emptying forgets a part of it.
+    pub(super) rewound: Option<Box<TableState>>,
 }
 
 impl StartingVersion {
     /// A committed version.
     pub(crate) fn of(snapshot: Arc<TableSnapshot>) -> Self {
+        Self::after(snapshot, Vec::new())
+    }
+
+    fn after(snapshot: Arc<TableSnapshot>, actions: Vec<Action>) -> Self {
         Self {
             snapshot,
-            actions: Vec::new(),
+            actions,
+            removed_rows: 0,
+            rewound: None,
         }
     }
 
@@ -88,6 +99,19 @@ impl Coordinator {
         open: &OpenTry<'_>,
         request: &BatchRequest,
     ) -> Result<StartingVersion> {
+        let base = self.defined_base(open, request).await?;
+        if request.empties_table() && open.table.head.is_some() {
+            return Box::pin(self.emptied_base(open, base)).await;
+        }
+        Ok(base)
+    }
+
+    /// Returns the head, or an empty table if the batch has a new definition.
+    async fn defined_base(
+        &self,
+        open: &OpenTry<'_>,
+        request: &BatchRequest,
+    ) -> Result<StartingVersion> {
         let edited = request.editor.as_ref().and_then(|own| own.replacement());
         let spec = if let Some(replacement) = &request.replacement {
             let head = self.cluster.head_snapshot(open.id, open.table).await?;
@@ -103,12 +127,20 @@ impl Coordinator {
         if open.table.head.is_none() {
             let actions = TableDefinition::create(&spec, &open.id.0, now_ms)?.actions();
             let snapshot = Arc::new(TableSnapshot::first(&actions)?);
-            return Ok(StartingVersion { snapshot, actions });
+            return Ok(StartingVersion::after(snapshot, actions));
         }
         let head = self.cluster.head_snapshot(open.id, open.table).await?;
         // A source that replaces its own table continues its positions, and its warnings still apply.
         let is_by_source = !request.offsets.is_empty();
-        check_replaceable(open.table, &head, &spec.spec, is_by_source)?;
+        let has_positions = !open.table.offsets.is_empty() || !open.table.producers.is_empty();
+        let keeps_watermark = !open.table.watermark.json.is_empty() && !request.empties_table();
+        if (has_positions || keeps_watermark) && !is_by_source {
+            return Err(not_replaceable(
+                open.table,
+                "it holds the positions of a source",
+            ));
+        }
+        check_replaceable(open.table, &head, &spec, request)?;
         // A mirror follows its hidden columns itself.
         if spec.spec.source.format != SourceFormat::Postgres {
             let stored = resolved_spec(&open.table.name, &head)?;
@@ -164,30 +196,45 @@ impl Coordinator {
 fn check_replaceable(
     table: &TableState,
     head: &TableSnapshot,
-    spec: &TableSpec,
-    is_by_source: bool,
+    defined: &ResolvedSpec,
+    request: &BatchRequest,
 ) -> Result<()> {
+    let spec = &defined.spec;
     let resolved = resolved_spec(&table.name, head)?;
     let stored = &resolved.spec;
-    let has_progress = !table.offsets.is_empty()
-        || !table.producers.is_empty()
-        || !table.watermark.json.is_empty();
+    let has_erasures = head.domains.contains_key(tidegate_apply::erasure::DOMAIN);
     let mut features = head.protocol.writer_features.iter().flatten();
-    let why = if has_progress && !is_by_source {
-        "it holds the positions of a source"
-    } else if spec.location != stored.location {
+    let why = if spec.location != stored.location {
         "its location would change"
-    } else if head.domains.contains_key(tidegate_apply::erasure::DOMAIN)
-        && changes_key(&resolved, spec)?
-    {
+    } else if has_erasures && changes_key(&resolved, spec)? {
         "its erased keys would not be recognized under another key; erase them in the source first"
+    } else if has_erasures
+        && request.empties_table()
+        && !head
+            .domain::<Progress>(PROGRESS)?
+            .highest_watermark()
+            .is_null()
+        && !keeps_sequence(&resolved, defined)?
+    {
+        "the old events of its erased keys would not be recognized under another sequence; erase them in the source first"
     } else if !spec.partition_by.is_empty() && features.any(|own| own == "clustering") {
         "Delta cannot partition a table that was clustered by a key"
     } else {
         return Ok(());
     };
+    Err(not_replaceable(table, why))
+}
+
+fn not_replaceable(table: &TableState, why: &str) -> Error {
     let message = format!("table {}: cannot be replaced, because {why}", table.name);
-    Err(Error::new(Code::InvalidAlter, message).with_hint("drop the table, then create it"))
+    Error::new(Code::InvalidAlter, message).with_hint("drop the table, then create it")
+}
+
+/// Whether the sequences of a stored table mean the same under a new definition.
+pub(super) fn keeps_sequence(stored: &ResolvedSpec, defined: &ResolvedSpec) -> Result<bool> {
+    let before = stored.layout()?;
+    let after = defined.layout()?;
+    Ok(before.sequence_by == after.sequence_by && before.sequence_type == after.sequence_type)
 }
 
 /// Whether equal keys would get other hashes.
@@ -245,8 +292,5 @@ fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<Sta
         definition.actions().into_iter().chain(kept),
     ))?;
     snapshot.version = head.version;
-    Ok(StartingVersion {
-        snapshot: Arc::new(snapshot),
-        actions,
-    })
+    Ok(StartingVersion::after(Arc::new(snapshot), actions))
 }

@@ -12,14 +12,16 @@ use tidegate_delta::{DeltaLog, names};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::log::answer::stored_answer;
-use crate::coordinator::log::presence;
 use crate::coordinator::log::restores::Restores;
+use crate::coordinator::log::{emptied, presence};
 use crate::metadata::{BatchKey, Standing, TableId, TableState};
 
 /// Commits that are read concurrently.
 const CONCURRENT_READS: usize = 16;
 /// Commits in one page of a search through the history.
 const HISTORY_PAGE: usize = 256;
+/// The id of every SQL statement starts with this.
+pub(super) const STATEMENT_PREFIX: &str = "sql-";
 
 /// A batch as its commit records it.
 #[derive(Clone, Debug, Deserialize)]
@@ -34,6 +36,13 @@ pub struct CommittedBatch {
     /// The version that holds it.
     #[serde(skip)]
     pub version: TableVersion,
+}
+
+impl CommittedBatch {
+    /// Whether it is a SQL statement, and not a batch of files.
+    pub(super) fn is_statement(&self) -> bool {
+        self.id.0.starts_with(STATEMENT_PREFIX) && self.sources.is_empty()
+    }
 }
 
 impl Coordinator {
@@ -87,7 +96,7 @@ impl Coordinator {
         })
     }
 
-    /// The result of a batch by its id alone; None if it is not in the table, or a restore undid it.
+    /// The result of a batch by its id alone; None if it is not in the table, or a restore or an emptying undid it.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
@@ -119,13 +128,18 @@ impl Coordinator {
             {
                 return Ok(None);
             }
-            let restores = Restores::of(&*self.cluster.head_snapshot(&id, &table).await?)?;
+            let head = self.cluster.head_snapshot(&id, &table).await?;
+            let restores = Restores::of(&head)?;
+            let last_emptied = emptied::version_of(&head)?;
             let mut below = table.marks.front().map(|mark| mark.version);
             while below.is_some() {
                 let entries = log.history_below(below, Some(HISTORY_PAGE)).await?;
                 below = entries.last().map(|entry| entry.version);
                 for entry in entries {
                     let version = entry.version;
+                    if version < last_emptied {
+                        return Ok(None);
+                    }
                     let result = entry.info.batch_result();
                     let result = result.map_err(|e| e.context(format!("version {version}")))?;
                     if let Some(result) = result
@@ -150,7 +164,7 @@ impl Coordinator {
             Standing::Final { version } => {
                 stored_answer(&self.cluster.log(table)?, &table.name, &key.id, version)
                     .await
-                    .map(Some)
+                    .map(|result| Some(result.into_repeated()))
             }
             other => other
                 .require_new()

@@ -80,6 +80,15 @@ pub struct BatchRequest {
     pub observer: Option<Arc<dyn BatchObserver>>,
 }
 
+impl BatchRequest {
+    /// Whether it is a statement that empties its table.
+    pub(super) fn empties_table(&self) -> bool {
+        self.editor
+            .as_ref()
+            .is_some_and(|editor| editor.empties_table())
+    }
+}
+
 /// The outcome of one try of a batch.
 pub(crate) enum Try {
     /// The batch has its final result: from this try, which may be a dry run, or from an earlier commit of the same
@@ -116,7 +125,7 @@ pub(crate) struct Submitted<'a> {
     /// The number of tries that ended without a result, excluding those that were blocked by a job.
     pub(crate) tries_count: u32,
     /// The number of tries that failed in another way than a conflict, such as a lost Raft response or a lost epoch.
-    losses_count: u32,
+    pub(super) losses_count: u32,
     /// When the current try started, on the monotonic clock.
     started_ns: Option<u64>,
 }

@@ -26,9 +26,9 @@ use super::commit::attempt::{Committer, OpenTry};
 use super::writers::background::{OpenAttempt, Turn};
 use super::writers::writer::{NO_SHARE, Stake, Writer};
 use super::{ClusterAccess, FileCollector, Publisher, Reconciler, WriterQueue};
-use crate::coordinator::log::branches;
 use crate::coordinator::log::resolved_spec;
 use crate::coordinator::log::restores::Restores;
+use crate::coordinator::log::{branches, emptied};
 use crate::metadata::{CommitKind, TableId, TableState, WriterPlace};
 use crate::workers::{JobKind, JobSize, with_range_pool};
 
@@ -409,6 +409,7 @@ impl Compactor {
             return Ok(Committed::InVain);
         }
         if Restores::of(&snapshot)?.after(job.base).next().is_some()
+            || emptied::version_of(&snapshot)? > job.base
             || branches::base_around(&log, &snapshot, job.base)
                 .await?
                 .is_some()

@@ -79,6 +79,7 @@ pub(crate) async fn stored_answer(
         table: table.to_owned(),
         batch_id: id.clone(),
         version,
+        repeated: false,
         watermark: Value::Null,
         offsets: Default::default(),
         counters: Counters::default(),

@@ -42,6 +42,13 @@ pub(crate) fn edit_actions(table: &TableState, edited: &[BatchMark]) -> Result<V
     store(&all, changed.map(|((n, _), _)| *n))
 }
 
+/// Returns the actions that store the table's marks after some were removed, which renumbers the others. They omit the
+/// domain of the next mark, because [`mark_actions`] rewrites it in the same commit.
+pub(crate) fn renumber_actions(table: &TableState) -> Result<Vec<Action>> {
+    let all: Vec<_> = (table.first_mark_number()..).zip(&table.marks).collect();
+    store(&all, table.batches_count + 1..table.batches_count + DOMAINS)
+}
+
 /// The actions that rewrite the domains of the marks with the `changed` numbers.
 fn store(all: &[(u64, &BatchMark)], changed: impl Iterator<Item = u64>) -> Result<Vec<Action>> {
     let next = all.last().map_or(0, |(n, _)| n + 1);

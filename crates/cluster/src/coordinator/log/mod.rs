@@ -3,6 +3,7 @@
 pub mod answer;
 pub(super) mod branches;
 pub(super) mod draft;
+pub(super) mod emptied;
 pub(super) mod marks;
 pub(super) mod presence;
 pub(super) mod references;

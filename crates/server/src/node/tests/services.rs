@@ -460,7 +460,11 @@ async fn a_source_that_numbers_its_batches_never_has_one_applied_twice() {
     // The same place is the same batch, which has one content.
     let again = bench.submit(numbered(request.clone(), 1, 5)).await.unwrap();
     assert_eq!(again.batch_id, first.batch_id);
-    assert_eq!(again.result, first.result);
+    let repeated = first.result.map(|result| v1::BatchResult {
+        repeated: true,
+        ..result
+    });
+    assert_eq!(again.result, repeated);
     let other = bench.submission("other", "{\"a\":1}");
     let code = async |request| error_of(&bench.submit(request).await.unwrap_err()).code();
     assert_eq!(

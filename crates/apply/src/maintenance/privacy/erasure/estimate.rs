@@ -176,7 +176,7 @@ pub(crate) async fn estimate(
     );
     count(table, &holders, &mut estimate.rewritten).await?;
     estimate.sequences = Box::pin(traces::erased_sequences(table, &holders)).await?;
-    estimate.check_floors(&ledger, selection, &table.progress.watermark);
+    estimate.check_floors(&ledger, selection, table.progress.highest_watermark());
 
     // No file has received a key since it was recorded, unless it has returned.
     let mut missing = selection.hashes.clone();

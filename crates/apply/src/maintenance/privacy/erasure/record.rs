@@ -13,7 +13,7 @@ use crate::table::progress::sequence_from_json;
 
 /// The actions that enter a selection in the ledger, and store `erasures` with it.
 ///
-/// Every event up to the table's watermark counts as older than the erasure.
+/// Every event up to the table's highest watermark counts as older than the erasure.
 pub(crate) async fn enter(
     table: &TableView,
     selection: &Selection,
@@ -21,7 +21,7 @@ pub(crate) async fn enter(
     mut erasures: Erasures,
 ) -> Result<[Action; 2]> {
     let mut ledger = Ledger::load(&table.root, &table.snapshot).await?;
-    let watermark = &table.progress.watermark;
+    let watermark = table.progress.highest_watermark();
     let latest = sequence_from_json(&table.encoder, watermark)?;
     // An earlier erasure took its floor from a row that is erased now. A new record keeps it, for its late events.
     let exposed = ledger

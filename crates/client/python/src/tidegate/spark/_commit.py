@@ -89,6 +89,8 @@ def _apply(lake: Connection, table: str, write: WriteId, sources: list[dict[str,
             break
         for warning in batch.result.warnings if batch and batch.result else ():
             _log.warning("table %s: %s", table, warning)
+        if batch and batch.result and batch.result.repeated:
+            _log.warning("table %s: batch %s is already committed, so it is skipped", table, write.batch_id)
         return True
     return False
 
