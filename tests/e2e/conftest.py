@@ -237,8 +237,8 @@ def serve(cli, free_port, eventually):
 def start_cluster(serve, free_port, eventually):
     """Starts a cluster's metadata nodes and waits. All nodes get `args` and `env`; `roles` is by node number."""
 
-    def start(*args, voters=3, roles=None, env=None, lake="lake"):
-        cluster = Cluster(serve, eventually, [free_port() for _ in range(voters)], args, env or {})
+    def start(*args, voters=3, roles=None, env=None, lake="lake", ports=None):
+        cluster = Cluster(serve, eventually, ports or [free_port() for _ in range(voters)], args, env or {})
         for number in range(voters):
             cluster.start(number, *(["--roles", roles[number]] if number in (roles or {}) else []), lake=lake)
         cluster.wait()

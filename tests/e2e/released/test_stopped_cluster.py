@@ -10,18 +10,17 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from conftest import Cluster
 
 # The stored Raft membership fixes the ports.
 PORTS = [17441, 17442, 17443]
 
 
 @pytest.mark.core
-def test_tables_views_pipelines_and_jobs_continue(cli, serve, eventually):
+def test_tables_views_pipelines_and_jobs_continue(cli, start_cluster, eventually):
     with tarfile.open(Path(__file__).parent / "format-4/cluster-0.7.0.tar.xz") as archive:
         archive.extractall(cli.cwd)
-    cluster = Cluster(serve, eventually, PORTS, [], {"TIDEGATE_SOURCES_DIRECTORIES": str(cli.cwd / "landing")})
-    node, *_ = [cluster.start(number) for number in range(len(PORTS))]
+    cluster = start_cluster(ports=PORTS, env={"TIDEGATE_SOURCES_DIRECTORIES": str(cli.cwd / "landing")})
+    node = cluster.nodes[0]
     cluster.wait(workers=3)
     assert cluster.status()["protocol"] == 11, "a rollback is still possible"
     assert [(job["kind"], job["state"]) for job in node.json("job", "list")] == [("verify", "succeeded")]
