@@ -7,7 +7,7 @@ from transcript import follow
 
 DOCS = Path(__file__).parents[3] / "docs"
 NAMES = ["erasure", "formats", "history", "privacy", "snapshots"]
-PAGES = [DOCS / f"{name}.md" for name in [*NAMES, "guides/debezium-kafka", "guides/dms"]]
+PAGES = [DOCS / f"{name}.md" for name in [*NAMES, "guides/debezium-kafka", "guides/debezium-mongodb", "guides/dms"]]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
