@@ -1,6 +1,8 @@
 //! The functions that statements add to plans: casts to the types of columns, and parameters. Spark's functions are
 //! in [`tidegate_expression::spark`].
 
+mod structs;
+
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
@@ -16,6 +18,8 @@ pub(crate) use tidegate_expression::spark::{sql_type, table_type};
 
 use crate::error::to_datafusion;
 use crate::syntax::types::sql_name;
+use structs::arrange;
+pub(crate) use structs::{FieldMatch, check_fields, position_of};
 
 /// Starts the name of a parameter's function; its index follows.
 const PARAMETER: &str = "parameter:";
@@ -24,8 +28,8 @@ const PARAMETER: &str = "parameter:";
 pub(crate) enum Function {
     Cast(DataType),
     TryCast(DataType),
-    /// The cast of a value that is stored in this column.
-    Assign(String, DataType),
+    /// The cast of a value that is stored in this column. `FieldMatch::NameOrStored` also takes the stored value.
+    Assign(String, DataType, FieldMatch),
     Parameter(usize, ScalarValue),
 }
 
@@ -46,11 +50,12 @@ impl Function {
         let name = match &self {
             Self::Cast(to) => format!("store<{to}>"),
             Self::TryCast(to) => format!("try_store<{to}>"),
-            Self::Assign(column, _) => format!("assign<{column}>"),
+            Self::Assign(column, ..) => format!("assign<{column}>"),
             Self::Parameter(index, _) => format!("{PARAMETER}{index}"),
         };
         let signature = match self {
             Self::Parameter(..) => Signature::nullary(Volatility::Immutable),
+            Self::Assign(..) => Signature::variadic_any(Volatility::Immutable),
             _ => Signature::any(1, Volatility::Immutable),
         };
         ScalarUDF::new_from_impl(Udf {
@@ -81,9 +86,13 @@ impl ScalarUDFImpl for Udf {
         &self.signature
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
         Ok(match &self.function {
-            Function::Cast(to) | Function::TryCast(to) | Function::Assign(_, to) => to.clone(),
+            Function::Cast(to) | Function::TryCast(to) => to.clone(),
+            Function::Assign(column, to, rule) => {
+                check_fields(&arguments[0], column, to, *rule).map_err(to_datafusion)?;
+                to.clone()
+            }
             Function::Parameter(_, value) => value.data_type(),
         })
     }
@@ -98,10 +107,16 @@ impl ScalarUDFImpl for Udf {
             arguments.collect::<Result<Vec<_>>>()?.as_slice(),
         ) {
             (Function::Parameter(_, value), []) => return Ok(ColumnarValue::Scalar(value.clone())),
-            (Function::Cast(to), [values]) => convert(values, to, false)?,
+            (Function::Cast(to), [values]) => {
+                let values = arrange(values, ("of the key", to), FieldMatch::NameOrNull, None);
+                convert(&values.map_err(to_datafusion)?, to, false)?
+            }
             (Function::TryCast(to), [values]) => convert(values, to, true)?,
-            (Function::Assign(column, to), [values]) => {
-                assign(values, column, to).map_err(to_datafusion)?
+            (Function::Assign(column, to, rule), [values, stored @ ..]) => {
+                let values = arrange(values, (column, to), *rule, stored.first());
+                values
+                    .and_then(|values| store(&values, column, to))
+                    .map_err(to_datafusion)?
             }
             _ => return exec_err!("wrong number of arguments for {}", self.name),
         };
@@ -109,8 +124,8 @@ impl ScalarUDFImpl for Udf {
     }
 }
 
-/// Casts values to the type of a column. Those that do not fit become NULL if `or_null` is set, and are an error
-/// otherwise.
+/// Casts values to the type of a column, and the fields of structs by position. Those that do not fit become NULL if
+/// `or_null` is set, and are an error otherwise.
 pub(crate) fn convert(
     values: &ArrayRef,
     to: &DataType,
@@ -127,8 +142,17 @@ pub(crate) fn convert(
     )?)
 }
 
-/// Casts values to the type of the column that stores them. The error quotes no value.
+/// Casts the values of a view's query to the type of the column that stores them.
 pub(crate) fn assign(values: &ArrayRef, column: &str, to: &DataType) -> Result<ArrayRef, Error> {
+    store(
+        &arrange(values, (column, to), FieldMatch::NameIfAny, None)?,
+        column,
+        to,
+    )
+}
+
+/// Casts values whose fields are in the order of their column. The error quotes no value.
+fn store(values: &ArrayRef, column: &str, to: &DataType) -> Result<ArrayRef, Error> {
     let from = sql_type(values.data_type());
     if *values.data_type() == DataType::Utf8 && *to == VARIANT {
         let message = format!("column {column}: expected variant, found string");

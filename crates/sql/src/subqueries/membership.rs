@@ -33,7 +33,7 @@ pub(super) fn three_valued(condition: Expr) -> Result<Expr> {
 fn in_condition(value: Expr) -> Result<Transformed<Expr>> {
     match &value {
         Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
-            value.map_children(|side| in_condition(side))
+            value.map_children(in_condition)
         }
         _ => in_operands(value),
     }

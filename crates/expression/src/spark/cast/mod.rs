@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Fields};
+use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use datafusion_common::{DataFusionError, Result};
 use tidegate_change::variant::VARIANT;
@@ -20,14 +20,14 @@ use super::time::{self, DAY, SECOND};
 use super::types::{DAYS, can_cast, display, is_interval, map_parts, working_type};
 use super::value::{Value, null_on_error, overflow};
 
-/// How a cast treats invalid values and the fields of structs.
+/// How a cast treats invalid values. The fields of structs are always matched by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CastMode {
-    /// `CAST`: an invalid value is an error, and fields are matched by position.
+    /// `CAST`: an invalid value is an error.
     Strict,
     /// `TRY_CAST`: an invalid value is NULL.
     Try,
-    /// Storing in a column: like `Strict`, but fields are matched by name if the names agree.
+    /// Storing in a column: like `Strict`, but nested types are accepted if their values can be converted.
     Store,
     /// `CAST` without ANSI mode: like `Try`, but integers wrap around, and their text can have a fraction.
     Lenient,
@@ -99,7 +99,11 @@ pub(super) fn cast(value: &Value, from: &DataType, to: &DataType, mode: CastMode
         (Value::Struct(items), DataType::Struct(from), DataType::Struct(to))
             if from.len() == to.len() =>
         {
-            cast_fields(items, from, to, mode)
+            let fields = items.iter().zip(from.iter().zip(to));
+            fields
+                .map(|(item, (from, to))| cast(item, from.data_type(), to.data_type(), mode))
+                .collect::<Result<_>>()
+                .map(Value::Struct)
         }
         _ => match map_parts(from).zip(map_parts(to)) {
             Some((from, to)) => {
@@ -127,26 +131,6 @@ pub(super) fn cast(value: &Value, from: &DataType, to: &DataType, mode: CastMode
     } else {
         result
     }
-}
-
-fn cast_fields(items: &[Value], from: &Fields, to: &Fields, mode: CastMode) -> Result<Value> {
-    let named = to.iter().map(|field| {
-        from.iter()
-            .position(|own| own.name().eq_ignore_ascii_case(field.name()))
-    });
-    let sources = named
-        .collect::<Option<Vec<_>>>()
-        .filter(|_| mode == CastMode::Store)
-        .unwrap_or_else(|| (0..to.len()).collect());
-    let fields = sources.into_iter().zip(to).map(|(source, field)| {
-        cast(
-            &items[source],
-            from[source].data_type(),
-            field.data_type(),
-            mode,
-        )
-    });
-    fields.collect::<Result<_>>().map(Value::Struct)
 }
 
 fn cast_atomic(value: &Value, from: &DataType, to: &DataType) -> Result<Value> {
