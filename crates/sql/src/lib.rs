@@ -56,7 +56,9 @@ pub use context::Engine;
 pub use flight::install;
 pub use outcome::Outcome;
 pub use script::check::CheckReport;
-pub use script::run::{ParsedScript, configure, in_directory, query_warnings, split};
+pub use script::run::{
+    ConfiguredSession, ParsedScript, configure, in_directory, query_warnings, split,
+};
 pub use script::{ScriptFile, ScriptPart, is_complete};
 pub use triggers::transformer;
 pub use versions::modification_warning;

@@ -8,6 +8,7 @@ the version. `note.md` gives the origin of the case. `expected.json` holds the f
 - `error`: the `code` with which the last batch fails, and the `text` of its cause or remedy.
 
 A case without a spec names its `table`. Its steps are SQL files, or directories that land for its `pipeline.yaml`.
+Its `error` is that of the last SQL file. Without `rows`, the table must not exist.
 """
 
 import base64
@@ -93,12 +94,19 @@ def test_input_gives_the_expected_table(case, cli, other_readers):
 @pytest.mark.core
 def test_statements_or_a_pipeline_give_the_expected_table(case, cli, other_readers):
     expected = json.loads((case / "expected.json").read_text())
-    for step in sorted(case.glob("[0-9]-*")):
-        if step.suffix == ".sql":
+    steps = sorted(case.glob("[0-9]-*"))
+    for step in steps:
+        if "error" in expected and step == steps[-1]:
+            error = " ".join(cli.fails("sql", "-f", step, code=None).split())
+            assert f"error[{expected['error']['code']}]" in error and expected["error"]["text"] in error, error
+        elif step.suffix == ".sql":
             cli.run("sql", "-f", step)
         else:
             shutil.copytree(step, cli.cwd / "landing", dirs_exist_ok=True)
             cli.run("pipeline", "run", "-f", shutil.copy(case / "pipeline.yaml", cli.cwd), "--once")
+    if "rows" not in expected:
+        assert "TABLE_NOT_FOUND" in cli.fails("read", expected["table"], code=None)
+        return
     assert_rows(expected["rows"], cli.json("read", expected["table"]), "tidegate")
     for reader, rows in other_readers(cli.location(expected["table"])).items():
         assert_rows(expected["rows"], rows, reader)

@@ -90,7 +90,7 @@ def test_a_refresh_does_not_make_a_view_follow_an_earlier_version(cli):
 
 def test_a_comment_does_not_postpone_a_schedule(cli, eventually):
     view = "CREATE MATERIALIZED VIEW v SCHEDULE EVERY 3 SECONDS AS SELECT now() AS at"
-    cli.run("sql", f"SET tidegate.schedules = true; {view}")
+    cli.run("sql", view)
     eventually(lambda: state(cli, "v") == "behind")
     cli.run("sql", "COMMENT ON TABLE v IS 'overdue'")
     assert state(cli, "v") == "behind"
@@ -128,15 +128,17 @@ def test_the_console_refreshes_with_the_roles_of_its_user(rig):
 
 
 @pytest.mark.core
-def test_a_schedule_needs_the_setting_and_an_admin(rig, eventually):
+def test_a_schedule_needs_an_admin_and_can_be_turned_off(rig, eventually):
     node = rig.node(auth=rig.auth)
     view = "CREATE MATERIALIZED VIEW shop.{} SCHEDULE EVERY 1 SECOND AS SELECT id, now() AS at FROM shop.t;"
-    setting = "SET tidegate.schedules = true;"
-    assert "no effect" in node.run("sql", "CREATE TABLE shop.t AS SELECT 1 AS id;" + view.format("stored")).stderr
-    assert "no effect" in node.run("sql", setting + view.format("denied"), env=acting_as("writer")).stderr
-    node.run("sql", setting + "REFRESH MATERIALIZED VIEW shop.stored")
-    inactive = {name: node.rows(name) for name in ("shop.stored", "shop.denied")}
-    assert "warning" not in node.run("sql", setting + view.format("active")).stderr
+    node.run("sql", "CREATE TABLE shop.t AS SELECT 1 AS id")
+    stored = node.run("sql", "SET tidegate.schedules = false;" + view.format("stored"))
+    assert "without effect" in stored.stderr
+    denied = node.run("sql", view.format("denied"), env=acting_as("writer"), code=None)
+    assert "PERMISSION_DENIED" in denied.stderr and "needs the admin role" in denied.stderr
+    node.run("sql", "REFRESH MATERIALIZED VIEW shop.stored")
+    inactive = {"shop.stored": node.rows("shop.stored")}
+    assert "warning" not in node.run("sql", view.format("active")).stderr
     for _ in range(2):
         before = node.rows("shop.active")
         eventually(lambda before=before: node.rows("shop.active") != before)

@@ -142,7 +142,7 @@ def test_a_view_of_the_last_hour_and_a_stream_of_a_mirror_warn(db, cli):
     assert "SCHEDULE EVERY" in declare_views(db, recent=recent)
     declare_views(db, aged=aged, stamped="SELECT id, now() AS refreshed FROM t WHERE id > 0")
     scheduled = f"CREATE MATERIALIZED VIEW scheduled SCHEDULE EVERY 1 HOUR AS {recent}"
-    cli.run("sql", f"USE SCHEMA shop; SET tidegate.schedules = true; {scheduled}")
+    cli.run("sql", f"USE SCHEMA shop; {scheduled}")
     db.sync()
     warned = [view for view in ("recent", "aged", "stamped", "scheduled") if db.warnings(f"shop.{view}")]
     assert warned == ["recent", "aged"]

@@ -185,7 +185,6 @@ def test_show_create_table_recreates_the_definition(cli):
     script = r"""CREATE TABLE t (v VARIANT, s STRUCT<`a-b`: ARRAY<BIGINT>>, p DATE, CONSTRAINT c EXPECT (p IS NOT NULL))
         PARTITIONED BY (p) COMMENT 'a\\b\'c' TBLPROPERTIES (delta.enableChangeDataFeed = true, team = 'x');
         USE shop; SET spark.sql.ansi.enabled = false; CREATE TEMP VIEW zero AS SELECT id / 0 AS n FROM orders;
-        SET tidegate.schedules = true;
         CREATE MATERIALIZED VIEW m SCHEDULE EVERY 1 HOUR TRIGGER ON UPDATE AS SELECT count(n) AS c FROM zero"""
     cli.run("sql", f"{SHOP}; {script}")
     other = {"TIDEGATE_LOCAL": str(cli.cwd / "other")}

@@ -1,5 +1,7 @@
 """Settings that change results stay with the flows, views and tables that were defined under them."""
 
+import json
+
 import pytest
 from spark_cases import NO_ANSI
 
@@ -60,3 +62,58 @@ def test_the_feed_of_a_table_without_a_key_has_updates(cli, create):
     assert "warning" not in cli.run("sql", f"{create}; INSERT INTO t VALUES (1); UPDATE t SET n = 2").stderr
     changes = values(cli, "SELECT n, _change_type FROM table_changes('t', 1) ORDER BY 1, 2")
     assert changes == [(1, "insert"), (1, "update_preimage"), (2, "update_postimage")]
+
+
+@pytest.mark.parametrize("mode", [[], ["--check"]], ids=["run", "check"])
+def test_a_setting_that_would_change_rows_fails_before_any_statement_runs(cli, mode):
+    setting = "spark.sql.jsonGenerator.ignoreNullFields"
+    assert setting in cli.fails("sql", *mode, "--conf", f"{setting}=false", SOURCE, code=None)
+    assert setting in cli.fails("sql", *mode, f"{SOURCE} SET {setting} = false", code=None)
+    assert values(cli, "SHOW TABLES") == []
+
+
+def test_a_tuning_setting_of_the_command_line_warns(cli):
+    done = cli.run("sql", "--conf", "spark.sql.shuffle.partitions=8", "--conf", "day=1", "SELECT ${day}")
+    assert done.stderr.count("warning") == 1 and "spark.sql.shuffle.partitions has no effect" in done.stderr
+
+
+def test_reset_restores_the_setting_of_the_command_line(any_cli):
+    mode = "spark.sql.sources.partitionOverwriteMode"
+    script = f"""CREATE TABLE t (id INT, day INT) PARTITIONED BY (day); INSERT INTO t VALUES (1, 1), (2, 2);
+        SET {mode} = static; RESET {mode}; INSERT OVERWRITE t VALUES (3, 2)"""
+    any_cli.run("sql", "--conf", f"{mode}=dynamic", script)
+    assert values(any_cli, "SELECT * FROM t ORDER BY id") == [(1, 1), (3, 2)]
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "MATERIALIZED VIEW v SCHEDULE CRON '0 0 3 * * ?' AS SELECT count(*) AS n FROM t",
+        "STREAMING TABLE v SCHEDULE EVERY 1 HOUR AS SELECT count(*) AS n FROM STREAM t",
+        "STREAMING TABLE v SCHEDULE EVERY 1 HOUR; "
+        "CREATE FLOW f AS AUTO CDC INTO v FROM SNAPSHOT (SELECT * FROM t) KEYS (id)",
+    ],
+)
+def test_a_node_rejects_a_schedule_that_it_would_not_follow(serve, definition):
+    node = serve()
+    assert "SET tidegate.schedules = false" in node.fails("sql", f"{SOURCE} CREATE {definition}", code=None)
+    node.run("sql", f"SET tidegate.schedules = false; CREATE {definition}")
+    assert values(node, "SELECT count(*) FROM v") == [(1,)]
+
+
+def test_a_stored_format_property_stays_inert_until_it_is_set_again(cli):
+    mapping = "TBLPROPERTIES ('delta.columnMapping.mode' = 'name')"
+    flow = "CREATE OR REFRESH STREAMING TABLE s {} AS SELECT * FROM STREAM t"
+
+    def spec():
+        return cli.json("table", "describe", "s")["spec"]["spec"]
+
+    cli.run("sql", SOURCE + flow.format(""))
+    stored = spec()
+    stored.setdefault("properties", {})["delta.columnMapping.mode"] = "name"
+    cli.run("table", "alter", "s", "-f", "-", stdin=json.dumps(stored))
+
+    cli.run("sql", f"{flow.format(mapping)}; CREATE OR REFRESH STREAMING TABLE s {mapping}")
+    assert "column_mapping" not in spec()
+    cli.run("sql", f"ALTER TABLE s SET {mapping}")
+    assert spec()["column_mapping"] == "name"

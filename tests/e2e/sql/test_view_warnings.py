@@ -83,7 +83,7 @@ def test_a_trigger_warns_if_rows_come_from_files_or_the_clock(cli):
     ]:
         assert cause in sql(cli, f"CREATE OR REPLACE MATERIALIZED VIEW v TRIGGER ON UPDATE AS {query}")
         scheduled = f"CREATE OR REPLACE MATERIALIZED VIEW v SCHEDULE EVERY 1 DAY AS {query}"
-        assert "VIEW_INEXACT" not in sql(cli, f"SET tidegate.schedules = true; {scheduled}")
+        assert "VIEW_INEXACT" not in sql(cli, scheduled)
 
 
 def test_each_view_of_a_cycle_names_it(cli):
@@ -122,8 +122,9 @@ def test_triggers_and_state_need_the_admin_role(cli, serve, eventually):
     view = "CREATE OR REFRESH MATERIALIZED VIEW v {} AS SELECT count(DISTINCT n) n FROM t"
     sql(node, TABLE, env=admin)
     for clause in ("TRIGGER ON UPDATE", "TBLPROPERTIES ('view.trigger' = '0')"):
-        assert "needs the admin role" in sql(node, view.format(clause), env=writer)
-        assert not has_trigger()
+        assert "needs the admin role" in sql(node, view.format(clause), env=writer, code=None)
+    sql(node, view.format(""), env=writer)
+    assert not has_trigger()
     assert "incrementally" in sql(node, f"INSERT INTO t VALUES (3, 30); {REFRESH}", env=writer)
     log = "".join(path.read_text() for path in cli.cwd.rglob("v/_delta_log/0*.json"))
     state = "_view_state" + log.split("_view_state")[1].split("\\")[0]

@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     /// Run the script in this file, or in the .sql files below this directory; `-` is stdin. Can be repeated.
     #[arg(short, long, value_name = "FILE", conflicts_with = "statements")]
     file: Vec<PathBuf>,
-    /// Give the parameter `${KEY}` a value. Can be repeated.
+    /// Give a setting, or the parameter `${KEY}`, a value. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parameter)]
     conf: Vec<(String, String)>,
     /// List what the script uses that is not supported, and write nothing.
@@ -45,7 +45,11 @@ fn parameter(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
-    let mut session = Some(configure(&arguments.conf)?);
+    let configured = configure(&arguments.conf)?;
+    for warning in &configured.warnings {
+        context.say(warning);
+    }
+    let mut session = Some(configured.session);
     let files = match (arguments.statements, arguments.file) {
         // A script may start with a `--` comment, but a single such line is a mistyped option.
         (Some(text), _) if text.starts_with('-') && !text.contains('\n') => {

@@ -37,7 +37,12 @@ pub(crate) async fn alter_table(
                 kept.extend(changes.columns.iter().map(|column| column.name.clone()));
             }
         }
-        changes.apply_to(spec)
+        for key in changes.inert_in(&stored.spec).keys() {
+            spec.properties.remove(key);
+        }
+        changes
+            .apply_to(spec)
+            .map(|spec| changes.with_key_rule(spec))
     };
     change_spec(writer, table, &derive).await
 }

@@ -1,5 +1,7 @@
 //! Column definitions and table properties as fields of a table spec. Pure.
 
+use std::collections::BTreeMap;
+
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use serde_json::{Value, json};
 use tidegate_apply::CLUSTERING_COLUMNS;
@@ -24,24 +26,27 @@ const ALWAYS_ON: [&str; 3] = [
 ];
 
 /// Delta properties for file sizes, statistics and table features, which Tidegate chooses by itself.
-const TUNING: [&str; 14] = [
+const TUNING: [&str; 13] = [
     "delta.autooptimize",
     "delta.checkpoint",
-    "delta.columnmapping.mode",
     "delta.dataskipping",
     "delta.enableincommittimestamps",
-    "delta.enabletypewidening",
     "delta.feature.",
     "delta.isolationlevel",
     "delta.minreaderversion",
     "delta.minwriterversion",
     "delta.parquet.compression.codec",
     "delta.randomizefileprefixes",
+    "delta.randomprefixlength",
     "delta.targetfilesize",
     "delta.tunefilesizesforrewrites",
 ];
 
 const CHANGE_FEED: &str = "delta.enablechangedatafeed";
+const COLUMN_MAPPING: &str = "delta.columnmapping.mode";
+const FORMAT_VERSION: &str = "format-version";
+const TYPE_WIDENING: &str = "delta.enabletypewidening";
+const OVERWRITE_MODE: &str = "partitionoverwritemode";
 const ROW_TRACKING: &str = "delta.enablerowtracking";
 const TOMBSTONE_RETENTION: &str = "pipelines.cdc.tombstonegcthresholdinseconds";
 /// Makes statements that update or delete rows fail.
@@ -55,6 +60,15 @@ fn is_always_on(name: &str, value: &str) -> bool {
 fn is_inert(name: &str) -> bool {
     (name.starts_with("pipelines.") && name != TOMBSTONE_RETENTION)
         || TUNING.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether an earlier release stored this property in a table, instead of applying or rejecting it.
+fn is_stored_inert(spec: &TableSpec, key: &str, value: &str) -> bool {
+    [COLUMN_MAPPING, FORMAT_VERSION, OVERWRITE_MODE].contains(&key.to_ascii_lowercase().as_str())
+        && spec
+            .properties
+            .get(key)
+            .is_some_and(|stored| stored == value)
 }
 
 /// Whether a property validly selects the columns that have statistics in the log.
@@ -78,6 +92,13 @@ pub(crate) fn without_effect(definition: &TableDefinition) -> Vec<String> {
             keys.join(", ")
         )],
     }
+}
+
+/// Whether schema evolution gives a column the wider type of its source.
+pub(crate) fn widens_types(spec: &TableSpec) -> bool {
+    spec.properties.iter().any(|(key, value)| {
+        key.eq_ignore_ascii_case(TYPE_WIDENING) && value.eq_ignore_ascii_case("true")
+    })
 }
 
 /// The exact spelling of a column.
@@ -123,6 +144,14 @@ impl TableDefinition {
         };
         self.properties.retain(|key, value| !is_off(key, value));
         self
+    }
+
+    /// The properties of the definition that a table has stored without effect. Running a pipeline again keeps them so,
+    /// because their effect would change who can read the table.
+    pub(crate) fn inert_in(&self, stored: &TableSpec) -> BTreeMap<String, String> {
+        let mut properties = self.properties.clone();
+        properties.retain(|key, value| is_stored_inert(stored, key, value));
+        properties
     }
 
     /// Adds the definition to a spec.
@@ -234,10 +263,41 @@ fn with_iceberg(mut spec: TableSpec, property: &str, is_on: bool) -> TableSpec {
     spec
 }
 
+/// The field of the spec that a property of the file format sets, and its value; or else what the user can do.
+fn format_field(
+    spec: &TableSpec,
+    name: &str,
+    word: &str,
+) -> Result<(&'static str, Value), &'static str> {
+    match (name, word) {
+        (FORMAT_VERSION, "2") => Ok(("iceberg_version", Value::Null)),
+        (FORMAT_VERSION, "3") => Ok(("iceberg_version", json!(3))),
+        (FORMAT_VERSION, _) => Err("use 2 or 3"),
+        (_, "name" | "id") if !spec.partition_by.is_empty() => {
+            Err("remove it; a partitioned table renames and drops columns without column mapping")
+        }
+        (_, "name" | "none") => Ok(("column_mapping", json!(word))),
+        _ => Err("use name or none"),
+    }
+}
+
 fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpec> {
     let (name, word) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
     let interval = || json!(word.trim_start_matches("interval").trim());
     let (field, value) = match name.as_str() {
+        _ if is_stored_inert(&spec, key, value) => return Ok(spec),
+        COLUMN_MAPPING | FORMAT_VERSION => {
+            spec.properties.remove(key);
+            format_field(&spec, &name, &word).map_err(|hint| {
+                unsupported(&format!("table property {key} = {value}")).with_hint(hint)
+            })?
+        }
+        // Delta for Spark ignores this property, and an overwrite then deletes every partition.
+        OVERWRITE_MODE if word != "static" => {
+            return Err(unsupported(&format!("table property {key} = {value}")).with_hint(
+                "remove it, and run SET spark.sql.sources.partitionOverwriteMode = dynamic before INSERT OVERWRITE",
+            ));
+        }
         CHANGE_FEED => ("change_data_feed", json!(word)),
         "iceberg" | "tidegate.iceberg" | ICEBERG_V2 | ICEBERG_V3 => match word.parse() {
             Ok(is_on) => return Ok(with_iceberg(spec, &name, is_on)),
@@ -257,7 +317,7 @@ fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpe
         }
         // With a key, the inferred feed already pairs the images of an update. A table that had the property while it
         // had no effect keeps its feed.
-        ROW_TRACKING => {
+        ROW_TRACKING if word.parse::<bool>().is_ok() => {
             let is_new = spec
                 .properties
                 .insert(key.to_owned(), value.to_owned())
@@ -276,9 +336,16 @@ fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpe
         name if is_always_on(name, value) => return Ok(spec),
         "delta.appendonly"
             if word == "false"
-                || matches!(spec.mode, TableMode::Append | TableMode::InsertOnly) =>
+                || (word == "true"
+                    && matches!(spec.mode, TableMode::Append | TableMode::InsertOnly)) =>
         {
             spec.properties.insert(APPEND_ONLY.to_owned(), word);
+            return Ok(spec);
+        }
+        TYPE_WIDENING if word.parse::<bool>().is_ok() => {
+            let properties = &mut spec.properties;
+            properties.retain(|stored, _| !stored.eq_ignore_ascii_case(key));
+            properties.insert(key.to_owned(), word);
             return Ok(spec);
         }
         name if is_inert(name) => {

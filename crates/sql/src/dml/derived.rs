@@ -20,6 +20,7 @@ use tidegate_query::{Rows, Scan, ScanUnit};
 
 use super::target::{Target, as_stored};
 use super::{NewTable, Unmatched};
+use crate::catalog::StoredView;
 use crate::context::Context;
 use crate::execution::spawn;
 use crate::functions::assign;
@@ -95,6 +96,14 @@ impl RowEditor for DerivedEditor {
 
     fn replacement(&self) -> Option<&TableSpec> {
         self.new.as_ref().map(|new| &new.spec)
+    }
+
+    fn empties_table(&self) -> bool {
+        false
+    }
+
+    fn is_exact(&self, spec: &TableSpec) -> Result<bool> {
+        Ok(StoredView::of(spec)?.is_some_and(|view| !view.is_streaming))
     }
 
     fn edits<'a>(

@@ -1,14 +1,17 @@
 //! `INSERT`, `UPDATE`, `DELETE` and `MERGE`: a query whose rows are edits, run while the table is locked.
 //!
 //! `target` knows the columns and builds assignments, `merge` builds the join, and `edits` converts result rows.
+//! `partitions` finds the partitions that an overwrite replaces.
 //! `derived` commits the rows of views, and `differences` finds those that stay. `lineage` records what was read.
 
 mod derived;
 mod differences;
 mod edits;
 mod evolution;
+mod inserted_structs;
 mod lineage;
 mod merge;
+mod partitions;
 mod target;
 
 use std::sync::Arc;
@@ -19,7 +22,8 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use serde_json::json;
 use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
-use tidegate_change::{BatchResult, Result, TableSpec};
+use tidegate_apply::with_stored_partitions;
+use tidegate_change::{BatchResult, Result, TableSpec, WarningCode};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
@@ -31,13 +35,14 @@ use crate::catalog::check_no_view;
 use crate::context::Context;
 use crate::error::{from_datafusion, invalid};
 use crate::execution::spawn;
+use crate::functions::FieldMatch;
 use crate::outcome::{Outcome, expectation_notes, rows_of};
 use crate::plan::comparisons::RowOrder;
 use crate::plan::{Planner, ReadPurpose};
 use crate::session::settings::EVOLVES_SCHEMA;
 use crate::sources::{Subset, TableRows};
 use crate::syntax::Fragment;
-use crate::syntax::statement::{Action, Dml, DmlKind, InsertColumns};
+use crate::syntax::statement::{Action, Dml, DmlKind, InsertColumns, Merge};
 pub(crate) use derived::{Deleted, Derivation, Derived, commit_derived, stored_rows};
 pub(crate) use differences::{Unmatched, encode_rows, live_rows, refresh_memory};
 use edits::{EditQuery, Matches};
@@ -63,23 +68,31 @@ pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome
     }
     check_no_view(&reader, &table)?;
     let writer = context.engine.host.writer().await?;
-    if let DmlKind::Merge(merge) = &mut statement.kind {
-        merge.evolves_schema |= context.session.flag(EVOLVES_SCHEMA) == Some(true);
-        if merge.evolves_schema {
-            let merge = merge.clone();
-            let table = table.as_str();
-            let commits = writer.as_one_statement(table, move |writer| {
-                Box::pin(async move {
-                    evolution::evolve(context, &writer, table, &merge)
-                        .boxed()
-                        .await?;
-                    edit(context, &writer, table, statement).await
-                })
-            });
-            return commits.await;
-        }
+    if let DmlKind::Insert { partitions, .. } = &mut statement.kind {
+        partitions.is_dynamic |= context.session.overwrites_dynamically();
     }
-    edit(context, &writer, &table, statement).await
+    let is_automatic = context.session.flag(EVOLVES_SCHEMA) == Some(true);
+    let evolves_schema = match &mut statement.kind {
+        DmlKind::Merge(Merge { evolves_schema, .. }) | DmlKind::Insert { evolves_schema, .. } => {
+            *evolves_schema |= is_automatic;
+            *evolves_schema
+        }
+        _ => false,
+    };
+    if !evolves_schema {
+        return edit(context, &writer, &table, statement).await;
+    }
+
+    let table = table.as_str();
+    let commits = writer.as_one_statement(table, move |writer| {
+        Box::pin(async move {
+            evolution::evolve(context, &writer, table, &statement)
+                .boxed()
+                .await?;
+            edit(context, &writer, table, statement).await
+        })
+    });
+    commits.await
 }
 
 /// Runs a statement on a table that the caller may write.
@@ -151,13 +164,25 @@ pub(crate) fn summary(table: &str, result: &BatchResult) -> Result<Outcome> {
         &columns,
         &[json!([counts.events, updated, deleted, inserted, version])],
     )?;
+    let repeated = if result.repeated {
+        " (already applied)"
+    } else {
+        ""
+    };
     Ok(Outcome::summary(
         rows,
         format!(
-            "{table} version {version}: {inserted} inserted, {updated} updated, {deleted} deleted"
+            "{table} version {version}: {inserted} inserted, {updated} updated, {deleted} deleted{repeated}"
         ),
     )
-    .with_notes(expectation_notes(&result.expectations)))
+    .with_notes(expectation_notes(&result.expectations))
+    .with_notes(partition_notes(result)))
+}
+
+fn partition_notes(result: &BatchResult) -> Vec<String> {
+    let warnings = result.warnings.iter();
+    let emptied = warnings.filter(|warning| warning.is(WarningCode::EmptyPartitionValue));
+    emptied.map(ToString::to_string).collect()
 }
 
 /// The name in Delta's history.
@@ -193,6 +218,13 @@ impl RowEditor for Editor {
 
     fn replacement(&self) -> Option<&TableSpec> {
         self.new.as_ref().map(|new| &new.spec)
+    }
+
+    fn empties_table(&self) -> bool {
+        matches!(
+            self.statement.kind,
+            DmlKind::Truncate | DmlKind::Define { .. }
+        )
     }
 
     fn edits<'a>(
@@ -244,7 +276,10 @@ impl Editor {
 
     async fn plan_with(&self, planner: &mut Planner<'_>, scan: Scan) -> Result<RowEdits> {
         self.context.view_counts.clear();
+        let is_emptied = self.empties_table() && scan.snapshot.files.is_empty();
         match (&self.new, &self.statement.kind) {
+            // The query reads the rows that the table had before it was emptied.
+            (None, _) if is_emptied => {}
             (None, _) => drop(planner.pinned.insert(self.table.clone(), scan.clone())),
             (Some(_), DmlKind::Truncate) => {
                 let lineage = Lineage::default();
@@ -257,12 +292,16 @@ impl Editor {
             // The query reads the table that is replaced, and `scan` is the empty new one.
             (Some(_), _) => {}
         }
-        let target = Arc::new(Target::new(
-            &self.table,
-            &self.statement,
-            scan,
-            self.context.deadline,
-        )?);
+        let mut target = Target::new(&self.table, &self.statement, scan, self.context.deadline)?;
+        if let DmlKind::Insert { partitions, overwrite, replaced, .. } = &self.statement.kind {
+            target.overwrites_dynamically = *overwrite
+                && replaced.is_none()
+                && partitions.is_dynamic
+                && !target.partition_columns().is_empty();
+            let values = partitions::static_values(planner, &target, partitions);
+            target.static_values = values.boxed().await?;
+        }
+        let target = Arc::new(target);
         match &self.statement.kind {
             DmlKind::Merge(statement) => merge::edits(planner, &target, statement).boxed().await,
             DmlKind::Modify { action, filter } => {
@@ -271,6 +310,7 @@ impl Editor {
                     .await?;
                 lineage::record_modification(planner, &target, &values).map(|()| edits)
             }
+            DmlKind::Truncate if is_emptied => Ok(stream::empty().boxed()),
             DmlKind::Truncate => {
                 let (edits, _) = modify(planner, &target, &Action::Delete, None)
                     .boxed()
@@ -292,6 +332,19 @@ impl Editor {
                 replace(planner, &target, (columns, query), condition)
                     .boxed()
                     .await
+            }
+            DmlKind::Insert { columns, query, .. } if target.overwrites_dynamically => {
+                let inserts = insert(planner, &target, columns, query).boxed().await?;
+                Ok(partitions::with_dynamic_deletes(
+                    &self.context,
+                    &target,
+                    inserts,
+                ))
+            }
+            DmlKind::Insert { columns, query, .. } if !target.static_values.is_empty() => {
+                let inserts = insert(planner, &target, columns, query).boxed().await?;
+                let deletes = partitions::delete_static(planner, &target).boxed().await?;
+                Ok(inserts.chain(deletes).boxed())
             }
             DmlKind::Insert { columns, query, .. } => {
                 overwrite(planner, &target, columns, query).boxed().await
@@ -346,18 +399,24 @@ async fn replace(
         &sql,
         &target.visible,
     )?;
-    let inserts =
-        insert(planner, target, columns, query)
-            .boxed()
-            .await?
-            .map(move |edit| match edit? {
-                RowEdit::Insert(rows) if check.predicate(&rows)?.true_count() < rows.num_rows() => {
-                    Err(invalid(
-                        "a new row does not match the condition of REPLACE WHERE",
-                    ))
+    let spec = target.spec.clone();
+    let inserts = insert(planner, target, columns, query).boxed().await?;
+    let inserts = inserts.map(move |edit| {
+        if let Ok(RowEdit::Insert(rows)) = &edit {
+            // The next run of the statement must find the rows, so the condition has to hold for their stored values.
+            let stored = with_stored_partitions(&spec, rows)?;
+            if check.predicate(&stored)?.true_count() < rows.num_rows() {
+                let error = invalid("a new row does not match the condition of REPLACE WHERE");
+                if stored == *rows {
+                    return Err(error);
                 }
-                edit => Ok(edit),
-            });
+                return Err(error.with_hint(
+                    "Delta stores an empty partition value as NULL, so test it with IS NULL",
+                ));
+            }
+        }
+        edit
+    });
     let (deletes, _) = modify(planner, target, &Action::Delete, Some(condition))
         .boxed()
         .await?;
@@ -371,7 +430,17 @@ async fn modify(
     action: &Action,
     filter: Option<&Fragment>,
 ) -> Result<(RowEdits, Vec<Expr>)> {
-    let mut rows = target.rows(Subset::All)?;
+    modify_subset(planner, target, Subset::All, action, filter).await
+}
+
+async fn modify_subset(
+    planner: &mut Planner<'_>,
+    target: &Arc<Target>,
+    subset: Subset,
+    action: &Action,
+    filter: Option<&Fragment>,
+) -> Result<(RowEdits, Vec<Expr>)> {
+    let mut rows = target.rows(subset)?;
     let schema = Arc::clone(rows.schema());
     if let Some(filter) = filter {
         rows = rows
@@ -421,9 +490,15 @@ async fn plan_insert(
             .fields()
             .iter()
             .map(|field| field.name().clone())
+            .filter(|name| {
+                target
+                    .static_values
+                    .iter()
+                    .all(|(column, _)| column != name)
+            })
             .collect(),
     };
-    let assign = |names: &[String], values: Vec<Expr>| {
+    let assign = |names: &[String], values: Vec<Expr>, rule: FieldMatch| {
         if names.len() != values.len() {
             return Err(invalid(format!(
                 "INSERT expects {} columns, found {}",
@@ -431,14 +506,19 @@ async fn plan_insert(
                 values.len()
             )));
         }
-        target.assign(names.iter().cloned().zip(values).collect(), false)
+        let constants = target.static_values.iter().cloned();
+        let constants = constants.map(|(name, value)| (name, lit(value)));
+        let assigned = names.iter().cloned().zip(values).chain(constants);
+        let assigned = Vec::from_iter(assigned);
+        partitions::check_assigned(target, &assigned)?;
+        target.assign(assigned, false, rule)
     };
     let is_by_name = matches!(columns, InsertColumns::ByName);
     if let Some(rows) = planner.values(query).await?.filter(|_| !is_by_name) {
         // Each value is cast to its column. A type common to all rows would turn '007' beside 8 into 7.
         let rows = rows
             .into_iter()
-            .map(|row| assign(&names, row))
+            .map(|row| assign(&names, row, FieldMatch::Position))
             .collect::<Result<_>>()?;
         LogicalPlanBuilder::values(rows)
             .and_then(LogicalPlanBuilder::build)
@@ -447,11 +527,22 @@ async fn plan_insert(
     } else {
         let source = planner.query(query).await?;
         planner.warn_of_comparisons(&source, RowOrder::Ignored)?;
+        let mut table = target.visible.fields().to_vec();
+        table.retain(|field| names.contains(field.name()));
+        let rule = if table.iter().any(|field| field.data_type().is_nested()) {
+            inserted_structs::field_match(
+                columns,
+                planner.result_schema(&source)?.fields(),
+                &table.into(),
+            )
+        } else {
+            FieldMatch::Position
+        };
         let given = source.schema().columns();
         if is_by_name {
             names = given.iter().map(|column| column.name.clone()).collect();
         }
-        let values = assign(&names, given.into_iter().map(Expr::Column).collect())?;
+        let values = assign(&names, given.into_iter().map(Expr::Column).collect(), rule)?;
         let plan = edits::project(LogicalPlanBuilder::from(source.clone()), values)?;
         Ok((plan, Some((source, names))))
     }

@@ -18,7 +18,7 @@ use tidegate_query::Scan;
 use crate::catalog::spec::{APPEND_ONLY, find_column, is_not_null};
 use crate::error::{from_arrow, from_datafusion, invalid, unknown_column};
 use crate::execution::Deadline;
-use crate::functions::Function;
+use crate::functions::{FieldMatch, Function};
 use crate::plan::Planner;
 use crate::sources::{Subset, TableRows, scan_of};
 use crate::syntax::statement::{Action, Dml, DmlKind, Values};
@@ -26,11 +26,15 @@ use crate::syntax::statement::{Action, Dml, DmlKind, Values};
 pub(super) struct Target {
     pub(super) name: String,
     pub(super) qualifier: TableReference,
-    spec: TableSpec,
-    /// Whether `*` skips the columns that the source lacks.
+    pub(super) spec: TableSpec,
+    /// Whether the source may lack columns for `*`, and fields of structs.
     evolves_schema: bool,
     /// Whether edits get only the hidden columns of stored rows. A `MERGE` often needs few of the others.
     pub(super) omits_values: bool,
+    /// The values that the `PARTITION` clause of an `INSERT` gives to every new row.
+    pub(super) static_values: Vec<(String, ScalarValue)>,
+    /// Whether an `INSERT` replaces exactly the partitions that receive rows.
+    pub(super) overwrites_dynamically: bool,
     pub(super) scan: Scan,
     pub(super) visible: SchemaRef,
     /// The visible columns, then the hidden ones.
@@ -67,9 +71,15 @@ impl Target {
             stored: resolved.spec.sql_schema(&layout.file_schema())?,
             spec: resolved.spec,
             evolves_schema: false,
+            static_values: Vec::new(),
+            overwrites_dynamically: false,
             scan,
             deadline,
         })
+    }
+
+    pub(super) fn partition_columns(&self) -> &[String] {
+        self.scan.snapshot.schema().partition_columns()
     }
 
     pub(super) fn rows(&self, subset: Subset) -> Result<LogicalPlanBuilder> {
@@ -119,7 +129,20 @@ impl Target {
                 assigned = self.whole_columns(&paths, matches!(action, Action::Update(_)))?;
             }
         }
-        self.assign(assigned, !matches!(action, Action::Insert(_)))
+        let rule = match action {
+            Action::Update(Values::Star(_)) if self.evolves_schema => FieldMatch::NameOrStored,
+            _ => self.field_match(),
+        };
+        self.assign(assigned, !matches!(action, Action::Insert(_)), rule)
+    }
+
+    /// The rule for a struct that `UPDATE` or `MERGE` assigns explicitly.
+    fn field_match(&self) -> FieldMatch {
+        if self.evolves_schema {
+            FieldMatch::NameOrNull
+        } else {
+            FieldMatch::Name
+        }
     }
 
     fn star(&self, except: &[String], source: &DFSchema) -> Result<Vec<(String, Expr)>> {
@@ -178,7 +201,8 @@ impl Target {
         }
         let mut columns = Vec::new();
         for field in self.visible.fields() {
-            let value = assigned_value(field, self.column(field.name()), paths)?;
+            let value =
+                assigned_value(field, self.column(field.name()), paths, self.field_match())?;
             columns.extend(value.map(|value| (field.name().clone(), value)));
         }
         Ok(columns)
@@ -189,6 +213,7 @@ impl Target {
         &self,
         assigned: Vec<(String, Expr)>,
         keeps_others: bool,
+        rule: FieldMatch,
     ) -> Result<Vec<Expr>> {
         let mut values = vec![None; self.visible.fields().len()];
         for (name, value) in assigned {
@@ -209,9 +234,15 @@ impl Target {
                     None if keeps_others => return Ok(self.column(field.name())),
                     None => lit(self.default(field)?),
                 };
+                let mut arguments = vec![value];
+                if rule == FieldMatch::NameOrStored
+                    && matches!(field.data_type(), DataType::Struct(_))
+                {
+                    arguments.push(self.column(field.name()));
+                }
                 Ok(
-                    Function::Assign(field.name().clone(), field.data_type().clone())
-                        .call(vec![value]),
+                    Function::Assign(field.name().clone(), field.data_type().clone(), rule)
+                        .call(arguments),
                 )
             });
         columns.collect()
@@ -267,7 +298,12 @@ pub(super) fn as_stored(schema: &SchemaRef, columns: &[ArrayRef]) -> Result<Reco
 type Assigned<'a> = (&'a [String], Expr);
 
 /// The new value of a column or field, if one of the paths starts with its name.
-fn assigned_value(field: &Field, old: Expr, paths: &[Assigned<'_>]) -> Result<Option<Expr>> {
+fn assigned_value(
+    field: &Field,
+    old: Expr,
+    paths: &[Assigned<'_>],
+    rule: FieldMatch,
+) -> Result<Option<Expr>> {
     let name = field.name();
     let below = paths
         .iter()
@@ -290,8 +326,9 @@ fn assigned_value(field: &Field, old: Expr, paths: &[Assigned<'_>]) -> Result<Op
             let mut arguments = Vec::new();
             for member in members {
                 let old = get_field(old.clone(), member.name().as_str());
-                let convert = Function::Assign(member.name().clone(), member.data_type().clone());
-                let new = assigned_value(member, old.clone(), &below)?;
+                let convert =
+                    Function::Assign(member.name().clone(), member.data_type().clone(), rule);
+                let new = assigned_value(member, old.clone(), &below, rule)?;
                 arguments.extend([
                     lit(member.name()),
                     new.map_or(old, |new| convert.call(vec![new])),

@@ -12,6 +12,7 @@ mod direct;
 mod feeds;
 mod joined_views;
 mod lineage;
+mod mirrored;
 mod target;
 mod transform;
 
@@ -46,7 +47,7 @@ pub(crate) async fn declare(
     let table = context.session.namespace.table(&name, &reader);
     context.caller.require(Permission::Write(&table))?;
     let notes = without_effect(&definition);
-    let properties = TableDefinition {
+    let mut properties = TableDefinition {
         properties: definition.properties.clone(),
         ..TableDefinition::default()
     };
@@ -58,6 +59,12 @@ pub(crate) async fn declare(
         true => Some(reader.resolved(&table).await?),
         false => None,
     };
+    if let Some(stored) = &before {
+        let inert = properties.inert_in(&stored.spec);
+        properties
+            .properties
+            .retain(|key, _| !inert.contains_key(key));
+    }
     let outcome = match flow {
         Some(flow) => run(context, *flow, true).boxed().await,
         None if exists(&reader, &table) => {
@@ -106,6 +113,11 @@ async fn run(context: &Context, flow: Flow, is_inline: bool) -> Result<Outcome> 
     let (mut target, context) = (Target::open(context, &table).await?, &mut context.clone());
     let view = as_view(&target, &flow, is_inline);
     let flow = target.complete(&mut context.session, flow)?;
+    if let (FlowKind::Snapshots { .. }, Some(definition)) = (&flow.kind, &target.definition)
+        && !flow.once
+    {
+        views::check_unscheduled(context, definition)?;
+    }
     if is_batch(&flow) {
         context.reads_streams_whole = flow.once;
         let results = batches::run(context, &target, &flow).boxed().await?;

@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::outcome::{Outcome, rows_of};
 use crate::plan::Planner;
 use crate::plan::definitions::{EntryDefinition, ViewColumns};
+use crate::session::known_settings::canonical_name;
 use crate::syntax::statement::{ColumnDetail, Inspection, Name};
 use crate::views::explain;
 use create_statement::{create_statement, user_properties};
@@ -51,7 +52,7 @@ pub(crate) async fn run(context: &Context, what: Inspection) -> Result<Outcome> 
             describe::unstored_columns(&*planner.result_schema(&plan)?, ColumnDetail::Types)
         }
         Inspection::Setting(key) => {
-            let value = context.session.settings.get(&key);
+            let value = context.session.settings.get(&canonical_name(&key));
             let row = json!([key, value.map_or("<undefined>", String::as_str)]);
             rows_of(&[("key", Utf8), ("value", Utf8)], &[row])
         }

@@ -10,11 +10,10 @@ const COMPUTE: &str = "compute the column in the query";
 const GRANT: &str = "assign roles in the node's configuration";
 const INGEST: &str = "read the source with a pipeline file, and its table with STREAM";
 const LOAD: &str = "use a streaming table over STREAM read_files(...)";
-const REPLACE: &str = "use INSERT INTO … REPLACE WHERE";
 const GENERAL: &str = "see \"Not supported\" in the manual's page on migrating from Databricks";
 
 /// The tokens of a construct, and its alternative.
-const ALTERNATIVES: [(&str, &str); 20] = [
+const ALTERNATIVES: [(&str, &str); 19] = [
     (
         "GENERATED ALWAYS AS IDENTITY",
         "use a hash of the key, or row_number() in a materialized view",
@@ -34,7 +33,6 @@ const ALTERNATIVES: [(&str, &str); 20] = [
     ("TABLESAMPLE", "use WHERE rand() < fraction"),
     ("WITH RECURSIVE", "join a fixed number of levels"),
     ("COLLATE", "compare lower(...) of both sides"),
-    ("PARTITION (", REPLACE),
     ("CREATE EXTERNAL TABLE", LOAD),
     ("read_kafka (", INGEST),
     ("read_kinesis (", INGEST),

@@ -97,7 +97,10 @@ impl Step {
     fn setting(key: String, value: String, namespace: &Namespace) -> Self {
         Self::implicit(
             format!("SET {key} = {value}"),
-            Statement::Set { key, value },
+            Statement::Set {
+                key,
+                value: Some(value),
+            },
             namespace,
         )
     }
@@ -185,7 +188,7 @@ impl Script {
             let (statement, namespace) = (&located.statement, session.namespace.clone());
             session.namespace = namespace.after(statement);
             if let Statement::Set { key, value } = statement {
-                session.set(key, value);
+                session.set(key, value.as_deref());
             }
             part.is_query = statement.is_query();
             part.writes = statement.writes();
@@ -213,7 +216,7 @@ impl Script {
         let mut current = first.clone();
         for step in order.into_iter().filter_map(|own| written[own].take()) {
             if let Statement::Set { key, value } = &step.located.statement {
-                current.set(key, value);
+                current.set(key, value.as_deref());
             }
             self.enter(&mut current, &step.namespace, &step.settings);
             current.namespace = step.namespace.after(&step.located.statement);
@@ -229,7 +232,7 @@ impl Script {
         }
         for ((key, wanted), (_, current)) in settings.iter().zip(session.definition_settings()) {
             if *wanted != current {
-                session.set(key, wanted);
+                session.set(key, Some(wanted));
                 self.steps
                     .push(Step::setting((*key).to_owned(), wanted.clone(), namespace));
             }
@@ -241,7 +244,10 @@ fn parse(part: &mut ScriptPart, piece: &Piece, session: &Session) -> Result<Vec<
     if session.flag(SUBSTITUTES) != Some(false) {
         part.sql = piece.substituted(&session.settings)?;
     }
-    let (start, Some(text)) = (piece.start(), scanner::setting(&part.sql)) else {
+    let start = piece.start();
+    let setting = scanner::setting(&part.sql).map(settings::parse);
+    let reset = || scanner::after_keyword(&part.sql, "RESET").map(settings::parse_reset);
+    let Some(statement) = setting.or_else(reset) else {
         if session.has_double_quoted_names() {
             part.sql = scanner::with_backticks(&part.sql);
         }
@@ -262,7 +268,7 @@ fn parse(part: &mut ScriptPart, piece: &Piece, session: &Session) -> Result<Vec<
             None => Ok(statements),
         };
     };
-    let statement = settings::parse(text).map_err(|error| at(start, error))?;
+    let statement = statement.map_err(|error| at(start, error))?;
     Ok(vec![Located { statement, start }])
 }
 

@@ -23,7 +23,7 @@ use crate::host::Directory;
 use crate::outcome::{Outcome, expectation_notes};
 use crate::plan::session_state;
 use crate::plan::{Planner, assign};
-use crate::session::{Session, settings};
+use crate::session::{Session, known_settings};
 use crate::syntax::statement::Statement;
 use crate::syntax::{Fragment, Located};
 use crate::views::MaterializedViews;
@@ -40,17 +40,30 @@ pub struct ParsedScript {
     pub warnings: Vec<String>,
 }
 
+/// A new session, and what its parameters leave without effect.
+#[derive(Debug)]
+pub struct ConfiguredSession {
+    /// The session, as a ticket carries it.
+    pub session: String,
+    /// One line for each setting that only tunes Spark.
+    pub warnings: Vec<String>,
+}
+
 /// A new session with these parameters.
 ///
 /// # Errors
-/// `UNSUPPORTED` for a Spark setting that would change results.
-pub fn configure(parameters: &[(String, String)]) -> Result<String> {
+/// `UNSUPPORTED` for a Spark setting that would change results; `INVALID_EXPRESSION` for an invalid setting.
+pub fn configure(parameters: &[(String, String)]) -> Result<ConfiguredSession> {
     let mut session = Session::default();
+    let mut warnings = Vec::new();
     for (key, value) in parameters {
-        settings::check(key, value)?;
-        session.set(key, value);
+        known_settings::check(key.trim(), value)?;
+        warnings.extend(known_settings::tuning_warning(key.trim()));
+        session.set(key.trim(), Some(value));
     }
-    session.encode()
+    session.configured = session.settings.clone();
+    let session = session.encode()?;
+    Ok(ConfiguredSession { session, warnings })
 }
 
 /// The same session, with relative paths resolved against a directory.

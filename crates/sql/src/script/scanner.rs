@@ -6,6 +6,7 @@ use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::Result;
 
 use crate::error::{at, invalid};
+use crate::session::known_settings::canonical_name;
 use crate::syntax::{quote_name, quote_text};
 
 /// Separates the cells of an exported notebook.
@@ -190,10 +191,17 @@ fn is_name_part(character: char) -> bool {
 
 /// What follows `SET`, unless the statement is another one or assigns a variable.
 pub(super) fn setting(statement: &str) -> Option<&str> {
-    let (first, rest) = statement.trim_start().split_once(char::is_whitespace)?;
+    let rest = after_keyword(statement, "SET").filter(|rest| !rest.is_empty())?;
     let second = rest.split_whitespace().next().unwrap_or_default();
     let is_variable = ["VAR", "VARIABLE"].map(|word| second.eq_ignore_ascii_case(word));
-    (first.eq_ignore_ascii_case("SET") && is_variable == [false; 2]).then(|| rest.trim())
+    (is_variable == [false; 2]).then_some(rest)
+}
+
+/// The rest of a statement that starts with this word.
+pub(super) fn after_keyword<'a>(statement: &'a str, keyword: &str) -> Option<&'a str> {
+    let first = statement.split_whitespace().next()?;
+    let rest = statement.trim_start()[first.len()..].trim();
+    first.eq_ignore_ascii_case(keyword).then_some(rest)
 }
 
 impl Piece {
@@ -221,14 +229,16 @@ impl Piece {
             }
             let marker = marker(before, rest).filter(|_| position >= quoted_until);
             if let Some(key) = parameter(rest) {
-                let value = settings.get(key).ok_or_else(|| {
+                let value = settings.get(&canonical_name(key)).ok_or_else(|| {
                     let error = invalid(format!("parameter ${{{key}}} has no value"))
                         .with_hint(format!("pass --conf {key}=VALUE, or use SET {key} = VALUE"));
                     at(self.location(position), error)
                 })?;
                 text.push_str(value);
                 position += key.len() + "${}".len();
-            } else if let Some((key, value)) = marker.and_then(|key| settings.get_key_value(key)) {
+            } else if let Some(key) = marker
+                && let Some(value) = settings.get(&canonical_name(key))
+            {
                 text.push_str(&quote_text(value));
                 position += key.len() + 1;
             } else {

@@ -1,5 +1,6 @@
 //! What statements leave for later ones. The client keeps it, so any node can run the next statement.
 
+pub(crate) mod known_settings;
 pub(crate) mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,9 @@ pub(crate) struct Session {
     /// What `SET` and `--conf` assigned.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) settings: BTreeMap<String, String>,
+    /// What `--conf` assigned, which `RESET` restores.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) configured: BTreeMap<String, String>,
     /// By lowercase name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) variables: BTreeMap<String, Variable>,
@@ -175,7 +179,7 @@ impl Session {
             Statement::UseCatalog(_) | Statement::UseSchema(_) => {
                 self.namespace = self.namespace.after(statement);
             }
-            Statement::Set { key, value } => return Ok(self.set(key, value)),
+            Statement::Set { key, value } => return Ok(self.set(key, value.as_deref())),
             Statement::CreateNamespace(name) => {
                 return Ok(format!(
                     "namespace {} is created with its first table",

@@ -6,6 +6,7 @@ use tidegate_change::{ReadConsistency, Result, TableSpec};
 use crate::error::{invalid, unsupported};
 use crate::names::{ANSI, DOUBLE_QUOTES, FILE_RULES};
 use crate::session::Session;
+use crate::session::known_settings::{canonical_name, check, tuning_warning};
 use crate::settings::{FileRules, Settings};
 use crate::syntax::statement::{Inspection, Statement};
 
@@ -13,39 +14,39 @@ use crate::syntax::statement::{Inspection, Statement};
 pub(crate) const RESCUES_DATA: &str = "tidegate.rescuedData";
 /// Followed by a lowercase table name: whether the flows into that table have different clauses.
 pub(crate) const MIXED_FLOWS: &str = "tidegate.mixedFlows.";
-/// Whether every `MERGE` evolves the schema.
+/// Whether every `MERGE` and `INSERT` evolves the schema.
 pub(crate) const EVOLVES_SCHEMA: &str = "spark.databricks.delta.schema.autoMerge.enabled";
 /// Whether the script computes hashes, which depend on the width of an inferred integer.
 pub(crate) const HASHES: &str = "tidegate.computesHashes";
 /// Whether `VACUUM` rejects a shorter retention than the table's.
 pub(crate) const CHECKS_RETENTION: &str = "spark.databricks.delta.retentionDurationCheck.enabled";
-const DEFAULT_FEED: &str = "spark.databricks.delta.properties.defaults.enableChangeDataFeed";
-const DEFAULT_ROW_TRACKING: &str = "spark.databricks.delta.properties.defaults.enableRowTracking";
+pub(super) const DEFAULT_FEED: &str =
+    "spark.databricks.delta.properties.defaults.enableChangeDataFeed";
+pub(super) const DEFAULT_ROW_TRACKING: &str =
+    "spark.databricks.delta.properties.defaults.enableRowTracking";
 pub(crate) const SUBSTITUTES: &str = "spark.sql.variable.substitute";
 /// Which versions of mirrored tables a `SELECT` reads.
-const READ_CONSISTENCY: &str = "tidegate.readConsistency";
-const TIME_ZONE: &str = "spark.sql.session.timeZone";
+pub(super) const READ_CONSISTENCY: &str = "tidegate.readConsistency";
+pub(super) const TIME_ZONE: &str = "spark.sql.session.timeZone";
+/// Whether `INSERT OVERWRITE` replaces only the partitions that receive rows.
+pub(super) const OVERWRITE_MODE: &str = "spark.sql.sources.partitionOverwriteMode";
+/// Whether `CREATE OR REPLACE MATERIALIZED VIEW` also replaces a table.
+pub(crate) const REPLACES_TABLES: &str = "tidegate.materializedViews.replaceTables";
+/// Whether the `SCHEDULE` clause of a definition counts.
+pub(crate) const SCHEDULES: &str = "tidegate.schedules";
 
 /// The settings that a definition depends on, with their defaults.
 const OF_DEFINITIONS: [(&str, &str); 6] = [
     (ANSI, "true"),
     (DOUBLE_QUOTES, "false"),
     (FILE_RULES, "warn"),
-    ("tidegate.schedules", "false"),
+    (SCHEDULES, "true"),
     (DEFAULT_FEED, "false"),
     (DEFAULT_ROW_TRACKING, "false"),
 ];
 
 /// The names and values of the settings that a definition depends on.
 pub(crate) type DefinitionSettings = Vec<(&'static str, String)>;
-
-/// Settings that would change results, with the values that describe what Tidegate does.
-const FIXED: [(&str, &[&str]); 4] = [
-    (TIME_ZONE, &["UTC", "Etc/UTC", "GMT", "Z", "+00:00"]),
-    ("spark.sql.caseSensitive", &["false"]),
-    ("spark.sql.parser.escapedStringLiterals", &["false"]),
-    ("spark.sql.timestampType", &["TIMESTAMP_LTZ"]),
-];
 
 /// Parses what follows `SET`. The value is the text as written, with any quotes.
 pub(crate) fn parse(text: &str) -> Result<Statement> {
@@ -66,37 +67,24 @@ pub(crate) fn parse(text: &str) -> Result<Statement> {
     check(key, value.trim())?;
     Ok(Statement::Set {
         key: key.to_owned(),
-        value: value.trim().to_owned(),
+        value: Some(value.trim().to_owned()),
     })
 }
 
-pub(crate) fn check(key: &str, value: &str) -> Result<()> {
-    if key.eq_ignore_ascii_case(FILE_RULES)
-        && (key != FILE_RULES || FileRules::parse(unquoted(value)).is_none())
-    {
-        return Err(invalid(format!(
-            "expected {FILE_RULES} = spark, tidegate or warn, found {key} = {value}"
-        )));
+/// Parses what follows `RESET`.
+pub(crate) fn parse_reset(text: &str) -> Result<Statement> {
+    let key = text.trim_matches('`');
+    if key.is_empty() || key.contains(char::is_whitespace) {
+        return Err(unsupported("RESET without exactly one name").with_hint("use RESET key"));
     }
-    if key.eq_ignore_ascii_case(READ_CONSISTENCY)
-        && unquoted(value).parse::<ReadConsistency>().is_err()
-    {
-        return Err(invalid(format!(
-            "expected {READ_CONSISTENCY} = table, transaction or current, found {value}"
-        )));
-    }
-    let is_value = |own: &&str| own.eq_ignore_ascii_case(unquoted(value));
-    match FIXED.iter().find(|(own, _)| own.eq_ignore_ascii_case(key)) {
-        Some((_, values)) if !values.iter().any(is_value) => {
-            Err(unsupported(&format!("the setting {key} = {value}"))
-                .with_hint(format!("remove it; the value is always {}", values[0])))
-        }
-        _ => Ok(()),
-    }
+    Ok(Statement::Set {
+        key: key.to_owned(),
+        value: None,
+    })
 }
 
-fn unquoted(value: &str) -> &str {
-    value.trim_matches(['\'', '"'])
+pub(super) fn unquoted(value: &str) -> &str {
+    value.trim().trim_matches(['\'', '"'])
 }
 
 impl Settings {
@@ -117,31 +105,23 @@ impl Settings {
 }
 
 impl Session {
-    /// Stores a setting, and returns what that does.
-    pub(crate) fn set(&mut self, key: &str, value: &str) -> String {
-        // Another spelling would silently read other versions.
-        let key = if key.eq_ignore_ascii_case(READ_CONSISTENCY) {
-            READ_CONSISTENCY
-        } else {
-            key
+    /// Stores a setting, or else restores its value at the start of the session. Returns what that does.
+    pub(crate) fn set(&mut self, key: &str, value: Option<&str>) -> String {
+        let name = canonical_name(key);
+        let Some(value) = value else {
+            match self.configured.get(&name) {
+                Some(initial) => self.settings.insert(name, initial.clone()),
+                None => self.settings.remove(&name),
+            };
+            return format!("reset {key}");
         };
-        self.settings.insert(key.to_owned(), value.to_owned());
-        let is_known = FIXED.iter().any(|(own, _)| *own == key)
-            || OF_DEFINITIONS.iter().any(|(name, _)| *name == key)
-            || [EVOLVES_SCHEMA, SUBSTITUTES, CHECKS_RETENTION].contains(&key);
-        if key != READ_CONSISTENCY
-            && key
-                .replace(['_', '-'], "")
-                .eq_ignore_ascii_case(READ_CONSISTENCY)
-        {
-            return format!(
-                "warning: the setting {key} has no effect; did you mean {READ_CONSISTENCY}?"
-            );
-        }
-        match key.starts_with("spark.") || key.starts_with("pipelines.") {
-            true if !is_known => format!("warning: the setting {key} has no effect"),
-            _ => format!("set {key}"),
-        }
+        self.settings.insert(name, value.to_owned());
+        tuning_warning(key).unwrap_or_else(|| format!("set {key}"))
+    }
+
+    pub(crate) fn overwrites_dynamically(&self) -> bool {
+        let mode = self.settings.get(OVERWRITE_MODE);
+        mode.is_some_and(|mode| unquoted(mode).eq_ignore_ascii_case("dynamic"))
     }
 
     pub(crate) fn query_settings(&self) -> Settings {

@@ -67,6 +67,8 @@ pub(crate) enum Subset {
     All,
     /// At least those that satisfy these conditions, which only skip files.
     Within(Vec<Expr>),
+    /// Those in the files with these paths.
+    Files(Arc<HashSet<String>>),
     /// Those with these ids.
     Only(Arc<Located>),
     /// Those without these ids.
@@ -237,7 +239,10 @@ impl TableRows {
         wanted: &SchemaRef,
     ) -> PlanResult<Selected> {
         let plan = self.scan.plan(predicate.as_ref().zip(Some(&self.columns)));
-        let plan = plan.await.map_err(to_datafusion)?;
+        let mut plan = plan.await.map_err(to_datafusion)?;
+        if let Subset::Files(paths) = &self.subset {
+            plan.units.retain(|unit| paths.contains(&unit.file.path));
+        }
         // Numbering visits every file of the table, which a plain lookup must not.
         let has_ids = wanted.index_of(ROW_ID).is_ok() || matches!(self.subset, Subset::Except(_));
         let numbers = has_ids.then(|| file_numbers(&self.scan));

@@ -4,7 +4,8 @@ use tidegate_change::{Digest, Result};
 
 use super::cursor::Cursor;
 use super::statement::{
-    Action, Dml, DmlKind, InsertColumns, Merge, MergeClause, Name, Statement, Values, When,
+    Action, Dml, DmlKind, InsertColumns, Merge, MergeClause, Name, PartitionClause, Statement,
+    Values, When,
 };
 use super::{Fragment, quote_name, quote_text};
 use crate::error::{at, invalid};
@@ -92,17 +93,20 @@ impl Cursor {
     }
 
     pub(super) fn insert(&mut self) -> Result<Statement> {
+        let evolves_schema = self.take("WITH SCHEMA EVOLUTION");
         let overwrite = self.take("OVERWRITE");
         if !overwrite {
             self.expect("INTO")?;
         }
         self.take("TABLE");
         let table = self.name()?;
+        let partitions = self.partition_clause()?;
         let is_by_name = self.take("BY NAME");
-        let replaced = (!overwrite && self.take("REPLACE WHERE"))
+        let may_replace = !overwrite && !partitions.is_dynamic && partitions.columns.is_empty();
+        let replaced = (may_replace && self.take("REPLACE WHERE"))
             .then(|| self.expression())
             .transpose()?;
-        self.reject(&["PARTITION", "REPLACE"])?;
+        self.reject(&["IF NOT EXISTS", "REPLACE"])?;
         let columns = if is_by_name {
             InsertColumns::ByName
         } else if self.is_at_query() {
@@ -117,10 +121,39 @@ impl Cursor {
             DmlKind::Insert {
                 overwrite: overwrite || replaced.is_some(),
                 replaced,
+                evolves_schema,
+                partitions,
                 columns,
                 query,
             },
         ))
+    }
+
+    /// The options of `INSERT`, and its `PARTITION` clause.
+    fn partition_clause(&mut self) -> Result<PartitionClause> {
+        let mut clause = PartitionClause::default();
+        if self.is_at("WITH (") {
+            self.expect("WITH")?;
+            let start = self.location();
+            for (key, value) in self.list(Self::property)? {
+                if !key.eq_ignore_ascii_case("partitionOverwriteMode")
+                    || !value.eq_ignore_ascii_case("dynamic")
+                {
+                    let error = crate::error::unsupported(&format!("the option {key} = {value}"));
+                    let hint = "the only option of INSERT is partitionOverwriteMode = 'dynamic'";
+                    return Err(at(start, error.with_hint(hint)));
+                }
+            }
+            clause.is_dynamic = true;
+        }
+        if self.take("PARTITION") {
+            clause.columns = self.list(|cursor| {
+                let name = cursor.identifier()?;
+                let value = cursor.take("=").then(|| cursor.expression());
+                Ok((name, value.transpose()?))
+            })?;
+        }
+        Ok(clause)
     }
 
     /// `COPY INTO` loads each file once, so it is a flow that is named after its table, path and pattern.

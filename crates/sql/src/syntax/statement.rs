@@ -28,10 +28,10 @@ pub(crate) enum Statement {
         name: Name,
         cascades: bool,
     },
-    /// `SET key = value`.
+    /// `SET key = value`, or `RESET key`.
     Set {
         key: String,
-        value: String,
+        value: Option<String>,
     },
     /// `DECLARE` or `SET VAR`.
     Variable(Box<Assignment>),
@@ -211,6 +211,9 @@ pub(crate) enum DefinitionEdit {
         column: String,
         data_type: DataType,
     },
+    DropNotNull {
+        column: String,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -292,6 +295,8 @@ pub(crate) enum DmlKind {
         overwrite: bool,
         /// The condition of `REPLACE WHERE`, to which the overwrite is limited.
         replaced: Option<Fragment>,
+        evolves_schema: bool,
+        partitions: PartitionClause,
         columns: InsertColumns,
         query: Fragment,
     },
@@ -306,6 +311,15 @@ pub(crate) enum DmlKind {
     Define {
         query: Fragment,
     },
+}
+
+/// The partitions that an `INSERT` writes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PartitionClause {
+    /// The columns of `PARTITION (...)`, with their static values.
+    pub(crate) columns: Vec<(String, Option<Fragment>)>,
+    /// Whether an overwrite replaces only the partitions that receive rows.
+    pub(crate) is_dynamic: bool,
 }
 
 #[derive(Clone, Debug)]

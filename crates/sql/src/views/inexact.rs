@@ -12,10 +12,10 @@ use crate::plan::comparisons::{RowOrder, Trace};
 
 /// A table keeps eight warnings of one code, and other causes share this one.
 const MESSAGES_MAX: usize = 6;
-const CLOCK: &str = "the query filters or computes by the clock, but the view is refreshed only when an input changes; run \
-    SET tidegate.schedules = true and declare it with SCHEDULE EVERY, or move that part to a logical view";
-const FILES: &str = "the query reads files, but the view is refreshed only when a table changes; run SET tidegate.schedules = \
-    true and declare it with SCHEDULE EVERY, or load the files into a table";
+const CLOCK: &str = "the query filters or computes by the clock, but the view is refreshed only when an input changes; \
+    declare it with SCHEDULE EVERY, or move that part to a logical view";
+const FILES: &str = "the query reads files, but the view is refreshed only when a table changes; \
+    declare it with SCHEDULE EVERY, or load the files into a table";
 
 /// Adds the marks of a view's columns and its warnings to its lineage. `plan` has exactly the view's columns.
 pub(super) fn record(

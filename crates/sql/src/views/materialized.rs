@@ -1,5 +1,6 @@
 //! Defines a materialized view: a table without a key, which stores its query.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::datatypes::Schema;
@@ -11,7 +12,7 @@ use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Permission;
-use tidegate_engine::lineage::{TRIGGER, VIEW_DEFINITION, VIEW_TEXT};
+use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_expression::spark::AnsiMode;
 
 use super::columns::TYPED_COLUMNS;
@@ -25,11 +26,9 @@ use crate::error::invalid;
 use crate::outcome::Outcome;
 use crate::plan::Planner;
 use crate::session::View;
+use crate::session::settings::REPLACES_TABLES;
 use crate::syntax::statement::{ColumnDefinition, Name, TableDefinition, ViewDefinition};
 use crate::syntax::{Fragment, quote_name};
-
-/// The setting with which `CREATE OR REPLACE MATERIALIZED VIEW` also replaces a table, in one commit.
-const REPLACES_TABLES: &str = "tidegate.materializedViews.replaceTables";
 
 /// A materialized view as its statement defines it.
 pub(crate) struct Materialization {
@@ -89,19 +88,20 @@ impl Materialization {
             uses: planner.used_views.clone(),
             is_streaming,
         };
+        let mut inert = BTreeMap::new();
         if exists(&planner.reader, table) {
-            keep_spellings(
-                &mut definition,
-                &stored,
-                &planner.reader.resolved(table).await?,
-            );
+            let existing = planner.reader.resolved(table).await?;
+            keep_spellings(&mut definition, &stored, &existing);
+            inert = definition.inert_in(&existing.spec);
         }
         // As in Databricks, a key only documents the view.
         definition.primary_key.clear();
         definition
             .properties
             .insert(VIEW_DEFINITION.to_owned(), stored.to_json());
-        let base = parse_spec(&json!({"name": table, "mode": "append", "dialect": "spark"}))?;
+        let base = parse_spec(
+            &json!({"name": table, "mode": "append", "dialect": "spark", "properties": inert}),
+        )?;
         Ok(Self {
             spec: definition
                 .for_dataset()
@@ -200,20 +200,13 @@ pub(crate) async fn create(
     if exists(&reader, &table) && statement.if_not_exists {
         return Outcome::status(format!("table {table} already exists"));
     }
-    let schedule_note =
-        super::schedule::activate(context, &mut statement.definition, is_streaming)?;
+    super::schedule::activate(context, &mut statement.definition, is_streaming)?;
     let Materialization { mut spec } =
         Materialization::plan(context, &table, &statement, is_streaming)
             .boxed()
             .await?;
-    let mut notes = without_effect(&statement.definition);
-    notes.extend(schedule_note);
-    // A triggered refresh runs without a caller, like a flow.
-    if !context.caller.allows(Permission::Admin) && spec.properties.remove(TRIGGER).is_some() {
-        notes.push(
-            "warning: TRIGGER ON UPDATE has no effect, because it needs the admin role".to_owned(),
-        );
-    }
+    super::schedule::check_role(context, &spec)?;
+    let notes = without_effect(&statement.definition);
     // Rules that read the clock and generated columns become part of the stored query, which the text would omit.
     let definition = &statement.definition;
     let is_whole = spec.expectations.len() == definition.expectations.len()

@@ -44,6 +44,7 @@ pub(crate) use materialized::{Materialization, create as materialize};
 pub(crate) use operations::MaterializedViews;
 pub use outdated::has_outdated_plan;
 pub(crate) use refresh::refresh;
+pub(crate) use schedule::check_unscheduled;
 pub(crate) use timed_rules::move_timed_rules;
 
 /// Stores a query as it was written. A view without such a text is not altered only to get one.

@@ -1,0 +1,35 @@
+"""Settings and table properties that change rows."""
+
+EVOLVES = "SET spark.databricks.delta.schema.autoMerge.enabled = true"
+MERGE = "MERGE WITH SCHEMA EVOLUTION INTO t USING ({}) s ON t.id = s.id WHEN NOT MATCHED THEN INSERT *"
+WIDER = "SELECT 2 AS id, CAST(2.755 AS DECIMAL(12, 3)) AS price, named_struct('n', CAST(2.75 AS DOUBLE)) AS part"
+
+
+def table(widens: str) -> str:
+    return (
+        f"CREATE TABLE t USING delta TBLPROPERTIES (delta.enableTypeWidening = {widens}) AS "
+        "SELECT 1 AS id, CAST(1.5 AS DECIMAL(5, 2)) AS price, named_struct('n', 1) AS part"
+    )
+
+
+SCRIPTS = {
+    "merge_widens": [table("true"), MERGE.format(WIDER)],
+    "merge_without_the_property": [table("false"), MERGE.format(WIDER)],
+    "insert_widens": [table("true"), EVOLVES, f"INSERT INTO t {WIDER}"],
+    "insert_without_evolution": [table("true"), f"INSERT INTO t {WIDER}"],
+    "accepted_values": [
+        "SET spark.sql.ansi.relationPrecedence = true",
+        "SET spark.sql.json.enableExactStringParsing = false",
+        "SET spark.sql.legacy.charVarcharAsString = true",
+        "SET spark.sql.legacy.timeParserPolicy = CORRECTED",
+        "SET spark.sql.chunkBase64String.enabled = true",
+        "SET spark.sql.decimalOperations.allowPrecisionLoss = true",
+        """CREATE TABLE t USING delta AS SELECT
+            (SELECT count(*) FROM range(2) a, range(1) b RIGHT JOIN range(3) c ON b.id = c.id) AS joined,
+            from_json('{"a": 1.10}', 'a STRING').a AS parsed,
+            CAST('a' AS CHAR(3)) = 'a  ' AS padded,
+            to_date('03/01/87', 'MM/dd/yy') AS day,
+            length(base64(CAST(repeat('a', 100) AS BINARY))) AS encoded,
+            CAST(1 AS DECIMAL(38, 18)) / CAST(3 AS DECIMAL(38, 18)) AS third""",
+    ],
+}
