@@ -22,9 +22,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt64Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt64Array, new_null_array};
 use arrow::compute::{filter_record_batch, take_record_batch};
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 use tidegate_capture::{
     Dialect, FilterTypes, Layout, ORIGINALS, SourceType, SourceTypes, Staged, StagedWriter,
     TypeFamily,
@@ -192,11 +192,14 @@ impl RowFilter {
             let Some(rejection) = evaluator.rejection(&condition.translation).await? else {
                 continue;
             };
-            if self
+            // In Spark's dialect, an invalid constant fails only when it is evaluated.
+            let nulls = new_null_array(&DataType::Null, 1);
+            let row = RecordBatch::try_from_iter([("", nulls)])
+                .map_err(|e| Error::internal("failed to build a row").with_source(e))?;
+            let local = self
                 .tree
-                .compile_condition(condition.original.clone(), &self.schema)
-                .is_err()
-            {
+                .compile_condition(condition.original.clone(), &self.schema);
+            if local.and_then(|local| local.predicate(&row)).is_err() {
                 return Err(invalid(format!(
                     "filter: the database rejects `{}`: {rejection}",
                     condition.original
