@@ -36,8 +36,8 @@ class ExpectationCounts:
 class BatchResult:
     """The outcome of a batch, with the fields of `tidegate apply -o json`.
 
-    `watermark` is a JSON value: a number, an ISO 8601 string, or a dict for a composite sequence. If `repeated` is true,
-    an earlier submission committed the batch, and the result equals that of the earlier submission.
+    `watermark` is a JSON value: a number, an ISO 8601 string, or a dict for a composite sequence. If `repeated` is
+    true, an earlier submission committed the batch, and the result equals that of the earlier submission.
     """
 
     table: str
