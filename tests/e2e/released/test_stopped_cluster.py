@@ -1,8 +1,8 @@
 """A stopped three-node cluster of release 0.7.0 starts and continues. Never regenerate it.
 
-`orders` got the keys 1 to 3 in the batch b1, and b2 deleted the key 2 at sequence 5. Its spec has no dialect, and deletes
-where `"Op" = 'D' OR total / 2 = 3`. The triggered view `revenue` sums its totals. The stored pipeline `depot` applied
-`customers/1.csv`, and deletes where `"Op" = 'D'`.
+`orders` got the keys 1 to 3 in the batch b1, and b2 deleted the key 2 at sequence 5. Its spec has no dialect, and
+deletes where `"Op" = 'D' OR total / 2 = 3`. The triggered view `revenue` sums its totals. The stored pipeline `depot`
+applied `customers/1.csv`, and deletes where `"Op" = 'D'`.
 """
 
 import os

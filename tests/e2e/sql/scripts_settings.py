@@ -17,9 +17,18 @@ SCRIPTS = {
     "merge_without_the_property": [table("false"), MERGE.format(WIDER)],
     "insert_widens": [table("true"), EVOLVES, f"INSERT INTO t {WIDER}"],
     "insert_without_evolution": [table("true"), f"INSERT INTO t {WIDER}"],
+    "comma_before_a_join": [
+        """CREATE TABLE t USING delta AS SELECT
+            (SELECT count(*) FROM range(2) a, range(1) b RIGHT JOIN range(3) c ON b.id = c.id) AS right_join,
+            (SELECT count(*) FROM range(2) a, range(1, 4) b FULL JOIN range(3) c ON b.id = c.id) AS full_join,
+            (SELECT count(*) FROM range(2) a, range(3) b LEFT JOIN range(1) c ON a.id = c.id) AS earlier_column,
+            (SELECT count(*) FROM range(2) a, (range(1) b RIGHT JOIN range(3) c ON b.id = c.id)) AS parenthesized,
+            (SELECT count(*) FROM range(2) a, range(1) b RIGHT JOIN range(3) c ON b.id = c.id, range(2) d) AS later,
+            (SELECT count(*) FROM (SELECT 1 x) a, (SELECT 2 y) b NATURAL JOIN (SELECT 2 x, 2 y) c) AS natural_join"""
+    ],
     "accepted_values": [
-        "SET spark.sql.ansi.relationPrecedence = true",
-        "SET spark.sql.json.enableExactStringParsing = false",
+        "SET spark.sql.ansi.relationPrecedence = false",
+        "SET spark.sql.json.enableExactStringParsing = true",
         "SET spark.sql.legacy.charVarcharAsString = true",
         "SET spark.sql.legacy.timeParserPolicy = CORRECTED",
         "SET spark.sql.chunkBase64String.enabled = true",

@@ -57,7 +57,7 @@ const WORKING: [(&str, SettingValues); 14] = [
 
 /// The settings below `spark.sql.` that can change rows, with the values that describe what Tidegate does.
 const FIXED_IN_SPARK: &[(&str, SettingValues)] = &[
-    ("ansi.relationPrecedence", TRUE),
+    ("ansi.relationPrecedence", FALSE),
     ("binaryOutputStyle", NO_VALUE),
     ("caseSensitive", FALSE),
     ("charAsVarchar", TRUE),
@@ -75,7 +75,7 @@ const FIXED_IN_SPARK: &[(&str, SettingValues)] = &[
     ("groupByAliases", TRUE),
     ("groupByOrdinal", TRUE),
     ("icu.caseMappings.enabled", TRUE),
-    ("json.enableExactStringParsing", FALSE),
+    ("json.enableExactStringParsing", TRUE),
     ("json.enablePartialResults", TRUE),
     ("jsonGenerator.ignoreNullFields", TRUE),
     ("lateralColumnAlias.enableImplicitResolution", TRUE),

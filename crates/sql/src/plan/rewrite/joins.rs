@@ -2,7 +2,8 @@
 
 use datafusion::common::Column;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Ident, JoinConstraint, JoinOperator, TableFactor, TableWithJoins, Value,
+    BinaryOperator, Expr, Ident, Join, JoinConstraint, JoinOperator, TableFactor, TableWithJoins,
+    Value,
 };
 use tidegate_change::Result;
 use tidegate_expression::spark::syntax::{as_call, call};
@@ -10,6 +11,23 @@ use tidegate_expression::spark::syntax::{as_call, call};
 use super::alias_of;
 use super::select::{Definitions, Probe, binary, define, reference};
 use crate::error::{invalid, unknown_column};
+
+/// In Spark, a comma binds as tightly as `JOIN`: `a, b RIGHT JOIN c` is `a CROSS JOIN b RIGHT JOIN c`. DataFusion would join
+/// `b` and `c` first.
+pub(super) fn chain_commas(from: &mut Vec<TableWithJoins>) {
+    let last = from.iter().rposition(|table| !table.joins.is_empty());
+    let Some(last) = last.filter(|last| *last > 0) else {
+        return;
+    };
+    for table in Vec::from_iter(from.drain(1..=last)) {
+        from[0].joins.push(Join {
+            relation: table.relation,
+            global: false,
+            join_operator: JoinOperator::CrossJoin(JoinConstraint::None),
+        });
+        from[0].joins.extend(table.joins);
+    }
+}
 
 /// A chain of joins that merges key columns.
 #[derive(Default)]

@@ -358,6 +358,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Step {
         self.found.size.select();
+        joins::chain_commas(&mut select.from);
         if self.collects() {
             self.found.aliases.extend(columns::name_items(select));
         } else {
