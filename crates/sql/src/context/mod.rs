@@ -19,7 +19,6 @@ use tidegate_server::extension::Mirrors;
 use crate::execution::Deadline;
 use crate::host::Host;
 use crate::session::Session;
-use crate::settings::Settings;
 use crate::warnings::StatementWarnings;
 pub(crate) use views::{Comparison, ViewOperations};
 
