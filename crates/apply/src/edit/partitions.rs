@@ -15,13 +15,13 @@ impl Pass<'_> {
     /// Returns new rows as the table will read them, unless it cannot hold NULL in place of an empty string.
     pub(super) fn stored_form(&mut self, rows: &RecordBatch) -> Result<RecordBatch> {
         let spec = &self.table.resolved.spec;
+        let inexact = self.is_exact.then_some(NOT_EXACT);
         for name in &spec.partition_by {
             let values = rows.column_by_name(name);
             let Some(empty) = values.and_then(|values| empty_values(spec, name, values)) else {
                 continue;
             };
-            if let Some(reason) = refusal_reason(spec, name).or(self.is_exact.then_some(NOT_EXACT))
-            {
+            if let Some(reason) = refusal_reason(spec, name).or(inexact) {
                 return Err(Error::new(Code::InvalidValue, format!("column {name}: {reason}"))
                     .with_hint("replace the empty strings with another value, or partition by another column"));
             }
