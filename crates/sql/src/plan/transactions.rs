@@ -4,7 +4,7 @@
 //! that do, or at the last ones that did.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::{Code, ReadConsistency, Result};
@@ -56,8 +56,10 @@ impl Planner<'_> {
             .deadline
             .remaining()
             .map_or(WAIT_MAX, |left| WAIT_MAX.min(left / 2));
-        let (deadline, mut least) = (Instant::now() + wait, BTreeMap::new());
-        while torn.iter().any(|read| read.is_brief) && Instant::now() < deadline {
+        let elapsed = || Duration::from_nanos(SystemClock.monotonic_ns());
+        let deadline = elapsed() + wait;
+        let mut least = BTreeMap::new();
+        while torn.iter().any(|read| read.is_brief) && elapsed() < deadline {
             if !least.is_empty() {
                 sleep(POLL_INTERVAL).await;
             }
