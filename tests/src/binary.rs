@@ -192,6 +192,7 @@ impl Harness for Binary {
             version,
             position,
             scope,
+            ..
         }) = snapshot
         {
             arguments.push("--snapshot".into());

@@ -24,7 +24,12 @@ pub(crate) fn read_text(path: &Path) -> Result<String> {
         let error = Error::new(Code::InvalidArgument, format!("{name}: not UTF-8"));
         return Err(error.with_hint("save the file as UTF-8"));
     }
-    Ok(text.into_owned())
+    // Some Mac programs end lines with only a carriage return.
+    if text.contains('\n') {
+        Ok(text.into_owned())
+    } else {
+        Ok(text.replace('\r', "\n"))
+    }
 }
 
 #[cfg(test)]
@@ -49,6 +54,12 @@ mod tests {
         for bytes in files {
             assert_eq!(read_bytes(bytes).unwrap(), "é", "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn carriage_returns_end_lines_only_in_a_file_without_line_feeds() {
+        assert_eq!(read_bytes(b"-- a\rb\r").unwrap(), "-- a\nb\n");
+        assert_eq!(read_bytes(b"'\r'\n").unwrap(), "'\r'\n");
     }
 
     #[test]

@@ -115,6 +115,12 @@ impl Feature {
         protocol: 12,
     };
 
+    /// An older node would never report that its flow has caught up.
+    pub const CAUGHT_UP_FLOWS: Self = Self {
+        name: "flows that wait for other flows",
+        protocol: 12,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

@@ -228,6 +228,9 @@ impl<V: Serialize> StoredView<V> {
     }
 }
 
+/// Starts the names of the pipelines of SQL flows.
+pub const FLOW_PREFIX: &str = "flow-";
+
 /// Rises with each release whose planner corrects results, so that the views of earlier ones are planned again.
 pub const PLANNER_REVISION: u32 = 3;
 

@@ -167,6 +167,7 @@ async fn run(session: &mut Session, source: &str) -> Result<()> {
     let mut earlier = None;
     loop {
         let began = session.host.elapsed();
+        let requests = session.catch_up_requests();
         let origin = Origin::open(&session.host, source, earlier)
             .await
             .map_err(|e| e.context(format!("source {source}")))?;
@@ -177,6 +178,7 @@ async fn run(session: &mut Session, source: &str) -> Result<()> {
             return Ok(());
         }
         earlier = Some(origin);
+        session.note_caught_up(requests).await?;
         session.wait_for_trigger(began).await?;
     }
 }

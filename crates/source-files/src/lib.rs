@@ -105,6 +105,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
     let mut may_wait = once;
     loop {
         let began = host.elapsed();
+        let requests = source.session.catch_up_requests();
         source.refresh().await?;
         Box::pin(source.survey(paths)).await?;
         let unsettled = source
@@ -119,15 +120,20 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
             continue;
         }
         let ready = source.ready().await;
+        let mut has_backlog = false;
         while source.apply_exports(&ready).await? | source.apply_batch(&ready).await? {
             source.save_progress().await?;
             if !once && host.elapsed() >= began + source.session.interval() {
+                has_backlog = true;
                 break;
             }
         }
         source.suspect_empty_exports().await?;
         if once {
             return Ok(());
+        }
+        if !has_backlog {
+            source.session.note_caught_up(requests).await?;
         }
         source.session.wait_for_trigger(began).await?;
     }

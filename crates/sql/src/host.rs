@@ -30,7 +30,7 @@ pub(crate) trait Host: Debug + Send + Sync {
         None
     }
 
-    /// The data directory, if the host runs the statements of users.
+    /// The data directory, unless the host sees only one state of it.
     fn directory(&self) -> Option<&Path> {
         self.node().map(|node| node.embedded().directory())
     }
@@ -120,6 +120,10 @@ impl Host for tidegate_pipeline::Host {
 
     fn delta<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<ExternalTable>> {
         Box::pin(async move { ExternalTable::anywhere(location, local_stores(self)?).await })
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(self.sink.tables().directory())
     }
 }
 

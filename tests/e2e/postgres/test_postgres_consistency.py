@@ -39,6 +39,10 @@ def test_half_of_a_transaction_is_read_only_on_request(db, cli):
         assert "SET tidegate.readConsistency = table" in cli.fails("sql", write)
     cli.run("sql", f"{LATEST} CREATE TABLE copy AS {TOTAL}; CREATE VIEW total AS {TOTAL}")
     assert "SOURCE_NOT_READY" in cli.fails("sql", f"INSERT INTO copy {TOTAL}")
+    cli.run("sql", "CREATE TABLE events AS SELECT 1 AS id")
+    flow = "CREATE STREAMING TABLE s AS SELECT a.balance + b.balance AS n FROM STREAM events, shop.a, shop.b"
+    assert "SET tidegate.readConsistency = table" in cli.fails("sql", flow)
+    assert cli.json("sql", f"DROP TABLE s; {LATEST} {flow}; SELECT * FROM s") == [{"n": 300}]
     # A view does not keep the setting.
     assert cli.json("sql", "SELECT * FROM copy UNION ALL SELECT * FROM total ORDER BY n") == [{"n": 200}, {"n": 300}]
     assert "table shop.b has an error" in cli.fails("sql", f"{TRANSACTION} SELECT * FROM total")

@@ -56,3 +56,13 @@ def test_stored_pipeline_continues_from_its_position(released, serve, eventually
 def test_a_single_node_activates_the_latest_protocol(released, serve):
     status = start_node(released, serve).json("cluster", "status")
     assert status["protocol"] == status["nodes"][0]["protocol"] > 5
+
+
+def test_an_embedded_pipeline_keeps_its_dialect_for_new_tables(released):
+    released.write("landing/shop/suppliers/1.csv", "id,seq\n1,1\n")
+    for name in ("shop", "shop", "fresh", "fresh"):
+        file = (released.cwd / "shop.yaml").read_text().replace("name: shop", f"name: {name}")
+        released.run("table", "drop", f"{name}.suppliers", code=None)
+        released.run("pipeline", "run", "-f", "-", "--once", stdin=file.replace('"shop.', f'"{name}.'))
+        dialect = released.json("table", "describe", f"{name}.suppliers")["spec"]["spec"]["dialect"]
+        assert dialect == {"shop": "legacy", "fresh": "spark"}[name]

@@ -58,7 +58,8 @@ def plain_scripts(name: str, value: str) -> dict[str, list[str]]:
     scripts = {}
     if name in ("shifted", "fewer", "new_first", "new_last"):
         scripts = {f"auto_{kind}_{name}": script(AUTO_MERGE, text) for kind, text in statements.items()}
-        # Spark matches this one by name while it adds the field, and by position in every later run. Tidegate refuses it.
+        # Spark matches this one by name while it adds the field, and by position in every later run. Tidegate
+        # refuses it.
         scripts.pop("auto_insert_listed_new_first", None)
 
     statements |= {"insert_values": f"INSERT INTO t VALUES (2, {value})", "evolve_star": evolve(value)}
@@ -118,3 +119,10 @@ for source, value in SOURCES.items():
 for kind, container in CONTAINERS.items():
     SCRIPTS |= nested_scripts(kind, container)
 SCRIPTS |= map_scripts("map", "map('k', {})") | map_scripts("map_key", "map({}, 1)")
+
+# Spark swaps the values of these fields, or stores them in new fields `col1` and `col2`. Tidegate refuses the statement.
+REFUSED = {
+    *(f"insert_{form}_reordered" for form in ("renamed", "beside_cast", "listed_query", "listed", "values")),
+    *(f"insert{form}_reordered_{kind}" for form in ("", "_listed", "_values") for kind in ("wider", "upper")),
+    "evolve_star_unnamed",
+}

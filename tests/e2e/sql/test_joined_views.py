@@ -17,6 +17,15 @@ FROM_TABLE = """
 CREATE OR REFRESH STREAMING TABLE sales AS SELECT * FROM STREAM read_files('{landing}/sales');
 CREATE OR REFRESH STREAMING TABLE sold AS SELECT s.id, d.label FROM STREAM sales s JOIN days d ON s.day = d.day;
 """
+STREAMED_DAYS = """
+CREATE OR REFRESH STREAMING TABLE bronze AS SELECT * FROM STREAM read_files('{landing}/days');
+CREATE OR REFRESH STREAMING TABLE silver AS SELECT day, upper(label) AS label FROM STREAM bronze;
+CREATE OR REFRESH MATERIALIZED VIEW days AS SELECT * FROM silver;
+"""
+REFRESHED_DAYS = """
+CREATE MATERIALIZED VIEW IF NOT EXISTS days AS SELECT day, upper(label) AS label FROM read_files('{landing}/days');
+REFRESH MATERIALIZED VIEW days;
+"""
 
 
 def land(cli, name, content):
@@ -55,6 +64,27 @@ def test_a_new_row_joins_a_new_key(cli, serve, eventually, flow):
     land(cli, "sales/3.json", {"id": 3, "day": 1})
     eventually(lambda: labels(node) == ["MON", "TUE", "MON"])
     assert version(node, "raw_days") == refreshed, "its files are the same"
+
+
+@pytest.mark.parametrize("days", [STREAMED_DAYS, REFRESHED_DAYS], ids=["streamed", "refreshed"])
+def test_no_row_overtakes_its_key(cli, serve, eventually, days):
+    node = start(cli, serve, days + FROM_FILES)
+    for day in range(2, 5):
+        land(cli, f"days/{day}.json", {"day": day, "label": "new"})
+        land(cli, f"sales/{day}.json", {"id": day, "day": day})
+        eventually(lambda day=day: len(labels(node)) == day)
+
+
+def test_a_flow_waits_while_the_flow_of_its_lookup_is_paused(cli, serve, eventually):
+    node = start(cli, serve, STREAMED_DAYS + FROM_FILES)
+    bronze, _, sold = sorted(pipeline["name"] for pipeline in node.json("pipeline", "list"))
+    node.run("pipeline", "pause", bronze)
+    land(cli, "days/2.json", {"day": 2, "label": "tue"})
+    land(cli, "sales/2.json", {"id": 2, "day": 2})
+    eventually(lambda: "is paused" in node.run("pipeline", "status", sold, "-o", "json", code=None).stdout)
+
+    node.run("pipeline", "resume", bronze)
+    eventually(lambda: labels(node) == ["MON", "TUE"])
 
 
 def test_a_flow_waits_while_its_view_fails(cli, serve, eventually):

@@ -123,6 +123,8 @@ def test_a_text_key_is_written_as_it_is_stored(any_cli):
 def test_an_erasure_takes_exactly_the_written_text_key(cli):
     load_text_keys(cli)
     assert "including its quotes" in cli.fails("erase", "t", "--key", '"both"', code=2)
+    for mistaken in ('{"ID": "1"}', '{"id": "1", "v": 3}', '["1"]'):
+        assert "a JSON object with only id" in cli.fails("erase", "t", "--key", mistaken, code=2)
     assert "line 1" in cli.fails("erase", "t", "--keys", cli.write("padded", "AB   \n"), code=2)
 
     cli.run("erase", "t", "--key", "[1]", "--key", "1E3", "--key", json.dumps({"id": '"both"'}))

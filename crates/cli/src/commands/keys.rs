@@ -94,19 +94,31 @@ pub(crate) async fn parse_keys(
     };
 
     let mut ambiguous = Vec::from_iter(written.iter().zip(&mut values));
-    ambiguous.retain(|(key, value)| value.as_str() != Some(key.text));
+    // Such JSON is more likely a key in a wrong form, and an erasure must not succeed without its row.
+    let needs_row = |key: &WrittenKey<'_>, value: &Value| {
+        let is_nested = matches!(key.text.parse(), Ok(Value::Array(_) | Value::Object(_)));
+        on_ambiguity == OnAmbiguity::Fail && is_nested && value.is_string()
+    };
+    ambiguous.retain(|(key, value)| value.as_str() != Some(key.text) || needs_row(key, value));
+    let hint = format!(
+        "write the key that you mean as {{{}: \"…\"}}, with JSON's escapes",
+        Value::from(column)
+    );
     for keys in ambiguous.chunks_mut(KEYS_PER_REQUEST_MAX) {
         let texts = Vec::from_iter(keys.iter().map(|(key, _)| Value::from(key.text)));
         let missing = Box::pin(missing_keys(context, table, column, &texts)).await?;
         for ((key, value), text) in keys.iter_mut().zip(texts) {
-            if missing.contains(&text.to_string()) {
+            let is_missing = missing.contains(&text.to_string());
+            if is_missing && needs_row(key, value) {
+                let cause = format!(
+                    "expected a JSON object with only {column}, or the text of a stored key"
+                );
+                return Err(key.invalid(&cause).with_hint(hint));
+            }
+            if is_missing || **value == text {
                 continue;
             }
             if on_ambiguity == OnAmbiguity::Fail {
-                let hint = format!(
-                    "write the key that you mean as {{{}: \"…\"}}, with JSON's escapes",
-                    Value::from(column)
-                );
                 return Err(key
                     .invalid(
                         "a row has this text as its key, including its quotes, braces or spaces",

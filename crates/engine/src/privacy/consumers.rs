@@ -82,8 +82,10 @@ impl Pipelines {
     pub(super) fn paced_writers(&self, table: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for (name, record) in &self.state.pipelines {
-            if record.commit_requests.is_some() && (self.read_checkpoint)(record, table)?.is_some()
-            {
+            // A flow answers requests too, but never waits with a batch.
+            let is_paced =
+                record.commit_requests.is_some() && !name.starts_with(crate::lineage::FLOW_PREFIX);
+            if is_paced && (self.read_checkpoint)(record, table)?.is_some() {
                 names.push(name.clone());
             }
         }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
-use datafusion::common::DFSchema;
-use datafusion::logical_expr::ExprSchemable;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, types};
@@ -13,8 +11,7 @@ use tidegate_engine::Embedded;
 use super::inserted_structs::field_match;
 use crate::catalog::spec::{parse_spec, widens_types};
 use crate::context::Context;
-use crate::error::from_datafusion;
-use crate::functions::{FieldMatch, check_fields, position_of, sql_type};
+use crate::functions::{FieldMatch, check_fields, is_unnamed, position_of};
 use crate::plan::Planner;
 use crate::syntax::statement::{
     Action, Dml, DmlKind, InsertColumns, Merge, PartitionClause, Values, When,
@@ -53,23 +50,7 @@ pub(super) async fn evolve(
 async fn source_columns(planner: &mut Planner<'_>, kind: &DmlKind) -> Result<Fields> {
     let plan = match kind {
         DmlKind::Merge(merge) => planner.query(&merge.source_query("*")?).await?,
-        DmlKind::Insert { query, .. } => {
-            // The rows of `VALUES` need no common type, so the first one stands for all.
-            if let Some(row) = planner.values(query).await?.into_iter().flatten().next() {
-                let fields = row.iter().zip(1_usize..).map(|(value, number)| {
-                    let data_type = value
-                        .get_type(&DFSchema::empty())
-                        .map_err(from_datafusion)?;
-                    Ok(Field::new(
-                        format!("col{number}"),
-                        sql_type(&data_type),
-                        true,
-                    ))
-                });
-                return fields.collect();
-            }
-            planner.query(query).await?
-        }
+        DmlKind::Insert { query, .. } => planner.query(query).await?,
         _ => return Ok(Fields::empty()),
     };
     Ok(planner.result_schema(&plan)?.fields().clone())
@@ -204,6 +185,8 @@ fn with_fields(
             for (at, field) in source.iter().enumerate() {
                 match rule.destination(at, field, stored) {
                     Some(position) => fields[position] = extended(&stored[position], field),
+                    // The values of `struct(1, 2)` are meant for the stored fields, so the statement fails instead.
+                    None if rule == FieldMatch::Name && is_unnamed(at, field) => {}
                     None if position_of(stored, field.name()).is_none() => {
                         fields.push(Arc::clone(field));
                     }

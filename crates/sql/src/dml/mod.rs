@@ -293,7 +293,13 @@ impl Editor {
             (Some(_), _) => {}
         }
         let mut target = Target::new(&self.table, &self.statement, scan, self.context.deadline)?;
-        if let DmlKind::Insert { partitions, overwrite, replaced, .. } = &self.statement.kind {
+        if let DmlKind::Insert {
+            partitions,
+            overwrite,
+            replaced,
+            ..
+        } = &self.statement.kind
+        {
             target.overwrites_dynamically = *overwrite
                 && replaced.is_none()
                 && partitions.is_dynamic
@@ -514,11 +520,13 @@ async fn plan_insert(
         target.assign(assigned, false, rule)
     };
     let is_by_name = matches!(columns, InsertColumns::ByName);
+    // Declared columns take structs as those of a materialized view do.
+    let declared_rule = target.is_defined.then_some(FieldMatch::NameIfAny);
     if let Some(rows) = planner.values(query).await?.filter(|_| !is_by_name) {
         // Each value is cast to its column. A type common to all rows would turn '007' beside 8 into 7.
         let rows = rows
             .into_iter()
-            .map(|row| assign(&names, row, FieldMatch::Position))
+            .map(|row| assign(&names, row, declared_rule.unwrap_or(FieldMatch::Position)))
             .collect::<Result<_>>()?;
         LogicalPlanBuilder::values(rows)
             .and_then(LogicalPlanBuilder::build)
@@ -529,7 +537,9 @@ async fn plan_insert(
         planner.warn_of_comparisons(&source, RowOrder::Ignored)?;
         let mut table = target.visible.fields().to_vec();
         table.retain(|field| names.contains(field.name()));
-        let rule = if table.iter().any(|field| field.data_type().is_nested()) {
+        let rule = if let Some(rule) = declared_rule {
+            rule
+        } else if table.iter().any(|field| field.data_type().is_nested()) {
             inserted_structs::field_match(
                 columns,
                 planner.result_schema(&source)?.fields(),

@@ -29,6 +29,8 @@ pub(super) struct Target {
     pub(super) spec: TableSpec,
     /// Whether the source may lack columns for `*`, and fields of structs.
     evolves_schema: bool,
+    /// Whether the statement defines the table by a query.
+    pub(super) is_defined: bool,
     /// Whether edits get only the hidden columns of stored rows. A `MERGE` often needs few of the others.
     pub(super) omits_values: bool,
     /// The values that the `PARTITION` clause of an `INSERT` gives to every new row.
@@ -46,6 +48,7 @@ impl Target {
     pub(super) fn new(name: &str, statement: &Dml, scan: Scan, deadline: Deadline) -> Result<Self> {
         let mut target = Self::of_table(name, scan, deadline)?;
         check_allowed(&target.spec, &statement.kind)?;
+        target.is_defined = matches!(statement.kind, DmlKind::Define { .. });
         target.qualifier = match &statement.alias {
             Some(alias) => TableReference::bare(alias.to_ascii_lowercase()),
             None => TableReference::parse_str(&statement.table.join(".").to_ascii_lowercase()),
@@ -71,6 +74,7 @@ impl Target {
             stored: resolved.spec.sql_schema(&layout.file_schema())?,
             spec: resolved.spec,
             evolves_schema: false,
+            is_defined: false,
             static_values: Vec::new(),
             overwrites_dynamically: false,
             scan,

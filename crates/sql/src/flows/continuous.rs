@@ -11,13 +11,12 @@ use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_engine::lineage::VIEW_PREFIX;
 use tidegate_pipeline::{Host, PipelineSpec, stored_names};
-use tidegate_stream::host::FLOW_PREFIX;
 
 use super::direct::store_rules;
 use super::mirrored::warn_of_mirrored_streams;
-use super::plain_name;
 use super::target::{Events, Target};
 use super::transform::{Binding, HEADER, SqlTransformer};
+use super::{plain_name, prefix};
 use crate::context::Context;
 use crate::error::{invalid, unsupported};
 use crate::names::FILE_RULES;
@@ -52,10 +51,6 @@ struct Input {
     source: StreamSource,
     /// None if the engine can read the files itself, and can then quarantine invalid records.
     transform: Option<String>,
-}
-
-fn prefix(table: &str) -> String {
-    format!("{FLOW_PREFIX}{table}-")
 }
 
 async fn pipeline_host(context: &Context) -> Result<Host> {
@@ -278,7 +273,8 @@ async fn find_stream(
         warn_of_mirrored_streams(context, &planner).await?;
         planner.warn_of_comparisons(&plan, RowOrder::Ignored)?;
         binding.store_settings(&planner);
-        binding.joined_views = super::joined_views::find(context, &planner).await?;
+        binding.joined = super::joined_views::find(context, &planner, &target.name).await?;
+        binding.aligned = planner.lookups_to_align()?;
         let events = events_of(&mut planner, &plan, &shape, target, flow)?;
         let warning = if shape.joins_streams() {
             repeated_pair_warning(&planner, &plan, target)?

@@ -21,7 +21,8 @@ use arrow::array::{AsArray, BooleanArray, RecordBatch, StringArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{filter_record_batch, not};
 use arrow::datatypes::Schema;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{BinaryExpr, Expr, Join, LogicalPlan, Operator};
 use futures::FutureExt;
 use tidegate_change::spec::{Dialect, OnViolation, ScdType, TableMode};
 use tidegate_change::variant::{relabel_all, stored_schema};
@@ -233,6 +234,9 @@ fn add_derived_names(plan: &LogicalPlan, names: &mut BTreeSet<String>) {
             names.insert(field.name().clone());
         }
     }
+    if let LogicalPlan::Join(join) = plan {
+        add_looked_up_names(join, names);
+    }
     if let LogicalPlan::Union(union) = plan {
         for (given, field) in union
             .inputs
@@ -241,6 +245,49 @@ fn add_derived_names(plan: &LogicalPlan, names: &mut BTreeSet<String>) {
         {
             if names.contains(given.name()) {
                 names.insert(field.name().clone());
+            }
+        }
+    }
+}
+
+/// Adds the columns that a join looks up by one of `names`, such as a sign for each type of change.
+fn add_looked_up_names(join: &Join, names: &mut BTreeSet<String>) {
+    let equalities = join
+        .filter
+        .iter()
+        .flat_map(split_conjunction)
+        .filter_map(|term| match term {
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: Operator::Eq,
+                right,
+            }) => Some((&**left, &**right)),
+            _ => None,
+        });
+    let equalities = equalities.chain(join.on.iter().map(|(left, right)| (left, right)));
+
+    for (known, key) in equalities.flat_map(|(left, right)| [(left, right), (right, left)]) {
+        if !known
+            .column_refs()
+            .iter()
+            .any(|column| names.contains(&column.name))
+        {
+            continue;
+        }
+        for (lookup, stream) in [(&join.left, &join.right), (&join.right, &join.left)] {
+            if key
+                .column_refs()
+                .iter()
+                .any(|column| lookup.schema().has_column(column))
+            {
+                let fields = lookup
+                    .schema()
+                    .fields()
+                    .iter()
+                    .map(|field| field.name().clone());
+                names.extend(
+                    fields.filter(|name| !stream.schema().has_column_with_unqualified_name(name)),
+                );
             }
         }
     }

@@ -1,9 +1,9 @@
-//! Refreshes the materialized views of a flow's script that the flow joins.
+//! Refreshes the materialized views of a flow's script that the flow joins, and waits for the flows that they depend on.
 //!
 //! A script refreshes a view before it runs the flows that read it. On a node, those flows then keep running, and would join
 //! new rows with the view as it was. For example, a sale of a new day would not find that day, and be lost.
 //!
-//! Invariant: a batch reads these views as of a time after its own input was listed.
+//! Invariant: a batch reads these tables as of a time after its own input was listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tidegate_apply::{FileStamp, SourceInput};
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_engine::access::Caller;
@@ -22,12 +23,22 @@ use tidegate_pipeline::ExternalTable;
 use tidegate_server::extension::NodeHandle;
 
 use super::background::engine_of;
+use super::prefix;
 use crate::context::{Context, Engine};
 use crate::error::without_value;
 use crate::host::Host;
 use crate::plan::Planner;
 use crate::views::query::definition_digest;
 use crate::views::refresh::{self, RefreshRequest};
+
+/// What must be current before a batch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum JoinedInput {
+    View(JoinedView),
+    /// The pipeline of an earlier flow of the script.
+    Flow(String),
+}
 
 /// A view of the flow's script.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,8 +51,13 @@ pub(super) struct JoinedView {
     directory: Option<PathBuf>,
 }
 
-/// The views of this session that a planned flow joins, directly or through one another. Inputs come before their readers.
-pub(super) async fn find(context: &Context, planner: &Planner<'_>) -> Result<Vec<JoinedView>> {
+/// The views and flows of this session that a planned flow into `target` joins, directly or through one another. Inputs come
+/// before their readers.
+pub(super) async fn find(
+    context: &Context,
+    planner: &Planner<'_>,
+    target: &str,
+) -> Result<Vec<JoinedInput>> {
     let joined = planner
         .pinned
         .keys()
@@ -49,7 +65,7 @@ pub(super) async fn find(context: &Context, planner: &Planner<'_>) -> Result<Vec
     let mut finder = ViewFinder {
         context,
         reader: &planner.reader,
-        seen: BTreeSet::new(),
+        seen: BTreeSet::from([target.to_owned()]),
         found: Vec::new(),
     };
     for table in BTreeSet::from_iter(joined) {
@@ -62,18 +78,18 @@ struct ViewFinder<'a> {
     context: &'a Context,
     reader: &'a Reader,
     seen: BTreeSet<String>,
-    found: Vec<JoinedView>,
+    found: Vec<JoinedInput>,
 }
 
 impl ViewFinder<'_> {
     fn visit<'b>(&'b mut self, table: &'b str) -> BoxFuture<'b, Result<()>> {
         Box::pin(async move {
             let (session, host) = (&self.context.session, &self.context.engine.host);
-            if !session.script_views.contains(table) || !self.seen.insert(table.to_owned()) {
+            if !session.script_tables.contains(table) || !self.seen.insert(table.to_owned()) {
                 return Ok(());
             }
             let Some((lineage, definition)) = stored_view(self.reader, table).await? else {
-                return Ok(());
+                return self.visit_flows(table).await;
             };
             let directory = match host.node() {
                 Some(_) => session.directory.clone(),
@@ -85,13 +101,36 @@ impl ViewFinder<'_> {
             for input in lineage.inputs.iter().filter(|input| !input.is_fixed) {
                 self.visit(&input.name).await?;
             }
-            self.found.push(JoinedView {
+            self.found.push(JoinedInput::View(JoinedView {
                 name: table.to_owned(),
                 definition,
                 directory,
-            });
+            }));
             Ok(())
         })
+    }
+
+    /// Finds the flows that keep filling a table. Each of them updates what it joins itself.
+    async fn visit_flows(&mut self, table: &str) -> Result<()> {
+        let state = self.context.engine.host.writer().await?.member().state();
+        let prefix = prefix(table);
+        for (name, record) in state
+            .pipelines
+            .iter()
+            .filter(|(name, _)| name.starts_with(&prefix))
+        {
+            let Some(definition) = &record.definition else {
+                continue;
+            };
+            let file: Value = serde_json::from_str(definition).map_err(|e| {
+                Error::corrupt(format!("pipeline {name}: invalid definition")).with_source(e)
+            })?;
+            if let Some(source) = file["source"]["delta"].as_str() {
+                self.visit(source).await?;
+            }
+            self.found.push(JoinedInput::Flow(name.clone()));
+        }
+        Ok(())
     }
 }
 
@@ -126,13 +165,20 @@ impl JoinedViewRefresher {
         }
     }
 
-    /// Refreshes those of the views whose inputs have changed.
+    /// Waits for the flows, and refreshes those of the views whose inputs have changed.
     pub(super) async fn catch_up(
         self: Arc<Self>,
         host: tidegate_pipeline::Host,
-        views: Vec<JoinedView>,
+        inputs: Vec<JoinedInput>,
     ) -> Result<()> {
-        for view in &views {
+        for input in &inputs {
+            let view = match input {
+                JoinedInput::View(view) => view,
+                JoinedInput::Flow(flow) => {
+                    host.await_flow(flow).await?;
+                    continue;
+                }
+            };
             self.refresh_if_changed(&host, view)
                 .boxed()
                 .await

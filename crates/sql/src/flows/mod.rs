@@ -21,6 +21,7 @@ use tidegate_change::{
     BatchResult, Counters, ExpectationCounts, ExpectationReport, Result, TableSpec,
 };
 use tidegate_engine::access::Permission;
+use tidegate_engine::lineage::FLOW_PREFIX;
 
 use crate::catalog::spec::without_effect;
 use crate::catalog::{alter_table, exists, warn_of_downgrade};
@@ -75,15 +76,13 @@ pub(crate) async fn declare(
             "declared streaming table {table}; its first flow creates it"
         )),
     }?;
-    // A query that spans batches makes the table a materialized view.
-    context.session.script_views.insert(table.clone());
     if let Some(before) = before {
         warn_of_downgrade(context, &table, &before.spec).await?;
     }
     Ok(outcome.with_notes(notes))
 }
 
-pub(crate) async fn create(context: &Context, flow: Flow) -> Result<Outcome> {
+pub(crate) async fn create(context: &mut Context, flow: Flow) -> Result<Outcome> {
     run(context, flow, false).boxed().await
 }
 
@@ -103,13 +102,14 @@ fn as_view(target: &Target, flow: &Flow, is_inline: bool) -> Option<ViewDefiniti
     })
 }
 
-async fn run(context: &Context, flow: Flow, is_inline: bool) -> Result<Outcome> {
+async fn run(context: &mut Context, flow: Flow, is_inline: bool) -> Result<Outcome> {
     let table = context
         .session
         .namespace
         .table(&flow.target, &context.engine.host.reader().await?);
     // A flow runs on without its caller.
     context.caller.require_on(Permission::Admin, &table)?;
+    context.session.script_tables.insert(table.clone());
     let (mut target, context) = (Target::open(context, &table).await?, &mut context.clone());
     let view = as_view(&target, &flow, is_inline);
     let flow = target.complete(&mut context.session, flow)?;
@@ -206,6 +206,11 @@ fn summary(table: &str, results: &[BatchResult]) -> String {
             .map(ToString::to_string),
     );
     lines.join("\n")
+}
+
+/// Starts the names of the pipelines of a table's flows.
+fn prefix(table: &str) -> String {
+    format!("{FLOW_PREFIX}{table}-")
 }
 
 /// A flow's name as part of the name of a pipeline or a file.

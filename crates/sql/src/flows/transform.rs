@@ -1,6 +1,6 @@
 //! A pipeline's `transform`: a query over one batch, after any number of `USE` and temporary views.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -14,13 +14,13 @@ use tidegate_engine::Reader;
 use tidegate_engine::access::Caller;
 use tidegate_engine::statements::ViewCounts;
 use tidegate_pipeline::{Host, ROW_NUMBER, TransformInput, Transformer};
-use tidegate_query::Rows;
+use tidegate_query::{Rows, Scan};
 use tidegate_stream::host::{DirectBatch, Views, record_inputs, record_transform};
 
 use super::background::detached;
 use super::direct;
 use super::feeds::FeedGuard;
-use super::joined_views::{JoinedView, JoinedViewRefresher};
+use super::joined_views::{JoinedInput, JoinedViewRefresher};
 use super::lineage::inputs_of;
 use crate::context::{Context, Engine};
 use crate::error::{at, from_datafusion, invalid, unsupported, without_value};
@@ -73,7 +73,13 @@ pub(super) struct Binding {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) drops_erased_rows: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) joined_views: Vec<JoinedView>,
+    pub(super) joined: Vec<JoinedInput>,
+    /// The lookup tables, if there are several. Those of one mirror are read at one transaction.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) aligned: Vec<String>,
+    /// Their versions for this batch.
+    #[serde(skip)]
+    pub(super) versions: HashMap<String, Scan>,
     /// The table that receives the batch. The pipeline knows it, so it is not stored.
     #[serde(skip)]
     pub(super) receiver: Option<String>,
@@ -146,7 +152,7 @@ impl Transformer for SqlTransformer {
     }
 
     fn prepare(&self, host: &Host, sql: &str) -> BoxFuture<'static, Result<()>> {
-        let views = Binding::of(sql).map(|binding| binding.unwrap_or_default().joined_views);
+        let views = Binding::of(sql).map(|binding| binding.unwrap_or_default().joined);
         match (views, self.refresher.clone()) {
             (Ok(views), Some(refresher)) if !views.is_empty() => {
                 detached(refresher.catch_up(host.clone(), views).boxed())
@@ -162,13 +168,13 @@ impl Transformer for SqlTransformer {
 
     fn transform<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
         &'a self,
-        reader: &'b Reader,
+        host: &'b Host,
         sql: &'c str,
         input: TransformInput,
         target: Option<String>,
         view_counts: ViewCounts,
     ) -> BoxFuture<'f, Result<Rows>> {
-        self.start(reader, sql, input, target, view_counts)
+        self.start(host, sql, input, target, view_counts)
     }
 }
 
@@ -187,15 +193,15 @@ impl SqlTransformer {
 
     fn start<'a>(
         &'a self,
-        reader: &'a Reader,
+        host: &'a Host,
         sql: &'a str,
         input: TransformInput,
         target: Option<String>,
         view_counts: ViewCounts,
     ) -> BoxFuture<'a, Result<Rows>> {
         Box::pin(async move {
-            let context = self.context(reader.clone(), view_counts);
-            let rows = spawn(run(context, sql.to_owned(), input, target).boxed());
+            let context = self.context(host.sink.tables().reader(), view_counts);
+            let rows = spawn(run(context, host.clone(), sql.to_owned(), input, target).boxed());
             let rows = rows
                 .await
                 .map_err(|error| without_value(error).context("transform"))?;
@@ -209,6 +215,7 @@ impl SqlTransformer {
 
 async fn run(
     mut context: Context,
+    host: Host,
     sql: String,
     input: TransformInput,
     target: Option<String>,
@@ -216,6 +223,14 @@ async fn run(
     let binding = Binding::of(&sql)?;
     let is_flow = binding.is_some();
     let mut binding = binding.unwrap_or_default();
+    if !binding.aligned.is_empty() {
+        // The query's own host sees only one state, so it cannot wait for a mirror.
+        let mut waiting = context.clone();
+        waiting.engine.host = Arc::new(host);
+        binding.versions = Planner::aligned_versions(&waiting, &binding.aligned)
+            .boxed()
+            .await?;
+    }
     let mut script = syntax::parse(&sql, 0)?;
     let Some(Located {
         statement: Statement::Query(query),
@@ -288,6 +303,7 @@ async fn evaluate(
     }
     let mut planner = Planner::open(&context).await?;
     planner.settings = binding.settings;
+    planner.pinned.clone_from(&binding.versions);
     binding.configure(&mut planner.streams);
     planner.streams.is_named = is_named;
     let range = match &input {

@@ -19,7 +19,7 @@ pub(crate) use tidegate_expression::spark::{sql_type, table_type};
 use crate::error::to_datafusion;
 use crate::syntax::types::sql_name;
 use structs::arrange;
-pub(crate) use structs::{FieldMatch, check_fields, position_of};
+pub(crate) use structs::{FieldMatch, check_fields, is_unnamed, position_of};
 
 /// Starts the name of a parameter's function; its index follows.
 const PARAMETER: &str = "parameter:";

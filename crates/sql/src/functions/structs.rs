@@ -18,7 +18,7 @@ use crate::error::from_arrow;
 /// How the fields of a value find those of its column. No rule drops a field of the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum FieldMatch {
-    /// Both have equally many fields, whose names do not matter.
+    /// Both have equally many fields. Their names do not matter, unless they are the same ones in another order.
     Position,
     /// Both have the same names, in any order and case.
     Name,
@@ -37,12 +37,16 @@ impl FieldMatch {
         if self == Self::Position {
             return same_position;
         }
-        let is_unnamed = self == Self::NameIfAny && *field.name() == format!("col{}", at + 1);
-        position_of(to, field.name()).or_else(|| same_position.filter(|_| is_unnamed))
+        let keeps_position = self == Self::NameIfAny && is_unnamed(at, field);
+        position_of(to, field.name()).or_else(|| same_position.filter(|_| keeps_position))
     }
 
     /// For each field of the column, the position of its field in the value. None if the two do not match.
     fn sources(self, from: &Fields, to: &Fields) -> Option<Vec<Option<usize>>> {
+        // Spark would store the city as the street, which hardly any statement intends.
+        if self == Self::Position && is_reordered(from, to) {
+            return None;
+        }
         let mut sources = vec![None; to.len()];
         for (at, field) in from.iter().enumerate() {
             if sources[self.destination(at, field, to)?]
@@ -65,11 +69,30 @@ impl FieldMatch {
             names(to),
             names(from)
         );
+        let has_names = !from
+            .iter()
+            .enumerate()
+            .any(|(at, field)| is_unnamed(at, field));
         Error::new(Code::InvalidValue, message).with_hint(match self {
-            Self::Name => "build the struct with named_struct and the column's fields, or use MERGE WITH SCHEMA EVOLUTION",
+            Self::Position if is_reordered(from, to) => "this INSERT goes by position; write BY NAME, or put the fields in the column's order",
+            Self::Name if has_names => "build the struct with named_struct and the column's fields, or use MERGE WITH SCHEMA EVOLUTION",
             _ => "build the struct with named_struct and the column's fields",
         })
     }
+}
+
+/// Whether a field has the name that `struct(1, 2)` gives to its position.
+pub(crate) fn is_unnamed(at: usize, field: &Field) -> bool {
+    *field.name() == format!("col{}", at + 1)
+}
+
+/// Whether two structs have the same names in different orders.
+fn is_reordered(from: &Fields, to: &Fields) -> bool {
+    let positions: Option<Vec<_>> = from
+        .iter()
+        .map(|field| position_of(to, field.name()))
+        .collect();
+    from.len() == to.len() && positions.is_some_and(|positions| !positions.is_sorted())
 }
 
 /// The position of the field with this name, or else with this name in another case.

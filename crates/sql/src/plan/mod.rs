@@ -46,7 +46,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::ast;
 use futures::future::BoxFuture;
-use tidegate_change::Result;
+use tidegate_change::{Error, Result};
 use tidegate_engine::Reader;
 use tidegate_pipeline::derived::ConsistentRead;
 use tidegate_query::Scan;
@@ -75,6 +75,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) consistent: Option<ConsistentRead<'a>>,
     /// Whether those versions were chosen so that the tables of each mirror agree.
     is_aligned: bool,
+    /// Why some of them are not the latest, and so may lack a column.
+    earlier_cause: Option<Error>,
     /// Table functions without arguments that the statement provides.
     pub(crate) provided: HashMap<&'static str, Arc<dyn TableProvider>>,
     pub(crate) streams: Streams,
@@ -113,6 +115,7 @@ impl<'a> Planner<'a> {
             pinned: HashMap::new(),
             consistent: None,
             is_aligned: false,
+            earlier_cause: None,
             provided: HashMap::new(),
             streams: Streams::default(),
             used_views: BTreeMap::new(),
@@ -140,7 +143,11 @@ impl<'a> Planner<'a> {
             let mut planner = Self::open(context).await?;
             let mut plan = planner.query(query).await?;
             if Box::pin(planner.align_mirrors(ReadPurpose::Query)).await? {
-                plan = planner.query(query).await?;
+                let replanned = planner.query(query).await;
+                plan = replanned.map_err(|error| match planner.earlier_cause.take() {
+                    Some(cause) => cause.with_source(error),
+                    None => error,
+                })?;
             }
             return Ok((planner, plan));
         }

@@ -3,7 +3,7 @@
 //! A statement is planned at the latest versions, which nearly always agree. Otherwise it is planned again, at later versions
 //! that do, or at the last ones that did.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use tidegate_change::clock::{Clock, SystemClock};
@@ -13,6 +13,7 @@ use tidegate_query::Scan;
 use tidegate_stream::host::sleep;
 
 use super::Planner;
+use crate::context::Context;
 
 /// A write holds its table while it waits, and a mirror with the default trigger needs a second or two.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -89,7 +90,38 @@ impl Planner<'_> {
         }
         self.pinned = scans;
         self.is_aligned = true;
+        self.earlier_cause = torn.first().map(TornRead::error);
         Ok(true)
+    }
+
+    /// The tables that a planned flow looks rows up in, if each batch must choose their versions together.
+    pub(crate) fn lookups_to_align(&self) -> Result<Vec<String>> {
+        let lookups = self
+            .pinned
+            .keys()
+            .filter(|table| !self.streams.has_table(table));
+        let lookups = BTreeSet::from_iter(lookups.cloned());
+        let is_wanted =
+            lookups.len() > 1 && self.context.read_consistency()? != Some(ReadConsistency::Table);
+        Ok(lookups.into_iter().filter(|_| is_wanted).collect())
+    }
+
+    /// Opens those of the tables that still exist, for a write.
+    ///
+    /// # Errors
+    /// As [`Self::align_mirrors`].
+    pub(crate) async fn aligned_versions(
+        context: &Context,
+        tables: &[String],
+    ) -> Result<HashMap<String, Scan>> {
+        let mut planner = Planner::open(context).await?;
+        for table in tables {
+            if planner.reader.identify(table).is_ok() {
+                planner.latest(table).await?;
+            }
+        }
+        planner.align_mirrors(ReadPurpose::Write(None)).await?;
+        Ok(planner.pinned)
     }
 
     /// Opens the last versions at which the tables agreed, and warns with their age.

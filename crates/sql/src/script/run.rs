@@ -273,12 +273,18 @@ impl Context {
                     let is_refreshed = !view.if_not_exists;
                     let outcome = views::materialize(self, name, *view, false).boxed().await?;
                     self.session
-                        .script_views
+                        .script_tables
                         .extend(is_refreshed.then_some(table));
                     Ok(outcome)
                 })
             }
-            Statement::Refresh { name, is_full } => views::refresh(self, name, is_full).boxed(),
+            Statement::Refresh { name, is_full } => Box::pin(async move {
+                let reader = self.engine.host.reader().await?;
+                let table = self.session.namespace.table(&name, &reader);
+                let outcome = views::refresh(self, name, is_full).boxed().await?;
+                self.session.script_tables.insert(table);
+                Ok(outcome)
+            }),
             Statement::DropView { name, if_exists } => views::remove(self, name, if_exists).boxed(),
             Statement::Variable(assignment) => assign(self, *assignment).boxed(),
             other => Box::pin(async move {

@@ -29,9 +29,9 @@ pub(crate) struct Session {
     pub(crate) views: BTreeMap<String, View>,
     /// Streaming tables that wait for their first flow, by lowercase name.
     pub(crate) declared: BTreeMap<String, TableDefinition>,
-    /// The materialized views that the session has defined, which its flows keep current.
+    /// The views that the session has refreshed, and the targets of its flows. Its later flows see them up to date.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) script_views: BTreeSet<String>,
+    pub(crate) script_tables: BTreeSet<String>,
     /// What `SET` and `--conf` assigned.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) settings: BTreeMap<String, String>,

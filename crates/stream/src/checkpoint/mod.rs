@@ -67,6 +67,9 @@ pub struct Checkpoint {
     /// The interval of a paced pipeline, as of its latest commit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paced_interval_ms: Option<u64>,
+    /// Whether the pipeline began when Spark's dialect was the default.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) defaults_to_spark: bool,
     /// An error that belongs to no single table.
     pub error: Option<Failure>,
     #[serde(skip)]

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_change::{Code, Error, Result};
+pub use tidegate_engine::lineage::FLOW_PREFIX;
 use tidegate_engine::memory::{ReadBuffer, StagingTurn};
 use tidegate_engine::statements::ViewCounts;
 use tidegate_engine::{Embedded, HostNode, Reader, Sink};
@@ -29,7 +30,7 @@ pub trait Transformer: Debug + Send + Sync {
     /// `target` is the table that receives the result, unless that is a database's mirror.
     async fn transform(
         &self,
-        reader: &Reader,
+        host: &Host,
         sql: &str,
         input: TransformInput,
         target: Option<String>,
@@ -57,9 +58,6 @@ pub struct DirectBatch {
     /// Receives the warnings.
     pub view_counts: ViewCounts,
 }
-
-/// Starts the names of the pipelines of SQL flows.
-pub const FLOW_PREFIX: &str = "flow-";
 
 /// One batch of input to a transform.
 #[derive(Debug)]
@@ -166,7 +164,7 @@ impl Host {
         };
         transformer
             .transform(
-                &self.sink.tables().reader(),
+                self,
                 sql,
                 input,
                 target.map(str::to_owned),

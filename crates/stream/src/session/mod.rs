@@ -3,6 +3,7 @@
 //! A source repeats four steps: [`Session::refresh`], read, [`Session::commit`], [`Session::save`].
 
 pub mod backup;
+mod catching_up;
 mod commit;
 mod completion;
 mod early_ddl;
@@ -228,6 +229,7 @@ impl Session {
                 .spec
                 .reads_database()
                 .then(|| self.spec.json.as_str().into()),
+            defaults_to_spark: self.saved.defaults_to_spark || self.spec.defaults_to_spark,
             ..self.saved.clone()
         };
         (self.matched_sources, self.basis) = (None, Basis::new(&self.empty));

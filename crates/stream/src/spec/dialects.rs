@@ -1,12 +1,14 @@
 //! The dialect of a pipeline's conditions and filters, where its file names none.
 //!
-//! An existing table keeps its dialect. A new table gets Spark's, unless the pipeline is stored without a revision: then it
-//! gets the legacy dialect, which the file was written for. A pipeline keeps that default when its file is replaced.
+//! An existing table keeps its dialect. A new table gets Spark's, unless the pipeline began before that was the default:
+//! then it gets the legacy dialect, which the file was written for. The stored file records the default or, if only commands
+//! run the pipeline, the checkpoint does. A pipeline keeps it when its file is replaced.
 
 use serde_json::{Value, json};
 use tidegate_change::spec::Dialect;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::PipelineRecord;
 
 use super::{StreamSpec, pattern};
 use crate::host::Host;
@@ -19,22 +21,28 @@ fn parse(json: &str) -> Result<Value> {
         .map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))
 }
 
-fn has_revision(definition: &str) -> Result<bool> {
-    Ok(parse(definition)?.get(REVISION).is_some())
+/// Whether the new tables of a pipeline get Spark's dialect.
+fn defaults_to_spark(record: Option<&PipelineRecord>, protocol: u32) -> Result<bool> {
+    Ok(match record {
+        Some(PipelineRecord {
+            definition: Some(file),
+            ..
+        }) => parse(file)?.get(REVISION).is_some(),
+        Some(record) if !record.checkpoint.is_empty() => {
+            parse(&record.checkpoint)?["defaults_to_spark"] == true
+        }
+        _ => Feature::SPARK_CONDITIONS.is_in(protocol),
+    })
 }
 
 impl StreamSpec {
-    /// The file as a cluster with this protocol stores it, in place of an `earlier` one.
+    /// The file as a cluster with this protocol stores it, given the `earlier` record of the pipeline.
     ///
     /// # Errors
     /// `CORRUPT` if the earlier file is not JSON.
-    pub fn definition(&self, earlier: Option<&str>, protocol: u32) -> Result<String> {
-        let is_revised = match earlier {
-            Some(earlier) => has_revision(earlier)?,
-            None => Feature::SPARK_CONDITIONS.is_in(protocol),
-        };
+    pub fn definition(&self, earlier: Option<&PipelineRecord>, protocol: u32) -> Result<String> {
         let mut file = parse(&self.json)?;
-        if is_revised {
+        if defaults_to_spark(earlier, protocol)? {
             file[REVISION] = json!(1);
         } else if let Some(fields) = file.as_object_mut() {
             fields.remove(REVISION);
@@ -49,8 +57,8 @@ impl StreamSpec {
     pub async fn with_stored_dialects(mut self, host: &Host) -> Result<Self> {
         let state = host.sink.state().await?;
         let record = state.pipelines.get(self.name());
-        let stored = record.and_then(|record| record.definition.as_deref());
-        if !has_revision(&self.definition(stored, state.protocol)?)? {
+        self.defaults_to_spark = defaults_to_spark(record.map(|record| &**record), state.protocol)?;
+        if !self.defaults_to_spark {
             self.default_dialect = Dialect::Legacy;
         }
 

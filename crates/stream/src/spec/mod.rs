@@ -76,6 +76,8 @@ pub struct StreamSpec {
     table_names: table_names::TableNames,
     /// The dialect of a new table whose settings name none.
     default_dialect: Dialect,
+    /// Whether the stored pipeline was consulted, and has Spark's dialect as that default.
+    pub(crate) defaults_to_spark: bool,
     /// The dialects of the existing tables that may have a `filter`.
     kept_dialects: BTreeMap<String, Dialect>,
 }
@@ -220,6 +222,7 @@ impl StreamSpec {
             kept_names: BTreeMap::new(),
             table_names: table_names::TableNames::default(),
             default_dialect: Dialect::default(),
+            defaults_to_spark: false,
             kept_dialects: BTreeMap::new(),
             defaults: document.defaults,
             rules: document

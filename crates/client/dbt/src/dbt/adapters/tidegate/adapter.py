@@ -200,6 +200,10 @@ class TidegateAdapter(SparkAdapter):
         query = stored.partition("\nAS ")[2]
         return definition.split()[-len(query.split()) - 1 :] == ["as", *query.split()]
 
+    @available
+    def stored_properties(self, table: TidegateRelation) -> dict[str, str]:
+        return dict(self._spec(table).get("properties", {}))
+
     def _spec(self, table: TidegateRelation) -> dict[str, Any]:
         session = self.connections.get_thread_connection().handle
         with self.connections.exception_handler("describe"):

@@ -36,7 +36,7 @@
 {% endmacro %}
 
 {# As in Delta for Spark, the `options` of a table are properties too. #}
-{% macro tidegate_properties_clause(relation) -%}
+{% macro tidegate_properties_clause(relation, stored={}) -%}
   {%- set properties = {} -%}
   {%- if not relation.is_view -%}
     {%- do properties.update(config.get('options') or {}) -%}
@@ -45,7 +45,7 @@
     {%- endif -%}
   {%- endif -%}
   {%- do properties.update(config.get('tblproperties') or {}) -%}
-  {%- for key, value in properties.items() -%}
+  {%- for key, value in properties.items() if stored.get(key) != (value | lower if value is boolean else value | string) -%}
     {{ 'tblproperties (' if loop.first }}{{ adapter.literal(key) }} =
     {{- adapter.literal(value | lower if value is boolean else value | string) }}{{ ')' if loop.last else ', ' }}
   {%- endfor -%}

@@ -45,7 +45,8 @@
 {# Gives an existing table the properties and constraints that the model has gained since the table was created. #}
 {% macro tidegate_apply_config_changes(relation) %}
   {% if config.get('incremental_apply_config_changes', true) | lower != 'false' %}
-    {% set properties = tidegate_properties_clause(relation) %}
+    {# Setting a property again would activate one that an earlier release stored without effect. #}
+    {% set properties = tidegate_properties_clause(relation, adapter.stored_properties(relation)) %}
     {% if properties %}{% do run_query('alter table ' ~ relation ~ ' set ' ~ properties) %}{% endif %}
     {% if config.get('contract').enforced %}
       {% do adapter.enforce_constraints(relation, tidegate_contract_constraints()) %}
