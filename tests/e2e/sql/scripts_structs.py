@@ -120,7 +120,7 @@ for kind, container in CONTAINERS.items():
     SCRIPTS |= nested_scripts(kind, container)
 SCRIPTS |= map_scripts("map", "map('k', {})") | map_scripts("map_key", "map({}, 1)")
 
-# Spark swaps the values of these fields, or stores them in new fields `col1` and `col2`. Tidegate refuses the statement.
+# Spark swaps the values of these fields, or stores them in new fields `col1` and `col2`. Tidegate refuses that.
 REFUSED = {
     *(f"insert_{form}_reordered" for form in ("renamed", "beside_cast", "listed_query", "listed", "values")),
     *(f"insert{form}_reordered_{kind}" for form in ("", "_listed", "_values") for kind in ("wider", "upper")),

@@ -95,6 +95,16 @@ fn a_stored_file_has_a_revision_if_its_pipeline_began_in_protocol_12() {
     assert!(revised.contains(r#""revision":1"#));
 
     let copied = PipelineSpec::from_yaml(&revised).unwrap();
-    assert_eq!(copied.definition(Some(&unrevised), 12).unwrap(), unrevised);
-    assert_eq!(spec.definition(Some(&revised), 12).unwrap(), revised);
+    let record = |file: &String| tidegate_cluster::metadata::PipelineRecord {
+        definition: Some(file.clone()),
+        ..Default::default()
+    };
+    assert_eq!(
+        copied.definition(Some(&record(&unrevised)), 12).unwrap(),
+        unrevised
+    );
+    assert_eq!(
+        spec.definition(Some(&record(&revised)), 12).unwrap(),
+        revised
+    );
 }
