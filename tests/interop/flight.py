@@ -51,7 +51,7 @@ def check_columns(client):
     expect("the columns", (result["version"], result["events"], result["offsets"]), (1, 3, {"shop/0": 3}))
     pieces = [whole.slice(0, 2), whole.slice(2)]
     again = put(client, "columns", pieces, batch_id="c-1", rows=3)
-    expect("the answer to a retry", again, result)
+    expect("the answer to a retry", again, result | {"repeated": True})
     table = get(client, read={"table": "columns", "order": True})
     expect("the rows", table.to_pydict(), {"id": [1, 2], "seq": [2, 1], "city": ["Mumbai", "Delhi"]})
     try:

@@ -121,7 +121,8 @@ def check_batches(nodes, turns, sources):
     expect("the counts", (result.version, result.events, result.inserted), (1, 3, 2))
     for node in nodes:
         again = node.batches.call("SubmitBatch", sources=sources, wait=True, **names).batch
-        expect("the answer to a retry", told(again.result), told(result))
+        expect("the answer to a retry", told(again.result), told(result) | {"repeated": True})
+        again.result.repeated = False
         by_name = node.batches.call("GetBatch", **names).batch
         expect("the batch by name", told(by_name), told(again))
         watched = node.batches.call("WatchBatch", **names)

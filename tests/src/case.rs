@@ -550,8 +550,8 @@ fn condition(asked: &Value) -> Result<String> {
     };
     let literals: Vec<String> = values.iter().map(literal).collect();
     Ok(format!(
-        "\"{}\" IN ({})",
-        column.replace('"', "\"\""),
+        "`{}` IN ({})",
+        column.replace('`', "``"),
         literals.join(", ")
     ))
 }

@@ -35,6 +35,10 @@ def released(cli):
 def assert_contains(expected, found, where):
     if isinstance(expected, dict):
         for name, value in expected.items():
+            # This release stored the default as if it had been chosen.
+            if (name, value) == ("on_unrepresentable", "null"):
+                assert name not in found, where
+                continue
             assert name in found, f"{where}: {name} is missing"
             assert_contains(value, found[name], f"{where}: {name}")
     elif isinstance(expected, list):

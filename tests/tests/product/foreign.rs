@@ -176,18 +176,14 @@ fn rows_that_others_change_or_delete_keep_the_sequence_of_what_was_there() -> Re
 
 /// Delta stores the empty text of a partition column as NULL, and a key is never NULL.
 #[test]
-fn an_empty_text_in_a_partitioned_key_is_a_key_to_others_too() -> Result<()> {
+fn an_empty_text_in_a_partitioned_key_is_refused() -> Result<()> {
     let keys = json!({"keys": ["note", "id"], "partition_by": ["note"]});
     let shared = Shared::new(&keys)?;
     let event = |id: i64, seq: i64, note: &str| json!({"id": id, "op": "U", "seq": seq, "note": note, "n": seq});
-    shared.apply(&[event(1, 10, ""), event(2, 10, ""), event(3, 10, "x")])?;
-    BlindWriter::new(&shared.path).replace(&[], true)?;
-    shared.apply(&[event(1, 9, ""), event(2, 11, ""), event(3, 9, "x")])?;
-    ensure!(
-        numbers(&shared.rows()?) == [(2, 11)],
-        "{:?}",
-        shared.rows()?
-    );
+    let refused = shared.apply(&[event(1, 10, ""), event(3, 10, "x")]).err();
+    let refused = format!("{:#}", refused.context("an empty key was stored")?);
+    ensure!(refused.contains("which a key cannot be"), "{refused}");
+    ensure!(shared.rows()?.is_empty());
     Ok(())
 }
 

@@ -377,8 +377,8 @@ async fn drop_table(context: &Context, arguments: &DropArguments) -> Result<()> 
         return tables.drop_table(table, arguments.keep_files).await;
     };
     let warning = match client.get_table_dependents(table).await {
-        // The drop reports a missing role itself.
-        Err(error) if error.code() == Code::PermissionDenied => None,
+        // A node without pipelines lacks the call, and the drop reports a missing role itself.
+        Err(error) if matches!(error.code(), Code::Unsupported | Code::PermissionDenied) => None,
         dependents => dependents?.warning,
     };
     confirm_drop(context, arguments, warning)?;

@@ -44,7 +44,7 @@ async fn plan(
     inventory: Inventory,
 ) -> Result<v1::DiscoverPipelineResponse> {
     let checkpoint = Box::pin(Session::starting_checkpoint(host, spec, empty_checkpoint())).await?;
-    let spec = Box::pin(StreamSpec::clone(spec).with_stored_dialects(host)).await?;
+    let spec = Box::pin(StreamSpec::clone(spec).with_stored_dialects(host.sink.tables())).await?;
     let mut spec = spec.keeping_names(checkpoint.created_tables());
     spec.note_sources(inventory.tables.keys());
     let planner = Planner {

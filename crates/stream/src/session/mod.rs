@@ -136,7 +136,7 @@ impl Session {
         options: RunOptions,
         empty: Checkpoint,
     ) -> Result<Self> {
-        let spec = Box::pin(spec.with_stored_dialects(&host)).await?;
+        let spec = Box::pin(spec.with_stored_dialects(host.sink.tables())).await?;
         let (node, definition) = (host.sink.node_id(), options.definition);
         let known = host.sink.local_state().pipelines.get(spec.name()).cloned();
         let events = Vec::from_iter(claim_event(host.now_ms(), known.as_deref(), node));

@@ -9,9 +9,10 @@ use tidegate_change::spec::Dialect;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::PipelineRecord;
+use tidegate_engine::Embedded;
+use tidegate_engine::reader::resolved_spec;
 
 use super::{StreamSpec, pattern};
-use crate::host::Host;
 
 /// The field of a stored file that makes Spark's dialect its default.
 pub const REVISION: &str = "revision";
@@ -54,8 +55,8 @@ impl StreamSpec {
     ///
     /// # Errors
     /// If the metadata or a table's spec cannot be read.
-    pub async fn with_stored_dialects(mut self, host: &Host) -> Result<Self> {
-        let state = host.sink.state().await?;
+    pub async fn with_stored_dialects(mut self, tables: &Embedded) -> Result<Self> {
+        let state = tables.cluster().state().await?;
         let record = state.pipelines.get(self.name());
         self.defaults_to_spark = defaults_to_spark(record.map(|record| &**record), state.protocol)?;
         if !self.defaults_to_spark {
@@ -69,7 +70,8 @@ impl StreamSpec {
             if !names.iter().any(|name| name.is_match(&table.name)) {
                 continue;
             }
-            match host.sink.resolved(&table.name).await {
+            let snapshot = tables.cluster().known_snapshot(&table.name).await;
+            match snapshot.and_then(|snapshot| resolved_spec(&table.name, &snapshot)) {
                 Ok(stored) => {
                     self.kept_dialects
                         .insert(table.name.clone(), stored.spec.dialect());

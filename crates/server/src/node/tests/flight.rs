@@ -251,11 +251,12 @@ async fn raw_records_of_rows_keep_their_offsets_and_a_bad_one_is_named() {
     let pretty = "{\n  \"id\": 1,\n  \"seq\": 2,\n  \"name\": \"c\"\n}";
     let other = "{\"id\":2,\"seq\":1,\"name\":\"b\"}";
     let both = vec![records(pretty, 7), records(other, 3)];
-    let result = bench.put(json!({}), both.clone()).await.unwrap();
+    let mut result = bench.put(json!({}), both.clone()).await.unwrap();
     assert_eq!(result["offsets"], json!({"shop/0": 8}));
     assert_eq!(bench.names().await, after_both());
     // However the same records are cut into messages, they are the same batch.
     let whole = concat_batches(&both[0].schema(), &both).unwrap();
+    result["repeated"] = true.into();
     assert_eq!(bench.put(json!({}), vec![whole]).await.unwrap(), result);
     let refused = bench
         .put(json!({}), vec![records("no JSON", 9)])
@@ -277,13 +278,14 @@ async fn columns_are_one_batch_however_they_are_cut() {
         ("seq", longs([1, 1, 2])),
         ("name", strings(["a", "b", "c"])),
     ]);
-    let result = bench.put(json!({}), vec![rows.clone()]).await.unwrap();
+    let mut result = bench.put(json!({}), vec![rows.clone()]).await.unwrap();
     assert_eq!(
         (&result["version"], &result["events"]),
         (&json!(1), &json!(3))
     );
     assert_eq!(bench.names().await, after_both());
     let cut = vec![rows.slice(0, 1), rows.slice(1, 2)];
+    result["repeated"] = true.into();
     assert_eq!(bench.put(json!({"rows": 3}), cut).await.unwrap(), result);
     let named = bench
         .put(json!({"batch_id": "n"}), vec![rows.clone()])

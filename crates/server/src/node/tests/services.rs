@@ -100,13 +100,23 @@ async fn one_batch_by_two_clients_is_one_version_and_other_content_is_refused() 
     let (second, third) = tokio::join!(second, third);
     let (second, third) = (second.unwrap(), third.unwrap());
     // A submission that arrives after the commit gets a job of its own.
-    assert_eq!(second.result, third.result);
+    let repeated = |result: Option<v1::BatchResult>| v1::BatchResult {
+        repeated: true,
+        ..result.unwrap()
+    };
+    assert_eq!(repeated(second.result.clone()), repeated(third.result));
     assert_eq!(second.result.as_ref().unwrap().version, 1);
     // When it is in the table.
-    assert_eq!(bench.submit(same).await.unwrap().result, second.result);
+    assert_eq!(
+        bench.submit(same).await.unwrap().result,
+        Some(repeated(second.result.clone()))
+    );
     let refused = bench.submit(other).await.unwrap_err();
     assert_eq!(error_of(&refused).code(), Code::BatchContentMismatch);
-    assert_eq!(bench.get("b").await.unwrap().result, second.result);
+    assert_eq!(
+        repeated(bench.get("b").await.unwrap().result),
+        repeated(second.result)
+    );
     assert_eq!(
         7,
         bench.workers.gate.available_permits(),
