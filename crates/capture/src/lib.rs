@@ -24,7 +24,7 @@ pub use rows::changes::Changes;
 pub use rows::chunks::{Chunk, Chunks, CopyPlan, FIRST_ROWS, Rank, chunk_rows};
 pub use rows::events::{BlockColumn, EventFile, Stamp};
 pub use rows::layout::{Layout, source_name};
-pub use rows::ranges::{Ranges, Scope, ValueRange};
+pub use rows::ranges::{Ranges, RepairLimits, Scope, ValueRange};
 pub use rows::references::{KeyValue, ParentChanges, Reference, RowsWith, Tuple};
 pub use rows::source_types::{
     FilterTypes, ORIGINALS, SourceType, SourceTypes, TypeFamily, fill_cast,

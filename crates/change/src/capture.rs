@@ -31,7 +31,7 @@ pub fn row_id_key(keys: &[String]) -> Option<&str> {
         .rfind(|key| key.trim_end_matches('_') == ROW_ID)
 }
 
-/// A letter from [`letter`].
+/// A letter from [`letter`]. It is in upper case if the table is stopped, and parks the event among its rejects.
 pub const OPERATION: &str = "__tidegate_op";
 /// The members of the sequence, each with its column.
 pub const SEQUENCE: [(&str, &str); 3] = [

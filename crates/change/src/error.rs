@@ -111,6 +111,8 @@ codes! {
     Expired = "EXPIRED", Invalid;
     /// The event is older than purged tombstones (R-G4). It is quarantined regardless of `on_invalid`.
     LateBeyondRetention = "LATE_BEYOND_RETENTION", Invalid;
+    /// The reason of a reject that holds a change of a stopped mirror table. The mirror applies it when the table continues.
+    Parked = "PARKED", Invalid;
     /// A value does not fit its column (R-K8). Check the column's `type`, `format`, `encoding` and `scale`.
     InvalidValue = "INVALID_VALUE", Invalid;
     /// The record is malformed. Check `source.format` and `--format`. An unreadable file always fails the batch.

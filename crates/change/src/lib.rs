@@ -30,6 +30,7 @@ pub mod json_schema;
 pub mod key;
 pub mod leaf_types;
 pub mod mutants;
+pub mod numbers;
 pub mod outcome;
 pub mod pipeline;
 pub mod position;

@@ -38,6 +38,24 @@ impl Lag {
     };
 }
 
+/// Why a mirrored table is stopped until a command continues it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HaltCause {
+    /// The source was truncated or replaced, and the table has `on_truncate: fail`.
+    Truncate,
+    /// A new copy would remove rows that only this append table has.
+    KeptRows,
+    /// The log lacks changes, and the table's settings rule out a comparison.
+    MissedChanges,
+    /// Rows of the source share a value of `keys`.
+    DuplicateKeys,
+    /// A repair would remove too many rows, or did not help.
+    Repair,
+    /// A table that a copy cannot rebuild kept failing, and had to release the log.
+    LastingFailure,
+}
+
 /// No table has it in its name.
 const SEPARATOR: char = '@';
 

@@ -121,6 +121,18 @@ impl Feature {
         protocol: 12,
     };
 
+    /// An older worker would refuse a parked change, and an older coordinator would let it expire.
+    pub const PARKED_CHANGES: Self = Self {
+        name: "parked changes of stopped tables",
+        protocol: 12,
+    };
+
+    /// An older node would neither convert a mirror's numbers to decimals, nor read an infinite date as a bound.
+    pub const EXACT_VALUES: Self = Self {
+        name: "exact values of mirrors",
+        protocol: 12,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, Schema, TimeUnit};
 use serde_json::json;
 use tidegate_change::by_name::field_positions;
 use tidegate_change::spec::{FeedMode, ResolvedSpec, Retention};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, numbers, types};
 
 use crate::actions::{
     Action, CLUSTERING_DOMAIN, DomainMetadata, Format, Metadata, Protocol, SPEC_DOMAIN,
@@ -20,8 +20,8 @@ use crate::actions::{
 use crate::log::TableSnapshot;
 use crate::schema::{
     Assigned, Column, Mapping, TableSchema, assign, assign_field_ids, check_promotions,
-    convert_to_doubles, follow_changes, forbidden_column, needs_mapping, remove_field_ids,
-    uses_type, was_widened,
+    convert_column, follow_changes, forbidden_column, needs_mapping, remove_field_ids, uses_type,
+    was_widened,
 };
 
 pub use statistics::statistics_columns;
@@ -159,10 +159,15 @@ impl TableDefinition {
         let declared = spec.spec.declared_names();
         let positions = field_positions(arrow.fields());
         for column in &mut previous {
-            if !declared.contains(column.name.as_str())
-                && let Some(&position) = positions.get(column.name.as_str())
-            {
-                convert_to_doubles(column, arrow.field(position).data_type());
+            let Some(&position) = positions.get(column.name.as_str()) else {
+                continue;
+            };
+            let stored = column.data_type.arrow(false);
+            let wanted = arrow.field(position).data_type();
+            if spec.spec.converts_number(&column.name, &stored, wanted) {
+                convert_column(column, wanted, numbers::is_conversion);
+            } else if !declared.contains(column.name.as_str()) {
+                convert_column(column, wanted, types::is_long_to_double);
             }
         }
         let mut assigned = assign_all(spec, (&previous, &arrow), table_id, mapping, from)

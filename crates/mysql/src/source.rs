@@ -45,6 +45,10 @@ impl SourceTable for Table {
         self.shape.has_ordered_key()
     }
 
+    fn is_partitioned(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
     fn condition(&self, rows: &RowsWith) -> Option<String> {
         let alternatives = conditions(&self.shape, rows)?;
         Some(match alternatives.is_empty() {

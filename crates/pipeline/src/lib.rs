@@ -26,7 +26,7 @@ pub use commands::clean::clean;
 pub use commands::discover::{discover, discover_with_plan, sample_with_plan};
 pub use commands::manage::{create, create_caught_up, names, remove, stored_names};
 pub use commands::notify::send_test_alert;
-pub use commands::run::{run, run_once};
+pub use commands::run::{run, run_once, run_unverified};
 pub use commands::seek::seek;
 pub use commands::verification::record_equal;
 pub use commands::warnings::{acknowledge, add_table_warnings};

@@ -20,7 +20,7 @@ mod wire;
 pub use catalog::cache::Descriptions;
 pub use catalog::ddl::{Former, Verdict, compare};
 pub use catalog::generated::GeneratedColumn;
-pub use catalog::partitions::NewPartitions;
+pub use catalog::partitions::{NewPartitions, UnloggedUpdates};
 pub use catalog::preflight::{Preflight, table_problems, table_warnings};
 pub use catalog::setup::Coverage;
 pub use catalog::shape::{Identity, Shape};

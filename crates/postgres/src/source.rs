@@ -45,12 +45,20 @@ impl SourceTable for Table {
         self.has_indexed_key()
     }
 
+    fn is_partitioned(&self) -> bool {
+        self.shape.is_partitioned
+    }
+
     fn is_published(&self) -> bool {
         Self::is_published(self)
     }
 
     fn activity(&self) -> Option<u64> {
-        (self.shape.identity == Identity::None).then_some(self.modifications)
+        if self.shape.identity == Identity::None {
+            Some(self.modifications)
+        } else {
+            self.unstreamed_modifications()
+        }
     }
 }
 

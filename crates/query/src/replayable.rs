@@ -37,7 +37,11 @@ pub fn select(rejects: &RecordBatch, replayable: bool) -> Result<RecordBatch> {
     let pairs = text(rejects, "reason")?.iter().zip(text(rejects, "event")?);
     let keep: BooleanArray = pairs
         .map(|(reason, event)| {
-            reason != Some(Code::LateBeyondRetention.as_str()) && event.is_some_and(is_exact)
+            // A mirror sends only valid text, so a replacement character in a parked event is part of its value.
+            let is_parked = reason == Some(Code::Parked.as_str());
+            reason != Some(Code::LateBeyondRetention.as_str())
+                && event
+                    .is_some_and(|event| (is_parked && event.starts_with('{')) || is_exact(event))
         })
         .map(|found| Some(found == replayable))
         .collect();

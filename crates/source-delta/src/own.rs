@@ -6,7 +6,7 @@ use arrow::array::{RecordBatch, new_null_array};
 use arrow::datatypes::{Field, Schema};
 use futures::TryStreamExt;
 use tidegate_change::spec::{ColumnChange, ResolvedSpec};
-use tidegate_change::{Code, Error, Result, TableVersion, types};
+use tidegate_change::{Code, Error, Result, TableVersion, numbers, types};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::feed::{self, VersionRange};
 use tidegate_delta::{DeltaLog, TableSnapshot};
@@ -163,6 +163,13 @@ impl Own {
                     {
                         if is_widened(from.data_type(), to.data_type()) {
                             changes.widened.push(now.clone());
+                        } else if types::has_leaf_change(
+                            from.data_type(),
+                            to.data_type(),
+                            numbers::is_conversion,
+                        ) && !types::is_narrowed(from.data_type(), to.data_type())
+                        {
+                            changes.diverged.push(now.clone());
                         }
                         changes.has_conversion |= types::has_leaf_change(
                             from.data_type(),

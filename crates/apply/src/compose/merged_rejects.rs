@@ -56,6 +56,7 @@ pub(crate) async fn merge(
                 rows: rows.num_rows() as u64,
                 decoded_bytes: Some(group.iter().map(bytes_of).sum()),
                 batch: None,
+                has_parked: group.iter().any(|file| file.has_parked),
                 ..last.clone()
             }];
         }

@@ -218,16 +218,16 @@ impl Composer {
         let (table, merged) = (&self.table.view, &mut self.merged);
         let counters = &mut merged.output.counters;
         counters.quarantined = merged.rejects.rows();
-        reject_limit::check(
-            &table.resolved.spec,
-            counters.quarantined,
-            self.plan.settled.counts.events,
-        )?;
         let mut written = Vec::new();
         let version = table.snapshot.version.next().0;
         for group in merged.rejects.take_groups() {
             let path = names::rejects_file(table.attempt, table.next_file());
             let batch = reject::sorted_rejects(&group.load()?)?;
+            let has_parked = reject::has_parked(&batch)?;
+            if !has_parked {
+                let events = self.plan.settled.counts.events;
+                reject_limit::check(&table.resolved.spec, counters.quarantined, events)?;
+            }
             counters.bytes_written += state_files::write_file(&table.root, &path, &batch).await?;
             counters.files_written += 1;
             merged.output.written.push(path.clone());
@@ -237,6 +237,7 @@ impl Composer {
                 version,
                 arrived_ms: table.now_ms,
                 decoded_bytes: Some(batch.get_array_memory_size() as u64),
+                has_parked,
                 ..RejectsFile::default()
             });
         }
@@ -244,6 +245,7 @@ impl Composer {
         let mut change = RejectsChange {
             added: written,
             begin_ms: retention_ms.map(|ms| table.now_ms.saturating_sub(ms)),
+            unreplayed: tidegate_query::replayable::next_version(&table.snapshot).cast_unsigned(),
             ..RejectsChange::default()
         };
         let paths = Box::pin(merged_rejects::merge(table, &mut change, counters)).await?;

@@ -89,6 +89,17 @@ pub(crate) fn sorted_rejects(batches: &[RecordBatch]) -> Result<RecordBatch> {
     take_record_batch(&all, &order).map_err(failed)
 }
 
+/// Whether some of these rejects are changes of a stopped mirror table, rather than invalid events.
+///
+/// # Errors
+/// `INTERNAL` when the batch has other columns.
+pub(crate) fn has_parked(rejects: &RecordBatch) -> Result<bool> {
+    let reasons = tidegate_query::replayable::text(rejects, "reason")?;
+    Ok(reasons
+        .iter()
+        .any(|reason| reason == Some(Code::Parked.as_str())))
+}
+
 /// A reject of an event that was decoded but breaks a rule of the table.
 #[must_use]
 pub(crate) fn rule_reject(code: Code, file: &Arc<str>, place: Place, raw: String) -> InvalidEvent {

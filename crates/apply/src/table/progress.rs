@@ -126,6 +126,9 @@ pub struct RejectsFile {
     /// How many rounds of merging it has passed. A merged file has the version and clock of its last batch.
     #[serde(default)]
     pub level: u8,
+    /// Whether it has changes of a stopped mirror table, which do not expire until they are replayed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_parked: bool,
 }
 
 /// What a commit does to the list of reject files. Vacuum deletes those that leave it.
@@ -136,11 +139,14 @@ pub(crate) struct RejectsChange {
     pub removed: BTreeSet<String>,
     /// Files that arrived earlier expire.
     pub begin_ms: Option<i64>,
+    /// The first version whose rejects have not been replayed.
+    pub unreplayed: u64,
 }
 
 impl RejectsChange {
     pub(crate) fn expires(&self, file: &RejectsFile) -> bool {
-        self.begin_ms.is_some_and(|begin| file.arrived_ms < begin)
+        let is_awaited = file.has_parked && file.version >= self.unreplayed;
+        !is_awaited && self.begin_ms.is_some_and(|begin| file.arrived_ms < begin)
     }
 }
 

@@ -31,7 +31,7 @@ use super::repairs::REPAIRED;
 use super::source::{ChangeLog, Database, SourceTable, Span, Tracking};
 use super::state::{Mirror, Phase};
 use super::target::{Delivery, News, Status, Tables, Target};
-use crate::{Changes, Chunk, FIRST_ROWS, Lsn, ParentChanges, Scope, Staged};
+use crate::{Changes, Chunk, FIRST_ROWS, Lsn, ParentChanges, Staged};
 
 /// A table's changes from the spool, and the lookups in the database that are needed to complete them.
 type Translated<D> = (Changes, Option<<D as ChangeLog>::Lookups>);
@@ -143,6 +143,10 @@ impl<D: Database> Driver<'_, D> {
 
         // The chunks of copies and comparisons are added.
         for (table, chunk) in chunks {
+            if self.target.is_halted(&table) {
+                self.interrupt_read(&table);
+                continue;
+            }
             match (self.mirrors().get(&table).map(Mirror::phase), chunk) {
                 (Some(Phase::Copying | Phase::Replacing | Phase::Comparing), Ok(mut chunk)) => {
                     self.check_range(&table, &mut chunk).await?;
@@ -277,7 +281,7 @@ impl<D: Database> Driver<'_, D> {
                 D::HAS_LOG
                     && mirror.next >= span.start
                     && !mirror.is_held()
-                    && self.target.is_due(table)
+                    && self.target.takes_log(table)
             })
             .map(|(table, mirror)| (table.clone(), (mirror.clone(), self.sources.get(table))))
             .unzip();
@@ -395,7 +399,9 @@ impl<D: Database> Driver<'_, D> {
         // The table's positions and the cursor of its copy advance.
         mirror.complete = mirror.complete.max(share.complete.unwrap_or_default());
         let (mut news, mut compared) = (None, None);
+        let mut copied_rows = 0;
         if let Some(chunk) = share.chunk {
+            copied_rows = mirror.copy.as_ref().map_or(0, |copy| copy.rows) + chunk.rows as u64;
             if !D::HAS_LOG && chunk.is_last {
                 if Self::is_unread(mirror) {
                     news = Some(progress(chunk.rows as u64, None, 0));
@@ -444,16 +450,13 @@ impl<D: Database> Driver<'_, D> {
         // removed.
         if has_copied {
             self.cascades.note_copied(table, complete);
+            self.store_text_comparisons(table).await;
+            self.target.note_copy(table, copied_rows);
+            self.capture_mut().unguard(table);
             self.target
-                .withdraw(
-                    table,
-                    &[
-                        WarningCode::SourceTableMissing,
-                        WarningCode::ChangesNotMirrored,
-                    ],
-                )
+                .withdraw(table, &[WarningCode::SourceTableMissing])
                 .await?;
-        } else if D::HAS_LOG && compared.is_some_and(|repair| repair.scope == Scope::Whole) {
+        } else if D::HAS_LOG && compared.is_some_and(|repair| repair.is_complete()) {
             // A comparison does not reveal the foreign keys that the account cannot see, so the warning about them
             // remains.
             let lasting = self

@@ -2,15 +2,15 @@
 //!
 //! The log has the parent's old values. The child's rows with those values, stored or in this batch, are read from the
 //! database again by their key, and their own children likewise. Where the rows cannot be found that way, the whole
-//! table is compared.
+//! table is compared. If its settings rule that out too, it is halted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use arrow::array::RecordBatch;
 use futures::TryStreamExt;
-use tidegate_change::Result;
+use tidegate_change::{Result, WarningCode};
 
-use super::batch::TableShare;
+use super::batch::{TableShare, not_visible};
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Span, Tracking};
 use super::state::Mirror;
@@ -37,6 +37,18 @@ pub(super) struct Cascades {
     blind_until: BTreeMap<String, Lsn>,
     /// The tables and codes that this run has warned of.
     warned: BTreeSet<(String, String)>,
+}
+
+/// What became of the rows that a probe looks for.
+enum ProbeOutcome {
+    /// The table's part of the batch corrects them.
+    Followed,
+    /// The table need not change. The source's rows were not read, so the tables that refer to those are in doubt.
+    Unaffected,
+    /// They cannot be found by their keys, so the whole table is in doubt.
+    Doubted,
+    /// The table has such rows, and its settings rule out correcting them.
+    Missed,
 }
 
 /// The work for one batch.
@@ -142,6 +154,7 @@ impl<D: Database> Driver<'_, D> {
             return Ok(());
         }
         let is_visible = self.database.is_visible().await?;
+        let mut unread = BTreeSet::new();
         while let Some(probe) = round.probes.pop_front() {
             let table = probe.table.clone();
             let Some(share) = shares
@@ -150,17 +163,23 @@ impl<D: Database> Driver<'_, D> {
             else {
                 continue;
             };
-            let is_read = match is_visible {
-                true => Box::pin(self.read_again(span, probe, share, &mut round)).await,
-                false => Ok(false),
-            };
-            match is_read {
-                Ok(true) => continue,
-                Ok(false) => {}
+            match Box::pin(self.follow_probe(span, probe, share, &mut round, is_visible)).await {
+                Ok(ProbeOutcome::Followed) => continue,
+                Ok(ProbeOutcome::Doubted) => {}
+                Ok(ProbeOutcome::Unaffected) => {
+                    unread.insert(table);
+                    continue;
+                }
+                Ok(ProbeOutcome::Missed) => {
+                    shares.remove(&table);
+                    let changes = "a foreign key deleted or changed rows of the source";
+                    self.halt_for_missed(&table, changes, "MySQL 9.6 logs such changes");
+                }
                 Err(error) => self.drop_share(&table, shares, error).await?,
             }
             round.doubted.insert(table);
         }
+        round.doubted.append(&mut unread);
         if round.reads > 0 {
             // The rows of a repeated probe are ahead of the log too.
             let until = self.database.mark().await?;
@@ -247,6 +266,59 @@ impl<D: Database> Driver<'_, D> {
         });
         all.filter(|(_, reference)| reference.parent == source)
             .collect()
+    }
+
+    /// Corrects the rows of a probe, or else decides whether a comparison can.
+    async fn follow_probe(
+        &mut self,
+        span: Span,
+        probe: Probe,
+        share: &mut TableShare,
+        round: &mut Round,
+        is_visible: bool,
+    ) -> Result<ProbeOutcome> {
+        let table = probe.table.clone();
+        // A comparison cannot make up for such a table's changes, unless the user does without them.
+        let needs_answer = !self.target.profile(&table).await?.can_compare
+            && !self.mirrors().get(&table).is_none_or(Mirror::is_copying);
+        if needs_answer && !is_visible {
+            return Err(not_visible());
+        }
+        let asked = needs_answer.then(|| probe.clone());
+        if is_visible && Box::pin(self.read_again(span, probe, share, round)).await? {
+            return Ok(ProbeOutcome::Followed);
+        }
+        let Some(probe) = asked else {
+            return Ok(ProbeOutcome::Doubted);
+        };
+
+        let code = WarningCode::CascadeNotLogged;
+        if self.target.accepts_missed_changes(&table, code).await?
+            || !self.may_have_rows(&probe, share).await?
+        {
+            return Ok(ProbeOutcome::Unaffected);
+        }
+        Ok(ProbeOutcome::Missed)
+    }
+
+    /// Whether a table or its part of the batch may have a row that refers to a probe's values.
+    async fn may_have_rows(&self, probe: &Probe, share: &TableShare) -> Result<bool> {
+        let columns = &probe.reference.columns;
+        let matcher = Matcher::new(columns, &probe.values);
+        for rows in share.changes.iter().flat_map(crate::Staged::batches) {
+            if !matcher.rows_of(&rows?)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        let Some(mut stored) = self.target.stored_rows(&probe.table, columns, None).await? else {
+            return Ok(true);
+        };
+        while let Some(rows) = stored.try_next().await? {
+            if !matcher.rows_of(&rows)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Reads the rows of a probe from the database. Returns false if they cannot be found.
@@ -453,7 +525,14 @@ impl<D: Database> Driver<'_, D> {
             );
             return Ok(());
         }
-        // A new copy after every change would be no better.
+        if self
+            .target
+            .accepts_missed_changes(table, WarningCode::CascadeNotLogged)
+            .await?
+        {
+            return Ok(());
+        }
+        // Nothing shows that a row has changed, so the table continues.
         let warnings = self.sources.get(table).map(|source| source.warnings(false));
         for warning in warnings.into_iter().flatten() {
             if self

@@ -7,8 +7,8 @@ use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::driver::Driver;
 use super::members::MirrorName;
-use super::source::{Database, Followed, SourceTable, Tracking, Verdict};
-use super::target::{Alteration, Status, Tables};
+use super::source::{Database, Followed, SourceLoss, SourceTable, Tracking, Verdict};
+use super::target::{Alteration, Status, Tables, Target};
 use crate::Scope;
 
 impl<D: Database> Driver<'_, D> {
@@ -23,6 +23,7 @@ impl<D: Database> Driver<'_, D> {
             if !D::feeds(self.target, &table) {
                 self.forget(&table);
                 self.capture_mut().uncopied.remove(&table);
+                self.capture_mut().guards.remove(&table);
                 continue;
             }
             let was_idle = !self.mirrors().contains_key(&table);
@@ -170,11 +171,15 @@ impl<D: Database> Driver<'_, D> {
         let Some(mut mirror) = self.mirrors().get(table).cloned() else {
             return Ok(());
         };
+        if D::catalog_loss(&mirror.source, source) == Some(SourceLoss::Partitions) {
+            self.target.note_kept_rows(table, true);
+        }
         let Followed {
             verdict,
             unlogged,
             suspicion,
             has_lost_cascades,
+            may_be_written,
         } = self.database.follow(&mut mirror, source).await?;
         let reason = match &verdict {
             _ if mirror.selection != self.target.selection(table) => {
@@ -188,6 +193,14 @@ impl<D: Database> Driver<'_, D> {
             }
             Verdict::Alter { .. } if self.target.has_transform(table) => {
                 Some("the columns that its transform reads changed")
+            }
+            // The column's values may be among those that the halt protects.
+            Verdict::Alter { renames, .. }
+                if self.target.is_halted(table)
+                    && self.drops_column(table, source, renames)
+                    && !self.target.profile(table).await?.keeps_history =>
+            {
+                Some("a column was dropped")
             }
             Verdict::Alter { .. } => None,
         };
@@ -218,6 +231,9 @@ impl<D: Database> Driver<'_, D> {
             let until = self.database.mark().await?;
             self.doubt(table, Scope::Whole, until, reason);
         }
+        if may_be_written {
+            self.check_for_writes(table).await?;
+        }
         if has_lost_cascades {
             self.doubt_descendants(table).await?;
         }
@@ -240,6 +256,33 @@ impl<D: Database> Driver<'_, D> {
         }
         self.store_text_comparisons(table).await;
         self.watch_activity(table, source).await
+    }
+
+    /// Has a table checked that a statement may have changed through a trigger or view. A verification does that within
+    /// its budget, however many such statements there are.
+    async fn check_for_writes(&mut self, table: &str) -> Result<()> {
+        let profile = self.target.profile(table).await?;
+        let is_requested =
+            (profile.is_faithful || !profile.can_compare) && self.target.request_pass(table);
+        if !is_requested && profile.can_compare {
+            let until = self.database.mark().await?;
+            let reason = "a write in its database was logged as a statement";
+            self.doubt(table, Scope::Whole, until, reason);
+        }
+        Ok(())
+    }
+
+    /// Whether a source has lost a column of its table, other than by a rename.
+    fn drops_column(&self, table: &str, source: &D::Table, renames: &[(String, String)]) -> bool {
+        let live = source.layout().fields;
+        let known = self
+            .mirrors()
+            .get(table)
+            .map(|mirror| mirror.source.layout().fields);
+        known.unwrap_or_default().iter().any(|column| {
+            live.iter().all(|field| field.name() != column.name())
+                && renames.iter().all(|(former, _)| former != column.name())
+        })
     }
 
     /// Why a table needs a comparison, if its filter may select other rows than it did.

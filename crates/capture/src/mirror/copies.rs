@@ -271,6 +271,9 @@ impl<D: Database> Driver<'_, D> {
     /// Starts a table's copy, or resumes it.
     async fn start_copy(&mut self, table: &str, source: D::Table) -> Result<()> {
         let is_new = self.copies.waiting.contains_key(table);
+        if is_new && !self.admit_copy(table, &source) {
+            return Ok(());
+        }
         let (mirror, is_joint) = match is_new {
             true => {
                 let layout = source.layout();

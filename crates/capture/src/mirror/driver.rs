@@ -22,7 +22,8 @@
 //!
 //! Invariant: a log position is confirmed only after the checkpoint is saved, and only if no table needs an earlier
 //! one. Each table commits its position with its rows, so a checkpoint that lags behind after a crash is corrected from
-//! the tables. A table that keeps failing is eventually copied again, so that it does not retain the log forever.
+//! the tables. A table that keeps failing eventually parks its changes in the lake, or waits for a new copy, so that it
+//! does not retain the log forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -226,6 +227,7 @@ impl<'a, D: Database> Driver<'a, D> {
 
         for name in &removed {
             D::capture_mut(target).remove(name);
+            D::capture_mut(target).unguard(name);
         }
 
         // The checkpoint advances to the furthest position that any table has committed.
@@ -269,6 +271,9 @@ impl<'a, D: Database> Driver<'a, D> {
     /// Reads the catalog if necessary, and commits a span of the log together with the finished reads.
     pub(super) async fn commit_batch(&mut self, span: Span, began: Duration) -> Result<LaneBatch> {
         let is_ending = D::HAS_LOG && self.target.options().once;
+        if span.has_ddl {
+            self.watch_losses();
+        }
         self.yield_locks().await?;
         let has_altered = self.finish_alters().await?;
         let mut chunks = self.take_chunks(span).await?;
@@ -390,7 +395,14 @@ impl<'a, D: Database> Driver<'a, D> {
         let mut behind = behind.map(|(table, _)| table).chain(self.unstarted());
         self.polls.is_empty()
             && self.capture().position >= Some(self.goal)
-            && behind.all(|table| !self.target.is_due(table))
+            && behind.all(|table| !self.may_advance(table))
+    }
+
+    /// Whether a table may do its next work now. One that parks its changes has no other work than the log.
+    fn may_advance(&self, table: &str) -> bool {
+        let is_behind = |mirror: &Mirror<D::Tracking>| mirror.next < self.goal;
+        self.target.is_due(table)
+            || (self.target.takes_log(table) && self.mirrors().get(table).is_some_and(is_behind))
     }
 
     /// Moves the stream to the earliest position that a table can use now.
@@ -403,13 +415,15 @@ impl<'a, D: Database> Driver<'a, D> {
         // Moving back makes all tables wait, so a failing table's backoff grows with the amount of log to read again.
         let may_wait = |table: &String, mirror: &Mirror<D::Tracking>| {
             let spacing = D::distance(mirror.next, current) / D::DISTANCES.retry_per_second;
-            let is_failing = self.target.has_failed(table) && !self.target.options().once;
+            let is_failing = self.target.has_failed(table)
+                && !self.target.is_halted(table)
+                && !self.target.options().once;
             mirror.is_held()
                 || mirror.awaits_snapshot()
                 || (is_failing && now < self.started_at + Duration::from_secs(spacing))
         };
         let mirrors = self.mirrors().iter().filter(|(table, mirror)| {
-            self.target.is_due(table) && (mirror.next >= current || !may_wait(table, mirror))
+            self.target.takes_log(table) && (mirror.next >= current || !may_wait(table, mirror))
         });
         let read = self.capture().position;
         let wanted = mirrors.map(|(_, mirror)| mirror.next).chain(read).min();
@@ -428,8 +442,8 @@ impl<'a, D: Database> Driver<'a, D> {
         Ok(())
     }
 
-    /// Schedules a new copy of each stuck table that retains too much of the log, so that the database can discard that
-    /// log.
+    /// Lets the database discard the log that a stuck table retains beyond the limit. The table parks its changes if it
+    /// can, and otherwise waits for a new copy.
     fn release_positions(&mut self) {
         let read = self.database.position();
         // A paced mirror has larger batches, so its limit is higher, and a failing table gets as many retries.
@@ -444,9 +458,19 @@ impl<'a, D: Database> Driver<'a, D> {
             D::distance(mirror.next, read) > held_max && self.is_stuck(table, mirror)
         });
         for table in Vec::from_iter(held.map(|(name, _)| name.clone())) {
+            if self.target.park(&table) {
+                continue;
+            }
             let distance = D::DISTANCES.held_text;
-            let reason = format!("it kept failing while the database wrote {distance}");
-            self.recopy(&table, &reason);
+            if self.target.is_halted(&table) {
+                self.forget(&table);
+                let message =
+                    format!("it no longer retains the log, because the database wrote {distance}");
+                self.target.report(News::Event(&table, &message));
+            } else {
+                let reason = format!("it kept failing while the database wrote {distance}");
+                self.recopy(&table, &reason);
+            }
         }
     }
 
@@ -475,6 +499,7 @@ impl<'a, D: Database> Driver<'a, D> {
         self.polls.cancel(table);
         self.alters.remove(table);
         self.cascades.forget(table);
+        self.keep_guard(table);
 
         let capture = self.capture_mut();
         if capture.remove(table) {
@@ -486,7 +511,11 @@ impl<'a, D: Database> Driver<'a, D> {
     /// Schedules a new copy of a table, and reports the reason to the user.
     pub(super) fn recopy(&mut self, table: &str, reason: &str) {
         self.forget(table);
-        let message = format!("copying it again, because {reason}");
+        let message = if self.target.is_halted(table) {
+            format!("it needs a new copy when it continues, because {reason}")
+        } else {
+            format!("copying it again, because {reason}")
+        };
         self.target.report(News::Event(table, &message));
     }
 

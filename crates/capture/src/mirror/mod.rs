@@ -9,6 +9,7 @@
 //! - `idle` sets aside the tables that have no work, so that a batch costs only as much as the tables that it changes.
 //! - `members` gives each source of a merged table a mirror of its own.
 //! - `copies` starts copies, `settling` delays them during a migration, and `reads` runs them in the background.
+//! - `guards` stops a table before an automatic copy removes rows that its settings protect.
 //! - Where the log lacks a change, rows are read again: `cascades` reads the children of changed parents within the
 //!   batch, and `repairs` compares ranges or whole tables in the background.
 //!
@@ -21,6 +22,7 @@ mod cascades;
 mod catalog;
 mod copies;
 mod driver;
+mod guards;
 mod idle;
 mod lag;
 mod members;
@@ -46,7 +48,7 @@ pub use privacy::revealing_row_ids;
 pub use run::run;
 pub use source::{
     Catalog, ChangeLog, Connector, Copier, Database, Distances, Followed, OnCommit, Poll, Poller,
-    SourceTable, Span, TableCopy, Tracking, Verdict,
+    SourceLoss, SourceTable, Span, TableCopy, Tracking, Verdict,
 };
 pub use state::{Capture, CapturePart, Mirror, Phase};
 pub use target::{

@@ -113,6 +113,7 @@ impl<T: Tracking> Mirror<T> {
             scope: Scope::Whole,
             until: UNREAD,
             since,
+            limits: None,
         });
     }
 

@@ -233,7 +233,11 @@ impl<D: Database> Driver<'_, D> {
             .superseded
             .retain(|table, _| mirrors.contains_key(table));
         let mut chunks = BTreeMap::new();
-        let received = match D::HAS_LOG && D::LOGS_STATEMENTS {
+        // A guarded copy must not commit what it read after a truncate that the stream has yet to show.
+        let guards = &D::capture(self.target).guards;
+        let is_guarded = reads.running.keys().any(|table| guards.contains_key(table));
+        let is_holding = reads.running.values().any(|read| read.held.is_some());
+        let received = match D::HAS_LOG && (D::LOGS_STATEMENTS || is_guarded || is_holding) {
             true => {
                 reads
                     .receive_after_statements(&mut self.database, span.end)

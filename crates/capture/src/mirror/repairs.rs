@@ -22,8 +22,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// With more stored rows in a range, the source scans the range.
 const LOOKUPS_MAX: usize = 1_000;
 /// The warnings whose cause ends when all rows of a table have been read.
-pub(super) const REPAIRED: [WarningCode; 3] = [
-    WarningCode::ChangesNotMirrored,
+pub(super) const REPAIRED: [WarningCode; 2] = [
     WarningCode::CascadeNotLogged,
     WarningCode::NoReplicaIdentity,
 ];
@@ -133,15 +132,15 @@ impl<D: Database> Driver<'_, D> {
                 mirror.doubt(Scope::Whole, until);
             }
         }
-        if !can_compare && last.is_some_and(|last| last.activity < activity) {
-            let message = "rows of the source were updated or deleted, which is not in the log without a replica \
-                identity, and the table's settings rule out a comparison";
-            self.target
-                .warn(
-                    table,
-                    Warning::new(WarningCode::ChangesNotMirrored, message),
-                )
-                .await?;
+        let has_missed = !can_compare && last.is_some_and(|last| last.activity < activity);
+        let code = WarningCode::NoReplicaIdentity;
+        if has_missed && !self.target.accepts_missed_changes(table, code).await? {
+            if let Some(mirror) = self.mirror_mut(table) {
+                mirror.doubt(Scope::Whole, until);
+            }
+            let changes = "rows of a source without a replica identity were updated or deleted";
+            let prevention = "to have such changes logged, give the source a primary key or REPLICA IDENTITY FULL";
+            self.halt_for_missed(table, changes, prevention);
         }
         Ok(())
     }
@@ -246,7 +245,13 @@ impl<D: Database> Driver<'_, D> {
             return Ok(());
         }
         let layout = source.layout();
-        let ranges = self.usable_ranges(table, &layout, repair.scope).await?;
+        let ranges = match repair.scope {
+            // A verification has compared the same range on both sides.
+            Scope::Ranges(ranges) if repair.limits.is_some() => {
+                ranges.has_valid_bounds(&layout).then_some(ranges)
+            }
+            scope => self.usable_ranges(table, &layout, scope).await?,
+        };
         repair.scope = ranges.clone().map_or(Scope::Whole, Scope::Ranges);
         let filter = match &ranges {
             Some(ranges) if layout.has_key && !ranges.adds_rows && !ranges.is_rewritten => {
@@ -254,7 +259,11 @@ impl<D: Database> Driver<'_, D> {
             }
             _ => None,
         };
+        let limits = repair.limits.as_ref();
         let plan = CopyPlan {
+            cursor: limits.and_then(|limits| limits.from.clone()),
+            until: limits.and_then(|limits| limits.to.clone()),
+            deletes_max: limits.map(|limits| limits.deletes_max),
             filter: filter.and_then(|keys| source.condition(&keys)),
             is_exact: !source.has_ordered_key(),
             rank: Rank::Comparison(self.target.next_version(table)),
@@ -322,13 +331,12 @@ impl<D: Database> Driver<'_, D> {
         let Some(superseded) = self.reads.superseded.get_mut(table).filter(|_| is_compared) else {
             return Ok(());
         };
-        let keys = layout.keys();
         if let Some(changes) = &share.changes {
-            superseded.note(changes, &keys).await?;
+            superseded.note(changes, layout).await?;
         }
         if let Some(chunk) = &mut share.chunk {
             for file in std::mem::take(&mut chunk.files) {
-                let needed = superseded.filter(file, &keys, self.scratch.path());
+                let needed = superseded.filter(file, layout, self.scratch.path());
                 chunk.files.extend(needed.await?);
             }
         }

@@ -14,7 +14,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// It reports lag at most as often as an unpaced mirror saves by default, because each save writes a backup.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Mirrors the database until the run is stopped or, in a single run, has caught up.
+/// Mirrors the database until the run is stopped or, in a single run, has caught up and verified what is due.
 ///
 /// Tables are polled only if there is a `poll_address`. The log is opened once a table needs it.
 ///
@@ -45,7 +45,7 @@ pub async fn run<D: Database, P: Poller<Target = D::Target>>(
                     .park(),
             );
         }
-        if Box::pin(lanes.step(target)).await? {
+        if Box::pin(lanes.step(target)).await? && !lanes.verify(target).await? {
             break;
         }
     }
@@ -105,6 +105,24 @@ impl<D: Database, P: Poller<Target = D::Target>> Lanes<D, P> {
         }
         Box::pin(self.wait(target, began, log_wakeup, poll_wakeup)).await?;
         Ok(false)
+    }
+
+    /// Verifies at the end of a single run. Returns whether the run continues, to the current end of the log.
+    async fn verify(&mut self, target: &mut D::Target) -> Result<bool> {
+        let Some(lane) = &mut self.logged else {
+            return Ok(false);
+        };
+        let stopped = target.stopped();
+        let continues = tokio::select! {
+            biased;
+            continues = target.verify_single_run() => continues?,
+            error = stopped => return Err(error),
+        };
+        if continues {
+            lane.start = lane.database.mark().await?;
+            lane.goal = lane.goal.max(lane.start);
+        }
+        Ok(continues)
     }
 
     /// Waits until a lane is ready. A paced wait also ends if the interval shrinks, or a table without a key has a burst.

@@ -60,6 +60,19 @@ pub struct Followed {
     pub suspicion: Option<&'static str>,
     /// Whether a foreign key may have changed rows while it was not followed.
     pub has_lost_cascades: bool,
+    /// Whether a write that was logged as a statement may have changed rows through a trigger or view.
+    pub may_be_written: bool,
+}
+
+/// How a source lost rows without logging a delete for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceLoss {
+    /// It was truncated.
+    Truncate,
+    /// It was dropped or renamed, so that its name may belong to another table.
+    Table,
+    /// Some of its partitions were dropped, detached or emptied.
+    Partitions,
 }
 
 /// Distances in the unit of a database's positions.
@@ -103,6 +116,11 @@ pub trait SourceTable: Clone + Send + Sync {
 
     /// Whether it can be copied in ranges of its key.
     fn has_ordered_key(&self) -> bool;
+
+    /// Whether it has partitions.
+    fn is_partitioned(&self) -> bool {
+        false
+    }
 
     /// Whether the log has its changes.
     fn is_published(&self) -> bool {
@@ -274,6 +292,11 @@ pub trait Catalog: Connector {
         source: &'a Self::Table,
     ) -> BoxFuture<'a, Result<Followed>>;
 
+    /// What the catalog shows that a source has lost since it was tracked.
+    fn catalog_loss(_known: &Self::Tracking, _source: &Self::Table) -> Option<SourceLoss> {
+        None
+    }
+
     /// About how many bytes the checkpoint needs to track a source.
     fn tracked_bytes(source: &Self::Table) -> usize;
 
@@ -327,6 +350,11 @@ pub trait ChangeLog: Connector {
 
     /// The keys of the tables whose rows the latest spool changes; none if it may change any table.
     fn touched(&self) -> Option<BTreeSet<u64>>;
+
+    /// What the latest spool shows that a source has lost from a position on. Such a spool has [`Span::has_ddl`].
+    fn logged_losses(&self, _source: &Self::Tracking, _from: Lsn) -> Vec<SourceLoss> {
+        Vec::new()
+    }
 
     /// Notes the latest spool in the checkpoint, before any table commits it.
     fn record<'a>(&'a mut self, target: &'a mut Self::Target) -> BoxFuture<'a, Result<()>>;

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::pipeline::LogExtent;
 use tidegate_change::{SharedMap, shared_map};
 
-use super::members::{member_name, members_of};
+use super::guards::CopyGuard;
+use super::members::{MirrorName, member_name, members_of};
 use super::source::Tracking;
 use super::target::Lag;
-use crate::{Lsn, Scope};
+use crate::{Lsn, RepairLimits, Scope};
 
 /// The progress of a mirror, with what its kind of database keeps about the log and about each table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -33,6 +34,9 @@ pub struct Capture<L, T> {
         skip_serializing_if = "SharedMap::is_empty"
     )]
     pub(super) uncopied: SharedMap<String, ()>,
+    /// The tables whose rows an automatic copy must not remove unasked.
+    #[serde(default = "BTreeMap::new", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) guards: BTreeMap<String, CopyGuard<T>>,
 }
 
 /// What a [`Capture`] holds about one table.
@@ -44,6 +48,8 @@ pub struct CapturePart<T> {
     is_idle: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_uncopied: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    guard: Option<CopyGuard<T>>,
 }
 
 /// A target table that follows the stream.
@@ -120,6 +126,16 @@ pub(super) struct Repair {
     pub(super) until: Lsn,
     /// Where the table was when they were first in doubt.
     pub(super) since: Lsn,
+    /// Set if a verification has asked for it. The log then gives no reason for the rows that it would remove.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) limits: Option<RepairLimits>,
+}
+
+impl Repair {
+    /// Whether it makes all rows of the table equal to the source.
+    pub(super) fn is_complete(&self) -> bool {
+        self.scope == Scope::Whole && self.limits.is_none()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -138,6 +154,7 @@ impl<L: Default, T> Default for Capture<L, T> {
             idle: SharedMap::new(),
             idle_lag: None,
             uncopied: SharedMap::new(),
+            guards: BTreeMap::new(),
         }
     }
 }
@@ -289,11 +306,62 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
                 self.uncopied.insert(table, ());
             }
         }
-        self.position.take_if(|_| table.is_none());
+        if table.is_none() {
+            self.position = None;
+            self.guards.clear();
+        }
     }
 
-    /// Returns whether the table was active or idle.
-    pub(super) fn remove(&mut self, table: &str) -> bool {
+    /// Lets the next copy of a table or member remove any rows.
+    pub fn unguard(&mut self, name: &str) {
+        self.guards
+            .retain(|guarded, _| guarded != name && MirrorName::parse(guarded).table != name);
+    }
+
+    /// Lets a table or member continue from its position, past the truncates that the stream has shown so far. Returns
+    /// false if it has no position.
+    pub fn accept_truncates(&mut self, name: &str) -> bool {
+        let position = self.position.unwrap_or_default();
+        let is_following = self.get(name).is_some_and(|mirror| !mirror.is_copying());
+        match self.guard(name).filter(|_| is_following) {
+            Some(guard) => guard.from = guard.from.max(position),
+            None => return false,
+        }
+        true
+    }
+
+    /// Returns the guard of a table. A table that has its rows gets one for its current source and position.
+    pub(super) fn guard(&mut self, table: &str) -> Option<&mut CopyGuard<T>> {
+        if let Some(mirror) = self.wake(table).filter(|mirror| !mirror.is_copying()) {
+            let (source, next) = (mirror.source.clone(), mirror.next);
+            let earlier = self.guards.get(table);
+            let guard = CopyGuard {
+                source,
+                from: earlier.map_or(next, |guard| guard.from.max(next)),
+                is_gone: earlier.is_some_and(|guard| guard.is_gone),
+            };
+            self.guards.insert(table.to_owned(), guard);
+        }
+        self.guards.get_mut(table)
+    }
+
+    /// The tables that have a mirror or a guard, each with its source and the position from which its losses count.
+    pub(super) fn watched(&self) -> impl Iterator<Item = (&String, &T, Lsn)> {
+        let following = self.iter().map(|(table, mirror)| {
+            let idle_at = self.position.filter(|_| self.idle.contains_key(table));
+            let accepted = self.guards.get(table).map(|guard| guard.from);
+            let from = idle_at.unwrap_or(mirror.next);
+            (table, &mirror.source, from.max(accepted.unwrap_or(from)))
+        });
+        let waiting = self
+            .guards
+            .iter()
+            .filter(|(table, _)| self.get(table).is_none());
+        following.chain(waiting.map(|(table, guard)| (table, &guard.source, guard.from)))
+    }
+
+    /// Stops following a table, which then waits for no copy. Returns whether it was active or idle.
+    pub fn remove(&mut self, table: &str) -> bool {
         self.tables.remove(table).is_some() || self.idle.remove(table).is_some()
     }
 
@@ -312,6 +380,32 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
         for name in self.mirror_names(table) {
             if let Some(mirror) = self.wake(&name) {
                 mirror.doubt(Scope::Whole, mirror.next);
+            }
+        }
+    }
+
+    /// Has some rows of a table or member corrected, because a verification found them to differ.
+    pub fn request_repair(&mut self, name: &str, scope: Scope, limits: RepairLimits) {
+        if let Some(mirror) = self.wake(name) {
+            mirror.add_repair(Repair {
+                scope,
+                until: mirror.next,
+                since: mirror.next,
+                limits: Some(limits),
+            });
+        }
+    }
+
+    /// Widens the repairs that verifications have asked for to whole tables, because their bounds are values of rows.
+    pub fn remove_repair_bounds(&mut self) {
+        let mirrors = self.tables.values_mut();
+        for repair in
+            mirrors.flat_map(|mirror| mirror.repair.iter_mut().chain(&mut mirror.comparing))
+        {
+            if let Some(limits) = &mut repair.limits {
+                limits.from = None;
+                limits.to = None;
+                repair.scope = Scope::Whole;
             }
         }
     }
@@ -354,6 +448,7 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
             idle: SharedMap::new(),
             idle_lag: self.idle_lag,
             uncopied: SharedMap::new(),
+            guards: BTreeMap::new(),
         }
     }
 
@@ -363,8 +458,9 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
             mirror: self.get(table).cloned(),
             is_idle: self.idle.contains_key(table),
             is_uncopied: self.uncopied.contains_key(table),
+            guard: self.guards.get(table).cloned(),
         };
-        (part.mirror.is_some() || part.is_uncopied).then_some(part)
+        (part.mirror.is_some() || part.is_uncopied || part.guard.is_some()).then_some(part)
     }
 
     /// Adds a table to a [`Self::head`].
@@ -372,6 +468,8 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
         if part.is_uncopied {
             self.uncopied.insert(table.to_owned(), ());
         }
+        self.guards
+            .extend(part.guard.map(|guard| (table.to_owned(), guard)));
         match part.mirror {
             Some(mirror) if part.is_idle => drop(self.idle.insert(table.to_owned(), mirror)),
             Some(mirror) => drop(self.tables.insert(table.to_owned(), mirror)),
@@ -385,8 +483,10 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
         T: PartialEq,
     {
         let active = self.tables.keys().chain(earlier.tables.keys());
+        let guarded = self.guards.keys().chain(earlier.guards.keys());
         active
             .filter(|name| self.tables.get(*name) != earlier.tables.get(*name))
+            .chain(guarded.filter(|name| self.guards.get(*name) != earlier.guards.get(*name)))
             .chain(earlier.idle.diff(&self.idle).map(|(name, ..)| name))
             .chain(earlier.uncopied.diff(&self.uncopied).map(|(name, ..)| name))
     }
@@ -430,16 +530,21 @@ impl<T> Mirror<T> {
             scope,
             until,
             since,
+            limits: None,
         });
     }
 
     pub(super) fn add_repair(&mut self, repair: Repair) {
         self.repair = Some(match self.repair.take() {
             None => repair,
+            // A verification's repair gives way to any other, because the two have different limits. It is asked for again.
+            Some(earlier) if earlier.limits.is_some() => repair,
+            Some(earlier) if repair.limits.is_some() => earlier,
             Some(earlier) => Repair {
                 scope: earlier.scope.join(repair.scope),
                 until: earlier.until.max(repair.until),
                 since: earlier.since.min(repair.since),
+                limits: None,
             },
         });
     }

@@ -7,6 +7,7 @@ use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tempfile::TempDir;
+use tidegate_change::pipeline::HaltCause;
 pub use tidegate_change::pipeline::Lag;
 use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Error, Result, Warning, WarningCode};
@@ -64,7 +65,7 @@ pub enum News<'a> {
 /// What the settings of a target table allow.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
-    /// Whether its live rows are those of the source, with their values.
+    /// Whether its live rows have the source's values, and a row that is read again by its key corrects them.
     pub is_faithful: bool,
     /// Whether it may lack rows of the source.
     pub filters_rows: bool,
@@ -182,6 +183,20 @@ pub trait Target: Status + Checkpoint + Routing + Tables + Send + Sync {
     /// Does the pipeline's other work between two batches. Returns whether the checkpoint may have changed.
     fn after_batch(&mut self) -> bool;
 
+    /// Notes that a table has received a complete copy of its source.
+    fn note_copy(&mut self, _table: &str, _rows: u64) {}
+
+    /// Has a table verified and repaired soon, within the budget of verification. Returns false if either is off.
+    fn request_pass(&mut self, _table: &str) -> bool {
+        false
+    }
+
+    /// Verifies the tables that are due, once a single run has caught up. Returns true if that needs the tables to catch
+    /// up again, and is then called again to continue.
+    fn verify_single_run(&mut self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Reports the end of a batch to those who asked a paced pipeline to commit.
     fn answer_requests(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(()) })
@@ -228,6 +243,25 @@ pub trait Status {
 
     /// Records a table's error, and schedules its retry.
     fn fail(&mut self, table: &str, error: &Error);
+
+    /// Stops a table until a command continues it. Meanwhile it has failed, and is never due.
+    fn halt(&mut self, table: &str, cause: HaltCause, error: &Error);
+
+    /// Whether a table is stopped in that way.
+    fn is_halted(&self, _table: &str) -> bool {
+        false
+    }
+
+    /// Has a failing table park its changes in the lake, if a copy could not rebuild it. Returns whether it parks them,
+    /// and its latest attempt has not failed.
+    fn park(&mut self, _table: &str) -> bool {
+        false
+    }
+
+    /// Whether a table takes logged changes now, to apply them or to park them.
+    fn takes_log(&self, table: &str) -> bool {
+        self.is_due(table)
+    }
 
     /// Clears a table's error.
     fn succeed(&mut self, table: &str);
@@ -285,6 +319,33 @@ pub trait Tables {
 
     /// Whether a query computes a table's columns.
     fn has_transform(&self, table: &str) -> bool;
+
+    /// Whether a table has rows that a truncate must not remove unasked.
+    fn refuses_truncates(&self, _table: &str) -> bool {
+        false
+    }
+
+    /// Whether a table refuses truncates, or is an append table.
+    fn guards_rows(&self, _table: &str) -> bool {
+        false
+    }
+
+    /// Whether an append table has rows that its source lacks, if that is known. It is false for any other table.
+    fn has_kept_rows(&self, _table: &str) -> Option<bool> {
+        Some(false)
+    }
+
+    /// Records the answer to [`Self::has_kept_rows`], if the table is an append table.
+    fn note_kept_rows(&mut self, _table: &str, _has_kept_rows: bool) {}
+
+    /// Whether the user has acknowledged that the log lacks some changes of a table.
+    fn accepts_missed_changes<'a>(
+        &'a self,
+        _table: &'a str,
+        _code: WarningCode,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async { Ok(false) })
+    }
 
     /// Whether [`Self::convert`] may ask the source for values that these changes lack.
     fn reads_source(&self, _table: &str, _changes: &Staged) -> bool {

@@ -76,6 +76,9 @@ pub struct CopyPlan {
     pub filter: Option<String>,
     /// The ranges that the rows must be in.
     pub ranges: Option<Ranges>,
+    /// For a comparison: if its corrections would remove more rows than this, they remove none.
+    #[serde(skip)]
+    pub deletes_max: Option<u64>,
     /// What the rows override among the events just below `start`.
     pub rank: Rank,
     /// How rows without a key are identified. A copy of such rows is never divided.

@@ -46,7 +46,8 @@ pub struct BlockColumn<'a> {
     pub position: usize,
     /// A value that is known to fit may be appended directly.
     pub values: &'a mut Values,
-    name: &'a str,
+    field: &'a Field,
+    is_key: bool,
     unrepresentable_rows: Vec<usize>,
 }
 
@@ -57,12 +58,22 @@ impl BlockColumn<'_> {
     /// `INVALID_RECORD` for a value of the wrong type.
     #[inline]
     pub fn push(&mut self, row: usize, cell: Cell<'_>) -> Result<()> {
-        match self.values.push(cell) {
+        match self.values.push(admitted(cell, self.field, self.is_key)) {
             Ok(()) => {}
             Err(Failure::Unrepresentable) => self.unrepresentable_rows.push(row),
-            Err(_) => return Err(invalid_value(self.name)),
+            Err(_) => return Err(invalid_value(self.field.name())),
         }
         Ok(())
+    }
+}
+
+/// A key has no substitute for a value.
+#[inline]
+fn admitted<'a>(cell: Cell<'a>, field: &Field, is_key: bool) -> Cell<'a> {
+    if is_key && cell.is_substituted(field.data_type()) {
+        Cell::Unrepresentable
+    } else {
+        cell
     }
 }
 
@@ -84,6 +95,8 @@ pub struct EventFile {
     schema: SchemaRef,
     epoch: i64,
     columns: Vec<Values>,
+    /// Whether each column is in the key.
+    is_key: Vec<bool>,
     /// The position of each key column, and its previous values.
     old_keys: Vec<(usize, Values)>,
     /// The events that `old_keys` covers. It is padded when one has an old key.
@@ -132,6 +145,9 @@ impl EventFile {
             schema: Arc::new(Schema::new(fields)),
             epoch,
             columns,
+            is_key: (0..layout.fields.len())
+                .map(|position| layout.key_positions.contains(&position))
+                .collect(),
             old_keys,
             old_count: 0,
             controls: Controls::default(),
@@ -170,7 +186,7 @@ impl EventFile {
             if matches!(cell, Cell::Unchanged) {
                 unchanged.push(name);
             }
-            match values.push(cell) {
+            match values.push(admitted(cell, field, self.is_key[position])) {
                 Ok(()) => {}
                 Err(Failure::Unrepresentable) => {
                     unrepresentable.push(name);
@@ -207,7 +223,8 @@ impl EventFile {
             let mut column = BlockColumn {
                 position,
                 values,
-                name: field.name(),
+                field,
+                is_key: self.is_key[position],
                 unrepresentable_rows: Vec::new(),
             };
             fill(&mut column)?;
@@ -257,7 +274,8 @@ impl EventFile {
             for later in (0..missing).rev() {
                 let cell = old.get(*position).filter(|_| later == 0);
                 // The delete of the old key reports a value that does not fit.
-                let _ = values.push(cell.copied().unwrap_or(Cell::Null));
+                let cell = cell.copied().unwrap_or(Cell::Null);
+                let _ = values.push(admitted(cell, self.schema.field(*position), true));
             }
         }
         self.old_count = self.controls.count;

@@ -1,5 +1,6 @@
 //! The columns and the key that a source table gives its target.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
@@ -29,6 +30,9 @@ pub struct Layout {
     pub filter: Option<Arc<FilterTypes>>,
     /// The marks of its text columns. They are set only to define a table, because a change of them needs no copy.
     pub text_comparisons: TextComparisons,
+    /// The text fields that hold numbers, each with the name of its column in the source. A table stores them as
+    /// decimals whose type follows the values.
+    pub numbers: BTreeMap<String, String>,
 }
 
 impl Layout {
@@ -51,7 +55,15 @@ impl Layout {
             has_key,
             filter: None,
             text_comparisons: TextComparisons::new(),
+            numbers: BTreeMap::new(),
         }
+    }
+
+    /// Records which of the source's columns are [`Self::numbers`].
+    #[must_use]
+    pub fn with_numbers<'a>(mut self, names: impl Iterator<Item = &'a String>) -> Self {
+        self.numbers = names.map(|name| (name.clone(), name.clone())).collect();
+        self
     }
 
     /// The fields without the row id.

@@ -1,4 +1,4 @@
-//! Builds the [`ORIGINALS`](super::source_types::ORIGINALS) column, so that a filter sees `infinity` instead of NULL.
+//! Builds the [`ORIGINALS`](super::source_types::ORIGINALS) column, so that a filter sees the source's own values.
 
 use std::sync::Arc;
 
@@ -40,8 +40,9 @@ impl Originals {
     pub(super) fn push(&mut self, row: &[Cell<'_>], unrepresentable: &[&str]) {
         let mut texts = serde_json::Map::new();
         for (position, field) in &self.fields {
-            if let Some(Cell::Text(text) | Cell::InvalidDate(text)) = row.get(*position)
+            if let Some(cell @ (Cell::Text(text) | Cell::InvalidDate(text))) = row.get(*position)
                 && (unrepresentable.contains(&field.name().as_str())
+                    || cell.is_substituted(field.data_type())
                     || is_rounded(text, field.data_type()))
             {
                 texts.insert(field.name().clone(), (*text).into());

@@ -49,6 +49,17 @@ pub struct ValueRange {
     pub has_end: bool,
 }
 
+/// What confines a repair that a verification has asked for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairLimits {
+    /// If the repair would remove more rows than this, it removes none.
+    pub deletes_max: u64,
+    /// The key after which the read starts, as in the cursor of a copy.
+    pub from: Option<Vec<String>>,
+    /// The last key to read.
+    pub to: Option<Vec<String>>,
+}
+
 impl ValueRange {
     /// The range of one value.
     #[must_use]
@@ -102,10 +113,22 @@ impl Ranges {
             let is_ordered = data_type.is_integer() || data_type.is_temporal();
             let is_value =
                 *data_type == DataType::Utf8 && range.from.is_some() && range.from == range.to;
-            let mut bounds = range.from.iter().chain(&range.to);
-            (is_ordered || is_value) && bounds.all(|text| parse(text, data_type).is_some())
+            is_ordered || is_value
         };
-        !self.ranges.is_empty() && self.ranges.iter().all(fits)
+        !self.ranges.is_empty() && self.ranges.iter().all(fits) && self.has_valid_bounds(layout)
+    }
+
+    /// Whether the column exists, and the bounds are values of it. That suffices for a column which is known to have the
+    /// same order in the database, such as a `uuid`.
+    #[must_use]
+    pub fn has_valid_bounds(&self, layout: &Layout) -> bool {
+        let mut fields = layout.fields.iter();
+        let Some(field) = fields.find(|field| *field.name() == self.column) else {
+            return false;
+        };
+        let ranges = self.ranges.iter();
+        let mut bounds = ranges.flat_map(|range| range.from.iter().chain(&range.to));
+        bounds.all(|text| parse(text, field.data_type()).is_some())
     }
 
     /// The SQL condition, given the column's quoted name and the dialect's literals.

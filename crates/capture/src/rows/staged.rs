@@ -1,7 +1,7 @@
 //! Events that wait for their batch, in memory or in a temporary Arrow file.
 
 use std::any::Any;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use tempfile::TempPath;
 use tidegate_change::Result;
+use tidegate_change::numbers::NumberDigits;
 use tidegate_change::temp_rows::{HeldRows, TempRowsReader, TempRowsWriter};
 
 /// A budget for events that need not be written to a file.
@@ -65,6 +66,8 @@ pub struct RemoteFile {
     pub unrepresentable: BTreeSet<usize>,
     /// As [`Staged::rounded`].
     pub rounded: BTreeSet<String>,
+    /// The digits of each of the layout's numbers.
+    pub digits: BTreeMap<String, NumberDigits>,
 }
 
 impl Staged {
@@ -87,6 +90,7 @@ pub struct StagedWriter {
     has_room: bool,
     directory: PathBuf,
     rows: TempRowsWriter,
+    unrepresentable: BTreeSet<usize>,
     rounded: BTreeSet<String>,
 }
 
@@ -97,21 +101,23 @@ impl StagedWriter {
         Self::derived_from([], directory)
     }
 
-    /// A writer for events that are selected from other files. It keeps their [`Staged::rounded`].
+    /// A writer for events that are selected from other files. It keeps their notes about values.
     #[must_use]
     pub fn derived_from<'a>(files: impl IntoIterator<Item = &'a Staged>, directory: &Path) -> Self {
-        Self {
+        let mut writer = Self {
             held: HeldRows::default(),
             reservation: None,
             has_room: false,
             directory: directory.to_owned(),
             rows: TempRowsWriter::named(directory),
-            rounded: files
-                .into_iter()
-                .flat_map(|file| &file.rounded)
-                .cloned()
-                .collect(),
+            unrepresentable: BTreeSet::new(),
+            rounded: BTreeSet::new(),
+        };
+        for file in files {
+            writer.unrepresentable.extend(&file.unrepresentable);
+            writer.rounded.extend(file.rounded.iter().cloned());
         }
+        writer
     }
 
     /// A writer that holds its first events in memory, if it has any.
@@ -156,7 +162,7 @@ impl StagedWriter {
             _reservation: self.reservation,
             directory: self.directory,
             path,
-            unrepresentable: BTreeSet::new(),
+            unrepresentable: self.unrepresentable,
             rounded: self.rounded,
         }))
     }

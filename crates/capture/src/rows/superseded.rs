@@ -9,13 +9,14 @@ use std::path::Path;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::row::{RowConverter, SortField};
+use tidegate_change::numbers::{self, NonNumbers};
 use tidegate_change::source::SourceOperation::{Delete, Truncate};
 use tidegate_change::temp_rows::failed;
 use tidegate_change::{Error, Result, capture};
 use tokio::task::yield_now;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Staged, StagedWriter};
+use crate::{Layout, Staged, StagedWriter};
 
 /// Most keys that are tracked for one comparison, which take about 70 MB.
 const KEYS_MAX: usize = 1_500_000;
@@ -39,8 +40,15 @@ fn column(events: &RecordBatch, name: &str) -> Result<ArrayRef> {
         .ok_or_else(|| Error::internal(format!("events lack the column {name}")))
 }
 
-fn hashes(events: &RecordBatch, keys: &[String]) -> Result<Vec<u128>> {
-    let columns = keys.iter().map(|name| column(events, name));
+fn hashes(events: &RecordBatch, layout: &Layout) -> Result<Vec<u128>> {
+    let columns = layout.keys().into_iter().map(|name| {
+        let values = column(events, &name)?;
+        // A correction may spell a number differently from the stream.
+        if layout.numbers.contains_key(&name) {
+            return numbers::to_text(&values, NonNumbers::Keep);
+        }
+        Ok(values)
+    });
     let columns = columns.collect::<Result<Vec<_>>>()?;
     let fields = columns
         .iter()
@@ -53,7 +61,7 @@ fn hashes(events: &RecordBatch, keys: &[String]) -> Result<Vec<u128>> {
 
 impl Superseded {
     /// Notes changes from the stream.
-    pub(crate) async fn note(&mut self, changes: &Staged, keys: &[String]) -> Result<()> {
+    pub(crate) async fn note(&mut self, changes: &Staged, layout: &Layout) -> Result<()> {
         for events in changes.batches() {
             let events = events?;
             let letters = column(&events, capture::OPERATION)?;
@@ -61,7 +69,7 @@ impl Superseded {
                 .as_string_opt::<i32>()
                 .ok_or_else(|| Error::internal("expected operations as strings"))?;
             let unchanged = events.column_by_name(capture::UNCHANGED);
-            for (row, hash) in hashes(&events, keys)?.into_iter().enumerate() {
+            for (row, hash) in hashes(&events, layout)?.into_iter().enumerate() {
                 self.is_truncated |= letters.value(row) == capture::letter(Truncate);
                 if self.keys.len() == KEYS_MAX {
                     self.is_inexact = true;
@@ -80,16 +88,16 @@ impl Superseded {
     pub(crate) async fn filter(
         &mut self,
         corrections: Staged,
-        keys: &[String],
+        layout: &Layout,
         directory: &Path,
     ) -> Result<Option<Staged>> {
         if self.is_truncated || self.keys.is_empty() {
             return Ok((!self.is_truncated).then_some(corrections));
         }
-        let mut needed = StagedWriter::new(directory);
+        let mut needed = StagedWriter::derived_from([&corrections], directory);
         for events in corrections.batches() {
             let events = events?;
-            let is_needed = hashes(&events, keys)?.into_iter().map(|hash| {
+            let is_needed = hashes(&events, layout)?.into_iter().map(|hash| {
                 let is_whole = self.keys.get(&hash).copied();
                 self.is_inexact |= is_whole == Some(false);
                 is_whole != Some(true)
@@ -98,11 +106,6 @@ impl Superseded {
             needed.write(&filter_record_batch(&events, &is_needed).map_err(failed)?)?;
             yield_now().await;
         }
-        let unrepresentable = corrections.unrepresentable;
-        Ok(needed.finish()?.map(|file| Staged {
-            unrepresentable,
-            rounded: corrections.rounded,
-            ..file
-        }))
+        needed.finish()
     }
 }

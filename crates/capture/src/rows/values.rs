@@ -12,7 +12,11 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, FieldRef};
 use serde_json::Value;
 use tidegate_change::json;
+use tidegate_change::numbers::element_type;
 use tidegate_change::text::{Failure, Parsed, binary, number, parse_boolean, time};
+
+/// MySQL's date for "no date".
+const ZERO_DATE: &str = "0000-00-00 00:00:00.000000";
 
 /// One value of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +27,7 @@ pub enum Cell<'a> {
     Unchanged,
     /// A value that Delta has no room for, such as invalid text.
     Unrepresentable,
-    /// A zero or invalid date, which is unrepresentable too, as the database prints it.
+    /// A zero or invalid date, as the database prints it.
     InvalidDate(&'a str),
     /// A string, or the text of another type.
     Text(&'a str),
@@ -48,6 +52,16 @@ impl<'a> Cell<'a> {
         match self {
             Self::Text(text) => Some(text),
             _ => None,
+        }
+    }
+
+    /// Whether a column of this type stores something in its place: a bound for an infinite date, or NULL for a zero
+    /// date. A key cannot, because that could merge two rows.
+    pub(super) fn is_substituted(self, data_type: &DataType) -> bool {
+        match self {
+            Self::InvalidDate(text) => text == ZERO_DATE,
+            Self::Text(text) => element_type(data_type).is_temporal() && text.contains("infinity"),
+            _ => false,
         }
     }
 
@@ -97,6 +111,25 @@ fn integer<T: std::str::FromStr>(text: &str) -> Parsed<T> {
 
 fn narrow<T: TryFrom<i64>>(value: i64) -> Parsed<T> {
     value.try_into().map_err(|_| Failure::Invalid)
+}
+
+/// The infinities become the first and last day of the years 1 to 9999, so that comparisons stay right.
+fn date(text: &str) -> Parsed<i32> {
+    time::parse_date(match text {
+        "-infinity" => "0001-01-01",
+        "infinity" => "9999-12-31",
+        other => other,
+    })
+}
+
+/// As [`date`], with the first and last microsecond.
+fn timestamp(text: &str) -> Parsed<i64> {
+    let parsed = time::parse_timestamp(match text {
+        "-infinity" => "0001-01-01 00:00:00",
+        "infinity" => "9999-12-31 23:59:59.999999",
+        other => other,
+    });
+    parsed.map(|timestamp| timestamp.micros)
 }
 
 /// A decimal with more fraction digits than the scale, rounded half away from zero as a cast in SQL does.
@@ -169,7 +202,9 @@ impl Values {
         match (&mut *self, cell) {
             (Self::Text(own), Cell::Text(text)) => own.append_value(text),
             (_, Cell::Text(text)) => return self.parse(Some(text)),
-            (_, Cell::Null | Cell::Unchanged) => return self.parse(None),
+            (_, Cell::Null | Cell::Unchanged | Cell::InvalidDate(ZERO_DATE)) => {
+                return self.parse(None);
+            }
             (_, Cell::Unrepresentable | Cell::InvalidDate(_)) => {
                 return self.parse(None).and(Err(Failure::Unrepresentable));
             }
@@ -208,10 +243,8 @@ impl Values {
                 };
                 append!(own, text, parse)
             }
-            Self::Date(own) => append!(own, text, time::parse_date),
-            Self::Timestamp(own) => {
-                append!(own, text, |t| time::parse_timestamp(t).map(|at| at.micros))
-            }
+            Self::Date(own) => append!(own, text, date),
+            Self::Timestamp(own) => append!(own, text, timestamp),
             Self::Binary(own) => append!(own, text, binary::parse_hex),
             Self::Text(own) => append!(own, text, Ok),
             Self::List(_, lengths, nulls, elements) => {

@@ -241,6 +241,10 @@ fn merge_columns(stored: &ResolvedSpec, new: &TableSpec) -> Result<(Vec<Resolved
             .iter_mut()
             .find(|known| known.column.name == column.name)
         {
+            Some(known) if converts_number(new, &known.column, column)? => {
+                known.column = column.clone();
+                changed = true;
+            }
             Some(known) => changed |= change_column(&stored.spec, &mut known.column, column)?,
             None => {
                 let names_other_case = columns
@@ -293,6 +297,13 @@ fn check_none_lost(stored: &ResolvedSpec, new: &TableSpec, declared: &[ColumnSpe
                 .with_hint("declare it, or list it under renamed_columns or dropped_columns"),
         ),
     }
+}
+
+/// The rewrite rejects the conversion of a key or partition column, so that is possible only while a table is empty.
+fn converts_number(spec: &TableSpec, known: &ColumnSpec, new: &ColumnSpec) -> Result<bool> {
+    Ok(known.type_name != new.type_name
+        && !spec.mask.contains_key(&new.name)
+        && spec.converts_number(&new.name, &known.data_type()?, &new.data_type()?))
 }
 
 /// Takes a column's new declaration; true when its type changed.

@@ -273,7 +273,7 @@ pub struct TableSpec {
     /// What truncate records of the source do (R-X6).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_truncate: Option<OnTruncate>,
-    /// What happens to values that Delta cannot hold (R-K9). The default is `null`.
+    /// What happens to values that Delta cannot hold (R-K9). The default is `null`, and `fail` in a database's mirror.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "options::chosen")]
     #[schemars(with = "OnUnrepresentable")]
@@ -326,7 +326,8 @@ impl TableSpec {
         self.ties.unwrap_or_default()
     }
 
-    /// The policy for values that Delta cannot hold: the chosen one, or else the default.
+    /// The policy for values that Delta cannot hold: the chosen one, or else that of a batch. A mirror enforces its own
+    /// default before the batch.
     #[must_use]
     pub fn on_unrepresentable(&self) -> OnUnrepresentable {
         self.on_unrepresentable.unwrap_or_default()

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 
 use super::TableSpec;
-use crate::Digest;
+use crate::{Digest, numbers, types};
 
 /// One way in which a database does not compare a column by the bytes of its text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -65,6 +66,21 @@ impl TableSpec {
             Some((column.to_owned(), serde_json::from_str(value).ok()?))
         });
         marked.collect()
+    }
+
+    /// Whether a column is marked as a number that its database gives no Delta type. It keeps that mark as a decimal.
+    #[must_use]
+    pub fn marks_number(&self, column: &str) -> bool {
+        let marks = self.text_comparisons().remove(column).unwrap_or_default();
+        marks.contains(&TextComparison::Number) || marks.contains(&TextComparison::FixedScaleNumber)
+    }
+
+    /// Whether a change of type converts such a number. All files are then rewritten, and every value must fit (R-E2).
+    #[must_use]
+    pub fn converts_number(&self, column: &str, from: &DataType, to: &DataType) -> bool {
+        from != to
+            && types::change_leaves(from, to, numbers::is_conversion) == *to
+            && self.marks_number(column)
     }
 
     /// Replaces the marks of all columns.

@@ -25,9 +25,6 @@ crate::codes::documented_codes! {
     /// rules out reading them again, or the account cannot see the key. It ends when the whole table has been compared,
     /// or is copied without that foreign key.
     CascadeNotLogged = "CASCADE_NOT_LOGGED";
-    /// Rows of a table with `NO_REPLICA_IDENTITY` were updated or deleted, so its mirror differs. Each further change
-    /// raises it again. It ends when the whole table has been compared or copied.
-    ChangesNotMirrored = "CHANGES_NOT_MIRRORED";
     /// A column was renamed or dropped, following the source's DDL. Update specs and queries. It also reports equal
     /// consecutive SCD 2 versions after a drop or merge, and an inferred integer that became a double.
     ColumnChanged = "COLUMN_CHANGED";
@@ -137,8 +134,8 @@ crate::codes::documented_codes! {
     /// A Maxwell or Canal change arrived after a later-dated change of its key. Use binlog positions or
     /// `_source_offset`. Or changes were resent or late around lone tombstones; snapshot the table again.
     Misordered = "MISORDERED";
-    /// A PostgreSQL publication includes future tables, but its event trigger is missing, disabled or outdated, so the
-    /// database may reject updates. Run the SQL that `tidegate pipeline events -o json` shows.
+    /// A PostgreSQL publication includes future tables or partitions, but its event trigger is missing, disabled or
+    /// outdated, so the database may reject updates. Run the SQL that `tidegate pipeline events -o json` shows.
     MissingEventTrigger = "MISSING_EVENT_TRIGGER";
     /// A file lacks a column of the delete or truncate condition.
     MissingOperationColumn = "MISSING_OPERATION_COLUMN";
@@ -159,15 +156,16 @@ crate::codes::documented_codes! {
     /// Debezium's Protobuf schema cannot express NULL, so NULL arrives as 0, false or an empty string. Set
     /// `optional.for.nullables=true` on the connector's converters, and snapshot the table again.
     NullsLost = "NULLS_LOST";
-    /// A PostgreSQL `numeric` column without a precision is stored as a string, which sorts and compares as text. Choose
-    /// its type with `mirror --numeric` or `source.postgres.numeric`.
+    /// A mirrored number is stored as a string, which sorts and compares as text, because no decimal holds its values or
+    /// it is an existing key. Cast it in queries. Once you acknowledge the warning, the column stays a string.
     NumericAsString = "NUMERIC_AS_STRING";
     /// Partitions were added or offsets were reused, so `sequence_by: _source_offset` no longer orders a key's
     /// changes.
     OffsetOrder = "OFFSET_ORDER";
     /// A CSV file grew after its partial last line was applied. Correct that row, and raise `source.settle`.
     PartialRecord = "PARTIAL_RECORD";
-    /// A partitioned PostgreSQL table has no key, so each new partition needs `REPLICA IDENTITY FULL`.
+    /// A partitioned PostgreSQL table has no key, and the mirror's role does not own all of it, so the database rejects
+    /// updates of a new partition for a moment. Let the role own the table and its partitions.
     PartitionIdentity = "PARTITION_IDENTITY";
     /// A column is missing from Debezium events. If the source dropped it, run the command in the message.
     PossibleDrop = "POSSIBLE_DROP";
@@ -220,9 +218,6 @@ crate::codes::documented_codes! {
     SnapshotOrder = "SNAPSHOT_ORDER";
     /// A Delta source changed a column in a way that the target did not follow.
     SourceColumnDiverged = "SOURCE_COLUMN_DIVERGED";
-    /// The URL of a mirror that only polls now names another database, whose rows replace those of its tables. If that
-    /// was a mistake, correct the URL, and restore the tables that keep history.
-    SourceDatabaseChanged = "SOURCE_DATABASE_CHANGED";
     /// The source dropped, renamed or truncated a table or partition, or a DMS message reports a column change.
     /// Follow the message.
     SourceDdl = "SOURCE_DDL";
@@ -239,9 +234,6 @@ crate::codes::documented_codes! {
     SplitPages = "SPLIT_PAGES";
     /// The table was already resynced or truncated at or after this position, so its rows were kept.
     StaleSnapshotPosition = "STALE_SNAPSHOT_POSITION";
-    /// A MySQL session logged a write as a statement, so what it changed through triggers or views is missing. Set
-    /// `binlog_format = ROW` in that session.
-    StatementLogged = "STATEMENT_LOGGED";
     /// Numbers, booleans, arrays or objects were stored as text, because their column or nested field was inferred as a
     /// string. Cast it in queries, or declare its type and reload the table.
     StoredAsText = "STORED_AS_TEXT";
@@ -273,15 +265,12 @@ crate::codes::documented_codes! {
     /// A table is polled on a MySQL replica, or by an account without `PROCESS`, so only reconciliation finds an
     /// update in a transaction that outlasts `overlap`.
     TransactionsHidden = "TRANSACTIONS_HIDDEN";
-    /// A mirrored table's `keys` are not its primary key, so nothing checks that they are unique. Acknowledge it if a
-    /// unique index does.
-    UncheckedKey = "UNCHECKED_KEY";
     /// Events of an unsupported Debezium connector were quarantined. Set `sequence_by`.
     UnknownConnector = "UNKNOWN_CONNECTOR";
     /// A history tracking list names a column that the table does not have.
     UnknownTrackedColumn = "UNKNOWN_TRACKED_COLUMN";
     /// PostgreSQL retains WAL for a stopped mirror until its disk is full. The warning ends when
-    /// `max_slot_wal_keep_size` is set.
+    /// `max_slot_wal_keep_size`, `idle_replication_slot_timeout` or `source.postgres.unlimited_wal` is set.
     UnlimitedWal = "UNLIMITED_WAL";
     /// A `match` selects none of the source's tables. The warning disappears when it selects one.
     UnmatchedRule = "UNMATCHED_RULE";
@@ -295,8 +284,8 @@ crate::codes::documented_codes! {
     /// A MySQL connection has no TLS, so the password may be encrypted with a public key that nothing verifies. Use TLS
     /// or `server-public-key-path`, or accept the risk with `get-server-public-key=1`.
     UnverifiedServerKey = "UNVERIFIED_SERVER_KEY";
-    /// A PostgreSQL `numeric` value has more fraction digits than the type in `source.postgres.numeric`, and was
-    /// rounded. Choose a larger scale, or `string`.
+    /// A mirrored number has more fraction digits than the type that the `numeric` setting names, and was rounded.
+    /// Choose a larger scale, or remove the setting.
     ValueRounded = "VALUE_ROUNDED";
     /// The automatic refresh of a materialized view failed, and is retried. Its state stays `failed` until a refresh
     /// succeeds, even if you acknowledge the warning. A query of a `failed` or `blocked` view also warns.

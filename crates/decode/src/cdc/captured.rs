@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use tidegate_change::source::{InvalidEvent, SourceOperation};
 use tidegate_change::spec::layout::ResolvedColumn;
-use tidegate_change::spec::{ChangeKind, ColumnChange, RETIRED, ResolvedSpec};
+use tidegate_change::spec::{ChangeKind, ColumnChange, OnInvalid, RETIRED, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SourceBatch, Warning, WarningCode, capture, types};
 
 use super::tabular::invalid;
@@ -95,7 +95,7 @@ fn convert(plan: &DecodePlan, mut batch: SourceBatch) -> Result<SourceBatch> {
             kept.append(operation.is_some());
             match operation.zip(batch.operations.get_mut(row)) {
                 Some((operation, own)) => *own = operation,
-                None => batch.invalid.push(invalid(&batch, row, NOT_CAPTURED)),
+                None => batch.invalid.push(unapplied(&batch, row, letter)),
             }
         }
     }
@@ -116,6 +116,24 @@ fn convert(plan: &DecodePlan, mut batch: SourceBatch) -> Result<SourceBatch> {
     match kept.finish() {
         kept if kept.count_set_bits() < batch.len() => keep(batch, kept),
         _ => Ok(batch),
+    }
+}
+
+/// The reject for an event without an operation. That of a parked event has its operation, so that a replay applies it.
+fn unapplied(batch: &SourceBatch, row: usize, letter: Option<&str>) -> InvalidEvent {
+    let parked = letter.filter(|letter| capture::operation(&letter.to_lowercase()).is_some());
+    let Some(letter) = parked else {
+        return invalid(batch, row, NOT_CAPTURED);
+    };
+    let event = invalid(batch, row, "the table is stopped");
+    let member = |letter: &str| format!("\"{}\":\"{letter}\"", capture::OPERATION);
+    InvalidEvent {
+        code: Code::Parked,
+        policy: Some(OnInvalid::Quarantine),
+        raw: event
+            .raw
+            .replace(&member(letter), &member(&letter.to_lowercase())),
+        ..event
     }
 }
 

@@ -70,9 +70,9 @@ pub(crate) fn follow_changes(
     }
 }
 
-/// Changes the longs in a column to the doubles that `wanted` has. All files are rewritten, so this is no widening.
-pub(crate) fn convert_to_doubles(column: &mut Column, wanted: &DataType) {
-    if convert_type(&mut column.data_type, wanted) {
+/// Gives a column the types of `wanted` that `change` selects. All files are rewritten, so this is no widening.
+pub(crate) fn convert_column(column: &mut Column, wanted: &DataType, change: types::LeafChange) {
+    if convert_type(&mut column.data_type, wanted, change) {
         column.metadata.remove(TYPE_CHANGES);
         // Iceberg has no such promotion, so it gets a new field.
         column.metadata.remove(FIELD_IDS);
@@ -80,25 +80,29 @@ pub(crate) fn convert_to_doubles(column: &mut Column, wanted: &DataType) {
 }
 
 /// Returns whether the type changed outside of its structs, whose members have their own metadata.
-fn convert_type(column_type: &mut ColumnType, wanted: &DataType) -> bool {
+fn convert_type(
+    column_type: &mut ColumnType,
+    wanted: &DataType,
+    change: types::LeafChange,
+) -> bool {
     match (column_type, wanted) {
-        (ColumnType::Primitive(stored), _) if types::is_long_to_double(stored, wanted) => {
-            *stored = DataType::Float64;
+        (ColumnType::Primitive(stored), _) if change(stored, wanted) => {
+            *stored = wanted.clone();
             true
         }
         (ColumnType::Array { element, .. }, DataType::List(item)) => {
-            convert_type(element, item.data_type())
+            convert_type(element, item.data_type(), change)
         }
         (ColumnType::Map { value, .. }, DataType::Map(entries, _)) => match entries.data_type() {
             DataType::Struct(pair) => pair
                 .last()
-                .is_some_and(|field| convert_type(value, field.data_type())),
+                .is_some_and(|field| convert_type(value, field.data_type(), change)),
             _ => false,
         },
         (ColumnType::Struct(members), DataType::Struct(fields)) => {
             for member in members {
                 if let Some((_, field)) = fields.find(&member.name) {
-                    convert_to_doubles(member, field.data_type());
+                    convert_column(member, field.data_type(), change);
                 }
             }
             false

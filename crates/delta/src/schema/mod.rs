@@ -25,7 +25,7 @@ pub(crate) use column::Column;
 pub(crate) use conform::{changes_values, relabel, repeat};
 pub use conform::{conform, rounds_longs};
 pub(crate) use evolve::{
-    Assigned, Mapping, assign, convert_to_doubles, follow_changes, forbidden_column, needs_mapping,
+    Assigned, Mapping, assign, convert_column, follow_changes, forbidden_column, needs_mapping,
     never_had_rows, uses_type, was_widened,
 };
 pub use field_ids::FIELD_ID_MAX;

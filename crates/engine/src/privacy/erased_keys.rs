@@ -338,6 +338,28 @@ impl Embedded {
         })
     }
 
+    /// The specs of the tables whose erased keys a new target may take over. That requires the same types of keys.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub fn erased_specs<'a>(
+        &'a self,
+        target: &'a SourcedTable,
+    ) -> BoxFuture<'a, Result<Vec<ResolvedSpec>>> {
+        Box::pin(async move {
+            let path = path_of(&target.table);
+            let mut formers = Vec::from_iter(self.read_saved::<FormerTable>(&path).await?);
+            for record in self.source_records().await? {
+                let mut others = record.sources.iter();
+                if let Some(other) = others.find(|other| target.relation(other).is_some()) {
+                    let former = self.erased_table(&other.table, Some(&record.table_id), false);
+                    formers.extend(former.await?);
+                }
+            }
+            Ok(formers.into_iter().map(|former| former.spec).collect())
+        })
+    }
+
     /// Whether a table can still take over erased keys, because it has no data files.
     ///
     /// # Errors

@@ -31,6 +31,10 @@ const TOTAL_AGE_MS: i64 = 10_000;
 const REMOTE_AGE_MS: i64 = 5 * MINUTE_MS;
 /// The commits after which a writer lists a local table again.
 const BUSY_VERSIONS: u64 = 64;
+/// A disk keeps this much free, which holds a large batch and the commit of a vacuum.
+const RESERVE_BYTES_MAX: u64 = 1 << 30;
+/// A small disk keeps its size divided by this, so that most of it stays usable.
+const RESERVE_DIVISOR: u64 = 20;
 
 /// The listings that a process runs or has queued, by the file of their result.
 static PENDING: std::sync::Mutex<BTreeSet<PathBuf>> = std::sync::Mutex::new(BTreeSet::new());
@@ -104,21 +108,31 @@ impl StorageMeter {
     /// The warning for a local lake that will fill its disk, judged by the latest listings.
     #[must_use]
     pub fn warning(&self) -> Option<LastingWarning> {
-        let lake = self.reader.lake();
-        let disk = match lake
-            .is_local()
-            .then(|| rustix::fs::statvfs(lake.shown_root()))?
-        {
-            Ok(disk) => disk,
-            Err(error) => {
-                tracing::debug!(%error, "failed to read the free space of the lake");
-                return None;
-            }
-        };
+        let disk = self.disk()?;
         let tables = self.reader.names_after(None);
         let tables = Vec::from_iter(tables.filter_map(|table| self.cached(table)));
         let warning = disk_warning(&tables, disk.f_bavail * disk.f_frsize, self.now_ms)?;
         Some(LastingWarning::at(warning, self.now_ms))
+    }
+
+    /// The free bytes that a local lake keeps for vacuum and for the commits in progress, if it has no more than those.
+    #[must_use]
+    pub fn exhausted_reserve(&self) -> Option<u64> {
+        let disk = self.disk()?;
+        let reserve = (disk.f_blocks * disk.f_frsize / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX);
+        (disk.f_bavail * disk.f_frsize < reserve).then_some(reserve)
+    }
+
+    /// The file system of a local lake.
+    fn disk(&self) -> Option<rustix::fs::StatVfs> {
+        let lake = self.reader.lake();
+        let disk = lake
+            .is_local()
+            .then(|| rustix::fs::statvfs(lake.shown_root()))?;
+        disk.inspect_err(
+            |error| tracing::debug!(%error, "failed to read the free space of the lake"),
+        )
+        .ok()
     }
 
     /// Lists a table of a local lake after many commits, so that the warning needs no request. Returns whether it did.

@@ -195,6 +195,9 @@ pub fn compare(
             Action::Write => {
                 return Verdict::Recopy("a write was logged as a statement".to_owned());
             }
+            Action::Replace => {
+                return Verdict::Recopy("it was dropped, renamed or replaced".to_owned());
+            }
             Action::Recopy(reason) => return Verdict::Recopy((*reason).to_owned()),
         }
     }

@@ -1,6 +1,6 @@
 //! What is stored about a source table, and the Delta types of its columns.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, TimeUnit};
@@ -76,6 +76,9 @@ pub struct Shape {
     /// What its target's filter compares by.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<Arc<FilterTypes>>,
+    /// The precision and scale that a setting gives some of its decimals of more than 38 digits.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) decimals: BTreeMap<String, (u8, u8)>,
 }
 
 /// The value of [`Column::generation`] for an expression.
@@ -159,6 +162,11 @@ impl Column {
         }
     }
 
+    /// Whether it is a decimal with more digits than Delta has.
+    pub(crate) fn is_wide_decimal(&self) -> bool {
+        self.type_text.starts_with("decimal") && self.data_type() == DataType::Utf8
+    }
+
     /// The labels of an enum or set. The catalog prints a character beyond U+FFFF as `?`, so such a label is none.
     pub(crate) fn labels(&self) -> Vec<Option<String>> {
         let is_wide = matches!(
@@ -240,11 +248,24 @@ impl Shape {
     /// The columns and the key of the target table.
     #[must_use]
     pub fn layout(&self) -> Layout {
-        let field = |own: &Column| Field::new(&own.name, own.data_type(), true);
+        let field = |column: &Column| {
+            let data_type = match self.decimals.get(&column.name) {
+                Some((precision, scale)) => DataType::Decimal128(*precision, scale.cast_signed()),
+                None => column.data_type(),
+            };
+            Field::new(&column.name, data_type, true)
+        };
         let fields = self.columns.iter().map(field).collect();
+        let wide = self
+            .columns
+            .iter()
+            .filter(|column| column.is_wide_decimal());
+        let numbers = wide
+            .map(|column| &column.name)
+            .filter(|name| !self.decimals.contains_key(*name));
         Layout {
             filter: self.filter.clone(),
-            ..Layout::new(self.source(), fields, self.key.clone())
+            ..Layout::new(self.source(), fields, self.key.clone()).with_numbers(numbers)
         }
     }
 
@@ -289,7 +310,7 @@ impl Shape {
     }
 
     /// A query for the rows with a date that Delta cannot represent in one of some columns. If any of them is a key,
-    /// only those count, because the others may become NULL.
+    /// only those count, because the others may become NULL. Outside a key, a zero date is no such value.
     #[must_use]
     pub fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String> {
         let has_key = self.key.iter().any(|at| positions.contains(at));
@@ -299,7 +320,10 @@ impl Shape {
         let conditions: Vec<_> = (chosen.filter_map(|at| self.columns.get(*at)))
             .filter(|own| matches!(own.kind(), Kind::Date | Kind::Datetime | Kind::Timestamp))
             .map(|own| identifier(&own.name))
-            .map(|own| format!("NOT (YEAR({own}) AND MONTH({own}) AND DAY({own}) BETWEEN 1 AND DAY(LAST_DAY({own})))"))
+            .map(|name| {
+                let invalid = format!("NOT (YEAR({name}) AND MONTH({name}) AND DAY({name}) BETWEEN 1 AND DAY(LAST_DAY({name})))");
+                if has_key { invalid } else { format!("{name} + 0 <> 0 AND {invalid}") }
+            })
             .collect();
         let (relation, condition) = (self.relation(), conditions.join(" OR "));
         (!conditions.is_empty()).then(|| format!("SELECT * FROM {relation} WHERE {condition}"))

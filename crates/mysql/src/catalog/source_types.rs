@@ -124,6 +124,21 @@ impl Table {
         marked.collect()
     }
 
+    /// Gives each decimal of more than 38 digits the precision and scale that `choose` returns for its name. Key columns
+    /// are left out, because rounding could merge keys.
+    pub fn choose_decimals(&mut self, choose: impl Fn(&str) -> Option<(u8, u8)>) {
+        let is_key = |position: &usize| {
+            let mut unique_keys = self.unique_keys.iter();
+            self.shape.key.contains(position) || unique_keys.any(|(key, _)| key.contains(position))
+        };
+        let columns = self.shape.columns.iter().enumerate();
+        let decimals = columns
+            .filter(|(position, column)| column.is_wide_decimal() && !is_key(position))
+            .filter_map(|(_, column)| Some((column.name.clone(), choose(&column.name)?)))
+            .collect();
+        self.shape.decimals = decimals;
+    }
+
     /// The types of its columns.
     #[must_use]
     pub fn source_types(&self) -> SourceTypes {

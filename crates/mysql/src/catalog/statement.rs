@@ -3,6 +3,7 @@
 use tidegate_change::ddl_tokens::{self, Cursor, Dialect, Token};
 
 use tidegate_capture::Lsn;
+use tidegate_capture::mirror::SourceLoss;
 
 use super::definition::Definition;
 use super::shape::Shape;
@@ -77,6 +78,8 @@ pub(crate) enum Action {
     Write,
     /// The server stopped while it wrote a transaction. After a power loss, committed ones may be missing too.
     Crash,
+    /// It was dropped or renamed, or another table took its name.
+    Replace,
     /// With the reason.
     Recopy(&'static str),
 }
@@ -121,7 +124,7 @@ impl Effect {
             Action::Alter(edits) => edits
                 .iter()
                 .any(|edit| matches!(edit, Edit::Place(..) | Edit::Drop(_))),
-            action => matches!(action, Action::Recopy(_)),
+            action => matches!(action, Action::Replace | Action::Recopy(_)),
         }
     }
 
@@ -132,6 +135,24 @@ impl Effect {
             Action::Partitions(names) => Some(names),
             _ => None,
         }
+    }
+
+    /// The rows that it removes from a table without logging them.
+    #[must_use]
+    pub fn loss(&self) -> Option<SourceLoss> {
+        match self.action {
+            Action::Truncate => Some(SourceLoss::Truncate),
+            Action::Replace => Some(SourceLoss::Table),
+            Action::Partitions(_) => Some(SourceLoss::Partitions),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a write in a table's database, whose triggers or views may have changed that table.
+    #[must_use]
+    pub fn may_write(&self, shape: &Shape, folds_names: bool) -> bool {
+        self.is_write()
+            && matches!(&self.scope, Scope::Table(database, _) if shape.is_named(database, &shape.name, folds_names))
     }
 
     /// Whether it concerns a table. `folds_names` if the server ignores the case of table names.
@@ -191,10 +212,7 @@ impl Statement<'_> {
             };
             lenient.parse(Cursor(all.get(cursor.before("FOR").len() + 1..)?))
         } else if is_replacement {
-            let (mut cursor, action) = (
-                Cursor(&all[3..]),
-                Action::Recopy("it was dropped and created again"),
-            );
+            let (mut cursor, action) = (Cursor(&all[3..]), Action::Replace);
             Some(if cursor.take("TABLE") {
                 vec![(self.table(&mut cursor)?, action)]
             } else if cursor.take("DATABASE SCHEMA") {
@@ -215,10 +233,10 @@ impl Statement<'_> {
                 false => Some(self.rebuilt(all)),
             }
         } else if cursor.take("RENAME") && cursor.take("TABLE TABLES") {
-            Some(self.named(cursor.0, &Action::Recopy("it was renamed or replaced")))
+            Some(self.named(cursor.0, &Action::Replace))
         } else if all.first().is_some_and(|first| first.is("DROP")) {
             cursor.take("DROP");
-            let action = Action::Recopy("it was dropped and created again");
+            let action = Action::Replace;
             if cursor.take("DATABASE SCHEMA") {
                 cursor.take("IF").then(|| cursor.take("EXISTS"));
                 return Some(vec![(Scope::Database(cursor.name()?), action)]);
@@ -306,6 +324,10 @@ impl Statement<'_> {
         let is_strict = self.sql_mode & STRICT_MODES != 0;
         for Cursor(clause) in cursor.list() {
             is_known &= read_clause(Cursor(clause), is_strict, &mut edits).is_some();
+            if matches!(clause, [verb, what, ..] if verb.is("RENAME") && !what.is("COLUMN INDEX KEY"))
+            {
+                effects.push((scope.clone(), Action::Replace));
+            }
             // These also change the table that they name.
             if clause
                 .first()

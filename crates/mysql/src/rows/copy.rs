@@ -141,7 +141,7 @@ impl TableCopy {
             .collect();
         // The server compares a string with an integer column as a double.
         let bound = |text: &str| {
-            text.parse::<i64>()
+            text.parse::<i128>()
                 .map_or_else(|_| literal(text), |number| number.to_string())
         };
         let ranges = self.chunks.plan.ranges.as_ref();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::pipeline::MirrorName;
+use tidegate_change::spec::TableMode;
 use tidegate_change::{LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 use tidegate_rpc::v1;
@@ -148,7 +149,7 @@ async fn reason_to_keep(
     if !request.keep_files {
         // The copy of a renamed source has the current rows, but not the earlier ones.
         let spec = Box::pin(host.sink.resolved(table)).await?.spec;
-        if !is_plain(&spec) {
+        if !is_plain(&spec) || spec.mode == TableMode::Append {
             return Ok(Some(format!(
                 "no copy can rebuild its history; `tidegate table drop {table}` deletes it"
             )));

@@ -32,6 +32,19 @@ pub async fn run_once(host: &Host, spec: &PipelineSpec) -> Result<Report> {
     .await
 }
 
+/// Like [`run_once`], but leaves the differences of a mirror for the caller to find.
+///
+/// # Errors
+/// As for [`run`].
+pub async fn run_unverified(host: &Host, spec: &PipelineSpec) -> Result<Report> {
+    let options = RunOptions {
+        once: true,
+        skips_verification: true,
+        ..RunOptions::default()
+    };
+    run(host, spec, options).await
+}
+
 /// Runs a pipeline. Failures of single tables are in the report.
 ///
 /// # Errors

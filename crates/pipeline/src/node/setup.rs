@@ -91,7 +91,10 @@ fn file_of(request: &MirrorRequest) -> Result<MirrorFile> {
     let options = MirrorOptions {
         exclude: Some(literals(&request.exclude)).filter(|patterns| !patterns.is_empty()),
         numeric: request.numeric.clone(),
+        on_unrepresentable: None,
         repair: request.repair,
+        unlimited_wal: request.unlimited_wal,
+        replace_tables: request.replace_tables,
         iceberg: request.iceberg,
         iceberg_version: None,
         iceberg_location: None,

@@ -1,7 +1,6 @@
 //! The comments in `tidegate mirror --print`: the settings of `docs/production.md` that a pipeline file lacks.
 
 use serde_json::Value;
-use tidegate_capture::Dialect;
 
 /// A setting whose default is kept for compatibility.
 struct Advice {
@@ -13,7 +12,7 @@ struct Advice {
 }
 
 /// The entries of a section are adjacent.
-const ADVICE: [Advice; 8] = [
+const ADVICE: [Advice; 5] = [
     Advice {
         section: "trigger",
         pointer: "/interval",
@@ -23,16 +22,6 @@ const ADVICE: [Advice; 8] = [
         section: "trigger",
         pointer: "/max_interval",
         line: "max_interval: 5m  # wait longer while commits on a large table are expensive",
-    },
-    Advice {
-        section: "verify",
-        pointer: "/repair",
-        line: "repair: true  # correct the rows that differ from the database",
-    },
-    Advice {
-        section: "verify",
-        pointer: "/max_delete_fraction",
-        line: "max_delete_fraction: 0.5  # a repair may delete at most half of a table",
     },
     Advice {
         section: "verify",
@@ -46,24 +35,12 @@ const ADVICE: [Advice; 8] = [
     },
     Advice {
         section: "defaults",
-        pointer: "/on_unrepresentable",
-        line: "on_unrepresentable: fail  # stop instead of storing NULL, as for an infinite or zero date",
-    },
-    Advice {
-        section: "defaults",
         pointer: "/properties/hiddenColumns.strict",
         line: r#"properties: {hiddenColumns.strict: "true"}  # stop if a hidden value may be in another column"#,
     },
 ];
 
-/// The comment that follows the settings of the database. Removing the `# ` before a setting turns it on.
-pub(super) fn source_comment(file: &Value, dialect: Dialect) -> Option<String> {
-    let line = r#"#     numeric: {"*": "decimal(38,10)"}  # rounds to 10 decimal places; the default is text, which sorts wrongly"#;
-    (dialect == Dialect::Postgres && file["source"][dialect.word()].get("numeric").is_none())
-        .then(|| line.to_owned())
-}
-
-/// The comments for the top level of the file.
+/// The comments for the top level of the file. Removing the `# ` before a setting turns it on.
 pub(super) fn top_level_comments(file: &Value) -> Vec<String> {
     let missing = Vec::from_iter(
         ADVICE

@@ -12,21 +12,24 @@ use tidegate_source_database::DatabaseSpec;
 use tidegate_stream::spec::{invalid, resolve};
 
 use super::PipelineSpec;
-use super::mirror_advice::{source_comment, top_level_comments};
+use super::mirror_advice::top_level_comments;
 use super::mirror_rerun::keep_settings;
-
-/// The share of a table's rows that `--repair` may delete at once.
-const REPAIR_DELETE_FRACTION_MAX: f64 = 0.5;
 
 /// The flags of `tidegate mirror` that add to a pipeline file.
 #[derive(Debug, Default)]
 pub struct MirrorOptions {
     /// Patterns for the tables to leave out. They replace those of an earlier run.
     pub exclude: Option<Vec<String>>,
-    /// The type of PostgreSQL's `numeric` columns without a precision.
+    /// The type of numeric columns without a precision, or with more digits than Delta has.
     pub numeric: Option<String>,
-    /// Whether the differences that verification finds are corrected.
+    /// What happens to a value that Delta cannot represent.
+    pub on_unrepresentable: Option<String>,
+    /// Whether the differences that verification finds are corrected, even if an earlier run turned that off.
     pub repair: bool,
+    /// Whether a new mirror starts although PostgreSQL retains WAL without a limit.
+    pub unlimited_wal: bool,
+    /// Whether a new mirror may replace the rows of tables that came from another database.
+    pub replace_tables: bool,
     /// Whether the tables get Iceberg metadata.
     pub iceberg: bool,
     /// Its format version.
@@ -126,9 +129,6 @@ fn file_text(file: &Value, dialect: Dialect, comments: Comments) -> String {
         )
     }));
     lines.extend(lines_of(database, "    ", &["url", "password"]));
-    if comments == Comments::Include {
-        lines.extend(source_comment(file, dialect));
-    }
     lines.extend(lines_of(&file["source"], "  ", &[kind]));
     lines.extend(lines_of(file, "", &["name", "source", "tables"]));
     if comments == Comments::Include {
@@ -313,9 +313,17 @@ impl MirrorFile {
         if let Some(interval) = &options.max_interval {
             file["trigger"]["max_interval"] = json!(interval);
         }
+        if let Some(policy) = &options.on_unrepresentable {
+            file["defaults"]["on_unrepresentable"] = json!(policy);
+        }
         if options.repair {
-            file["verify"] =
-                json!({"repair": true, "max_delete_fraction": REPAIR_DELETE_FRACTION_MAX});
+            file["verify"]["repair"] = json!(true);
+        }
+        if options.unlimited_wal {
+            file["source"][self.dialect.word()]["unlimited_wal"] = json!(true);
+        }
+        if options.replace_tables {
+            file["source"][self.dialect.word()]["replace_tables"] = json!(true);
         }
         if let Some(directory) = &options.iceberg_location {
             file["defaults"]["iceberg_location"] = json!(directory);

@@ -29,12 +29,6 @@ pub(super) fn keep_settings(
     if file["verify"]["repair"] == true {
         replaced.push("verify.enabled".to_owned());
     }
-    // The limit that `--repair` sets is only a default.
-    if let Some(limit) = file.pointer_mut("/verify/max_delete_fraction")
-        && let Some(chosen) = earlier.pointer("/verify/max_delete_fraction")
-    {
-        limit.clone_from(chosen);
-    }
     let mut kept = add_missing(file, earlier, "", &replaced);
     if let (Value::Array(entries), Value::Array(earlier)) =
         (&mut file["tables"], &earlier["tables"])

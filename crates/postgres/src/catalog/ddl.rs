@@ -193,7 +193,7 @@ fn table_doubt(known: &Shape, live: &Shape) -> Option<String> {
         != (&live.identity, live.key(), live.primary_key)
     {
         "its key or replica identity changed"
-    } else if known.membership != live.membership {
+    } else if known.membership != live.membership && !live.was_split_from(known) {
         "it was removed from the publication"
     } else if !live.has_key()
         && (known.last_number, known.columns.len()) != (live.last_number, live.columns.len())

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use tidegate_capture::Problem;
 
 use super::setup::is_comment;
-use super::{Description, Shape, Table};
+use super::{Description, Shape, Table, triggers};
 use crate::wire::identifier;
 
 /// The SQL for [`Shape::exclusions_ended`]. Adding a table to an `EXCEPT` list and removing it again leaves no trace in
@@ -42,6 +42,8 @@ pub(crate) struct Sharing {
     is_listed: bool,
     /// Whether it is in the publication's `EXCEPT` list.
     is_excluded: bool,
+    /// The server's major version.
+    version: u32,
 }
 
 impl Membership {
@@ -82,6 +84,7 @@ impl Description {
             is_via_root: membership.is_none_or(|own| own.is_via_root),
             is_listed: membership.is_some_and(|own| own.is_listed),
             is_excluded: self.is_excluded,
+            version: self.server_version / 10_000,
         }
     }
 }
@@ -102,6 +105,10 @@ impl Sharing {
         // PostgreSQL would reject the updates of a published table without an identity.
         let addition = format!("{alter} ADD TABLE {name};");
         let fix = match table.identity_statement() {
+            None if table.needs_identity_trigger() => format!(
+                "BEGIN;\n{}\n{addition}\nCOMMIT;",
+                triggers::creation_for_partitions(self.version, publication, name)
+            ),
             None => addition,
             Some(advice) if is_comment(&advice) => format!(
                 "{advice}\n-- once it and its partitions or inheriting tables have a replica identity: {addition}"

@@ -11,6 +11,7 @@ mod provider;
 pub(crate) mod setup;
 pub(crate) mod shape;
 mod source_types;
+mod split;
 pub(crate) mod triggers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ pub(crate) use membership::Sharing;
 use preflight::Access;
 use shape::{Column, Identity, Shape};
 use source_types::BaseType;
+pub(crate) use split::LeafPartition;
 
 /// The tables that one query describes, which bounds the size of its result.
 const DESCRIBED_MAX: usize = 500;
@@ -69,6 +71,10 @@ pub struct Table {
     pub(crate) publications: Vec<String>,
     /// Set if an administrator's publication decides what the mirror gets.
     pub(crate) sharing: Option<Sharing>,
+    /// Whether it is partitioned, and a new partition would have no replica identity.
+    pub(crate) is_fragile: bool,
+    /// Its partitions, if they are to be published one by one.
+    pub(crate) leaves: Option<Vec<LeafPartition>>,
     pub(crate) access: Access,
 }
 
@@ -122,6 +128,7 @@ struct Description {
     primary_key: Option<u32>,
     unique_keys: Vec<(String, Vec<i16>)>,
     missing_in_partitions: Vec<(String, Option<String>)>,
+    leaves: Option<Vec<LeafPartition>>,
     bounds: BTreeMap<u32, String>,
     partition_column: Option<i16>,
     memberships: Vec<Membership>,
@@ -195,9 +202,11 @@ impl Description {
 
     fn into_table(mut self, slot: &Slot) -> Table {
         let sharing = slot.shared_publication().map(|name| self.share(name));
+        let is_fragile = self.leaves.is_some();
+        let leaves = self.split(slot);
         let (identity, identity_fix) = (self.identity(), self.identity_fix());
         let primary_key = self.primary_key.filter(|_| self.has_full_identity());
-        let publication = slot.publication(&identity);
+        let publication = slot.publication_of(&identity, leaves.as_deref());
         let has_old_rows = self.leaf_identities == "f" && identity != Identity::None;
         let numbered = || {
             self.attributes
@@ -224,6 +233,12 @@ impl Description {
         };
         let keys = kept.iter().filter(|own| is_key(&own.column.number));
         let membership = self.memberships.iter().find(|own| own.name == publication);
+        let late_partitions = membership
+            .and(leaves.as_deref())
+            .map(split::late_partitions);
+        // Until a table is split, the publication of all changes has its root.
+        let membership =
+            membership.or_else(|| self.memberships.first().filter(|_| leaves.is_some()));
         self.access.has_column_grants =
             !self.access.may_select && !kept.is_empty() && kept.iter().all(|own| own.may_select);
         Table {
@@ -244,6 +259,7 @@ impl Description {
                 has_heirs: self.has_heirs,
                 partition_column: self.partition_column.unwrap_or_default(),
                 bounds: self.bounds,
+                late_partitions,
                 withheld: Vec::new(),
                 filter: None,
             },
@@ -262,6 +278,8 @@ impl Description {
             has_old_rows,
             publications: self.memberships.into_iter().map(|own| own.name).collect(),
             sharing,
+            is_fragile,
+            leaves,
             access: self.access,
         }
     }
@@ -315,15 +333,15 @@ impl Table {
     }
 
     /// Gives each `numeric` column without a precision the precision and scale that `choose` returns for its name.
-    /// Returns the names of those that remain strings. Key columns are left out, because rounding could merge keys.
-    pub fn choose_decimals(&mut self, choose: impl Fn(&str) -> Option<(u8, u8)>) -> Vec<String> {
+    /// Key columns are left out, because rounding could merge keys.
+    pub fn choose_decimals(&mut self, choose: impl Fn(&str) -> Option<(u8, u8)>) {
         let is_open = |own: &Column| {
             own.base.unwrap_or(own.type_oid) == shape::NUMERIC && own.modifier.is_none()
         };
         if !self.shape.columns.iter().chain(&self.omitted).any(is_open) {
-            return Vec::new();
+            return;
         }
-        let (mut strings, keys) = (Vec::new(), self.shape.layout().keys());
+        let keys = self.shape.layout().keys();
         let is_unique = |number| {
             self.unique_keys
                 .iter()
@@ -336,10 +354,8 @@ impl Table {
             if is_open(column) {
                 column.modifier = choose(&column.name)
                     .map(|(precision, scale)| (i32::from(precision) << 16 | i32::from(scale)) + 4);
-                strings.extend(column.modifier.is_none().then(|| column.name.clone()));
             }
         }
-        strings
     }
 
     /// The SQL name of the table, or of one of its partitions, if that is unlogged.

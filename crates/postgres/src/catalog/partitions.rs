@@ -24,6 +24,17 @@ pub struct NewPartitions {
     pub until: Lsn,
 }
 
+/// Whether partitions had updates or deletes while the log had only their inserts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnloggedUpdates {
+    /// The partitions had no rows.
+    Impossible,
+    /// They had rows, and the server's statistics, which lag, have counted no update or delete.
+    Possible,
+    /// The statistics have counted some, or a partition has lost its identity.
+    Found,
+}
+
 impl NewPartitions {
     /// Notes the partitions that differ between two shapes. Returns the rows whose changes may not be in the log.
     ///
@@ -73,6 +84,49 @@ impl NewPartitions {
         }
         self.until = mark(connection).await?;
         Ok(scopes.into_iter().reduce(Scope::join))
+    }
+
+    /// Checks the partitions of a split table that were created, published or unpublished between two shapes.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn follow_publication(
+        &mut self,
+        connection: &mut Connection,
+        known: &Shape,
+        live: &Shape,
+    ) -> Result<UnloggedUpdates> {
+        let mut updates = UnloggedUpdates::Impossible;
+        for (oid, entry) in live.late_partitions.as_deref().into_iter().flatten() {
+            let earlier = known
+                .late_partitions
+                .as_ref()
+                .and_then(|late| late.get(oid));
+            if earlier == Some(entry) {
+                continue;
+            }
+            if known.files.contains_key(oid) && earlier.is_none_or(Option::is_some) {
+                return Ok(UnloggedUpdates::Found);
+            }
+
+            let sql = format!(
+                "SELECT pg_stat_get_tuples_updated({oid}) + pg_stat_get_tuples_deleted({oid}), \
+                 coalesce(pg_relation_size({oid}), 1), \
+                 (pg_snapshot_xmax(pg_current_snapshot())::text::int8 - 1) % 4294967296"
+            );
+            let row = connection.row(&sql).await?;
+            let modifications: u64 = cell(&row, 0)?;
+            let bytes: u64 = cell(&row, 1)?;
+            if modifications > 0 {
+                return Ok(UnloggedUpdates::Found);
+            } else if bytes > 0 {
+                updates = UnloggedUpdates::Possible;
+            } else {
+                // Vacuum also empties the file, so the log must have no earlier insert either.
+                self.doubted.insert(*oid, cell(&row, 2)?);
+            }
+        }
+        Ok(updates)
     }
 
     pub(crate) fn was_removed(&self, partition: u32) -> bool {

@@ -22,7 +22,9 @@ const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(cu
     current_setting('hot_standby_feedback')::bool AS has_feedback, current_setting('server_version_num')::int / 10000 AS version, \
     current_setting('max_replication_slots')::int AS slots_max, (SELECT count(*) FROM pg_replication_slots) AS slots, \
     current_setting('max_wal_senders')::int AS senders_max, (SELECT count(*) FROM pg_stat_replication) AS senders, \
-    current_setting('max_slot_wal_keep_size') <> '-1' AS limits_wal, \
+    current_setting('max_slot_wal_keep_size') <> '-1' \
+        OR coalesce(current_setting('idle_replication_slot_timeout', true), '0') <> '0' AS limits_wal, \
+    ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT temporary ORDER BY 1) AS slot_names, \
     has_database_privilege(current_database(), 'CREATE') AS may_create, \
     EXISTS (SELECT FROM pg_roles WHERE (rolname = current_user AND (rolsuper OR rolreplication)) \
         OR (rolname = 'rds_replication' AND pg_has_role(oid, 'MEMBER'))) AS may_replicate, \
@@ -36,7 +38,7 @@ pub(crate) struct Access {
     pub(super) owner: String,
     pub(super) schema: String,
     pub(super) table: String,
-    is_owner: bool,
+    pub(super) is_owner: bool,
     is_owner_superuser: bool,
     may_use_schema: bool,
     pub(super) may_select: bool,
@@ -69,6 +71,7 @@ pub struct Preflight {
     senders_max: u32,
     senders: u32,
     limits_wal: bool,
+    slot_names: Vec<String>,
     may_create: bool,
     provider: Provider,
     may_replicate: bool,
@@ -240,7 +243,32 @@ impl Preflight {
         })
     }
 
-    /// The warning that a slot may retain any amount of WAL.
+    /// What prevents a new mirror, if its slot could retain any amount of WAL. Only the server can limit that after
+    /// the mirror's process has ended.
+    #[must_use]
+    pub fn wal_problem(&self) -> Option<Problem> {
+        let message = "max_slot_wal_keep_size is unlimited, so a stopped mirror can fill the database's disk \
+            (to accept that, pass --unlimited-wal or set source.postgres.unlimited_wal)";
+        let place = if self.is_standby {
+            " on the standby"
+        } else {
+            ""
+        };
+        let steps = self.provider.limit_wal();
+        let fix = if self.slot_names.is_empty() {
+            format!("-- Choose a limit below the free space of the WAL's disk{place}.\n{steps}")
+        } else {
+            format!(
+                "-- The limit also invalidates these slots if they fall further behind: {}.\n\
+                 -- Choose one that suits them and the free space of the WAL's disk, and uncomment this{place}:\n-- {}",
+                self.slot_names.join(", "),
+                steps.replace('\n', "\n-- ")
+            )
+        };
+        Problem::when(!self.limits_wal, message, fix)
+    }
+
+    /// The warning for a running mirror, if its slot may retain any amount of WAL.
     #[must_use]
     pub fn wal_warning(&self) -> Option<Warning> {
         let fix = if let Some(location) = self.provider.settings_location() {
@@ -352,11 +380,14 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
         );
         Warning::new(WarningCode::NoReplicaIdentity, message)
     });
-    let is_fragile = table.shape.identity == Identity::Full && table.shape.is_partitioned;
-    let fragile = is_fragile.then(|| {
+    // An administrator's publication has a warning of its own if it lacks the event trigger.
+    let is_unprotected =
+        table.needs_identity_trigger() && table.leaves.is_none() && table.sharing.is_none();
+    let fragile = is_unprotected.then(|| {
         let message = format!(
-            "{name} has no key, and new partitions do not inherit REPLICA IDENTITY FULL; set it when you create one, \
-             or the database rejects its updates and deletes until the pipeline notices"
+            "{name} has no primary key, so the database rejects updates and deletes of a new partition until the \
+             pipeline notices it; to prevent that, let role {} own the table and its partitions",
+            table.access.role
         );
         Warning::new(WarningCode::PartitionIdentity, message)
     });
@@ -401,6 +432,12 @@ impl Table {
             ),
             format!("ALTER TABLE {name} REPLICA IDENTITY FULL;{partitions}"),
         )))
+    }
+
+    /// Whether publishing all changes of its root makes PostgreSQL reject updates of a new partition, unless an event
+    /// trigger gives that an identity.
+    pub(super) fn needs_identity_trigger(&self) -> bool {
+        self.is_fragile && self.shape.identity != Identity::None
     }
 
     /// Whether it is in the publication that its identity calls for, and in no other of ours.

@@ -7,6 +7,8 @@ use serde::Deserialize;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Provider {
     SelfHosted,
+    /// A server that has turned `ALTER SYSTEM` off, as Kubernetes operators do.
+    Declarative,
     Rds,
     AlloyDb,
     CloudSql,
@@ -24,12 +26,14 @@ impl Provider {
         WHEN to_regrole('cloudsqlsuperuser') IS NOT NULL THEN 'cloud_sql' \
         WHEN to_regrole('azure_pg_admin') IS NOT NULL THEN 'azure' \
         WHEN to_regrole('supabase_admin') IS NOT NULL THEN 'supabase' \
+        WHEN current_setting('allow_alter_system', true) = 'off' THEN 'declarative' \
         ELSE 'self_hosted' END";
 
     /// Where a service's settings are changed.
     pub(super) fn settings_location(self) -> Option<&'static str> {
         match self {
             Self::SelfHosted => None,
+            Self::Declarative => Some("in the server's configuration"),
             Self::Rds => Some("in the parameter group"),
             Self::AlloyDb | Self::CloudSql => Some("in the instance's database flags"),
             Self::Azure => Some("in the server parameters"),
@@ -56,6 +60,16 @@ impl Provider {
         }
     }
 
+    /// The steps that limit the WAL which a slot can retain. Services expect a number without a unit.
+    pub(super) fn limit_wal(self) -> String {
+        let value = if self == Self::SelfHosted {
+            "'50GB'"
+        } else {
+            "MEGABYTES"
+        };
+        self.set_and_reload("max_slot_wal_keep_size", value)
+    }
+
     pub(super) fn enable_logical_decoding(self) -> String {
         match self {
             Self::Rds => self.set("rds.logical_replication", "1"),
@@ -64,7 +78,9 @@ impl Provider {
             Self::Neon => {
                 "/* enable logical replication in the Neon project's settings */".to_owned()
             }
-            Self::SelfHosted | Self::Azure | Self::Supabase => self.set("wal_level", "logical"),
+            Self::SelfHosted | Self::Declarative | Self::Azure | Self::Supabase => {
+                self.set("wal_level", "logical")
+            }
         }
     }
 

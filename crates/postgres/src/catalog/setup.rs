@@ -67,6 +67,7 @@ impl Coverage {
         let has_future_tables = !schemas.is_empty();
         let mut statements = Vec::new();
         let mut listed = Vec::new();
+        let mut fragile = None;
         for table in tables {
             let identity = table.identity_statement();
             if identity.as_deref().is_some_and(is_comment) {
@@ -75,6 +76,9 @@ impl Coverage {
             statements.extend(identity);
             if !schemas.contains(table.access.schema.as_str()) {
                 listed.push(format!("ONLY {}", table.access.table));
+                if table.needs_identity_trigger() {
+                    fragile = Some(&table.access.table);
+                }
             }
         }
         let mut members = Vec::new();
@@ -90,6 +94,12 @@ impl Coverage {
             } else {
                 format!("TABLES IN SCHEMA {}", Vec::from_iter(schemas).join(", "))
             });
+        } else if let Some(table) = fragile {
+            statements.push(triggers::creation_for_partitions(
+                version,
+                publication,
+                table,
+            ));
         }
         let name = named.map_or_else(|| DEFAULT_NAME.to_owned(), identifier);
         let keyword = if members.is_empty() { "" } else { " FOR " };

@@ -9,6 +9,7 @@ use tidegate_capture::{FilterTypes, Layout, source_name};
 use tidegate_change::types;
 
 use super::generated::Generation;
+use super::split::LatePartitions;
 use crate::wire::{identifier, literal};
 
 const TEXT: u32 = 25;
@@ -89,6 +90,9 @@ pub struct Shape {
     /// By OID of each partition: its bounds in SQL, or those of its ancestor just below the root.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) bounds: BTreeMap<u32, String>,
+    /// Set if the table [is split](Self::is_split).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) late_partitions: Option<LatePartitions>,
     /// The generated columns that the log has, but its target does not get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) withheld: Vec<Column>,
@@ -153,15 +157,27 @@ fn decimal(modifier: i32) -> Option<DataType> {
         .then(|| DataType::Decimal128(precision, scale.cast_signed()))
 }
 
-/// The SQL condition under which Delta cannot represent a value as this type.
-fn is_unrepresentable(value: &str, data_type: &DataType) -> String {
+/// The SQL condition under which Delta cannot represent a value as this type. Only a key cannot be infinite.
+fn is_unrepresentable(value: &str, data_type: &DataType, is_key: bool) -> String {
     match data_type {
+        DataType::Date32 | DataType::Timestamp(..) if !is_key => {
+            format!(
+                "isfinite({value}) AND {}",
+                is_unrepresentable(value, data_type, true)
+            )
+        }
         DataType::Date32 | DataType::Timestamp(..) => format!(
             "{value} NOT BETWEEN '0001-01-01 00:00:00+00' AND '9999-12-31 23:59:59.999999+00'"
         ),
-        DataType::Decimal128(..) => format!("{value} = 'NaN'"),
+        // NaN is greater than every number.
+        DataType::Decimal128(precision, scale) => {
+            format!(
+                "abs(round({value}, {scale})) >= 1e{}",
+                precision.cast_signed() - scale
+            )
+        }
         DataType::List(field) => {
-            let element = is_unrepresentable("e", field.data_type());
+            let element = is_unrepresentable("e", field.data_type(), is_key);
             format!(
                 "array_ndims({value}) > 1 OR EXISTS (SELECT FROM unnest({value}) e WHERE {element})"
             )
@@ -257,11 +273,12 @@ impl Shape {
     pub fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String> {
         let (fields, mut chosen) = (self.layout().fields, self.key_positions());
         chosen.retain(|at| positions.contains(at));
-        if chosen.is_empty() {
+        let is_key = !chosen.is_empty();
+        if !is_key {
             chosen.extend(positions);
         }
         let conditions: Vec<_> = (chosen.iter().filter_map(|at| fields.get(*at)))
-            .map(|field| is_unrepresentable(&identifier(field.name()), field.data_type()))
+            .map(|field| is_unrepresentable(&identifier(field.name()), field.data_type(), is_key))
             .collect();
         let (relation, condition) = (self.relation(), conditions.join(" OR "));
         (!conditions.is_empty()).then(|| format!("SELECT * FROM {relation} WHERE {condition}"))
@@ -300,15 +317,23 @@ impl Shape {
             Field::new(&column.name, data_type, true)
         };
         let fields = self.columns.iter().enumerate().map(field).collect();
+        let is_number = |(position, column): &(usize, &Column)| {
+            column.base.unwrap_or(column.type_oid) == NUMERIC
+                && column.value_type() == DataType::Utf8
+                && !(column.is_array && keys.contains(position))
+        };
+        let numbers = self.columns.iter().enumerate().filter(is_number);
+        let numbers = numbers.map(|(_, column)| &column.name);
         Layout {
             filter: self.filter.clone(),
-            ..Layout::new(self.source(), fields, keys)
+            ..Layout::new(self.source(), fields, keys.clone()).with_numbers(numbers)
         }
     }
 
     /// Takes the OIDs that `pg_upgrade` does not keep from the table as it is now.
     pub fn renumber(&mut self, live: &Self) {
         self.membership = self.membership.and(live.membership);
+        self.late_partitions.clone_from(&live.late_partitions);
         self.primary_key = self.primary_key.and(live.primary_key);
         for column in Arc::make_mut(&mut self.columns) {
             let current = live
@@ -324,9 +349,30 @@ impl Shape {
         }
     }
 
-    /// Whether it is the same table as an earlier shape, with other partitions or other files of them.
+    /// Whether a partition of an earlier shape is gone, or has another file although no column was altered.
+    #[must_use]
+    pub fn has_lost_partitions(&self, earlier: &Self) -> bool {
+        let versions = |shape: &Self| {
+            Vec::from_iter(
+                shape
+                    .columns
+                    .iter()
+                    .map(|column| (column.number, column.version)),
+            )
+        };
+        let is_altered = versions(self) != versions(earlier);
+        self.has_other_partitions(earlier)
+            && earlier.files.iter().any(|(oid, (before, _))| {
+                let now = self.files.get(oid);
+                now.is_none_or(|(file, _)| file != before && !is_altered)
+            })
+    }
+
+    /// Whether it is the same table as an earlier shape, with other partitions, or other files or publications of them.
     #[must_use]
     pub fn has_other_partitions(&self, earlier: &Self) -> bool {
-        self.is_partitioned && self.oid == earlier.oid && self.files != earlier.files
+        self.is_partitioned
+            && self.oid == earlier.oid
+            && (self.files != earlier.files || self.late_partitions != earlier.late_partitions)
     }
 }

@@ -17,7 +17,7 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
     + pg_stat_get_tuples_deleted(oid))::int8 AS activity, sum(greatest(reltuples, pg_stat_get_live_tuples(oid)))::int8 AS heir_rows
   FROM heirs JOIN pg_class USING (oid) GROUP BY root
 ), leaves AS (
-  SELECT root, c.oid, attached, bound, relfilenode, relreplident, reltuples, relkind, relpersistence
+  SELECT root, c.oid, attached, bound, relfilenode, relreplident, reltuples, relkind, relpersistence, relowner, relnamespace
   FROM tree JOIN pg_class c ON c.oid = tree.oid WHERE relkind <> 'p'
 ), types(attrelid, attnum, depth, type, modifier, is_array) AS (
   -- Domains resolve to their base type, and one-dimensional arrays to their element type.
@@ -142,6 +142,18 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
     FROM leaves JOIN pg_attribute ON attrelid = leaves.oid
     WHERE c.relkind = 'p' AND leaves.root = c.oid AND atthasmissing GROUP BY attname
   ) AS missing_in_partitions,
+  -- Only a table whose new partitions inherit no identity has a list of them.
+  CASE WHEN relkind = 'p' AND (relreplident IN ('i', 'n') OR NOT EXISTS (
+    SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate AND indisvalid
+  )) THEN ARRAY(
+    SELECT json_build_object('oid', l.oid::int8, 'name', l.oid::regclass::text, 'has_full_identity', l.relreplident = 'f',
+      'is_owned', pg_has_role(l.relowner, 'USAGE') AND has_schema_privilege(l.relnamespace, 'USAGE'), 'entry', m.oid::int8,
+      'was_published_with_root', EXISTS (SELECT FROM pg_publication_rel r WHERE r.prrelid = c.oid AND r.xmin = m.xmin),
+      'modifications', pg_stat_get_tuples_updated(l.oid) + pg_stat_get_tuples_deleted(l.oid))
+    FROM leaves l LEFT JOIN pg_publication_rel m ON m.prrelid = l.oid
+      AND m.prpubid IN (SELECT oid FROM pg_publication WHERE pubname IN ({publications}) AND pubupdate)
+    WHERE l.root = c.oid ORDER BY l.oid
+  ) END AS leaves,
   coalesce(bounds, '{}') AS bounds, (SELECT partattrs[0] FROM pg_partitioned_table WHERE partrelid = c.oid) AS partition_column,
   ARRAY(
     SELECT json_build_object('name', pubname, 'oid', coalesce((entries ->> m.oid::text)::oid, m.oid, s.oid, p.oid)::int8, 'version', p.xmin::text::int8,

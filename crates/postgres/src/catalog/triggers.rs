@@ -1,7 +1,8 @@
 //! The event triggers that keep the tables of a published schema writable.
 //!
 //! PostgreSQL rejects updates and deletes of a published table without a replica identity. A publication that includes
-//! future tables therefore comes with an event trigger, which gives them one in the transaction that creates them.
+//! future tables, or the future partitions of a table without a primary key, therefore comes with an event trigger, which
+//! gives them one in the transaction that creates them.
 //!
 //! From version 18, a table with a virtual generated column and no key can have none, and a schema cannot be published
 //! without one of its tables. A second trigger then replaces the schema with a list of its other tables, and maintains that.
@@ -29,6 +30,10 @@ const IS_PUBLISHED: &str = "(p.puballtables AND NOT EXISTS (
         WHERE pnpubid = p.oid AND pnnspid IN (
           c.relnamespace, (SELECT relnamespace FROM pg_class WHERE oid = pg_partition_root(c.oid)))))";
 
+/// The condition that `c` is a partition of a table that publication `p` names. `triggers.sql` searches for its start.
+const HAS_LISTED_ROOT: &str = "(c.relispartition AND NOT p.puballtables AND EXISTS (
+        SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = pg_partition_root(c.oid)))";
+
 fn fill(template: &str, version: u32, publication: &str) -> String {
     let is_published = if version < 15 {
         "p.puballtables"
@@ -36,7 +41,10 @@ fn fill(template: &str, version: u32, publication: &str) -> String {
         IS_PUBLISHED
     };
     template
-        .replace("{is_published}", is_published)
+        .replace(
+            "{is_published}",
+            &format!("({is_published} OR {HAS_LISTED_ROOT})"),
+        )
         .replace("{publication}", &literal(publication))
 }
 
@@ -63,6 +71,15 @@ pub(super) fn creation(version: u32, publication: &str) -> String {
     statements.join("\n")
 }
 
+/// The statements that create the triggers for a listed table whose new partitions need them.
+pub(super) fn creation_for_partitions(version: u32, publication: &str, table: &str) -> String {
+    format!(
+        "-- New partitions of {table} need an event trigger to accept updates, and that needs a superuser or your\n\
+         -- service's equivalent. Without one, give the table a primary key, or poll it.\n{}",
+        creation(version, publication)
+    )
+}
+
 /// The statement that fails if the trigger has left a table without a replica identity.
 pub(super) fn identity_check(version: u32, publication: &str) -> String {
     let check = fill(include_str!("check_identity.sql"), version, publication);
@@ -76,7 +93,7 @@ struct TriggerState {
     is_current: bool,
 }
 
-/// A publication that includes future tables, but lacks the current triggers.
+/// A publication that includes future tables or partitions, but lacks the current triggers.
 #[derive(Debug)]
 pub struct TriggerProblem {
     /// The cause and its effect.
@@ -98,12 +115,12 @@ impl TriggerProblem {
         let state: Option<TriggerState> = connection.objects(&query).await?.pop();
         let message = match state {
             Some(state) if !state.has_triggers => format!(
-                "publication {publication} includes future tables but lacks an event trigger, so PostgreSQL may reject \
-                 updates and deletes of a new table without a primary key"
+                "publication {publication} includes future tables or partitions but lacks an event trigger, so PostgreSQL \
+                 may reject updates and deletes of a new one without a primary key"
             ),
             Some(state) if !state.is_current => format!(
-                "the event trigger of publication {publication} is outdated, and keeps REPLICA IDENTITY FULL after a \
-                 migration replaces a primary key"
+                "the event trigger of publication {publication} is outdated: it may miss new partitions of a listed table, \
+                 or keep REPLICA IDENTITY FULL after a migration replaces a primary key"
             ),
             _ => return Ok(None),
         };

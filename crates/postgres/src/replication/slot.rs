@@ -8,6 +8,7 @@ use tidegate_capture::{Lsn, sleep};
 use tidegate_change::{Code, Error, Result};
 
 use super::publication::{IS_COMPLETE, Publication};
+use crate::catalog::LeafPartition;
 use crate::wire::{Connection, cell, identifier, literal};
 use crate::{Identity, Table};
 
@@ -92,7 +93,16 @@ impl Slot {
         self.upgraded
     }
 
-    pub(crate) fn publication(&self, identity: &Identity) -> String {
+    /// The publication for a table. `leaves` is set if its partitions are published one by one.
+    pub(crate) fn publication_of(
+        &self,
+        identity: &Identity,
+        leaves: Option<&[LeafPartition]>,
+    ) -> String {
+        self.publication(leaves.map_or(identity, |_| &Identity::None))
+    }
+
+    fn publication(&self, identity: &Identity) -> String {
         match (&self.shared, identity) {
             (Some(shared), _) => shared.name.clone(),
             (None, Identity::Key(_) | Identity::Full) => self.name.clone(),
@@ -234,8 +244,13 @@ impl Slot {
     /// # Errors
     /// Those of the connection.
     pub async fn publish(&self, connection: &mut Connection, table: &Table) -> Result<()> {
+        connection.query(&self.publishing(table)).await.map(drop)
+    }
+
+    /// The statements of [`Self::publish`]. They must run as one transaction.
+    pub(crate) fn publishing(&self, table: &Table) -> String {
         let (wanted, relation) = (
-            self.publication(&table.shape.identity),
+            self.publication_of(&table.shape.identity, table.leaves.as_deref()),
             format!("ONLY {}", table.shape.quoted()),
         );
         // A membership with a row filter or a column list is replaced.
@@ -244,19 +259,26 @@ impl Slot {
             .iter()
             .filter(|name| **name != wanted || table.shape.membership.is_none());
         let statements = others.map(|name| (name, "DROP"));
-        let addition = table.shape.membership.is_none().then_some((&wanted, "ADD"));
+        let is_missing = table.shape.membership.is_none() || !table.publications.contains(&wanted);
+        let addition = is_missing.then_some((&wanted, "ADD"));
         let statements = statements
             .chain(addition)
             .map(|(name, action)| format!("ALTER PUBLICATION {name} {action} TABLE {relation};"));
-        let sql: String = statements.collect();
-        connection.query(&sql).await.map(drop)
+        let partitions = table
+            .publishable_partitions()
+            .map(|name| format!("ALTER PUBLICATION {} ADD TABLE ONLY {name};", self.name));
+        statements.chain(partitions).collect()
     }
 
-    /// Takes all tables but these out of its own publications.
+    /// Takes all tables but these, and all partitions without an identity, out of its own publications.
     ///
     /// # Errors
     /// Those of the connection.
-    pub async fn unpublish_others(&self, connection: &mut Connection, kept: &[u32]) -> Result<()> {
+    pub async fn unpublish_others(
+        &self,
+        connection: &mut Connection,
+        kept: &[Table],
+    ) -> Result<()> {
         if self.shared.is_some() {
             return Ok(());
         }
@@ -265,7 +287,7 @@ impl Slot {
              FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE pubname IN ({})",
             self.listed_publications()
         );
-        let kept = BTreeSet::from_iter(kept);
+        let kept = BTreeSet::from_iter(kept.iter().flat_map(Table::published_relations));
         for row in connection.query(&sql).await? {
             if !kept.contains(&cell::<u32>(&row, 0)?) {
                 connection.query(&cell::<String>(&row, 1)?).await?;

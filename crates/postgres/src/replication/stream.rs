@@ -1,6 +1,6 @@
 //! Receives the stream in the background and spools it to disk, so that a transaction may exceed memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -30,7 +30,9 @@ pub struct Spool {
     pub(super) transactions: Vec<Transaction>,
     /// The OIDs of the tables whose rows it changes.
     pub tables: BTreeSet<u64>,
-    /// Whether it describes a table, as it does before the first change after any DDL.
+    /// By OID: the position of the last transaction that truncates the table.
+    pub truncated: BTreeMap<u32, Lsn>,
+    /// Whether it truncates a table or describes one, as it does before the first change after any DDL.
     pub has_relations: bool,
     /// Whether it reached its size limit.
     pub is_full: bool,
@@ -128,8 +130,15 @@ impl Stream {
             settings += &format!("; SET client_encoding = {}", literal(&transcoder.name));
         }
         connection.query(&settings).await?;
-        let publications =
-            Vec::from_iter(slot.publications().iter().map(|name| identifier(name))).join(",");
+        // The publication of inserts comes first. Before version 14.3, the server stops at one that has every kind of
+        // change, and would not find the root of a partition.
+        let publications = Vec::from_iter(
+            slot.publications()
+                .iter()
+                .rev()
+                .map(|name| identifier(name)),
+        )
+        .join(",");
         // The replication grammar has no escape strings.
         let publications = format!("'{}'", publications.replace('\'', "''"));
         let sql = format!(
@@ -363,7 +372,16 @@ impl Spooler {
             (Some(b'B'), false) | (Some(b'C'), true) => {}
             (Some(b'B'), true) | (_, false) => return Err(malformed("transaction")),
             (tag, true) => {
-                spool.has_relations |= tag == Some(&b'R');
+                spool.has_relations |= matches!(tag, Some(b'R' | b'T'));
+                if tag == Some(&b'T')
+                    && let Message::Truncate(oids) = pgoutput::parse(fields.0)?
+                    && let Some(transaction) = spool.transactions.last()
+                {
+                    let position = transaction.commit;
+                    spool
+                        .truncated
+                        .extend(oids.into_iter().map(|oid| (oid, position)));
+                }
                 let change = SpooledTable {
                     since_ms: spool.times_ms().map_or(0, |(_, latest_ms)| latest_ms),
                     position: spool.end.max(position),

@@ -278,16 +278,18 @@ fn value<'a>(
     printed: &mut String,
 ) -> Result<Value<'a>> {
     let start = printed.len();
-    let moment = |since_1970: Option<i64>| {
-        Ok(Value::Cell(
-            since_1970.map_or(Cell::Unrepresentable, Cell::Integer),
-        ))
+    let moment = |convert: fn(i64) -> Option<i64>, infinity: i64| -> Result<Value<'a>> {
+        Ok(Value::Cell(match integer(bytes)? {
+            number if number == infinity => Cell::Text("infinity"),
+            number if number == -infinity - 1 => Cell::Text("-infinity"),
+            number => convert(number).map_or(Cell::Unrepresentable, Cell::Integer),
+        }))
     };
     match encoding {
         Encoding::Integer => return Ok(Value::Cell(Cell::Integer(integer(bytes)?))),
         Encoding::Bytes => return Ok(Value::Cell(Cell::Bytes(bytes))),
-        Encoding::Date => return moment(unix_days(integer(bytes)?)),
-        Encoding::Timestamp => return moment(unix_micros(integer(bytes)?)),
+        Encoding::Date => return moment(unix_days, i32::MAX.into()),
+        Encoding::Timestamp => return moment(unix_micros, i64::MAX),
         Encoding::Float => {
             let bits = match bytes.try_into() {
                 Ok(four) => f64::from(f32::from_be_bytes(four)).to_bits(),
@@ -385,7 +387,7 @@ mod tests {
             vec![Encoding::Integer, Encoding::Timestamp, Encoding::Text],
             None,
         );
-        let expected = [Cell::Integer(-2), Cell::Unrepresentable, Cell::Text("hi")];
+        let expected = [Cell::Integer(-2), Cell::Text("infinity"), Cell::Text("hi")];
         assert_eq!(decoder.decode(&row).unwrap().unwrap(), expected);
         for length in 1..row.len() {
             assert!(decoder.decode(&row[..length]).is_err(), "{length}");

@@ -63,6 +63,13 @@ impl SourceOrigin {
         self.unique.is_empty() && self.shared.is_empty()
     }
 
+    /// Hashes that a replica or a clone has too, each limited to a part of the source, such as a schema.
+    pub fn marks_within<'a>(&'a self, part: &'a str) -> impl Iterator<Item = String> + 'a {
+        self.shared
+            .iter()
+            .map(move |fact| hash(&format!("{fact} {part}")))
+    }
+
     /// Whether both are certainly one source, rather than a replica or a clone.
     #[must_use]
     pub fn is_same_as(&self, other: &Self) -> bool {

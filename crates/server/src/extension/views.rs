@@ -123,14 +123,20 @@ pub struct MirrorRequest {
     pub masks: Vec<MirrorMask>,
     /// `env:NAME` or `file:PATH`, where the node finds the secret of hashed columns.
     pub mask_secret: Option<String>,
-    /// The type for PostgreSQL's `numeric` without a precision.
+    /// The type for numeric columns without a precision, or with more digits than Delta has.
     pub numeric: Option<String>,
     /// Whether the tables also get Iceberg metadata.
     #[serde(default)]
     pub iceberg: bool,
-    /// Whether differences from the database are repaired.
+    /// Sets `verify.repair`, which is also the default.
     #[serde(default)]
     pub repair: bool,
+    /// Whether the mirror starts although PostgreSQL retains WAL without a limit.
+    #[serde(default)]
+    pub unlimited_wal: bool,
+    /// Whether the mirror may replace the rows of tables that came from another database.
+    #[serde(default)]
+    pub replace_tables: bool,
 }
 
 /// A masked column of a mirror.

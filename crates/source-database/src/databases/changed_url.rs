@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use tidegate_capture::{Address, Dialect};
-use tidegate_change::{Error, Result, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result};
+use tidegate_engine::embedded::origin::{Relation, SourceOrigin};
 use tidegate_engine::runtime::within;
 use tidegate_postgres::{Connection, Slot};
 use tidegate_stream::checkpoint::Checkpoint;
@@ -53,29 +54,47 @@ pub(crate) async fn describe(checkpoint: &Checkpoint, address: &Address) -> Opti
     ))
 }
 
-/// If the URL of a mirror without a log has changed, warns and reads all rows again.
+/// Has a mirror without a log read all rows again, if its URL names a replica or a copy of the database that it has read.
+/// Polls from the first one's watermarks could skip rows.
 ///
-/// Nothing shows whether the other database has the same data, and polls from the first one's watermarks would skip rows.
-pub(crate) async fn restart_polls(session: &mut Session, address: &Address) -> Result<()> {
-    let Some(change) = describe(&session.checkpoint, address).await else {
+/// # Errors
+/// `SOURCE_RESET` if the URL names an unrelated database, whose rows would replace those of all tables.
+pub(crate) async fn restart_polls(
+    session: &mut Session,
+    address: &Address,
+    origin: &SourceOrigin,
+) -> Result<()> {
+    let (checkpoint, pipeline) = (&session.checkpoint, session.spec.name());
+    let relation = origin.relation(&checkpoint.origin);
+    if relation == Some(Relation::Same) {
+        return Ok(());
+    }
+    let Some(change) = describe(checkpoint, address).await else {
         return Ok(());
     };
-    let mut has_polled = false;
+
+    let has_polled = checkpoint
+        .tables
+        .values()
+        .any(|table| table.database().poll.is_some());
+    if has_polled && relation.is_none() && !checkpoint.origin.is_empty() {
+        let error = Error::new(
+            Code::SourceReset,
+            format!("{change}, which is unrelated to it"),
+        );
+        return Err(error.with_hint(wrong_url_hint(pipeline, address)));
+    }
     for table in session.checkpoint.tables.values_mut() {
-        has_polled |= table.database_mut().poll.take().is_some();
+        table.database_mut().poll = None;
     }
-    if !has_polled {
-        return Ok(());
-    }
-    let message = format!(
-        "{change}, whose rows replace those of all tables; if that is a mistake, correct the URL"
-    );
-    session
-        .warn(
-            None,
-            Warning::new(WarningCode::SourceDatabaseChanged, message),
-        )
-        .await
+    Ok(())
+}
+
+fn wrong_url_hint(pipeline: &str, address: &Address) -> String {
+    format!(
+        "correct the URL; only if {address} is the new source, run `tidegate pipeline recopy {pipeline}` to replace the \
+         rows of all tables with its rows"
+    )
 }
 
 async fn slot_database(slot: &Slot, address: &Address) -> Result<Option<String>> {
@@ -95,11 +114,12 @@ pub(crate) async fn explain_gap(
     checkpoint: &Checkpoint,
     address: &Address,
 ) -> Error {
-    let recopy = format!("run `tidegate pipeline recopy {pipeline}`");
     match describe(checkpoint, address).await {
-        Some(change) => error.context(change).with_hint(format!(
-            "correct the URL; only if {address} is the new source, {recopy} to replace the rows of all tables with its rows"
+        Some(change) => error
+            .context(change)
+            .with_hint(wrong_url_hint(pipeline, address)),
+        None => error.with_hint(format!(
+            "run `tidegate pipeline recopy {pipeline}` to copy all tables again"
         )),
-        None => error.with_hint(format!("{recopy} to copy all tables again")),
     }
 }

@@ -3,7 +3,7 @@
 //! The coordinator walks the source's index for the bounds of some ranges, and each worker reads one into a staged file.
 //! Together they are one chunk. All rank below the copy's start, so it does not matter when a range is read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +17,7 @@ use tidegate_capture::mirror::{SourceTable, TableCopy};
 use tidegate_capture::{
     Address, Chunk, CopyPlan, FIRST_ROWS, RemoteFile, Staged, StagingMemory, chunk_rows,
 };
+use tidegate_change::numbers::NumberDigits;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::RangeWriter;
 use tidegate_stream::host::Host;
@@ -24,7 +25,7 @@ use tidegate_stream::session::Session;
 use tidegate_stream::spec::StreamSpec;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::rows::{Reader, Selection};
+use crate::rows::{Reader, Selection, add_digits};
 use crate::spec::{DatabaseSettings, DatabaseSpec};
 
 /// A smaller table is read in less time than it takes to divide it.
@@ -48,6 +49,9 @@ struct Request {
     server: String,
     selection: Selection,
     plan: CopyPlan,
+    /// The fields whose digits are counted.
+    #[serde(default)]
+    numbers: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -57,6 +61,8 @@ struct Reply {
     unrepresentable: BTreeSet<usize>,
     #[serde(default)]
     rounded: BTreeSet<String>,
+    #[serde(default)]
+    digits: BTreeMap<String, NumberDigits>,
 }
 
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
@@ -120,7 +126,9 @@ impl Request {
                     continue;
                 };
                 for events in file.batches() {
-                    output.write(&events?).await?;
+                    let events = events?;
+                    add_digits(&mut reply.digits, &self.numbers, &events)?;
+                    output.write(&events).await?;
                 }
             }
             if chunk.is_last {
@@ -191,6 +199,7 @@ impl Divider {
             server: reader.server().await?,
             selection: selection(),
             plan: plan.clone(),
+            numbers: source.layout().numbers.into_keys().collect(),
         };
         Ok(Some(Box::new(DividedCopy {
             reader,
@@ -255,6 +264,7 @@ impl Ranges {
                             handle: Box::new(file),
                             unrepresentable: reply.unrepresentable.clone(),
                             rounded: reply.rounded.clone(),
+                            digits: reply.digits.clone(),
                         }));
                     return Ok((chunk, reply));
                 }

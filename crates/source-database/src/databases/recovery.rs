@@ -2,6 +2,7 @@
 
 use tidegate_capture::mirror::{Capture, MirrorName, Tracking};
 use tidegate_change::Result;
+use tidegate_change::pipeline::HaltCause;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::{StreamSpec, invalid};
@@ -67,6 +68,8 @@ fn backed_up(checkpoint: &Checkpoint) -> Option<Checkpoint> {
     let database = backup.database_mut();
     reset_copies(&mut database.postgres);
     reset_copies(&mut database.mysql);
+    database.postgres.remove_repair_bounds();
+    database.mysql.remove_repair_bounds();
     for (table, progress) in &checkpoint.tables {
         let progress = progress.database();
         if progress.verify.pass.is_some() {
@@ -94,6 +97,15 @@ fn remove_errors(checkpoint: &Checkpoint, backup: &mut Checkpoint) {
     for (table, progress) in &checkpoint.tables {
         if progress.error.is_some() {
             backup.table_mut(table).error = None;
+        }
+        let lasting = progress
+            .halts
+            .iter()
+            .filter(|(_, halt)| halt.cause == HaltCause::LastingFailure);
+        for (name, halt) in lasting {
+            let mut halt = halt.clone();
+            halt.failure.message = format!("table {table}: it kept failing");
+            backup.table_mut(table).halts.insert(name.clone(), halt);
         }
         let verification = progress.database().verification.as_ref();
         if verification.is_some_and(|result| result.reason.is_some()) {

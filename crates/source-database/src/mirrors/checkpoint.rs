@@ -27,6 +27,7 @@ impl Checkpoint for MirrorSession {
         Box::pin(async move {
             let rewound = self.session.refresh().await?;
             let changed = std::mem::take(&mut self.checked);
+            self.replay_parked().await?;
             Ok(Refreshed {
                 rewound: self.mirrors_of(rewound),
                 changed: self.mirrors_of(changed),

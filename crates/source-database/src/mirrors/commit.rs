@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_capture::Staged;
 use tidegate_capture::mirror::{self, MirrorName};
+use tidegate_change::pipeline::HaltCause;
 use tidegate_change::{Code, Error, Kind, LastingWarnings, Result, Warning, WarningCode};
 use tidegate_decode::FileFormat;
 use tidegate_engine::StagedRange;
@@ -13,15 +14,15 @@ use tidegate_stream::host::blocking;
 use tidegate_stream::session::Delivery;
 use tidegate_stream::staging::source_file;
 
-use super::MirrorSession;
-use crate::rows::{MemberEvents, renamed};
+use super::{MirrorSession, parking};
+use crate::rows::{FieldDigits, MemberEvents, events, renamed};
 use crate::target;
 
 const ROUNDED: &str = "a value has more fraction digits than the column's type, and was rounded; to keep them, choose \
-    a larger scale or `string` in source.postgres.numeric";
+    a larger scale in the `numeric` setting, or remove it";
 
 /// What a table receives, by the name of each mirror.
-type Shares = Vec<(String, Arc<mirror::Delivery>)>;
+pub(super) type Shares = Vec<(String, Arc<mirror::Delivery>)>;
 
 /// The events in memory, and then those in the file.
 pub(super) fn arrow_sources(name: &str, file: &Staged) -> Vec<SourceFile> {
@@ -42,6 +43,17 @@ impl MirrorSession {
         &mut self,
         mut delivered: BTreeMap<String, mirror::Delivery>,
     ) -> Result<BTreeSet<String>> {
+        for (name, mut delivery) in std::mem::take(&mut delivered) {
+            match Box::pin(self.review_delivery(&name, &mut delivery)).await {
+                Ok(()) => drop(delivered.insert(name, delivery)),
+                Err(error) if error.code().is_interruption() => return Err(error),
+                Err(error) if error.code() == Code::DuplicateKey => {
+                    self.session.halt(&name, HaltCause::DuplicateKeys, &error);
+                }
+                Err(error) => self.fail(&name, &error),
+            }
+        }
+
         let ranges: BTreeMap<_, _> = delivered
             .iter_mut()
             .filter_map(|(name, delivery)| Some((name.clone(), delivery.take_large_range()?)))
@@ -60,6 +72,21 @@ impl MirrorSession {
             }
         }
         Box::pin(self.commit_together(delivered)).await
+    }
+
+    /// Parks the events of a halted table, and checks that a whole copy has each value of `keys` once.
+    async fn review_delivery(&self, name: &str, delivery: &mut mirror::Delivery) -> Result<()> {
+        if self.is_parking(name) {
+            return parking::park_events(delivery);
+        }
+        let table = MirrorName::parse(name).table;
+        if !delivery.is_whole_copy || self.is_polled(table) || !self.has_chosen_keys(table)? {
+            return Ok(());
+        }
+        let layout = self.received(table, &delivery.layout).await?;
+        let files = Vec::from_iter(delivery.files.iter().map(|(_, file)| events::read(file)));
+        let memory = self.host.sink.tables().memory().queries();
+        events::require_unique_keys(files, &layout, memory).await
     }
 
     async fn commit_together(
@@ -107,11 +134,7 @@ impl MirrorSession {
         let (mut deliveries, mut errors, mut converted) =
             (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for (table, shares) in tables {
-            let delivery = match shares.as_slice() {
-                [(name, only)] if name == table => Box::pin(self.delivery(table, only)).await,
-                _ => Box::pin(self.merged_delivery(table, shares, &mut converted)).await,
-            };
-            match delivery {
+            match Box::pin(self.table_delivery(table, shares, &mut converted)).await {
                 Ok(delivery) => drop(deliveries.insert(table.clone(), delivery)),
                 Err(error) if error.code().is_interruption() => {
                     return Err(error);
@@ -131,6 +154,21 @@ impl MirrorSession {
             }
         }
         Ok(errors)
+    }
+
+    /// Makes room in a table for the values of its shares, and turns those into one delivery.
+    async fn table_delivery(
+        &mut self,
+        table: &str,
+        shares: &Shares,
+        converted: &mut Vec<Staged>,
+    ) -> Result<Delivery> {
+        Box::pin(self.check_representable(table, shares)).await?;
+        let digits = Box::pin(self.fit_numbers(table, shares)).await?;
+        match shares.as_slice() {
+            [(name, only)] if name == table => Box::pin(self.delivery(table, only, &digits)).await,
+            _ => Box::pin(self.merged_delivery(table, shares, &digits, converted)).await,
+        }
     }
 
     /// Warns of each stored column with a rounded value. A warning is a commit, so a known one is not repeated.
@@ -163,7 +201,12 @@ impl MirrorSession {
         Ok(())
     }
 
-    async fn delivery(&mut self, table: &str, delivered: &mirror::Delivery) -> Result<Delivery> {
+    async fn delivery(
+        &mut self,
+        table: &str,
+        delivered: &mirror::Delivery,
+        digits: &FieldDigits,
+    ) -> Result<Delivery> {
         let files = delivered
             .files
             .iter()
@@ -178,13 +221,16 @@ impl MirrorSession {
         if delivered.is_whole_copy {
             let layout = self.received(table, &delivered.layout).await?;
             let layout = self.with_marks(table, layout);
+            let layout = self.with_decimals(table, layout, digits, &[]).await?;
             let followed = self.followed(table);
             replacement =
                 target::end_atomic_copy(self, table, &layout, &followed, !files.is_empty()).await?;
         }
+        let mut positions = self.origin_positions(table, &delivered.layout.source);
+        positions.extend(delivered.positions.clone());
         Ok(Delivery {
             files,
-            positions: delivered.positions.clone(),
+            positions,
             keys: delivered.layout.keys(),
             invalid_rows: delivered.invalid_rows.clone(),
             replacement: replacement.map(Box::new),
@@ -197,10 +243,14 @@ impl MirrorSession {
         &mut self,
         table: &str,
         shares: &Shares,
+        digits: &FieldDigits,
         converted: &mut Vec<Staged>,
     ) -> Result<Delivery> {
         let mut delivery = Delivery::default();
-        let joint = self.joint_layout(table, shares)?;
+        let joint = match self.joint_layout(table, shares)? {
+            Some(union) => Some(self.with_decimals(table, union, digits, &[]).await?),
+            None => None,
+        };
         if let Some(union) = &joint {
             let has_events = shares.iter().any(|(_, own)| !own.files.is_empty());
             let is_append = self
@@ -244,6 +294,29 @@ impl MirrorSession {
                     file.iter()
                         .flat_map(|own| arrow_sources(&format!("{label} of {source}"), own)),
                 );
+                converted.extend(file);
+            }
+            delivery
+                .positions
+                .extend(self.origin_positions(name, source));
+            let members = self.merged.get(table).filter(|_| share.is_whole_copy);
+            let former = members.and_then(|members| members.former_names.get(name).cloned());
+            // A replacement has left those rows out already.
+            for former in former
+                .filter(|_| delivery.replacement.is_none())
+                .unwrap_or_default()
+            {
+                let scratch = delivery
+                    .staged
+                    .take()
+                    .map_or_else(|| self.host.scratch(), Ok)?;
+                let file =
+                    Box::pin(self.truncate_former(table, &former, &layout, scratch.path())).await?;
+                delivery.staged = Some(scratch);
+                let label = format!("former rows of {source}");
+                delivery
+                    .files
+                    .extend(file.iter().flat_map(|file| arrow_sources(&label, file)));
                 converted.extend(file);
             }
             let positions = share.positions.iter();

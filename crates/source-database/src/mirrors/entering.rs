@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray};
+use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray, new_null_array};
 use arrow::compute::{concat_batches, interleave};
 use arrow::datatypes::DataType;
 use arrow::util::display::array_value_to_string;
@@ -14,6 +14,7 @@ use futures::TryStreamExt;
 use tidegate_apply::{Limits, VerifyWork, has_rows};
 use tidegate_capture::mirror::MirrorName;
 use tidegate_capture::{CopyPlan, Layout, Lsn, Staged, StagedWriter};
+use tidegate_change::numbers::{self, NonNumbers};
 use tidegate_change::source::SourceOperation::{Delete, Truncate};
 use tidegate_change::{Code, Error, Result, capture};
 use tidegate_postgres::{identifier, literal};
@@ -240,7 +241,14 @@ impl MirrorSession {
                 false => own.next(),
             }
         });
-        let keys = Vec::from_iter(keys);
+        let mut keys = Vec::from_iter(keys);
+        for (values, name) in keys.iter_mut().zip(&resolved.spec.keys) {
+            let stored = resolved.require_column(name)?.data_type()?;
+            if numbers::has_decimals(&stored) && *values.data_type() == DataType::Utf8 {
+                let decimals = numbers::convert(values, &stored, NonNumbers::Keep)?;
+                *values = decimals.unwrap_or_else(|| new_null_array(&stored, values.len()));
+            }
+        }
         // A truncate has no key, and leaves no row.
         if keys.iter().any(|key| key.null_count() > 0) {
             return Ok(vec![false; events.num_rows()]);

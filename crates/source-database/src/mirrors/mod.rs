@@ -2,8 +2,11 @@
 //!
 //! - `status`, `checkpoint`, `routing` and `tables` each implement one role of the target.
 //! - `merged` keeps several source tables in one target, and `commit` makes one batch of them.
+//! - `origins` keeps a new mirror from replacing the rows of another database, and `parking` keeps the changes of a
+//!   stopped table.
 //! - `privacy` keeps hidden values and erased rows out of a table.
 //! - `text_comparisons` marks the columns that the database does not compare as plain text.
+//! - `numbers` chooses the types of decimals, and `unrepresentable` keeps values from becoming NULL.
 //! - `entering` reads the values that the log lacks of a row that enters a filter, and `filters` warns of inexact ones.
 
 mod checkpoint;
@@ -11,13 +14,17 @@ mod commit;
 mod entering;
 mod filters;
 mod merged;
+mod numbers;
+mod origins;
+mod parking;
 mod privacy;
 mod routing;
 mod status;
 mod tables;
 mod text_comparisons;
+mod unrepresentable;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
@@ -25,15 +32,16 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tempfile::TempDir;
 use tidegate_capture::StagingMemory;
-use tidegate_capture::mirror::{Options, Target};
+use tidegate_capture::mirror::{MirrorName, Options, Target};
 use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Error, Result};
 use tidegate_privacy::identity::{Followed, GeneratedInputs};
 use tidegate_stream::session::Session;
 
 use self::merged::Members;
+pub(crate) use self::origins::RunOrigin;
 use crate::privacy::Findings;
-use crate::progress::{HasDatabase, polled_mirror};
+use crate::progress::{HasDatabase, HasDatabaseTable, polled_mirror};
 use crate::rows::Evaluator;
 use crate::spec::DatabaseSettings;
 use crate::verify::Schedule;
@@ -55,11 +63,16 @@ pub(crate) struct MirrorSession {
     findings: [Findings; 2],
     /// By table: what it was to hide when its latest copy began.
     prepared: BTreeMap<String, Followed>,
+    pub(crate) origin: RunOrigin,
+    /// The tables that may have parked changes.
+    parked: BTreeSet<String>,
     /// Identifies a PostgreSQL database, once it was asked.
     database_id: Option<u32>,
     rename_history: privacy::RenameHistory,
     /// By table: the marks of its sources' columns.
     text_comparisons: BTreeMap<String, TextComparisons>,
+    /// The columns of the database's foreign keys, once they were needed.
+    linked_columns: Option<numbers::LinkedColumns>,
 }
 
 impl Deref for MirrorSession {
@@ -92,6 +105,8 @@ impl MirrorSession {
         Self {
             generated: BTreeMap::new(),
             evaluator: Evaluator::new(&session.spec),
+            origin: RunOrigin::default(),
+            parked: BTreeSet::new(),
             session,
             merged: BTreeMap::new(),
             polled: polled_mirror::Capture::default(),
@@ -101,6 +116,7 @@ impl MirrorSession {
             prepared: BTreeMap::new(),
             database_id: None,
             text_comparisons: BTreeMap::new(),
+            linked_columns: None,
             rename_history: privacy::RenameHistory::default(),
         }
     }
@@ -136,6 +152,27 @@ impl Target for MirrorSession {
             .as_mut()
             .is_some_and(|schedule| schedule.step(&mut self.session));
         has_recovered || has_verified
+    }
+
+    fn note_copy(&mut self, name: &str, rows: u64) {
+        let now_ms = self.host.now_ms();
+        let MirrorName { table, source } = MirrorName::parse(name);
+        let state = &mut self.progress(table).database_mut().verify;
+        state.note_copy(source, rows, now_ms);
+    }
+
+    fn request_pass(&mut self, name: &str) -> bool {
+        let schedule = self.verifications.as_ref();
+        schedule.is_some_and(|schedule| schedule.request_pass(&mut self.session, name))
+    }
+
+    fn verify_single_run(&mut self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            match &mut self.verifications {
+                Some(schedule) => schedule.continue_single_run(&mut self.session).await,
+                None => Ok(false),
+            }
+        })
     }
 
     fn answer_requests(&mut self) -> BoxFuture<'_, Result<()>> {

@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::{Lag, MirrorName, News, Status};
+use tidegate_change::pipeline::HaltCause;
 use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_stream::run::Event;
@@ -59,8 +60,27 @@ impl Status for MirrorSession {
         })
     }
 
-    fn is_due(&self, table: &str) -> bool {
-        self.session.is_due(table)
+    /// The members of a table also wait while the replay of its parked changes fails.
+    fn is_due(&self, name: &str) -> bool {
+        let table = MirrorName::parse(name).table;
+        self.session.is_due(name)
+            && (!self.parked.contains(table) || self.retried_error(table).is_none())
+    }
+
+    fn halt(&mut self, table: &str, cause: HaltCause, error: &Error) {
+        self.session.halt(table, cause, error);
+    }
+
+    fn is_halted(&self, table: &str) -> bool {
+        self.session.is_halted(table)
+    }
+
+    fn park(&mut self, table: &str) -> bool {
+        self.try_parking(table)
+    }
+
+    fn takes_log(&self, table: &str) -> bool {
+        Status::is_due(self, table) || self.is_parking_due(table)
     }
 
     fn has_failed(&self, table: &str) -> bool {
@@ -88,7 +108,15 @@ impl Status for MirrorSession {
         }
     }
 
-    fn set_lag(&mut self, name: &str, lag: Lag) {
+    fn set_lag(&mut self, name: &str, mut lag: Lag) {
+        // The table lacks the changes that it has parked.
+        if self.is_parking(name) {
+            lag = Lag {
+                pending: lag.pending.max(1),
+                events: None,
+                since_ms: self.lag(name).since_ms.or(lag.since_ms),
+            };
+        }
         let MirrorName { table, source } = MirrorName::parse(name);
         match source {
             Some(_) => self.set_member_lag(table, name, lag),

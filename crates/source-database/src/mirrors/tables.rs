@@ -13,15 +13,17 @@ use tidegate_capture::mirror::{
     Tables,
 };
 use tidegate_capture::{CopyPlan, Layout, Ranges, RowIds, Staged};
+use tidegate_change::numbers::has_decimals;
 use tidegate_change::spec::{
     OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode, TextComparisons,
 };
-use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_change::{Error, LastingWarnings, Result, WarningCode};
+use tidegate_stream::spec::Target;
 use tidegate_stream::staging::failed;
 
 use super::{MirrorSession, entering};
-use crate::progress::HasDatabaseTable;
-use crate::rows::{Corrector, MemberEvents, Stored, Transform, events, filter_of};
+use crate::progress::{self, HasDatabaseTable};
+use crate::rows::{Corrector, MemberEvents, Stored, Transform, change_filter_of, events};
 use crate::target;
 
 impl MirrorSession {
@@ -37,6 +39,14 @@ impl MirrorSession {
         }
     }
 
+    /// Whether the pipeline file replaces the key of a table's source.
+    pub(super) fn has_chosen_keys(&self, table: &str) -> Result<bool> {
+        match self.target(table).filter(|target| !target.appends()) {
+            Some(target) => Ok(!target.source_keys()?.is_empty()),
+            None => Ok(false),
+        }
+    }
+
     /// The columns of the events that a table receives from such a source.
     pub(crate) async fn received(&self, table: &str, layout: &Layout) -> Result<Layout> {
         let transform = self.transform(table, layout).await?;
@@ -46,6 +56,9 @@ impl MirrorSession {
     async fn prepare_table(&mut self, table: &str, layout: &Layout) -> Result<Prepared> {
         let layout = self.received(table, layout).await?;
         let layout = self.with_marks(table, layout);
+        let layout = self
+            .with_decimals(table, layout, &BTreeMap::new(), &[])
+            .await?;
         let followed = self.followed(table);
         let (spec, existed, is_atomic) =
             match target::begin_atomic_copy(self, table, &layout, &followed).await? {
@@ -68,6 +81,60 @@ impl MirrorSession {
 impl Tables for MirrorSession {
     fn selection(&self, name: &str) -> u64 {
         self.selection_of(MirrorName::parse(name).table)
+    }
+
+    fn refuses_truncates(&self, name: &str) -> bool {
+        self.target(MirrorName::parse(name).table)
+            .is_some_and(|target| {
+                target.on_truncate == OnTruncate::Fail
+                    || (target.appends() && target.field("on_truncate").is_none())
+            })
+    }
+
+    fn guards_rows(&self, name: &str) -> bool {
+        let target = self.target(MirrorName::parse(name).table);
+        target.is_some_and(|target| target.on_truncate == OnTruncate::Fail || target.appends())
+    }
+
+    fn has_kept_rows(&self, name: &str) -> Option<bool> {
+        let table = MirrorName::parse(name).table;
+        let is_append =
+            self.stored(table).is_some() && self.target(table).is_some_and(Target::appends);
+        if !is_append {
+            return Some(false);
+        }
+        let progress = self.checkpoint.tables.get(table)?;
+        progress.database().kept_rows.get(name).copied()
+    }
+
+    fn note_kept_rows(&mut self, name: &str, has_kept_rows: bool) {
+        if self
+            .target(MirrorName::parse(name).table)
+            .is_some_and(Target::appends)
+        {
+            progress::note_kept_rows(&mut self.checkpoint, name, has_kept_rows);
+        }
+    }
+
+    /// An earlier release warned when it copied the table, so the warning is missing only if the user has acknowledged it.
+    fn accepts_missed_changes<'a>(
+        &'a self,
+        name: &'a str,
+        code: WarningCode,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let table = MirrorName::parse(name).table;
+            let progress = self.checkpoint.tables.get(table);
+            if progress.is_some_and(|progress| progress.database().halts_at_missed_changes) {
+                return Ok(false);
+            }
+            let (snapshot, _) = self.host.sink.latest(table).await?;
+            let warnings: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+            Ok(warnings
+                .into_vec()
+                .iter()
+                .all(|known| !known.warning.is(code)))
+        })
     }
 
     fn reads_source(&self, name: &str, changes: &Staged) -> bool {
@@ -95,7 +162,7 @@ impl Tables for MirrorSession {
     }
 
     fn store_text_comparisons<'a>(&'a mut self, table: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.store_marks(table))
+        Box::pin(self.settle_columns(table))
     }
 
     fn takes_remote_files(&self, name: &str) -> bool {
@@ -130,7 +197,7 @@ impl Tables for MirrorSession {
             Ok(Profile {
                 is_faithful: !appends
                     && target.filter.is_none()
-                    && filter_of(&spec, target).is_none(),
+                    && change_filter_of(&spec, target).is_none(),
                 filters_rows: target.transform.is_some()
                     || !spec.expectations.is_empty()
                     || spec.apply_as_deletes.is_some()
@@ -150,6 +217,10 @@ impl Tables for MirrorSession {
     ) -> BoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
             let MirrorName { table, source } = MirrorName::parse(name);
+            self.check_origin(name, &layout.source)?;
+            if self.stored(table).is_none() {
+                self.progress(table).database_mut().halts_at_missed_changes = true;
+            }
             let filter_warnings = Box::pin(self.check_filter(name, layout)).await?;
             let warnings = Box::pin(self.hide_before_copy(table, layout)).await?;
             let prepared = match source {
@@ -165,28 +236,19 @@ impl Tables for MirrorSession {
             Box::pin(self.admit_copy(table, &layout.source)).await?;
             Box::pin(self.check_renamed_erasures(table, &layout.source, false)).await?;
             Box::pin(self.warn_of_exposure(table, &layout.source)).await?;
-            let chosen = self
-                .target(table)
-                .map(tidegate_stream::spec::Target::source_keys)
-                .transpose()?;
-            if chosen.is_some_and(|keys| !keys.is_empty()) && !is_indexed {
-                let message = "`keys` is not the source's primary key; unless a unique index covers it, rows that share a \
-                    key overwrite each other, which `tidegate pipeline verify` reports";
-                self.session
-                    .warn(
-                        Some(table),
-                        Warning::new(WarningCode::UncheckedKey, message),
-                    )
-                    .await?;
-            }
-            Ok(prepared)
+            // Nothing shows that such a key is unique, so all rows are checked before any is committed.
+            let is_unchecked = !is_indexed && self.has_chosen_keys(table)?;
+            Ok(Prepared {
+                is_atomic: prepared.is_atomic || is_unchecked,
+                ..prepared
+            })
         })
     }
 
     fn alter<'a>(
         &'a mut self,
         name: &'a str,
-        alteration: Alteration,
+        mut alteration: Alteration,
     ) -> BoxFuture<'a, Result<BoxFuture<'static, Result<Altered>>>> {
         Box::pin(async move {
             let now_ms = self.host.now_ms();
@@ -195,6 +257,11 @@ impl Tables for MirrorSession {
             progress.verify.samples.insert(source, now_ms);
             self.ensure_table(name, &alteration.layout.keys()).await?;
             target::hiding::hide_new_names(&self.host.sink, name, &self.followed(name)).await?;
+            let digits = super::numbers::fill_digits(alteration.fills.iter());
+            let layout = alteration.layout.clone();
+            alteration.layout = self
+                .with_decimals(name, layout, &digits, &alteration.renames)
+                .await?;
             let (sink, table) = (self.host.sink.clone(), name.to_owned());
             let excluded = target::hiding::exclusions(self, name)?;
             Ok(async move { target::alter(&sink, &table, &alteration, &excluded).await }.boxed())
@@ -224,7 +291,7 @@ impl Tables for MirrorSession {
         })
     }
 
-    /// Applies the settings that the table itself cannot: `on_truncate: fail`, `transform` and `mode: append`.
+    /// Applies the settings that the table itself cannot: `transform` and `mode: append`.
     fn convert<'a>(
         &'a self,
         name: &'a str,
@@ -233,22 +300,10 @@ impl Tables for MirrorSession {
         is_logged: bool,
     ) -> BoxFuture<'a, Result<Option<Staged>>> {
         Box::pin(async move {
-            let MirrorName { table, source } = MirrorName::parse(name);
+            let table = MirrorName::parse(name).table;
             let Some(target) = self.target(table) else {
                 return Ok(Some(file));
             };
-            if is_logged
-                && target.on_truncate == OnTruncate::Fail
-                && events::has_truncate(&file).await?
-            {
-                let name = self.spec.name();
-                let source = source
-                    .map(|own| format!(" --source {own}"))
-                    .unwrap_or_default();
-                return Err(Error::new(Code::TruncateRefused, "the source table was truncated").with_hint(format!(
-                    "to accept that, run `tidegate pipeline recopy {name} --table {table}{source}`; to keep the rows, set on_truncate: ignore"
-                )));
-            }
             let directory = file.directory.clone();
             let file = Box::pin(self.complete_entering(name, layout, file)).await?;
             let file = match self.transform(table, layout).await? {
@@ -293,10 +348,12 @@ impl Tables for MirrorSession {
                 .iter()
                 .map(|name| target::renamed(spec, name).to_owned())
                 .collect();
-            if !names
-                .iter()
-                .all(|name| kept.iter().any(|column| column.name == *name))
-            {
+            // Events have the text of a number, which its decimal does not equal.
+            let is_converted = |name: &str, stored| has_decimals(stored) && spec.marks_number(name);
+            if !names.iter().all(|name| {
+                kept.iter()
+                    .any(|column| column.name == *name && !is_converted(name, &column.data_type))
+            }) {
                 return Ok(None);
             }
             let rows = stored.rows(names, ranges)?;
@@ -326,7 +383,7 @@ impl Tables for MirrorSession {
             let member = source.map(|own| MemberEvents::of(own, received, &stored.resolved));
             let received = member.as_ref().map_or(received, |own| &own.layout);
             let corrector = Corrector::new(&self.host, stored, received, plan.clone())
-                .with_repair_limit(self, table);
+                .with_poll_limit(self, table);
             let evaluator = self.evaluator.clone();
             let compare = move |mut files: Vec<Staged>| async move {
                 if let Some(transform) = transform {

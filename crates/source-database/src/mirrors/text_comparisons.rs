@@ -39,7 +39,14 @@ impl MirrorSession {
         (!marks.is_empty()).then(|| xxhash_rust::xxh3::xxh3_64(json!(marks).to_string().as_bytes()))
     }
 
-    pub(super) async fn store_marks(&mut self, table: &str) -> Result<()> {
+    /// Brings what a copied table stores about its columns up to date.
+    pub(super) async fn settle_columns(&mut self, table: &str) -> Result<()> {
+        self.store_marks(table).await?;
+        Box::pin(self.adopt_null_choices()).await?;
+        Box::pin(self.settle_numbers(table)).await
+    }
+
+    async fn store_marks(&mut self, table: &str) -> Result<()> {
         let digest = self.marks_digest(table);
         let progress = self.checkpoint.tables.get(table);
         if progress.is_none_or(|progress| progress.database().marks_digest == digest) {

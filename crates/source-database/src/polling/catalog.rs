@@ -18,7 +18,7 @@ use super::privacy::{follow_views, remove_redefined};
 use super::{Polling, Source, Tracked};
 use crate::databases::mysql::add_revoked_tables;
 use crate::databases::no_match;
-use crate::databases::postgres::warnings::{watch_key_grants, watch_numeric_strings};
+use crate::databases::postgres::warnings::watch_key_grants;
 use crate::mirrors::MirrorSession;
 use crate::privacy::sighting;
 use crate::progress::polled::PollSettings;
@@ -265,13 +265,6 @@ impl Catalog for Polling {
             for table in &tables {
                 Box::pin(note_settings(session, &table.source)).await?;
             }
-            let strings = BTreeMap::from_iter(tables.iter().map(|table| {
-                (
-                    table.name(),
-                    table.source.relation.numeric_strings(&session.spec),
-                )
-            }));
-            Box::pin(watch_numeric_strings(session, &strings, true)).await?;
             let grants = BTreeMap::from_iter(
                 tables
                     .iter()

@@ -7,7 +7,7 @@ pub(crate) mod polled_mirror;
 pub(crate) mod postgres;
 pub(crate) mod verification;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::{CapturePart, MirrorName, member_name};
@@ -35,9 +35,10 @@ pub(crate) struct DatabaseProgress {
     logged_identities: Identities,
     #[serde(skip_serializing_if = "Identities::is_empty")]
     polled_identities: Identities,
-    /// Whether it was first run by a release that verifies without a `verify` section.
+
+    /// Whether the tables with an acknowledged `SET_TO_NULL` have been given `on_unrepresentable: null`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) verifies_by_default: bool,
+    pub(crate) has_adopted_null_choices: bool,
     /// The hosts and the name of the database that it last read. It explains errors, and never causes one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_address: Option<String>,
@@ -68,6 +69,12 @@ pub(crate) struct DatabaseTableProgress {
     /// The `numeric` columns that the table has been warned about, so that an acknowledgement holds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) numeric_strings: BTreeSet<String>,
+    /// Identifies its numbers and their settings, so that the table is opened only when they change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) numbers_digest: Option<u64>,
+    /// Whether it has numbers, and its first copy is under way. Only that may store them as text unasked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_first_copy: bool,
     /// Whether it has been warned that the role lacks a grant for its key, so that an acknowledgement holds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_key_grant_warning: bool,
@@ -77,6 +84,15 @@ pub(crate) struct DatabaseTableProgress {
     /// The generated columns with a hidden input that it has been warned about.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) exposed: BTreeSet<String>,
+    /// Whether it was created by a release in which an acknowledged warning does not let it miss changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) halts_at_missed_changes: bool,
+    /// Whether a requested copy supersedes its parked changes, so that they are discarded instead of replayed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) discards_parked: bool,
+    /// For an append table, by its name or that of a member: whether it has rows that the source lacks.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) kept_rows: BTreeMap<String, bool>,
     /// Identifies the marks of its text columns, so that the table is opened only when they change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) marks_digest: Option<u64>,
@@ -138,6 +154,15 @@ pub(crate) fn is_merged(checkpoint: &Checkpoint, table: &str) -> bool {
     progress.is_some_and(|table| table.database().merged.is_some())
 }
 
+/// Records whether an append table, or one of its members, has rows that its source lacks.
+pub(crate) fn note_kept_rows(checkpoint: &mut Checkpoint, name: &str, has_kept_rows: bool) {
+    let progress = checkpoint.table_mut(MirrorName::parse(name).table);
+    progress
+        .database_mut()
+        .kept_rows
+        .insert(name.to_owned(), has_kept_rows);
+}
+
 /// Has all rows of a table or member compared with the database, and corrected.
 pub(crate) fn request_comparison(checkpoint: &mut Checkpoint, table: &str) {
     let progress = checkpoint.tables.get_mut(table);
@@ -189,7 +214,7 @@ impl Progress for DatabaseProgress {
         serde_json::to_string(&Self {
             postgres: self.postgres.head(),
             mysql: self.mysql.head(),
-            verifies_by_default: self.verifies_by_default,
+
             last_address: self.last_address.clone(),
             ..Self::default()
         })
@@ -283,13 +308,19 @@ impl MirrorStatus for DatabaseProgress {
         let idle_lag = postgres.lag_of(name).or_else(|| mysql.lag_of(name));
         let has_late_member =
             table.is_some_and(|table| self.merges_sources(table) && table.lag.pending > 0);
+        // The position of a table that parks its changes says nothing about its rows.
+        let has_parked = table.is_some_and(|table| table.has_parked);
         MirroredTableStatus {
             shared_lag: idle_lag.filter(|_| !has_late_member),
             source_position: polled
                 .and_then(|polled| polled.position)
                 .or_else(|| postgres.reached(name))
-                .or_else(|| mysql.reached(name)),
-            log_extent: postgres.extent(name).or_else(|| mysql.extent(name)),
+                .or_else(|| mysql.reached(name))
+                .filter(|_| !has_parked),
+            log_extent: has_parked
+                .then_some(Err("is stopped"))
+                .or_else(|| postgres.extent(name))
+                .or_else(|| mysql.extent(name)),
             copied_rows: postgres
                 .copied_rows(name)
                 .or_else(|| mysql.copied_rows(name)),

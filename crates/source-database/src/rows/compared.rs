@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use futures::StreamExt;
 use tidegate_apply::Masks;
 use tidegate_capture::Layout;
 use tidegate_change::spec::{
     OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, ResolvedSpec, ScdType, TableMode,
 };
-use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_change::{Code, Error, Result, TableSpec, numbers};
 use tidegate_query::Rows;
 use tidegate_stream::spec::Target;
+
+use super::ComparedNumbers;
 
 /// The stored columns that come from the source, keys first.
 #[derive(Debug, Default)]
@@ -20,6 +23,7 @@ pub(crate) struct Columns {
     pub(crate) stored: Vec<String>,
     /// The number of key columns; zero if the rows are a multiset.
     pub(crate) keys: usize,
+    pub(crate) numbers: ComparedNumbers,
 }
 
 impl Columns {
@@ -40,7 +44,15 @@ impl Columns {
                 .get(field.name())
                 .unwrap_or_else(|| field.name());
             let known = resolved.column(name).map(|own| own.column.data_type());
-            if known.transpose()?.as_ref() != Some(field.data_type()) {
+            let is_number = source.numbers.contains_key(field.name());
+            let fits = |known: DataType| {
+                let as_text = || numbers::with_element_type(&known, DataType::Utf8);
+                known == *field.data_type()
+                    || (is_number
+                        && numbers::has_decimals(&known)
+                        && as_text() == *field.data_type())
+            };
+            if !known.transpose()?.is_some_and(fits) {
                 let message = format!("column {name} is missing or has another type");
                 return Err(Error::new(Code::TableDiffers, message)
                     .with_hint("if the source was just altered, verify again"));
@@ -50,7 +62,13 @@ impl Columns {
                 columns.stored.push(name.clone());
             }
         }
+        columns.numbers = ComparedNumbers::of(resolved, source, &columns.source)?;
         Ok(columns)
+    }
+
+    /// Gives the numbers in rows with these columns, or with the first of them, the same types on both sides.
+    pub(crate) fn comparable(&self, rows: Rows) -> Rows {
+        self.numbers.with_stored_keys(rows, self.keys)
     }
 }
 
@@ -67,6 +85,12 @@ pub(crate) fn masked(rows: Rows, masks: Option<&Masks>) -> Rows {
 
 /// The setting by which a table differs from its source on purpose.
 pub(crate) fn filter_of(spec: &TableSpec, target: &Target) -> Option<&'static str> {
+    let keeps_rows = target.on_truncate == OnTruncate::Ignore;
+    change_filter_of(spec, target).or_else(|| keeps_rows.then_some("on_truncate"))
+}
+
+/// The setting by which a table does not apply each insert, update and delete as it is.
+pub(crate) fn change_filter_of(spec: &TableSpec, target: &Target) -> Option<&'static str> {
     let mut rules = spec.expectations.iter().map(|rule| rule.on_violation);
     let drops = rules.any(|own| matches!(own, OnViolation::Drop | OnViolation::Quarantine));
     let settings = [
@@ -76,7 +100,6 @@ pub(crate) fn filter_of(spec: &TableSpec, target: &Target) -> Option<&'static st
         ),
         (drops, "expectations"),
         (spec.mode == TableMode::InsertOnly, "mode"),
-        (target.on_truncate == OnTruncate::Ignore, "on_truncate"),
         (
             spec.stored_as_scd_type == ScdType::Zero,
             "stored_as_scd_type",

@@ -9,6 +9,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{Field, SchemaRef};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, StagedWriter};
+use tidegate_change::numbers::has_decimals;
 use tidegate_change::quoting::{quote_name, quote_text};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
@@ -22,8 +23,7 @@ use tidegate_stream::staging::failed;
 
 use super::events;
 use super::renamed;
-use super::{Columns, explain_duplicate};
-use crate::progress::HasDatabaseTable;
+use super::{Columns, ComparedNumbers, explain_duplicate};
 
 /// The latest version of a table.
 pub(crate) struct Stored {
@@ -56,6 +56,15 @@ pub(crate) fn check_deletes(limit: Option<f64>, comparison: &Comparison) -> Resu
                 .with_hint("check the source, or raise max_delete_fraction in the pipeline file"))
         }
         _ => Ok(()),
+    }
+}
+
+/// The rows that a table loses if its differences are corrected. Without a key, a changed row is both extra and missing.
+pub(crate) fn removed_rows(has_key: bool, extra: u64, missing: u64) -> u64 {
+    if has_key {
+        extra
+    } else {
+        extra.saturating_sub(missing)
     }
 }
 
@@ -108,8 +117,8 @@ impl Stored {
         let within = ranges.map(|ranges| {
             let name = renamed(&self.resolved.spec, &ranges.column);
             let known = self.resolved.column(name).map(|own| own.column.data_type());
-            let is_integer = known.is_some_and(|known| known.is_ok_and(|known| known.is_integer()));
-            let literal = |text: &str| match is_integer {
+            let is_number = known.is_some_and(|known| known.is_ok_and(|known| known.is_numeric()));
+            let literal = |text: &str| match is_number {
                 true => text.to_owned(),
                 false => quote_text(text),
             };
@@ -141,25 +150,11 @@ impl Corrector {
         }
     }
 
-    /// Enforces `verify.max_delete_fraction` if the table is being repaired. Its source may have been emptied since
-    /// the verification. A polled table always has its own limit too.
-    pub(crate) fn with_repair_limit(mut self, session: &Session, table: &str) -> Self {
-        let progress = session.checkpoint.tables.get(table);
-        let latest = progress.and_then(|progress| progress.database().verification.as_ref());
-        if self.plan.ranges.is_none() && latest.is_some_and(|latest| latest.differences > 0) {
-            let verify = session.spec.verify.filter(|verify| verify.repair);
-            self.max_delete_fraction = verify.and_then(|verify| verify.max_delete_fraction);
-        }
-        if session
-            .target(table)
-            .is_some_and(|target| target.poll.is_some())
-        {
-            let limits = self
-                .spec()
-                .max_delete_fraction
-                .into_iter()
-                .chain(self.max_delete_fraction);
-            self.max_delete_fraction = limits.reduce(f64::min);
+    /// Enforces the `max_delete_fraction` of a table that is polled.
+    pub(crate) fn with_poll_limit(mut self, session: &Session, table: &str) -> Self {
+        let target = session.target(table);
+        if target.is_some_and(|target| target.poll.is_some()) {
+            self.max_delete_fraction = self.spec().max_delete_fraction;
         }
         self
     }
@@ -196,11 +191,20 @@ impl Corrector {
                 .with_hint("do not mask a column that references another table"));
         }
         let source = super::masked(guarded(source, &self.stored.resolved), masks.as_ref());
+        // Without stored rows nothing is compared, so the source's numbers keep their spelling.
+        let source = if self.stored.snapshot.files.is_empty() {
+            source
+        } else {
+            columns.numbers.to_text(source)
+        };
         let (mut stored, compared) = (columns.stored, columns.source.len());
         // Deletes need the row ids of a table without a key.
         stored.extend(self.spec().keys.iter().filter(|_| !layout.has_key).cloned());
-        let [stored, source] =
-            [self.stored.rows(stored, ranges)?, source].map(|rows| within(rows, ranges, &names));
+        let [stored, source] = [
+            columns.numbers.to_text(self.stored.rows(stored, ranges)?),
+            source,
+        ]
+        .map(|rows| within(rows, ranges, &names));
         let join = Join {
             keys: columns.keys,
             columns: compared,
@@ -220,6 +224,10 @@ impl Corrector {
                 Some(masks) => upserts.write(&masks.mark(&rows)?),
                 None => upserts.write(&rows),
             },
+            // A read of some keys leaves all the table's other rows unmatched.
+            Correction::Delete(_) if self.plan.cursor.is_some() || self.plan.until.is_some() => {
+                Ok(())
+            }
             Correction::Delete(rows) => {
                 deletes.write(&self.deletes(&schema, &rows.columns()[keys.clone()])?)
             }
@@ -229,12 +237,12 @@ impl Corrector {
             .await
             .map_err(explain_duplicate)?;
         check_deletes(self.max_delete_fraction, &comparison)?;
+        // The source may have been emptied since the verification that asked for this. Its next check finds that.
+        let removed = removed_rows(layout.has_key, comparison.extra, comparison.missing);
+        let may_delete = self.plan.deletes_max.is_none_or(|limit| removed <= limit);
+        let deletes = deletes.finish()?.filter(|_| may_delete);
         Ok((
-            upserts
-                .finish()?
-                .into_iter()
-                .chain(deletes.finish()?)
-                .collect(),
+            upserts.finish()?.into_iter().chain(deletes).collect(),
             comparison,
         ))
     }
@@ -267,6 +275,8 @@ impl Corrector {
         };
         let stored = self.stored.rows(self.spec().keys.clone(), None)?;
         let stored = Rows::new(Arc::clone(source.schema()), stored.into_stream().map(widen));
+        let numbers = ComparedNumbers::of(&self.stored.resolved, &self.layout, &keys)?;
+        let [stored, source] = [stored, source].map(|rows| numbers.to_text(rows));
         let join = Join {
             keys: keys.len(),
             columns: keys.len(),
@@ -295,7 +305,8 @@ impl Corrector {
             .filter_map(|at| layout.fields.get(*at));
         for (field, key) in fields.zip(&spec.keys) {
             let known = self.stored.resolved.require_column(key)?.data_type()?;
-            if !types::widens_to(&known, field.data_type()) {
+            let is_number = layout.numbers.contains_key(field.name()) && has_decimals(&known);
+            if !is_number && !types::widens_to(&known, field.data_type()) {
                 return Ok(false);
             }
         }

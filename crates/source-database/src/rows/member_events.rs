@@ -6,13 +6,13 @@ use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use tidegate_capture::{Layout, Staged, StagedWriter};
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
-use tidegate_change::{Result, capture};
+use tidegate_change::{Result, capture, numbers};
 use tidegate_stream::host::blocking;
 use tidegate_stream::staging::failed;
 
 use super::events;
 use super::renamed;
-use super::union::{ROW_ID, cast, is_row_id_key, row_ids, with_row_id, with_source};
+use super::union::{ROW_ID, cast, holds, is_row_id_key, row_ids, with_row_id, with_source};
 
 #[derive(Clone, Debug)]
 pub(crate) struct MemberEvents {
@@ -34,9 +34,19 @@ impl MemberEvents {
     ) -> Self {
         let mut layout = layout.clone();
         for field in &mut layout.fields {
-            if let Some(data_type) = type_of(field.name()) {
-                field.set_data_type(data_type);
+            let Some(mut data_type) = type_of(field.name()) else {
+                continue;
+            };
+            // A cast would round. As text, a number is stored exactly or not at all.
+            if numbers::has_decimals(&data_type) && !holds(&data_type, field.data_type()) {
+                data_type = numbers::with_element_type(&data_type, DataType::Utf8);
+                let name = field.name();
+                layout
+                    .numbers
+                    .entry(name.clone())
+                    .or_insert_with(|| name.clone());
             }
+            field.set_data_type(data_type);
         }
         let row_id_keys =
             Some(layout.keys()).filter(|keys| is_row_id_key(table_keys) && *keys != [ROW_ID]);

@@ -4,6 +4,7 @@
 //! - `filter` and `transform` apply those settings of a table entry, and `generated` chooses its generated columns.
 //! - `copied_columns` finds the columns that a transform passes on.
 //! - `union` decides the columns of a merged table, and `member_events` converts the events of one of its sources.
+//! - `numbers` counts the digits of the numbers that travel as text, and compares them with stored decimals.
 //! - `compared` decides what can be compared with the source, and `corrections` turns differences into events.
 
 mod compared;
@@ -13,16 +14,18 @@ pub(crate) mod events;
 mod filter;
 mod generated;
 mod member_events;
+mod numbers;
 mod reader;
 mod transform;
 pub(crate) mod union;
 
-pub(crate) use compared::{Columns, explain_duplicate, filter_of, masked};
+pub(crate) use compared::{Columns, change_filter_of, explain_duplicate, filter_of, masked};
 pub(crate) use copied_columns::copied_columns;
-pub(crate) use corrections::{Corrector, Stored, check_deletes, row_filter};
+pub(crate) use corrections::{Corrector, Stored, check_deletes, removed_rows, row_filter};
 pub(crate) use filter::{Evaluator, RowFilter, WhereClause, filter_types};
 pub(crate) use generated::GeneratedPolicy;
 pub(crate) use member_events::MemberEvents;
+pub(crate) use numbers::{ComparedNumbers, FieldDigits, add_digits};
 pub(crate) use reader::{Clock, Listed, Reader, Relation, Scan, Selection};
 pub(crate) use tidegate_privacy::identity::renamed;
 pub(crate) use transform::Transform;

@@ -253,7 +253,8 @@ impl Reader {
                 }
             }
             Self::Mysql(connection) => {
-                for table in mysql::describe(connection, &names).await? {
+                for mut table in mysql::describe(connection, &names).await? {
+                    spec.choose_mysql_decimals(&mut table);
                     tables.insert(table.shape.source(), Table::Mysql(table.into()));
                 }
             }
@@ -331,11 +332,20 @@ impl Reader {
     }
 
     pub(crate) async fn scan(self, relation: &Relation, plan: CopyPlan) -> Result<Scan> {
-        let selection = match &relation.table {
-            Table::Postgres(table) => Selection::Postgres((&**table).into()),
-            Table::Mysql(table) => Selection::Mysql(table.shape.clone()),
-        };
-        self.select(selection, plan).await
+        self.select(relation.selection(), plan).await
+    }
+
+    /// Whether a schema change waits for a lock on a relation. All later queries wait behind it.
+    pub(crate) async fn is_awaited(&mut self, relation: &Relation) -> Result<bool> {
+        match (self, &relation.table) {
+            (Self::Postgres(connection), Table::Postgres(table)) => {
+                postgres::is_awaited(connection, &table.shape).await
+            }
+            (Self::Mysql(connection), Table::Mysql(table)) => {
+                mysql::is_awaited(connection, &table.shape).await
+            }
+            _ => Err(other_database()),
+        }
     }
 
     /// Reads the rows of an exact plan, and counts all rows of the relation in the same snapshot.
@@ -426,18 +436,17 @@ impl Relation {
         self.table.description()
     }
 
+    pub(crate) fn selection(&self) -> Selection {
+        match &self.table {
+            Table::Postgres(table) => Selection::Postgres((&**table).into()),
+            Table::Mysql(table) => Selection::Mysql(table.shape.clone()),
+        }
+    }
+
     pub(crate) fn mysql_table(&self) -> Option<&mysql::Table> {
         match &self.table {
             Table::Postgres(_) => None,
             Table::Mysql(table) => Some(table),
-        }
-    }
-
-    /// Its `numeric` columns that are strings by default.
-    pub(crate) fn numeric_strings(&self, spec: &StreamSpec) -> Vec<String> {
-        match &self.table {
-            Table::Postgres(table) => spec.choose_decimals(&mut table.clone()),
-            Table::Mysql(_) => Vec::new(),
         }
     }
 

@@ -13,6 +13,7 @@ use arrow::compute::{concat_batches, filter, filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use futures::{TryStreamExt, stream};
 use tidegate_capture::{Layout, ORIGINALS, Staged, StagedWriter};
+use tidegate_change::numbers::element_type;
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, LastingWarnings, Result, capture};
 use tidegate_engine::statements::ViewCounts;
@@ -21,6 +22,7 @@ use tidegate_stream::host::{Host, ROW_NUMBER, TransformInput};
 use tidegate_stream::spec::{Target, invalid};
 use tidegate_stream::staging::failed;
 
+use super::copied_columns;
 use super::events::{self, control};
 use super::filter::{Evaluator, RowFilter, inexact_warning};
 
@@ -100,6 +102,17 @@ impl Transform {
             .zip(&input.key_positions)
         {
             fields[*to] = input.fields[*from].clone();
+        }
+        if transform.filter.is_none() && !input.numbers.is_empty() {
+            let copies = copied_columns(sql, &input.numbers);
+            let is_text = |field: &&Field| *element_type(field.data_type()) == DataType::Utf8;
+            let number = |field: &Field| {
+                let mut copies = copies.iter();
+                let (_, column) =
+                    copies.find(|(name, _)| name.eq_ignore_ascii_case(field.name()))?;
+                Some((field.name().clone(), column.clone()))
+            };
+            transform.output.numbers = fields.iter().filter(is_text).filter_map(number).collect();
         }
         transform.output.fields = fields;
         // The query above had no rows, so its versions are not recorded.

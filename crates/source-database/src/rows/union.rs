@@ -1,6 +1,6 @@
 //! The columns and the key of a table that merges sources, which may be at different steps of a migration. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, StringArray, StringBuilder};
@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, Field};
 use arrow::util::display::array_value_to_string;
 use tidegate_capture::Layout;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
-use tidegate_change::{Code, Error, Result, types};
+use tidegate_change::{Code, Error, Result, numbers, types};
 use tidegate_stream::staging::failed;
 
 use super::renamed;
@@ -140,6 +140,9 @@ pub(crate) fn select(layout: &Layout, is_chosen: impl Fn(&str) -> bool) -> Layou
     let position = |key: &String| selected.fields.iter().position(|field| field.name() == key);
     selected.key_positions = keys.iter().filter_map(position).collect();
     selected
+        .numbers
+        .retain(|name, _| keys.contains(name) || is_chosen(name));
+    selected
 }
 
 /// Adds the source's name to a layout, as its last column and the first of its key.
@@ -151,16 +154,42 @@ pub(crate) fn with_source(mut layout: Layout) -> Layout {
     layout
 }
 
+/// The numbers of any source that are integers or decimals in all others.
+fn common_numbers<'a>(
+    layouts: impl Iterator<Item = &'a Layout> + Clone,
+) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::from_iter(layouts.clone().flat_map(|layout| layout.numbers.clone()));
+    let mut shapes = BTreeSet::new();
+    for layout in layouts {
+        for field in &layout.fields {
+            let (name, data_type) = (field.name(), field.data_type());
+            if !found.contains_key(name) {
+                continue;
+            }
+            let is_exact = layout.numbers.contains_key(name)
+                || numbers::has_decimals(data_type)
+                || numbers::element_type(data_type).is_integer();
+            // An array beside a single number is stored as JSON.
+            shapes.insert((name, data_type.is_nested()));
+            if !is_exact || shapes.contains(&(name, !data_type.is_nested())) {
+                found.remove(name);
+            }
+        }
+    }
+    found
+}
+
 /// The layout with the columns of all sources, which must have the same key unless it is a row id. None without sources.
 pub(crate) fn union<'a>(
-    mut layouts: impl Iterator<Item = &'a Layout>,
+    layouts: impl Iterator<Item = &'a Layout> + Clone,
     uses_row_ids: bool,
 ) -> Option<Layout> {
-    let mut all = layouts.next()?.clone();
+    let mut all = layouts.clone().next()?.clone();
+    all.numbers = common_numbers(layouts.clone());
     if uses_row_ids {
         all = with_row_id(all);
     }
-    for field in layouts.flat_map(|layout| &layout.fields) {
+    for field in layouts.skip(1).flat_map(|layout| &layout.fields) {
         match all.fields.iter_mut().find(|own| own.name() == field.name()) {
             Some(own) => own.set_data_type(common_type(own.data_type(), field.data_type())),
             None => all.fields.push(field.clone()),

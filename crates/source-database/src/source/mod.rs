@@ -1,15 +1,16 @@
 //! A database behind the interface of a source.
 //!
-//! `origin` identifies the database, and `release` removes a replication slot.
+//! `origin` identifies the database, `recopy` has tables copied again, and `release` removes a replication slot.
 
 mod origin;
+mod recopy;
 mod release;
 
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::{self, Capture, Database, MirrorName, SourceTable, member_name};
 use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
+
 use tidegate_privacy::identity::Followed;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{Checkpoint, Progress, RetainedLog};
@@ -17,7 +18,6 @@ use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
 use tidegate_stream::source::{Cleanup, Inventory, Listing, Source, update_lag};
 use tidegate_stream::spec::StreamSpec;
-use tidegate_stream::status::history;
 
 use self::release::Release;
 use crate::databases::adapt::{Adapt, choose_columns};
@@ -26,7 +26,7 @@ use crate::databases::check_room;
 use crate::databases::mysql::{self, Mysql};
 use crate::databases::postgres::{self, Postgres};
 use crate::databases::recovery;
-use crate::mirrors::MirrorSession;
+use crate::mirrors::{MirrorSession, RunOrigin};
 use crate::polling::{self, Polling};
 use crate::progress::activity::copy_reason;
 use crate::progress::{DatabaseProgress, HasDatabase, HasDatabaseTable, read_only_checkpoint};
@@ -83,7 +83,7 @@ impl Source for DatabaseSpec {
     ) -> BoxFuture<'a, Result<Vec<v1::PipelineMove>>> {
         Box::pin(async move {
             Box::pin(recovery::resume(session)).await?;
-            let mut moves = recopy(session, request, by)?;
+            let mut moves = recopy::recopy(session, request, by)?;
             // Only the run needs the URL, so its variable may be unset here.
             if request.table.is_none()
                 && request.topic.is_none()
@@ -170,8 +170,15 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
         Box::pin(mysql::check_login(session, &address)).await?;
     }
     let origin = session.options.stop.guard(origin::read(&address)).await?;
-    let is_same_database = origin.is_same_as(&session.checkpoint.origin);
+    Box::pin(require_selection(session, &address)).await?;
+    session.needs_log = has_log || !session.spec.polls();
+    if !session.needs_log {
+        Box::pin(changed_url::restart_polls(session, &address, &origin)).await?;
+        changed_url::remember(&mut session.checkpoint, &address);
+    }
+    session.origin = RunOrigin::new(origin.clone(), &address);
     session.set_origin(origin);
+    session.recall_parked();
     for table in session.refresh().await? {
         session.checkpoint.database_mut().reset(Some(&table));
     }
@@ -181,13 +188,6 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
         progress.poll_settings = None;
     }
     session.verifications = Schedule::of(session);
-    session.needs_log = has_log || !session.spec.polls();
-    if !session.needs_log {
-        if !is_same_database {
-            Box::pin(changed_url::restart_polls(session, &address)).await?;
-        }
-        changed_url::remember(&mut session.checkpoint, &address);
-    }
     let poll_address = session.spec.polls().then(|| address.clone());
     let outcome = match address.dialect {
         Dialect::Postgres => {
@@ -216,6 +216,32 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
         }
         other => other,
     }
+}
+
+/// Fails if an edited file selects no table of the database, before any table gives up its position in the log.
+async fn require_selection(session: &Session, address: &Address) -> Result<()> {
+    let is_matched = |source: &str| !session.spec.matching_targets(source).is_empty();
+    let written = session
+        .checkpoint
+        .states
+        .iter()
+        .filter(|(_, state)| state.written_to.is_some());
+    let sources = Vec::from_iter(written.filter_map(|(name, _)| MirrorName::parse(name).source));
+    if sources.is_empty() || sources.iter().any(|source| is_matched(source)) {
+        return Ok(());
+    }
+
+    let mut reader = Reader::open(address).await?;
+    let catalog = reader.catalog(&session.spec, |_| false, false).await;
+    reader.close().await;
+    if catalog?.names.iter().any(|source| is_matched(source)) {
+        return Ok(());
+    }
+    Err(Error::new(
+        Code::InvalidSpec,
+        "no entry in `tables` matches a table of the source",
+    )
+    .with_hint("`tidegate pipeline discover` lists the source's tables"))
 }
 
 /// Checks the database, and lists its tables.
@@ -417,80 +443,4 @@ fn set_lags<D: Database>(
     if let Some(lag) = &mut capture.idle_lag {
         (lag.pending, lag.events) = (pending, None);
     }
-}
-
-/// Marks one table or one source to be copied again, or all of them together with the stream. The request's `topic`
-/// is the source.
-fn recopy(
-    session: &mut Session,
-    request: &v1::SeekPipelineRequest,
-    by: Option<&str>,
-) -> Result<Vec<v1::PipelineMove>> {
-    let (name, table, source) = (
-        &request.name,
-        request.table.as_ref(),
-        request.topic.as_ref(),
-    );
-    if request.to != RECOPY || request.partition.is_some() {
-        let message = format!("pipeline {name}: a database source has no positions to move");
-        return Err(Error::new(Code::Unsupported, message).with_hint(format!(
-            "to copy its tables again, run `tidegate pipeline recopy {name}`"
-        )));
-    }
-    let (state, checkpoint) = (session.host.sink.local_state(), &mut session.checkpoint);
-    let (is_all, mut moves) = (table.is_none() && source.is_none(), Vec::new());
-    for (own, progress) in checkpoint.tables.iter_mut() {
-        if table.is_some_and(|table| table != own)
-            || source.is_some_and(|source| !progress.sources.contains(source))
-        {
-            continue;
-        }
-        progress.database_mut().poll = None;
-        progress.database_mut().verification = None;
-        let member = source.filter(|_| progress.database().merged.is_some());
-        let mirror = member.map_or_else(|| own.clone(), |source| member_name(own, source));
-        checkpoint
-            .by_source
-            .get_mut::<DatabaseProgress>()
-            .reset(Some(&mirror));
-        if let Some((stream, (_, stored))) = progress
-            .database_mut()
-            .merged
-            .as_mut()
-            .filter(|_| is_all)
-            .zip(state.table_named(own))
-        {
-            *stream = stored.next_version().0.cast_signed();
-        }
-        let count = progress.database().merged.map_or(1, |_| usize::MAX);
-        let sources = progress
-            .sources
-            .iter()
-            .filter(|own| source.is_none_or(|source| source == *own));
-        moves.extend(sources.take(count).map(|source| v1::PipelineMove {
-            table: Some(own.clone()),
-            topic: source.clone(),
-            ..v1::PipelineMove::default()
-        }));
-    }
-    if is_all {
-        // A new stream may have other positions.
-        checkpoint.completed = None;
-        checkpoint.database_mut().reset(None);
-    } else if moves.is_empty() {
-        let source = source.map(|own| format!("with source {own}"));
-        let wanted = Vec::from_iter(table.cloned().into_iter().chain(source)).join(" ");
-        let message = format!("pipeline {name}: it has no table {wanted}");
-        return Err(Error::new(Code::NotFound, message));
-    }
-    let of_source = source.map(|own| format!(" of {own}")).unwrap_or_default();
-    let (now_ms, message) = (
-        session.host.now_ms(),
-        format!("a new copy{of_source} was requested"),
-    );
-    session.note(PipelineEvent {
-        table: table.cloned(),
-        ..history::requested(now_ms, PipelineEventKind::Seek, &message, by)
-    });
-    Ok(moves)
 }

@@ -35,12 +35,18 @@ pub struct DatabaseSection {
     compare: Option<CompareSpec>,
     /// The most tables that are read at once; 4 by default.
     copy_connections: Option<NonZeroU8>,
-    /// PostgreSQL: the types of `numeric` columns without a precision, by patterns of `schema.table.column`.
+    /// The types of numeric columns without a precision or with over 38 digits, by patterns of `schema.table.column`.
     #[serde(default)]
     numeric: BTreeMap<String, String>,
     /// PostgreSQL: whether generated columns are mirrored, by patterns of `schema.table.column`.
     #[serde(default)]
     generated_columns: BTreeMap<String, bool>,
+    /// PostgreSQL: lets a new mirror start although the server has no limit on the WAL that it retains.
+    #[serde(default)]
+    unlimited_wal: bool,
+    /// Lets a new mirror replace the rows of tables that came from another database.
+    #[serde(default)]
+    replace_tables: bool,
 }
 
 /// When a table whose updates are not in the log is compared, although the server has counted none.
@@ -85,9 +91,11 @@ pub struct DatabaseSpec {
     publication: Option<String>,
     compare: Option<CompareSpec>,
     copy_connections: Option<NonZeroU8>,
-    /// The types of `numeric` columns without a precision, by patterns of `schema.table.column`.
+    /// The types of numbers that no decimal type of Delta covers, by patterns of `schema.table.column`.
     numeric: BTreeMap<String, String>,
     generated_columns: BTreeMap<String, bool>,
+    unlimited_wal: bool,
+    replace_tables: bool,
     /// From the command line, with its password. It is never stored.
     given: Option<Address>,
 }
@@ -105,6 +113,8 @@ impl DatabaseSection {
             copy_connections: self.copy_connections,
             numeric: self.numeric,
             generated_columns: self.generated_columns,
+            unlimited_wal: self.unlimited_wal,
+            replace_tables: self.replace_tables,
             given: None,
         }
     }
@@ -119,10 +129,10 @@ impl DatabaseSpec {
 
     fn check_settings(&self) -> Result<()> {
         if self.dialect == Dialect::Mysql
-            && (self.compare.is_some() || self.publication.is_some() || !self.numeric.is_empty())
+            && (self.compare.is_some() || self.publication.is_some() || self.unlimited_wal)
         {
             return Err(invalid(
-                "source.mysql: compare, numeric and publication apply only to PostgreSQL",
+                "source.mysql: compare, publication and unlimited_wal apply only to PostgreSQL",
             ));
         }
         if self.dialect == Dialect::Mysql && !self.generated_columns.is_empty() {
@@ -137,7 +147,8 @@ impl DatabaseSpec {
             pattern(columns)?;
             if name != "string" && decimal(name).is_none() {
                 let message = format!(
-                    "source.postgres.numeric: expected string, or decimal(P,S) with up to 38 digits, found {name}"
+                    "source.{}.numeric: expected string, or decimal(P,S) with up to 38 digits, found {name}",
+                    self.dialect.word()
                 );
                 return Err(invalid(message));
             }
@@ -302,36 +313,54 @@ pub(crate) trait DatabaseSettings {
     /// The PostgreSQL publication that the file names.
     fn publication(&self) -> Option<&str>;
 
-    /// Gives a table's `numeric` columns without a precision their types; the longest pattern wins. Returns the
-    /// columns that no pattern matches.
-    fn choose_decimals(&self, table: &mut tidegate_postgres::Table) -> Vec<String>;
+    /// Whether a new mirror may start although PostgreSQL retains WAL without a limit.
+    fn allows_unlimited_wal(&self) -> bool;
+
+    /// Whether a new mirror may replace the rows of tables that came from another database.
+    fn replaces_tables(&self) -> bool;
+
+    /// Gives a table's `numeric` columns without a precision the decimal types that the file names for them.
+    fn choose_decimals(&self, table: &mut tidegate_postgres::Table);
+
+    /// The same for MySQL's decimals of more than 38 digits.
+    fn choose_mysql_decimals(&self, table: &mut tidegate_mysql::Table);
+
+    /// Whether the file asks for a number to be stored as text, in any of a table's sources.
+    fn chooses_text(&self, sources: &BTreeSet<String>, column: &str) -> bool;
 
     /// Whether the file asks for a generated column, or leaves it out.
     fn mirrors_generated(&self, source: &str, column: &str) -> Option<bool>;
 }
 
-/// The setting with the longest pattern that matches a column.
-fn column_setting<'a, T>(
+/// Returns a function that finds the setting with the longest pattern that matches a source's column.
+fn column_settings<'a, T>(
     settings: &'a BTreeMap<String, T>,
-    source: &str,
-    column: &str,
-) -> Option<&'a T> {
-    let name = format!("{source}.{column}").to_lowercase();
-    let matches = |text: &str| pattern(&text.to_lowercase()).is_ok_and(|glob| glob.is_match(&name));
-    let found = settings.iter().filter(|(pattern, _)| matches(pattern));
-    found
-        .max_by_key(|(pattern, _)| pattern.len())
-        .map(|(_, setting)| setting)
+) -> impl Fn(&str, &str) -> Option<&'a T> {
+    let globs = Vec::from_iter(settings.iter().filter_map(|(text, setting)| {
+        Some((pattern(&text.to_lowercase()).ok()?, text.len(), setting))
+    }));
+    move |source, column| {
+        let name = format!("{source}.{column}").to_lowercase();
+        let found = globs.iter().filter(|(glob, ..)| glob.is_match(&name));
+        let longest = found.max_by_key(|(_, length, _)| *length);
+        longest.map(|(.., setting)| *setting)
+    }
 }
 
 impl DatabaseSettings for StreamSpec {
     fn mirrors_generated(&self, source: &str, column: &str) -> Option<bool> {
-        column_setting(
-            &self.section::<DatabaseSpec>()?.generated_columns,
-            source,
-            column,
-        )
-        .copied()
+        let setting = column_settings(&self.section::<DatabaseSpec>()?.generated_columns);
+        setting(source, column).copied()
+    }
+
+    fn allows_unlimited_wal(&self) -> bool {
+        self.section::<DatabaseSpec>()
+            .is_some_and(|source| source.unlimited_wal)
+    }
+
+    fn replaces_tables(&self) -> bool {
+        self.section::<DatabaseSpec>()
+            .is_some_and(|source| source.replace_tables)
     }
 
     fn compare(&self) -> CompareSpec {
@@ -349,18 +378,31 @@ impl DatabaseSettings for StreamSpec {
         self.section::<DatabaseSpec>()?.publication.as_deref()
     }
 
-    fn choose_decimals(&self, table: &mut tidegate_postgres::Table) -> Vec<String> {
-        let Some(source) = self.section::<DatabaseSpec>() else {
-            return Vec::new();
-        };
-        let name = table.shape.source();
-        let setting = |column: &str| column_setting(&source.numeric, &name, column);
-        let strings = table.choose_decimals(|column| decimal(setting(column)?));
-        strings
-            .into_iter()
-            .filter(|column| setting(column).is_none())
-            .collect()
+    fn choose_decimals(&self, table: &mut tidegate_postgres::Table) {
+        let source = table.shape.source();
+        table.choose_decimals(|column| chosen_decimal(self, &source, column));
     }
+
+    fn choose_mysql_decimals(&self, table: &mut tidegate_mysql::Table) {
+        let source = table.shape.source();
+        table.choose_decimals(|column| chosen_decimal(self, &source, column));
+    }
+
+    fn chooses_text(&self, sources: &BTreeSet<String>, column: &str) -> bool {
+        let Some(database) = self.section::<DatabaseSpec>() else {
+            return false;
+        };
+        let setting = column_settings(&database.numeric);
+        !database.numeric.is_empty()
+            && sources
+                .iter()
+                .any(|source| setting(source, column).is_some_and(|name| name == "string"))
+    }
+}
+
+fn chosen_decimal(spec: &StreamSpec, source: &str, column: &str) -> Option<(u8, u8)> {
+    let setting = column_settings(&spec.section::<DatabaseSpec>()?.numeric);
+    decimal(setting(source, column)?)
 }
 
 /// The address of a pipeline's database.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The time that may be spent without a pause, so that a small database is verified at once.
-const BURST: Duration = Duration::from_secs(3);
+pub(super) const BURST: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {

@@ -15,8 +15,9 @@ use tidegate_stream::spec::{StreamSpec, is_merged};
 
 use super::comparer::{Compared, Comparer, Extent, Mirrored};
 use super::database::Database;
+use super::repairs::check_removal;
 use crate::progress::{HasDatabaseTable, Verification};
-use crate::rows::check_deletes;
+use crate::rows::removed_rows;
 use crate::spec::address;
 
 const LISTED_MAX: usize = 20;
@@ -43,6 +44,9 @@ pub struct Verified {
     /// Whether it failed because the mirror no longer follows the source, which no retry changes.
     #[serde(skip)]
     pub is_stale: bool,
+    /// The rows that the table would lose in a repair.
+    #[serde(skip)]
+    pub removed: u64,
     /// The counts, and the first differing keys.
     #[serde(flatten)]
     pub comparison: Comparison,
@@ -54,8 +58,10 @@ impl Verified {
     /// # Errors
     /// `TOO_MANY_DELETES` if it would exceed `verify.max_delete_fraction`.
     pub fn check_repair(&self, spec: &StreamSpec) -> Result<()> {
-        let limit = spec.verify.and_then(|verify| verify.max_delete_fraction);
-        check_deletes(limit, &self.comparison).map_err(|error| {
+        let counts = &self.comparison;
+        let rows = counts.equal + counts.extra + counts.different;
+        let limit = spec.verify.unwrap_or_default().delete_fraction_max();
+        check_removal(limit, self.removed, rows).map_err(|error| {
             let source = self
                 .source
                 .as_ref()
@@ -115,6 +121,7 @@ impl Verified {
             reason: is_explained
                 .then(|| "deletes reach a polled table at its next reconciliation".to_owned()),
             erased: compared.erased,
+            removed: removed_rows(!compared.is_multiset, comparison.extra, comparison.missing),
             comparison,
             ..Self::default()
         }
@@ -290,6 +297,7 @@ impl Verifier<'_> {
             progress.verify.equal_ms = Some(now_ms);
             progress.verify.pass = None;
             progress.verify.follows_repair = false;
+            progress.verify.may_be_archive = false;
         }
         Ok(())
     }

@@ -3,6 +3,10 @@
 //! A table that differs from the rows that were read may only be behind, so it is compared again after the pipeline has
 //! passed them, without the keys that changed meanwhile. The change feed omits a change that was undone in the same
 //! batch, so a key must differ in every one of several rounds.
+//!
+//! A large source is compared in ranges of its first key column. If the lake orders that column differently, as it does
+//! text, a range is read as a copy reads it, and its keys are looked up in the table. That finds no extra rows, so the last
+//! range also compares the numbers of all rows.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -11,37 +15,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use serde_json::Value;
 use tidegate_apply::erasure::ErasedKeys;
 use tidegate_apply::{Masks, load_masks};
 use tidegate_capture::{CopyPlan, Layout, Lsn, Staged};
-use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Code, Error, Result};
-use tidegate_query::compare::{Comparison, Difference, Join};
+use tidegate_change::spec::{OnTruncate, ResolvedSpec};
+use tidegate_change::{Code, Error, Result, json};
+use tidegate_query::compare::{Comparison, Correction, Difference, Join};
 use tidegate_query::{QueryMemory, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, Ticket};
 use tidegate_stream::host::sleep;
 use tidegate_stream::spec::{StreamSpec, Target, is_merged};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::database::Database;
+use super::database::{Database, SNAPSHOT_ROWS_MAX};
 use super::filtering::Filtering;
-use super::ranges::KeyRange;
-use super::selection::{within_sample, without_erased};
+use super::ranges::{KeyRange, column_ranges};
+use super::selection::{counted, text_bounds, with_keys_of, without_erased};
+use crate::progress::verification::{Counts, KeyInterval};
 use crate::rows::{
-    Columns, GeneratedPolicy, MemberEvents, Relation, events, explain_duplicate, filter_of, masked,
-    row_filter,
+    Columns, GeneratedPolicy, MemberEvents, Relation, change_filter_of, events, explain_duplicate,
+    filter_of, masked, renamed, row_filter,
 };
 
 const ROUNDS: usize = 3;
 /// A round with more differences than this is final.
 const TRACKED_MAX: usize = 10_000;
 const SAMPLE_ROWS: usize = 1_000;
-const RANGE_ROWS: usize = 250_000;
+pub(super) const RANGE_ROWS: u64 = 250_000;
 /// A larger table has larger ranges, because each range is another scan of the lake's files that overlap it.
 const RANGES_PER_TABLE: u64 = 50;
-/// The most rows that a default verification stages on disk at a time.
-const STAGED_ROWS_MAX: u64 = 5_000_000;
-/// The same for a table without an index, which stays locked against DDL while it is read.
-const SNAPSHOT_ROWS_MAX: u64 = 1_000_000;
+/// The most rows of a range, which are staged on disk.
+pub(super) const STAGED_ROWS_MAX: u64 = 5_000_000;
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a table may take to catch up, in addition to two trigger intervals.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -59,18 +64,20 @@ pub trait Mirrored: Send + Sync {
     async fn erased_keys(&self, table: &str) -> Result<Rows>;
     /// Ends the wait of a paced pipeline that has yet to reach a position.
     async fn end_wait(&self, position: i64) -> Result<()>;
-    /// Runs the pipeline once, unless it is running.
+    /// Lets the pipeline catch up once, unless it is running.
     async fn run_if_stopped(&self) -> Result<()>;
 }
 
 /// Which rows to compare.
 pub(super) enum Extent {
     All,
-    /// The next key range. A table that cannot be divided is one range, and `limits_size` skips it if it is large.
-    Range {
-        after: Option<String>,
-        limits_size: bool,
+    /// The key range that follows another, with at most so many rows. A table that cannot be divided is one range.
+    Next {
+        after: Option<KeyInterval>,
+        rows_max: u64,
     },
+    /// A key range that was compared before.
+    Again(KeyInterval),
     /// The first rows of the source.
     Sample,
 }
@@ -80,8 +87,20 @@ pub(super) struct Compared {
     pub(super) comparison: Comparison,
     /// Why the rows could not be compared.
     pub(super) skipped: Option<String>,
-    /// Where the next range starts; none after the last.
-    pub(super) cursor: Option<String>,
+    /// None if the source is not divided.
+    pub(super) range: Option<KeyInterval>,
+    /// Whether a repair of these differences must read the whole source.
+    pub(super) needs_whole_repair: bool,
+    /// Whether it was a large source that could not be divided.
+    pub(super) is_long_read: bool,
+    /// The table's rows, including those that were left out because they changed meanwhile.
+    pub(super) stored: u64,
+    /// Identifies the differences, with the source's values.
+    pub(super) digest: u64,
+    /// Whether rows were compared whole, because they have no key.
+    pub(super) is_multiset: bool,
+    /// Whether the table keeps the rows that its source has removed.
+    pub(super) keeps_rows: bool,
     /// The source's rows that were left out because their keys are erased.
     pub(super) erased: u64,
     /// Whether the source's deletes reach the table only at its next reconciliation.
@@ -95,6 +114,16 @@ impl Compared {
         Self {
             skipped: Some(reason.into()),
             ..Self::default()
+        }
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        Counts {
+            equal: self.comparison.equal,
+            missing: self.comparison.missing,
+            extra: self.comparison.extra,
+            different: self.comparison.different,
+            stored: self.stored,
         }
     }
 }
@@ -112,9 +141,14 @@ struct Subject {
     target: Target,
     relation: Relation,
     filtering: Filtering,
+    /// The compared rows; none if the source is not divided.
+    interval: Option<KeyInterval>,
+    /// The same rows, if a condition can select them on both sides.
     range: Option<KeyRange>,
     /// Whether only the source's first rows are read, without a range that would find extra rows.
     is_unordered_sample: bool,
+    /// Whether it is a range of a pass.
+    is_pass: bool,
     erased: Arc<ErasedKeys>,
 }
 
@@ -133,10 +167,8 @@ impl Export {
             events::schema(&self.layout),
             events::read_all(Arc::clone(&self.files)),
         );
-        Ok(masked(
-            rows.select(&self.columns.source)?,
-            self.masks.as_ref(),
-        ))
+        let rows = masked(rows.select(&self.columns.source)?, self.masks.as_ref());
+        Ok(self.columns.comparable(rows))
     }
 
     /// The number of columns that identify a row: its key, or else all.
@@ -151,7 +183,7 @@ impl Export {
 
 /// Keeps the differences whose keys an earlier round also had. Both rounds must list all of theirs.
 fn confirm(comparison: &mut Comparison, earlier: &Comparison) {
-    let key = |difference: &Difference| serde_json::Value::from(difference.key.clone()).to_string();
+    let key = |difference: &Difference| Value::from(difference.key.clone()).to_string();
     let known: HashSet<_> = earlier.differences.iter().map(key).collect();
     comparison
         .differences
@@ -165,6 +197,50 @@ fn confirm(comparison: &mut Comparison, earlier: &Comparison) {
     let counts = ["missing", "extra", "different"]
         .map(|wanted| kinds().filter(|kind| *kind == wanted).count() as u64);
     [comparison.missing, comparison.extra, comparison.different] = counts;
+}
+
+/// Adds up the hashes of the source's rows that differ, as far as the differences are listed.
+#[derive(Default)]
+struct DifferenceDigest {
+    sum: u64,
+    rows: usize,
+}
+
+impl DifferenceDigest {
+    fn add(&mut self, correction: Correction) -> Result<()> {
+        let Correction::Upsert(rows) = correction else {
+            return Ok(());
+        };
+        for row in 0..rows.num_rows().min(TRACKED_MAX - self.rows) {
+            let values = rows
+                .columns()
+                .iter()
+                .map(|column| json::value_at(column, row));
+            self.add_value(&values.collect::<Result<Value>>()?);
+            self.rows += 1;
+        }
+        Ok(())
+    }
+
+    fn add_value(&mut self, value: &Value) {
+        self.sum = self.sum.wrapping_add(xxh3_64(value.to_string().as_bytes()));
+    }
+
+    /// Adds the keys, because those of extra rows are not in the source.
+    fn finish(mut self, comparison: &Comparison) -> u64 {
+        for difference in &comparison.differences {
+            self.add_value(&difference.key.clone().into());
+        }
+        self.sum
+    }
+}
+
+async fn count_rows(mut rows: Rows) -> Result<u64> {
+    let mut count = 0;
+    while let Some(batch) = rows.next_batch().await? {
+        count += batch.num_rows() as u64;
+    }
+    Ok(count)
 }
 
 impl Comparer<'_> {
@@ -186,7 +262,14 @@ impl Comparer<'_> {
         };
         let (_, resolved) = self.mirrored.describe(table).await?;
         target.implied_dialect = resolved.spec.dialect();
-        if let Some(setting) = filter_of(&resolved.spec, &target) {
+        // A pass disregards the rows that a table has kept at a truncate, and compares the others.
+        let is_pass = matches!(extent, Extent::Next { .. });
+        let setting = if is_pass {
+            change_filter_of(&resolved.spec, &target)
+        } else {
+            filter_of(&resolved.spec, &target)
+        };
+        if let Some(setting) = setting {
             return Ok(Compared::skipped(format!(
                 "its `{setting}` setting makes it differ from the source"
             )));
@@ -199,37 +282,30 @@ impl Comparer<'_> {
             relation.choose_generated(|table| policy.apply(table));
         }
         let filtering = Box::pin(Filtering::choose(self.spec, &target, &mut relation)).await?;
-        let range = self.range(&relation, &resolved, &extent).await?;
-        let rows_max = if relation.has_ranges {
-            STAGED_ROWS_MAX
-        } else {
-            SNAPSHOT_ROWS_MAX
-        };
-        if range.is_none()
-            && relation.rows > rows_max
-            && matches!(
-                extent,
-                Extent::Range {
-                    limits_size: true,
-                    ..
-                }
-            )
-        {
-            return Ok(Compared::skipped(format!(
-                "it has more than {rows_max} rows, and no key that divides it into ranges; set verify.interval to include it"
-            )));
-        }
-        let subject = Subject {
-            is_unordered_sample: range.is_none() && matches!(extent, Extent::Sample),
+        let mut subject = Subject {
             erased: Arc::new(erased_keys(self.mirrored, table).await?),
             target,
             relation,
             filtering,
-            range,
+            interval: None,
+            range: None,
+            is_unordered_sample: false,
+            is_pass,
         };
+        self.divide(&mut subject, &resolved, extent).await?;
+
         let mut compared = Box::pin(self.rounds(&subject))
             .await
             .map_err(explain_duplicate)?;
+        if subject
+            .lookup_interval()
+            .is_some_and(|keys| keys.to.is_none())
+        {
+            let surplus = Box::pin(self.surplus(&subject)).await?;
+            compared.comparison.extra += surplus;
+            compared.stored += surplus;
+            compared.needs_whole_repair = surplus > 0;
+        }
         if resolved.spec.hides_columns()
             && (!subject.relation.layout.has_key || subject.target.appends())
         {
@@ -245,35 +321,100 @@ impl Comparer<'_> {
         Ok(subject.complete(compared))
     }
 
-    async fn range(
+    /// Limits a subject to the rows of an extent.
+    async fn divide(
         &mut self,
-        relation: &Relation,
+        subject: &mut Subject,
         resolved: &ResolvedSpec,
-        extent: &Extent,
-    ) -> Result<Option<KeyRange>> {
-        let (after, rows) = match extent {
-            Extent::All => return Ok(None),
-            Extent::Sample => (None, SAMPLE_ROWS as u64),
-            Extent::Range { after, .. } => {
-                let rows = self.spec.trigger.max_events.get().min(RANGE_ROWS) as u64;
-                (
-                    after.clone(),
-                    (relation.rows / RANGES_PER_TABLE).clamp(rows, STAGED_ROWS_MAX),
-                )
+        extent: Extent,
+    ) -> Result<()> {
+        let relation = &subject.relation;
+        let mut range = KeyRange::of(relation, resolved)?;
+        let column = range.as_ref().map(|range| range.column.clone());
+        let may_look_up = range.is_none() && subject.may_look_up(resolved);
+        // The bounds of an earlier range mean nothing if the source is now divided in another way.
+        let is_usable = |known: &KeyInterval| match known.column {
+            Some(_) => column.is_some(),
+            None => may_look_up,
+        };
+
+        // The range has either an end, or a number of rows that decides it.
+        let (from, mut to, rows) = match extent {
+            Extent::Again(known) if is_usable(&known) => (known.from, known.to, None),
+            Extent::All | Extent::Again(_) => return Ok(()),
+            Extent::Sample if range.is_none() => {
+                subject.is_unordered_sample = true;
+                return Ok(());
+            }
+            Extent::Sample => (None, None, Some(SAMPLE_ROWS as u64)),
+            Extent::Next { after, rows_max } => {
+                let from = after.filter(is_usable).and_then(|known| known.to);
+                let needs_lookup = may_look_up && (from.is_some() || relation.rows > rows_max);
+                if range.is_none() && !needs_lookup {
+                    return Ok(());
+                }
+                let rows_min = RANGE_ROWS.min(self.spec.trigger.max_events.get() as u64);
+                let rows = (relation.rows / RANGES_PER_TABLE)
+                    .max(rows_min)
+                    .min(rows_max);
+                (from, None, Some(rows))
             }
         };
-        let Some(mut range) = KeyRange::of(relation, resolved)? else {
-            return Ok(None);
+
+        let first_value = |key: &Option<Vec<String>>| key.as_ref()?.first().cloned();
+        if let Some(range) = &mut range {
+            range.after = first_value(&from);
+            if let Some(rows) = rows {
+                let end = self.database.value(&range.end_query(rows)).await?;
+                to = end.map(|value| vec![value]);
+            }
+            range.until = first_value(&to);
+        } else if let Some(rows) = rows {
+            to = self
+                .database
+                .key_after(relation, from.as_ref(), rows)
+                .await?;
+        }
+        subject.interval = Some(KeyInterval { column, from, to });
+        subject.range = range;
+        Ok(())
+    }
+
+    /// How many more rows than its source a table has at least. Each row that changes meanwhile lowers the result.
+    async fn surplus(&mut self, subject: &Subject) -> Result<u64> {
+        let table = &subject.target.name;
+        let (version, resolved) = self.mirrored.describe(table).await?;
+        let member = is_merged(&resolved.spec).then_some(subject.relation.layout.source.as_str());
+        let ticket = Ticket::Read(ReadTicket {
+            table: table.clone(),
+            version: Some(version),
+            columns: Some(resolved.spec.keys.clone()),
+            filter: row_filter(&resolved, member)?,
+            ..ReadTicket::default()
+        });
+        let stored = count_rows(self.mirrored.rows(ticket).await?).await?;
+
+        let plan = CopyPlan {
+            filter: subject.filtering.condition(None),
+            ..CopyPlan::default()
         };
-        range.after = after;
-        range.until = self.database.value(&range.end_query(rows)).await?;
-        Ok(Some(range))
+        let source = self.database.count(&subject.relation, &plan).await?;
+        let surplus = stored.saturating_sub(source as u64);
+        if surplus == 0 {
+            return Ok(0);
+        }
+        match self.changes_since(subject, version).await? {
+            Some((_, changed)) => Ok(surplus.saturating_sub(count_rows(changed).await?)),
+            None => Ok(surplus),
+        }
     }
 
     async fn rounds(&mut self, subject: &Subject) -> Result<Compared> {
         let mut compared = Box::pin(self.round(subject)).await?;
         for _ in 1..ROUNDS {
-            if !(1..=TRACKED_MAX as u64).contains(&compared.comparison.total()) {
+            if subject.is_settled_by(&compared.comparison)
+                || compared.comparison.total() > TRACKED_MAX as u64
+            {
                 break;
             }
             let earlier = std::mem::replace(&mut compared, Box::pin(self.round(subject)).await?);
@@ -287,19 +428,33 @@ impl Comparer<'_> {
     }
 
     async fn round(&mut self, subject: &Subject) -> Result<Compared> {
-        let table = &subject.target.name;
-        let source = &subject.relation.layout.source;
-        let (before, resolved) = self.mirrored.describe(table).await?;
+        let (before, resolved) = self.mirrored.describe(&subject.target.name).await?;
         let export = self.export(subject, &resolved).await?;
         let first = self.join(subject, &export, before, None).await?;
         if first.comparison.total() == 0 {
             return Ok(first);
         }
+        let Some((after, changed)) = self.changes_since(subject, before).await? else {
+            return Ok(first);
+        };
+        let changed = changed.select(&export.columns.stored[..export.width()])?;
+        let changed = export.columns.comparable(changed);
+        self.join(subject, &export, after, Some(changed)).await
+    }
+
+    /// Lets a table catch up, and returns its version then, with its changes since an earlier one. None without any.
+    async fn changes_since(
+        &mut self,
+        subject: &Subject,
+        before: i64,
+    ) -> Result<Option<(i64, Rows)>> {
+        let table = &subject.target.name;
+        let source = &subject.relation.layout.source;
         let goal = self.goal(table, source).await?;
         self.catch_up(table, source, goal).await?;
         let (after, _) = self.mirrored.describe(table).await?;
         if after == before {
-            return Ok(first);
+            return Ok(None);
         }
         let ticket = Ticket::Changes(ChangesTicket {
             table: table.clone(),
@@ -307,9 +462,7 @@ impl Comparer<'_> {
             to_version: Some(after),
             ..ChangesTicket::default()
         });
-        let changed = self.mirrored.rows(ticket).await?;
-        let changed = changed.select(&export.columns.stored[..export.width()])?;
-        self.join(subject, &export, after, Some(changed)).await
+        Ok(Some((after, self.mirrored.rows(ticket).await?)))
     }
 
     async fn export(&mut self, subject: &Subject, resolved: &ResolvedSpec) -> Result<Export> {
@@ -326,7 +479,10 @@ impl Comparer<'_> {
             .map_or(&filtered, |member| &member.layout)
             .clone();
         let columns = Columns::of(resolved, &layout)?;
+        let keys = subject.lookup_interval();
         let plan = CopyPlan {
+            cursor: keys.and_then(|keys| keys.from.clone()),
+            until: keys.and_then(|keys| keys.to.clone()),
             start: Lsn(1),
             is_exact: !relation.has_ranges,
             rows_max: if subject.is_unordered_sample {
@@ -349,16 +505,24 @@ impl Comparer<'_> {
         if let Some(member) = member {
             files = member.convert_files(files).await?;
         }
-        let conditions = row_filter(resolved, source)?
-            .into_iter()
-            .chain(range.and_then(KeyRange::stored_condition));
-        Ok(Export {
+        let mut export = Export {
             files: Arc::new(files),
             layout,
             columns,
             masks: load_masks(resolved)?,
-            stored_condition: conditions.reduce(|live, range| format!("({live}) AND {range}")),
-        })
+            stored_condition: None,
+        };
+
+        let within = match relation.layout.keys().first().filter(|_| keys.is_some()) {
+            Some(first) => {
+                let values = export.rows()?.select(std::slice::from_ref(first))?;
+                text_bounds(values, renamed(&resolved.spec, first)).await?
+            }
+            None => range.and_then(KeyRange::stored_condition),
+        };
+        let conditions = row_filter(resolved, source)?.into_iter().chain(within);
+        export.stored_condition = conditions.reduce(|live, range| format!("({live}) AND {range}"));
+        Ok(export)
     }
 
     async fn join(
@@ -376,9 +540,10 @@ impl Comparer<'_> {
             filter: export.stored_condition.clone(),
             ..ReadTicket::default()
         });
-        let mut stored = self.mirrored.rows(ticket).await?;
-        if subject.is_unordered_sample {
-            stored = within_sample(stored, export.width(), export.rows()?).await?;
+        let mut stored = columns.comparable(self.mirrored.rows(ticket).await?);
+        let is_lookup = subject.is_unordered_sample || subject.lookup_interval().is_some();
+        if is_lookup {
+            stored = with_keys_of(stored, export.width(), export.rows()?).await?;
         }
         // The table has the rows of an unfinished erasure, so both sides leave them out.
         let stored = without_erased(
@@ -401,15 +566,22 @@ impl Comparer<'_> {
             ignored,
             memory: self.memory.clone(),
         };
-        let mut comparison = join.run(stored, source, &mut |_| Ok(())).await?;
-        if subject.is_unordered_sample {
-            // The duplicates of a sampled row may be outside the sample.
+        let stored_rows = Arc::new(AtomicU64::new(0));
+        let stored = counted(stored, Arc::clone(&stored_rows));
+        let mut digest = DifferenceDigest::default();
+        let mut comparison = join
+            .run(stored, source, &mut |correction| digest.add(correction))
+            .await?;
+        if is_lookup {
+            // The duplicates of a sampled row may be outside the sample, and a lookup may find a few other rows.
             comparison.extra = 0;
             comparison
                 .differences
                 .retain(|difference| difference.kind != "extra");
         }
         Ok(Compared {
+            digest: digest.finish(&comparison),
+            stored: stored_rows.load(Ordering::Relaxed),
             comparison,
             erased: erased.load(Ordering::Relaxed),
             ..Compared::default()
@@ -426,9 +598,9 @@ impl Comparer<'_> {
     }
 
     pub(super) async fn catch_up(&self, table: &str, source: &str, goal: i64) -> Result<()> {
-        self.mirrored.run_if_stopped().await?;
         let limit = CATCH_UP_TIMEOUT + 2 * self.spec.trigger.longest_interval();
         for _ in 0..limit.as_millis() / STATUS_INTERVAL.as_millis() {
+            self.mirrored.run_if_stopped().await?;
             if self.mirrored.position(table, source).await? >= Some(goal) {
                 return Ok(());
             }
@@ -452,26 +624,72 @@ async fn erased_keys(mirrored: &dyn Mirrored, table: &str) -> Result<ErasedKeys>
 }
 
 impl Subject {
+    fn keeps_rows(&self) -> bool {
+        self.target.appends() || self.target.on_truncate == OnTruncate::Ignore
+    }
+
+    /// Whether a round has found nothing that another must confirm. A pass does not report the rows that a table keeps.
+    fn is_settled_by(&self, comparison: &Comparison) -> bool {
+        let kept = if self.keeps_rows() && self.is_pass {
+            comparison.extra
+        } else {
+            0
+        };
+        comparison.total() == kept
+    }
+
+    /// The compared keys, if they are looked up in the table.
+    fn lookup_interval(&self) -> Option<&KeyInterval> {
+        self.interval.as_ref().filter(|keys| keys.column.is_none())
+    }
+
+    /// Whether the source can be read in the ranges of a copy, and the database can count the rows that the table should have.
+    fn may_look_up(&self, resolved: &ResolvedSpec) -> bool {
+        // The checkpoint would keep the bounds of a masked key in the clear.
+        let masks = resolved.masks();
+        let is_masked =
+            |key: &String| masks.contains_key(&renamed(&resolved.spec, key).to_lowercase());
+        self.relation.has_ranges
+            && self.relation.layout.has_key
+            && !self.target.appends()
+            && !matches!(self.filtering, Filtering::AfterQuery(_))
+            && !self.relation.layout.keys().iter().any(is_masked)
+    }
     /// Adds what the table's settings mean for the result.
     fn complete(self, mut compared: Compared) -> Compared {
         // The erasure of a row without a key records an id that the source does not have.
         let has_key = self.relation.layout.has_key && !self.target.appends();
         let unrecognizable = if has_key { 0 } else { self.erased.count() };
         let missing = compared.comparison.missing;
-        if missing == compared.comparison.total() && (1..=unrecognizable).contains(&missing) {
+        let kept = if self.keeps_rows() {
+            compared.comparison.extra
+        } else {
+            0
+        };
+        if missing + kept == compared.comparison.total() && (1..=unrecognizable).contains(&missing)
+        {
             compared = Compared::skipped(format!(
                 "it lacks {missing} of the source's rows, and has no key that shows whether these are its erased rows"
             ));
         }
-        if self.target.appends() {
-            compared.repair_obstacle =
-                Some("an append table keeps the rows that its source has removed");
-        } else if unrecognizable > 0 {
+        if unrecognizable > 0 && !self.keeps_rows() {
             compared.repair_obstacle =
                 Some("a repair of a table without a key may restore erased rows");
         }
         compared.defers_deletes = self.target.defers_deletes();
-        compared.cursor = self.range.and_then(|range| range.until);
+        compared.keeps_rows = self.keeps_rows();
+        compared.is_multiset = !has_key;
+
+        let rows_max = if self.relation.has_ranges {
+            STAGED_ROWS_MAX
+        } else {
+            SNAPSHOT_ROWS_MAX
+        };
+        compared.is_long_read = self.interval.is_none() && self.relation.rows > rows_max;
+        let ranges = self.interval.as_ref().and_then(column_ranges);
+        compared.needs_whole_repair |=
+            ranges.is_some_and(|ranges| !ranges.has_valid_bounds(&self.relation.layout));
+        compared.range = self.interval;
         compared
     }
 }

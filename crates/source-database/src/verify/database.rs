@@ -1,6 +1,7 @@
 //! The connection of a verification. It lists the database's tables once, and charges every query to the budget.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_capture::{Address, Chunk, CopyPlan, Staged};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Code, Error, Result};
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::spec::{StreamSpec, Target};
 
@@ -20,6 +21,11 @@ const REQUESTS_MAX: usize = 1_000;
 /// The connection is closed for a longer pause between two comparisons.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
+/// One snapshot of more rows than this holds its lock long enough to delay the database's own work.
+pub(super) const SNAPSHOT_ROWS_MAX: u64 = 1_000_000;
+/// How often such a read checks whether a schema change waits for it.
+const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 pub(super) struct Database {
     address: Address,
     /// None while a request has it. A request that fails does not return it.
@@ -29,6 +35,8 @@ pub(super) struct Database {
     listed: BTreeMap<String, Listed>,
     /// The budget, with the host whose clock it uses.
     pub(super) pacing: Option<(Host, Budget)>,
+    /// How many times each query counts. The check of a repair also pays for that repair, which read the same rows.
+    pub(super) cost_factor: u32,
 }
 
 impl Database {
@@ -40,6 +48,7 @@ impl Database {
             received_bytes: Arc::default(),
             listed: BTreeMap::new(),
             pacing: None,
+            cost_factor: 1,
         }
     }
 
@@ -50,9 +59,9 @@ impl Database {
         self.requests = 0;
     }
 
-    /// The bytes that the database has sent since the last call.
+    /// The bytes that the database has sent since the last call, times the cost factor.
     pub(super) fn take_received_bytes(&self) -> u64 {
-        self.received_bytes.swap(0, Ordering::Relaxed)
+        self.received_bytes.swap(0, Ordering::Relaxed) * u64::from(self.cost_factor)
     }
 
     /// Waits until the budget allows another query.
@@ -73,7 +82,8 @@ impl Database {
         };
         let started = host.elapsed();
         let result = request.await;
-        budget.charge(started, host.elapsed());
+        let spent = host.elapsed().saturating_sub(started) * self.cost_factor;
+        budget.charge(started, started + spent);
         result
     }
 
@@ -150,7 +160,27 @@ impl Database {
         Ok(position)
     }
 
-    async fn count(&mut self, relation: &Relation, plan: &CopyPlan) -> Result<usize> {
+    /// See [`Reader::key_after`]. Also none if the connection cannot read every key.
+    pub(super) async fn key_after(
+        &mut self,
+        relation: &Relation,
+        key: Option<&Vec<String>>,
+        rows: u64,
+    ) -> Result<Option<Vec<String>>> {
+        let mut reader = self.take_reader().await?;
+        let mut found = None;
+        if reader.can_divide() {
+            let selection = relation.selection();
+            found = self
+                .charged(reader.key_after(&selection, key, rows as usize).boxed())
+                .await?;
+        }
+        self.reader = Some(reader);
+        Ok(found)
+    }
+
+    /// The number of rows that meet a plan's filter.
+    pub(super) async fn count(&mut self, relation: &Relation, plan: &CopyPlan) -> Result<usize> {
         let text = self.value(&relation.count_query(plan)).await?;
         text.and_then(|text| text.parse().ok())
             .ok_or_else(|| Error::internal("a count returned no number"))
@@ -165,7 +195,8 @@ impl Database {
         relation: &Relation,
         mut plan: CopyPlan,
     ) -> Result<Vec<Staged>> {
-        if !plan.is_exact {
+        // A count would include the rows outside the plan's keys.
+        if !plan.is_exact && plan.cursor.is_none() && plan.until.is_none() {
             let before = self.count(relation, &plan).await?;
             let read = self.read(relation, plan.clone(), ReadExtent::All).await?;
             if read.rows >= before || read.rows >= self.count(relation, &plan).await? {
@@ -173,7 +204,16 @@ impl Database {
             }
             plan.is_exact = true;
         }
-        Ok(self.read(relation, plan, ReadExtent::All).await?.files)
+        if !plan.is_exact || relation.has_ranges || relation.rows <= SNAPSHOT_ROWS_MAX {
+            return Ok(self.read(relation, plan, ReadExtent::All).await?.files);
+        }
+
+        // Dropping the read closes its connection, which releases the lock.
+        let address = self.address.clone();
+        tokio::select! {
+            read = Box::pin(self.read(relation, plan, ReadExtent::All)) => Ok(read?.files),
+            Err(error) = Box::pin(watch_locks(&address, relation)) => Err(error),
+        }
     }
 
     /// Reads the first chunk of a plan into files.
@@ -211,6 +251,20 @@ impl Database {
             }
         }
     }
+}
+
+/// Fails as soon as a schema change waits for a lock on a relation.
+async fn watch_locks(address: &Address, relation: &Relation) -> Result<Infallible> {
+    sleep(LOCK_CHECK_INTERVAL).await;
+    let mut reader = Reader::open(address).await?;
+    while !reader.is_awaited(relation).await? {
+        sleep(LOCK_CHECK_INTERVAL).await;
+    }
+    reader.close().await;
+    Err(Error::new(
+        Code::Unavailable,
+        "its read was cancelled, because it blocked a schema change",
+    ))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

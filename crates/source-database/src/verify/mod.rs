@@ -6,8 +6,8 @@
 //! - `ranges` divides a table by its key, and `selection` leaves rows out of a comparison.
 //! - `comparer` compares a source table, a range of it or a sample. Every verification goes through it.
 //! - `command` is `pipeline verify`.
-//! - `policy` decides when a running pipeline verifies, and `results` what it records. `worker` compares in the
-//!   background, and `schedule` connects it to the pipeline.
+//! - `policy` decides when a running pipeline verifies, `repairs` what it corrects or stops, and `results` what it records.
+//! - `worker` compares in the background, and `schedule` connects it to the pipeline.
 
 mod budget;
 mod command;
@@ -16,6 +16,7 @@ mod database;
 mod filtering;
 mod policy;
 mod ranges;
+mod repairs;
 mod results;
 mod schedule;
 mod selection;

@@ -19,7 +19,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3_600);
 const DAY_MS: u64 = 24 * 3_600_000;
 /// This is 1.5 GB a month, which fits in the 5 GB of common free plans.
 const DEFAULT_BYTES_PER_DAY: u64 = 50_000_000;
-/// A comparison that failed, or whose repair did not help, is repeated after this long, unless the interval is shorter.
+/// A comparison that failed is repeated after this long, unless the interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// These exceed the mirror's interval between two readings of the catalog, which grows with its tables.
 const CONFIRMATION_DELAY_MS: u64 = 6_000;
@@ -31,6 +31,8 @@ pub(super) struct Policy {
     /// Whether tables are verified without a request.
     pub(super) is_enabled: bool,
     pub(super) settings: VerifySpec,
+    /// Whether the run ends when it has caught up, and verifies only then.
+    pub(super) is_single_run: bool,
 }
 
 /// How the other tables of a mirror affect a table's interval.
@@ -68,23 +70,49 @@ fn has_status(table: &DatabaseTableProgress, status: &str) -> bool {
 }
 
 impl Policy {
-    pub(super) fn new(section: Option<VerifySpec>, verifies_by_default: bool) -> Self {
+    /// The policy of a pipeline that keeps running.
+    pub(super) fn new(section: Option<VerifySpec>) -> Self {
+        let settings = section.unwrap_or_default();
         Self {
-            is_enabled: section.map_or(verifies_by_default, |section| {
-                section.enabled != Some(false)
-            }),
-            settings: section.unwrap_or_default(),
+            is_enabled: settings.enabled != Some(false),
+            settings,
+            is_single_run: false,
         }
     }
 
-    /// The fraction of the time that may be spent in the database. A default would break an explicit interval.
-    pub(super) fn budget(self) -> Option<f64> {
-        let default = self.settings.interval.is_none().then_some(DEFAULT_BUDGET);
-        self.settings.budget.or(default)
+    /// Schedules a table that an earlier release mirrored. An upgrade adds no load at first, except to repair a table.
+    pub(super) fn take_over(self, table: &mut DatabaseTableProgress, now_ms: i64) {
+        let delay = self
+            .settings
+            .interval
+            .map_or(INTERVAL_MAX, |interval| interval.min(INTERVAL_MAX));
+        if table.verification.is_none() || has_status(table, "skipped") {
+            table.verify.due_ms = Some(now_ms + delay.as_millis() as i64);
+        } else if has_status(table, "different") && self.settings.repairs() {
+            table.verify.due_ms = Some(now_ms);
+        }
+        table.verify.may_be_archive = !has_status(table, "equal");
+        table.verify.copied_ms = Some(now_ms);
+        // That release did not record the ranges that differ.
+        table.verify.pass = None;
     }
 
-    /// The wait before a difference or failure is checked again. The mirror may not have noticed DDL yet.
+    /// The fraction of the time that may be spent in the database. A default would break an explicit interval.
+    /// A single run never pauses, and ends instead.
+    pub(super) fn budget(self) -> Option<f64> {
+        let default = self.settings.interval.is_none().then_some(DEFAULT_BUDGET);
+        self.settings
+            .budget
+            .or(default)
+            .filter(|_| !self.is_single_run)
+    }
+
+    /// The wait before a difference or failure is checked again. The mirror may not have noticed DDL yet,
+    /// unless it is a single run, which reads the catalog whenever it catches up.
     pub(super) fn confirmation_delay(self, tables: usize) -> Duration {
+        if self.is_single_run {
+            return Duration::ZERO;
+        }
         let delay = Duration::from_millis(
             CONFIRMATION_DELAY_MS + CONFIRMATION_DELAY_PER_TABLE_MS * tables as u64,
         );
@@ -100,7 +128,7 @@ impl Policy {
         source_tables: usize,
     ) -> MirrorLoad {
         let settings = self.settings;
-        let is_tuned = settings.interval.is_some() || settings.budget.is_some() || settings.repair;
+        let is_tuned = settings.interval.is_some() || settings.budget.is_some();
         // A new mirror keeps its short intervals until it has used one day's bytes.
         let used: u64 = tables.iter().map(|table| table.verify.total_bytes).sum();
         let default = (!is_tuned && used > DEFAULT_BYTES_PER_DAY).then_some(DEFAULT_BYTES_PER_DAY);
@@ -120,7 +148,9 @@ impl Policy {
             INTERVAL_PER_TABLE_MS * source_tables as u64 + INTERVAL_PER_ROW_MS * table.verify.rows;
         let default = Duration::from_millis(work_ms).clamp(INTERVAL_MIN, INTERVAL_MAX);
         let interval = self.settings.interval.unwrap_or(default);
-        if has_status(table, "failed") || (self.settings.repair && has_status(table, "different")) {
+        if table.verify.has_long_read && self.settings.interval.is_none() {
+            INTERVAL_MAX
+        } else if has_status(table, "failed") {
             interval.min(RETRY_INTERVAL)
         } else {
             interval
@@ -135,28 +165,34 @@ impl Policy {
         let affordable = Duration::from_millis(per_day(table.verify.pass_bytes, share.into()));
         if self.settings.max_bytes_per_day.is_some() {
             shortest.max(affordable)
-        } else if has_status(table, "failed") || has_status(table, "different") {
+        } else if has_status(table, "failed")
+            || (has_status(table, "different") && !self.settings.repairs())
+        {
             shortest
         } else {
             shortest.max(affordable.min(INTERVAL_MAX))
         }
     }
 
-    /// Whether a table is due without a request. A first or unfinished pass always is.
+    /// Whether a table is due without a request. An unfinished pass always is, and so is the first of a running mirror.
     pub(super) fn is_due(
         self,
         table: &DatabaseTableProgress,
         load: MirrorLoad,
         now_ms: i64,
     ) -> bool {
-        let latest = table
-            .verification
-            .as_ref()
-            .filter(|_| table.verify.pass.is_none());
-        self.is_enabled
-            && latest.is_none_or(|latest| {
-                Duration::from_millis(now_ms.abs_diff(latest.time_ms)) >= self.interval(table, load)
-            })
+        let state = &table.verify;
+        if !self.is_enabled || state.pass.is_some() {
+            return self.is_enabled;
+        }
+        if let Some(due_ms) = state.due_ms {
+            return due_ms <= now_ms;
+        }
+        let verified_ms = table.verification.as_ref().map(|latest| latest.time_ms);
+        let copied_ms = state.copied_ms.filter(|_| self.is_single_run);
+        verified_ms.max(copied_ms).is_none_or(|latest_ms| {
+            Duration::from_millis(now_ms.abs_diff(latest_ms)) >= self.interval(table, load)
+        })
     }
 }
 
@@ -166,21 +202,62 @@ mod tests {
     use crate::progress::Verification;
 
     #[test]
-    fn the_file_overrides_the_default_of_the_stored_mirror() {
-        let off = VerifySpec {
-            enabled: Some(false),
-            ..VerifySpec::default()
-        };
+    fn an_explicit_interval_has_no_default_budget() {
         let hourly = VerifySpec {
             interval: Some(Duration::from_secs(3_600)),
             ..VerifySpec::default()
         };
-        assert!(Policy::new(None, true).is_enabled);
-        assert!(!Policy::new(None, false).is_enabled);
-        assert!(!Policy::new(Some(off), true).is_enabled);
-        assert!(Policy::new(Some(hourly), false).is_enabled);
-        assert_eq!(Policy::new(None, true).budget(), Some(0.01));
-        assert_eq!(Policy::new(Some(hourly), false).budget(), None);
+        assert_eq!(Policy::new(None).budget(), Some(0.01));
+        assert_eq!(Policy::new(Some(hourly)).budget(), None);
+    }
+
+    /// The second in which a table is first due.
+    fn first_due(policy: Policy, table: &DatabaseTableProgress) -> Option<i64> {
+        let load = policy.load(&[table], 1);
+        (0..100_000).find(|seconds| policy.is_due(table, load, seconds * 1_000))
+    }
+
+    #[test]
+    fn only_a_single_run_counts_a_copy_as_a_pass() {
+        let mut table = DatabaseTableProgress::default();
+        table.verify.note_copy(None, 100_000, 0);
+        let single_run = Policy {
+            is_single_run: true,
+            ..Policy::new(None)
+        };
+        assert_eq!(first_due(single_run, &table), Some(1_005));
+        assert_eq!(first_due(Policy::new(None), &table), Some(0));
+    }
+
+    #[test]
+    fn an_upgrade_waits_a_day_unless_the_table_was_compared() {
+        for (status, seconds, may_be_archive) in [
+            (None, 86_400, true),
+            (Some("skipped"), 86_400, true),
+            (Some("different"), 0, true),
+            (Some("equal"), 30, false),
+        ] {
+            let mut table = DatabaseTableProgress {
+                verification: status.map(|status| Verification {
+                    status: status.to_owned(),
+                    ..Verification::default()
+                }),
+                ..DatabaseTableProgress::default()
+            };
+            Policy::new(None).take_over(&mut table, 0);
+            assert_eq!(first_due(Policy::new(None), &table), Some(seconds));
+            assert_eq!(table.verify.may_be_archive, may_be_archive);
+        }
+    }
+
+    #[test]
+    fn a_large_table_without_ranges_has_the_longest_interval() {
+        let mut table = DatabaseTableProgress {
+            verification: Some(Verification::default()),
+            ..DatabaseTableProgress::default()
+        };
+        table.verify.has_long_read = true;
+        assert_eq!(first_due(Policy::new(None), &table), Some(86_400));
     }
 
     #[test]
@@ -192,7 +269,7 @@ mod tests {
                 status: status.to_owned(),
                 ..Verification::default()
             });
-            let policy = Policy::new(None, true);
+            let policy = Policy::new(None);
             let load = policy.load(&[&table], tables);
             (0..100_000).find(|seconds| policy.is_due(&table, load, seconds * 1_000))
         };
@@ -204,7 +281,7 @@ mod tests {
 
     /// The intervals in seconds of tables with these sizes, after ten passes.
     fn intervals(settings: &str, status: &str, sizes: &[u64]) -> Vec<u64> {
-        let policy = Policy::new(Some(serde_json::from_str(settings).unwrap()), true);
+        let policy = Policy::new(Some(serde_json::from_str(settings).unwrap()));
         let tables = Vec::from_iter(sizes.iter().map(|bytes| {
             let mut table = DatabaseTableProgress::default();
             table.verify.pass_bytes = *bytes;
@@ -225,16 +302,20 @@ mod tests {
     }
 
     #[test]
-    fn equal_tables_back_off_beyond_50_mb_a_day() {
+    fn tables_back_off_beyond_50_mb_a_day() {
         assert_eq!(intervals("{}", "equal", &[4_000_000]), [30]);
         assert_eq!(intervals("{}", "equal", &[5_000_000; 3]), [25_920; 3]);
         assert_eq!(intervals("{}", "equal", &[1 << 40, 3_000]), [86_400, 30]);
-        assert_eq!(intervals("{}", "different", &[1 << 30]), [30]);
-        for settings in [
-            r#"{"interval": "30s"}"#,
-            r#"{"budget": 0.01}"#,
-            r#"{"repair": true}"#,
-        ] {
+        assert_eq!(intervals("{}", "different", &[1 << 30]), [86_400]);
+        assert_eq!(
+            intervals(r#"{"repair": true}"#, "equal", &[1 << 30]),
+            [86_400]
+        );
+        assert_eq!(
+            intervals(r#"{"repair": false}"#, "different", &[1 << 30]),
+            [30]
+        );
+        for settings in [r#"{"interval": "30s"}"#, r#"{"budget": 0.01}"#] {
             assert_eq!(intervals(settings, "equal", &[1 << 30]), [30]);
         }
     }

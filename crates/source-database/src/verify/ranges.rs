@@ -1,16 +1,20 @@
 //! Ranges of a table's first key column, which select the same rows in the database and in the lake.
 
 use arrow::datatypes::DataType;
+use tidegate_capture::{Ranges, ValueRange};
 use tidegate_change::Result;
 use tidegate_change::quoting::quote_name;
 use tidegate_change::spec::ResolvedSpec;
 
+use crate::progress::verification::KeyInterval;
 use crate::rows::{Relation, renamed};
 
 /// The values above `after`, up to and including `until`. The bounds are written as the database prints them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyRange {
     source_table: String,
+    /// The column's name in the source.
+    pub(super) column: String,
     source_column: String,
     stored_column: String,
     is_number: bool,
@@ -44,6 +48,7 @@ impl KeyRange {
         Ok(
             (is_number || (is_ordered && *source_type == stored_type)).then(|| Self {
                 source_table,
+                column: field.name().clone(),
                 source_column,
                 stored_column: quote_name(name),
                 is_number,
@@ -95,6 +100,24 @@ impl KeyRange {
             _ => format!("'{}'", bound.replace('\'', "''")),
         }
     }
+}
+
+/// The rows that the mirror reads to repair an interval of the first key column. They include its lower bound.
+/// None if it has all rows, or is not such an interval.
+pub(super) fn column_ranges(interval: &KeyInterval) -> Option<Ranges> {
+    let first_value = |key: &Option<Vec<String>>| key.as_ref()?.first().cloned();
+    let range = ValueRange {
+        from: first_value(&interval.from),
+        to: first_value(&interval.to),
+        has_end: true,
+    };
+    let is_bounded = range.from.is_some() || range.to.is_some();
+    Some(Ranges {
+        column: interval.column.clone().filter(|_| is_bounded)?,
+        ranges: vec![range],
+        adds_rows: true,
+        is_rewritten: false,
+    })
 }
 
 fn is_whole_number(data_type: &DataType) -> bool {

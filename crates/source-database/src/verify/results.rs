@@ -1,33 +1,39 @@
-//! Adds up the comparisons of a table, and decides what is stored, reported and repaired.
+//! Adds up the comparisons of a table, and decides what is stored and reported.
 
-use tidegate_change::Result;
-use tidegate_query::compare::Comparison;
+use tidegate_change::pipeline::HaltCause;
+use tidegate_change::{Code, Result};
 use tidegate_stream::run::Failure;
-use tidegate_stream::spec::VerifySpec;
 
 use super::comparer::Compared;
+use super::repairs::{self, PassEffect, PassEffects, RepairRules};
 use crate::progress::verification::{Counts, Pass};
 use crate::progress::{DatabaseTableProgress, Verification};
-use crate::rows::check_deletes;
-
-/// The sources of a merged table that one pass repairs. The next pass finds the others.
-const REPAIRS_MAX: usize = 1_000;
 
 /// The result of a step in the background.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Update {
     pub(super) table: String,
     pub(super) time_ms: i64,
     pub(super) pass: Pass,
     pub(super) kind: UpdateKind,
+    pub(super) effects: PassEffects,
+}
+
+/// What a step means for the table's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PassStage {
+    Continues,
+    /// The differences so far are reported, because their repairs begin.
+    Repairs,
+    Ends,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum UpdateKind {
-    /// A range was compared. The update is void unless the table still has the `earlier` pass.
+    /// A pass has made a step. The update is void unless the table still has the `earlier` pass.
     Range {
         earlier: Option<Box<Pass>>,
-        is_last: bool,
+        stage: PassStage,
     },
     /// The sample for the column change at this time was compared.
     Sample { requested_ms: i64 },
@@ -38,7 +44,7 @@ pub(super) enum UpdateKind {
 /// Whether a result would be reported as a difference or failure.
 pub(super) fn is_finding(result: &Result<Compared>) -> bool {
     result.as_ref().map_or(true, |compared| {
-        let deferred = if compared.defers_deletes {
+        let deferred = if compared.defers_deletes || compared.keeps_rows {
             compared.comparison.extra
         } else {
             0
@@ -47,68 +53,55 @@ pub(super) fn is_finding(result: &Result<Compared>) -> bool {
     })
 }
 
-/// Adds a range of the current source to a pass. The pass has no cursor afterwards if that source is complete.
-pub(super) fn add_range(pass: &mut Pass, result: Result<Compared>, settings: VerifySpec) {
+/// Adds a range of the current source to a pass. The pass has no range afterwards if that source is complete.
+pub(super) fn add_range(
+    pass: &mut Pass,
+    result: Result<Compared>,
+    rules: RepairRules,
+) -> Vec<PassEffect> {
+    let mut effects = Vec::new();
     let compared = result.unwrap_or_else(|error| {
         pass.failure = Some(Failure::from(&error).to_string());
+        if error.code() == Code::DuplicateKey {
+            effects.push(PassEffect::Halt(HaltCause::DuplicateKeys, error));
+        }
         Compared {
             repair_obstacle: Some("its comparison failed"),
             ..Compared::default()
         }
     });
-    let Comparison {
-        equal,
-        missing,
-        extra,
-        different,
-        ..
-    } = compared.comparison;
-    pass.current.add(Counts {
-        equal,
-        missing,
-        extra,
-        different,
-    });
-    pass.reason = pass.reason.take().or(compared.skipped);
-    pass.cursor = compared.cursor;
-    if pass.cursor.is_some() {
-        return;
+    pass.current.add(compared.counts());
+    pass.has_long_read |= compared.is_long_read;
+    pass.reason = pass.reason.take().or_else(|| compared.skipped.clone());
+    repairs::queue(pass, &compared, rules);
+    pass.range = compared.range.clone().filter(|range| range.to.is_some());
+    if pass.range.is_some() {
+        return effects;
     }
+
+    // Rows that a table keeps on purpose, or that the next reconciliation removes, are no reason for an alert.
     let mut counts = std::mem::take(&mut pass.current);
-    let of_source = Comparison {
-        equal: counts.equal,
-        extra: counts.extra,
-        different: counts.different,
-        ..Comparison::default()
-    };
-    // The next reconciliation removes these rows, so they are no reason for an alert.
-    if compared.defers_deletes && counts.extra > 0 {
+    if compared.keeps_rows {
+        let kept = std::mem::take(&mut counts.extra);
+        if kept > 0 || pass.reason.is_none() {
+            effects.push(PassEffect::NoteKeptRows(kept > 0));
+        }
+    } else if compared.defers_deletes && counts.extra > 0 {
         let deferred = std::mem::take(&mut counts.extra);
         pass.reason.get_or_insert_with(|| {
             format!("the next reconciliation deletes {deferred} of its rows")
         });
     }
     pass.total.add(counts);
-    if !settings.repair || counts.differences() == 0 {
-        return;
-    }
-    if let Some(obstacle) = compared.repair_obstacle {
-        pass.reason = Some(format!("not repaired: {obstacle}"));
-    } else if let Err(error) = check_deletes(settings.max_delete_fraction, &of_source) {
-        pass.reason = Some(format!(
-            "not repaired: {error}; if {} is right, run `tidegate pipeline recopy` with --table",
-            pass.source
-        ));
-    } else if pass.repairable.len() < REPAIRS_MAX {
-        pass.repairable.insert(pass.source.clone());
-    }
+    effects.extend(repairs::conclude(pass, counts, &compared, rules));
+    effects
 }
 
 impl Update {
     pub(super) fn status(&self) -> &'static str {
         if self.pass.failure.is_some() {
             "failed"
-        } else if self.pass.total.differences() > 0 {
+        } else if self.pass.counts().differences() > 0 {
             "different"
         } else if self.pass.reason.is_some() {
             "skipped"
@@ -117,26 +110,54 @@ impl Update {
         }
     }
 
-    /// Stores the update. Returns whether its result is to be reported, and its sources repaired.
+    /// Whether the table's pass was abandoned during the step.
+    pub(super) fn is_void(&self, table: &DatabaseTableProgress) -> bool {
+        matches!(&self.kind, UpdateKind::Range { earlier, .. } if *earlier != table.verify.pass)
+    }
+
+    fn starts_repairs(&self) -> bool {
+        !self.pass.repairs.is_empty() || !self.pass.repairable.is_empty()
+    }
+
+    /// Stores the update. Returns whether its result is to be reported.
     pub(super) fn apply(&self, table: &mut DatabaseTableProgress) -> bool {
         let status = self.status();
         let is_problem = |status: &str| matches!(status, "different" | "failed");
+        if self.is_void(table) {
+            return false;
+        }
+        let counts = self.pass.counts();
         let state = &mut table.verify;
         match &self.kind {
             UpdateKind::Transfer { bytes } => {
                 state.add_transfer(*bytes, self.time_ms);
                 return false;
             }
-            UpdateKind::Range { earlier, .. } if *earlier != state.pass => return false,
-            UpdateKind::Range { is_last: false, .. } => {
-                state.pass = Some(Box::new(self.pass.clone()));
-                return false;
-            }
-            UpdateKind::Range { .. } => {
+            UpdateKind::Range {
+                stage: PassStage::Ends,
+                ..
+            } => {
+                let pass = &self.pass;
+                state.pass = None;
                 state.is_requested = false;
                 state.follows_repair = false;
-                state.pass_bytes = self.pass.bytes;
-                state.rows = self.pass.total.equal + self.pass.total.differences();
+                // A request that arrived during the pass still stands.
+                state
+                    .due_ms
+                    .take_if(|due_ms| *due_ms <= pass.started_ms || *due_ms > self.time_ms);
+                state.pass_bytes = pass.bytes;
+                state.rows = counts.equal + counts.differences();
+                if pass.failure.is_none() {
+                    state.has_long_read = pass.has_long_read;
+                    state.may_be_archive &=
+                        counts.extra > 0 || (state.rows == 0 && pass.reason.is_some());
+                }
+            }
+            UpdateKind::Range { stage, .. } => {
+                state.pass = Some(Box::new(self.pass.clone()));
+                if *stage == PassStage::Continues {
+                    return false;
+                }
             }
             UpdateKind::Sample { requested_ms } => {
                 if state.samples.get(&self.pass.source) == Some(requested_ms) {
@@ -146,13 +167,13 @@ impl Update {
                 if !is_problem(status) {
                     return false;
                 }
+                state.pass = None;
             }
         }
-        state.pass = None;
         if status == "equal" {
             state.equal_ms = Some(self.pass.started_ms);
         }
-        let differences = self.pass.total.differences();
+        let differences = counts.differences();
         let earlier = table.verification.replace(Verification {
             time_ms: self.time_ms,
             status: status.to_owned(),
@@ -165,7 +186,7 @@ impl Update {
         });
         let earlier = earlier.unwrap_or_default();
         let has_changed = earlier.status != status || earlier.differences != differences;
-        !self.pass.repairable.is_empty()
+        self.starts_repairs()
             || (has_changed && (is_problem(status) || is_problem(&earlier.status)))
     }
 
@@ -177,7 +198,8 @@ impl Update {
             missing,
             extra,
             different,
-        } = pass.total;
+            ..
+        } = pass.counts();
         if self.status() != "different" {
             return match pass.failure.as_ref().or(pass.reason.as_ref()) {
                 Some(reason) => format!("verification {}: {reason}", self.status()),
@@ -191,7 +213,7 @@ impl Update {
         let mut parts = vec![format!(
             "verified: {subject} differs from the database, with {missing} missing, {extra} extra and {different} different rows"
         )];
-        parts.extend((!pass.repairable.is_empty()).then(|| "repairing it".to_owned()));
+        parts.extend(self.starts_repairs().then(|| "repairing it".to_owned()));
         parts.extend(pass.reason.clone());
         parts.join("; ")
     }
@@ -199,51 +221,50 @@ impl Update {
 
 #[cfg(test)]
 mod tests {
+    use tidegate_query::compare::Comparison;
+
     use super::*;
 
-    /// A pass over ranges with these numbers of equal and extra rows.
-    fn pass_at(time_ms: i64, ranges: &[(u64, u64)]) -> Update {
-        let settings = VerifySpec {
-            repair: true,
-            max_delete_fraction: Some(0.5),
-            ..VerifySpec::default()
-        };
-        let mut pass = Pass {
+    /// The last step of a pass with these numbers of equal and extra rows, which repairs nothing.
+    fn pass_at(time_ms: i64, equal: u64, extra: u64) -> Update {
+        let pass = Pass {
             started_ms: time_ms,
+            total: Counts {
+                equal,
+                extra,
+                ..Counts::default()
+            },
             ..Pass::default()
         };
-        for (number, &(equal, extra)) in (1..).zip(ranges) {
-            let compared = Compared {
-                comparison: Comparison {
-                    equal,
-                    extra,
-                    ..Comparison::default()
-                },
-                cursor: (number < ranges.len()).then(|| number.to_string()),
-                ..Compared::default()
-            };
-            add_range(&mut pass, Ok(compared), settings);
-        }
         Update {
             table: "t".to_owned(),
             time_ms,
             pass,
             kind: UpdateKind::Range {
                 earlier: None,
-                is_last: true,
+                stage: PassStage::Ends,
             },
+            effects: Vec::new(),
         }
     }
 
     #[test]
-    fn the_delete_limit_applies_to_all_ranges_together() {
-        assert_eq!(pass_at(0, &[(0, 10), (10, 0)]).pass.repairable.len(), 1);
-        assert_eq!(pass_at(0, &[(0, 11), (10, 0)]).pass.repairable.len(), 0);
+    fn a_request_outlasts_the_pass_that_it_interrupts() {
+        let mut table = DatabaseTableProgress::default();
+        table.verify.due_ms = Some(2);
+        let interrupted = Update {
+            time_ms: 3,
+            ..pass_at(1, 5, 0)
+        };
+        interrupted.apply(&mut table);
+        assert_eq!(table.verify.due_ms, Some(2));
+        pass_at(4, 5, 0).apply(&mut table);
+        assert_eq!(table.verify.due_ms, None);
     }
 
     #[test]
     fn a_polled_table_with_pending_deletes_is_neither_equal_nor_different() {
-        let mut update = pass_at(0, &[]);
+        let mut update = pass_at(0, 0, 0);
         let compared = Compared {
             comparison: Comparison {
                 extra: 1,
@@ -252,18 +273,18 @@ mod tests {
             defers_deletes: true,
             ..Compared::default()
         };
-        add_range(&mut update.pass, Ok(compared), VerifySpec::default());
+        add_range(&mut update.pass, Ok(compared), RepairRules::default());
         assert_eq!(update.status(), "skipped");
     }
 
     #[test]
     fn only_changes_are_reported_and_the_last_equal_time_is_kept() {
         let mut table = DatabaseTableProgress::default();
-        assert!(!pass_at(1, &[(5, 0)]).apply(&mut table));
-        assert!(pass_at(2, &[(0, 5)]).apply(&mut table));
-        assert!(!pass_at(3, &[(0, 5)]).apply(&mut table));
+        assert!(!pass_at(1, 5, 0).apply(&mut table));
+        assert!(pass_at(2, 0, 5).apply(&mut table));
+        assert!(!pass_at(3, 0, 5).apply(&mut table));
         assert_eq!(table.verify.equal_ms, Some(1));
-        assert!(pass_at(4, &[(5, 0)]).apply(&mut table));
+        assert!(pass_at(4, 5, 0).apply(&mut table));
         assert_eq!(table.verify.equal_ms, Some(4));
     }
 
@@ -274,12 +295,12 @@ mod tests {
         let before = table.clone();
         let abandoned = UpdateKind::Range {
             earlier: Some(Box::default()),
-            is_last: true,
+            stage: PassStage::Ends,
         };
         for kind in [UpdateKind::Sample { requested_ms: 1 }, abandoned] {
             Update {
                 kind,
-                ..pass_at(3, &[(5, 0)])
+                ..pass_at(3, 5, 0)
             }
             .apply(&mut table);
             assert_eq!(table, before);

@@ -4,18 +4,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
-use tidegate_change::pipeline::{MirrorName, member_name};
+use tidegate_change::pipeline::MirrorName;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 use tidegate_stream::host::sleep;
 use tidegate_stream::run::{Event, Failure};
 use tidegate_stream::session::Session;
-use tokio::task::JoinSet;
+use tidegate_stream::spec::Target;
+use tokio::sync::Notify;
+use tokio::task::{JoinError, JoinSet};
 
 use super::policy::Policy;
-use super::results::Update;
-use super::worker::{Exchange, Running};
+use super::repairs::PassEffect;
+use super::results::{PassStage, Update, UpdateKind};
+use super::worker::{Exchange, Running, mirror_name};
 use crate::progress::{self, HasDatabase, HasDatabaseTable};
 
 const RESTART_DELAY: Duration = Duration::from_secs(60);
@@ -27,31 +30,32 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// None for a single run, and if verification is off and was not requested.
+    /// None if verification is off and was not requested.
     pub(crate) fn of(session: &mut Session) -> Option<Self> {
+        let policy = Policy {
+            is_single_run: session.options.once,
+            ..Policy::new(session.spec.verify)
+        };
+        let now_ms = session.host.now_ms();
         let checkpoint = &mut session.checkpoint;
-        // A mirror that an earlier release started has tables but not this mark, so an upgrade adds no load to its database.
-        if checkpoint.tables.values().all(|table| table.id.is_none()) {
-            checkpoint.database_mut().verifies_by_default = true;
+        let tables = checkpoint.tables.iter();
+        let earlier = tables
+            .filter(|(_, table)| table.id.is_some() && table.database().verify.copied_ms.is_none());
+        for table in Vec::from_iter(earlier.map(|(name, _)| name.clone())) {
+            policy.take_over(checkpoint.table_mut(&table).database_mut(), now_ms);
         }
-        let policy = Policy::new(
-            session.spec.verify,
-            checkpoint.database().verifies_by_default,
-        );
+
         let is_needed = policy.is_enabled
             || checkpoint
                 .tables
                 .values()
                 .any(|table| table.database().verify.is_requested);
-        if !is_needed || session.options.once {
+        if !is_needed {
             for table in checkpoint.tables.values_mut() {
                 let table = table.database_mut();
-                // Nothing would abandon the pass if this run copied the table again.
+                table.verification = None;
                 table.verify.pass = None;
-                if !is_needed {
-                    table.verification = None;
-                    table.verify.samples.clear();
-                }
+                table.verify.samples.clear();
             }
             return None;
         }
@@ -63,6 +67,8 @@ impl Schedule {
                 checkpoint: Checkpoint::default(),
                 updates: Vec::new(),
             }),
+            needs_mirror: Notify::new(),
+            has_caught_up: Notify::new(),
         };
         Some(Self {
             running: Arc::new(running),
@@ -80,23 +86,49 @@ impl Schedule {
         abandon_passes(&exchange.checkpoint, &mut session.checkpoint);
         exchange.checkpoint = session.checkpoint.clone();
         drop(exchange);
-        self.supervise(session);
+        if !self.running.policy.is_single_run {
+            self.supervise(session);
+        }
         !updates.is_empty()
+    }
+
+    /// See [`tidegate_capture::mirror::Target::request_pass`].
+    pub(crate) fn request_pass(&self, session: &mut Session, name: &str) -> bool {
+        let policy = self.running.policy;
+        let will_repair = policy.is_enabled && policy.settings.repairs();
+        if will_repair {
+            make_due(session, MirrorName::parse(name).table);
+        }
+        will_repair
+    }
+
+    /// See [`tidegate_capture::mirror::Target::verify_single_run`].
+    pub(crate) async fn continue_single_run(&mut self, session: &mut Session) -> Result<bool> {
+        self.step(session);
+        let running = Arc::clone(&self.running);
+        if !self.task.is_empty() {
+            running.has_caught_up.notify_one();
+        } else if session.options.skips_verification || running.due_tables().is_empty() {
+            return Ok(false);
+        } else {
+            self.task
+                .spawn(async move { running.verify().await }.boxed());
+        }
+
+        tokio::select! {
+            () = self.running.needs_mirror.notified() => {}
+            Some(ended) = self.task.join_next() => report_end(session, ended, "continues in the next run"),
+        }
+        self.step(session);
+        session.save().await?;
+        Ok(!self.task.is_empty())
     }
 
     /// Starts the task, and restarts it after a failure.
     fn supervise(&mut self, session: &Session) {
         let mut delay = Duration::ZERO;
         if let Some(ended) = self.task.try_join_next() {
-            let ended =
-                ended.map_err(|e| Error::internal("a verification panicked").with_source(e));
-            if let Err(error) | Ok(Err(error)) = ended {
-                let text = format!(
-                    "verification stopped, and restarts in a minute: {}",
-                    Failure::from(&error)
-                );
-                session.notify(Event::Notice(&text));
-            }
+            report_end(session, ended, "restarts in a minute");
             delay = RESTART_DELAY;
         }
         if self.task.is_empty() {
@@ -110,7 +142,25 @@ impl Schedule {
     }
 }
 
-/// Ends the passes whose current source is copied again or has left, because their cursor and counts no longer apply.
+/// Reports the error that has ended the task, with what happens next.
+fn report_end(session: &Session, ended: Result<Result<()>, JoinError>, next: &str) {
+    let ended = ended.map_err(|e| Error::internal("a verification panicked").with_source(e));
+    if let Err(error) | Ok(Err(error)) = ended {
+        let text = format!(
+            "verification stopped, and {next}: {}",
+            Failure::from(&error)
+        );
+        session.notify(Event::Notice(&text));
+    }
+}
+
+/// Has another pass begin as soon as the budget allows.
+fn make_due(session: &mut Session, table: &str) {
+    let now_ms = session.host.now_ms();
+    session.progress(table).database_mut().verify.due_ms = Some(now_ms);
+}
+
+/// Ends the passes that depend on a source which is copied again or has left, because their ranges and counts no longer apply.
 fn abandon_passes(earlier: &Checkpoint, checkpoint: &mut Checkpoint) {
     for (name, _, state) in earlier.states.diff(&checkpoint.states) {
         if state.is_some_and(|state| {
@@ -124,7 +174,7 @@ fn abandon_passes(earlier: &Checkpoint, checkpoint: &mut Checkpoint) {
         let MirrorName { table, source } = MirrorName::parse(name);
         if let Some(progress) = checkpoint.tables.get_mut(table) {
             let pass = &mut progress.database_mut().verify.pass;
-            pass.take_if(|pass| Some(pass.source.as_str()) == source);
+            pass.take_if(|pass| source.is_some_and(|source| pass.depends_on(source)));
         }
     }
 }
@@ -135,21 +185,68 @@ fn record(session: &mut Session, update: &Update) {
         return;
     };
     let progress = progress.database_mut();
-    // If a repair did not help, the next one waits for the interval, so that the two do not loop.
-    let is_first_repair = !update.pass.repairable.is_empty() && !progress.verify.follows_repair;
-    if !update.apply(progress) {
+    if update.is_void(progress) {
         return;
     }
+    let has_ended = matches!(
+        update.kind,
+        UpdateKind::Range {
+            stage: PassStage::Ends,
+            ..
+        }
+    );
+    // If a comparison did not help, the next one waits for the interval, so that the two do not loop.
+    let is_first_repair =
+        has_ended && !update.pass.repairable.is_empty() && !progress.verify.follows_repair;
+    let is_reported = update.apply(progress);
     progress.verify.follows_repair |= is_first_repair;
-    let is_merged = progress::is_merged(&session.checkpoint, table);
-    for source in &update.pass.repairable {
-        let name = if is_merged {
-            member_name(table, source)
-        } else {
-            table.clone()
-        };
+    if is_reported {
+        report(session, update);
+    }
+
+    for source in update.pass.repairable.iter().filter(|_| has_ended) {
+        let name = mirror_name(&session.checkpoint, table, source);
         progress::request_comparison(&mut session.checkpoint, &name);
     }
+    for (source, effect) in &update.effects {
+        let name = mirror_name(&session.checkpoint, table, source);
+        match effect {
+            PassEffect::Repair(scope, limits) => {
+                let database = session.checkpoint.database_mut();
+                database
+                    .postgres
+                    .request_repair(&name, scope.clone(), limits.clone());
+                database
+                    .mysql
+                    .request_repair(&name, scope.clone(), limits.clone());
+            }
+            PassEffect::Halt(cause, error) => {
+                session.halt(&name, *cause, error);
+                // If an edit of the file continues the table, its differences are still there.
+                make_due(session, table);
+            }
+            PassEffect::NoteKeptRows(has_kept_rows) => {
+                // The source may have dropped a partition since an earlier step compared its rows.
+                let is_slow = matches!(
+                    update.kind,
+                    UpdateKind::Range {
+                        earlier: Some(_),
+                        ..
+                    }
+                );
+                let known = session.progress(table).database().kept_rows.get(&name);
+                let is_outdated = is_slow && known == Some(&true);
+                if !is_outdated && session.target(table).is_some_and(Target::appends) {
+                    progress::note_kept_rows(&mut session.checkpoint, &name, *has_kept_rows);
+                }
+            }
+            PassEffect::Repeat => make_due(session, table),
+        }
+    }
+}
+
+fn report(session: &mut Session, update: &Update) {
+    let table = &update.table;
     let message = update.message();
     let text = format!("table {table}: {message}");
     session.notify(match update.status() {

@@ -1,8 +1,10 @@
 //! The tasks that verify a running pipeline: one passes over its tables, and one compares samples after column changes.
 //!
-//! They work from a copy of the checkpoint, so they neither wait for a trigger nor delay one.
+//! They work from a copy of the checkpoint, so they neither wait for a trigger nor delay one. A single run has only
+//! the first task, which starts when the tables have caught up, and takes turns with the mirror from then on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,13 +17,16 @@ use tidegate_query::Rows;
 use tidegate_rpc::flight::Ticket;
 use tidegate_stream::checkpoint::{Checkpoint, MirrorStatus, StateKind, TableProgress};
 use tidegate_stream::host::{Host, sleep};
+use tidegate_stream::run::Failure;
 use tidegate_stream::spec::StreamSpec;
+use tokio::sync::Notify;
 
-use super::budget::Budget;
-use super::comparer::{Compared, Comparer, Extent, Mirrored};
+use super::budget::{BURST, Budget};
+use super::comparer::{Compared, Comparer, Extent, Mirrored, RANGE_ROWS, STAGED_ROWS_MAX};
 use super::database::Database;
 use super::policy::Policy;
-use super::results::{Update, UpdateKind, add_range, is_finding};
+use super::repairs::{self, PassEffect, PassEffects, RepairRules};
+use super::results::{PassStage, Update, UpdateKind, add_range, is_finding};
 use crate::progress::verification::Pass;
 use crate::progress::{HasDatabase, HasDatabaseTable, is_merged};
 
@@ -37,6 +42,10 @@ pub(super) struct Running {
     pub(super) spec: StreamSpec,
     pub(super) policy: Policy,
     pub(super) exchange: Mutex<Exchange>,
+    /// In a single run, the task asks the mirror to catch up with this.
+    pub(super) needs_mirror: Notify,
+    /// The mirror answers with this.
+    pub(super) has_caught_up: Notify,
 }
 
 /// What the pipeline and the tasks pass to each other.
@@ -60,6 +69,44 @@ fn is_repaired(checkpoint: &Checkpoint, table: &str, progress: &TableProgress) -
         })
 }
 
+/// Whether the mirror has yet to finish the repairs that a table's pass has asked for.
+fn awaits_repair(checkpoint: &Checkpoint, table: &str, progress: &TableProgress) -> bool {
+    let repairs = progress
+        .database()
+        .verify
+        .pass
+        .iter()
+        .flat_map(|pass| &pass.repairs);
+    repairs.filter(|repair| repair.is_requested).any(|repair| {
+        let state = checkpoint.states.get(&member_name(table, &repair.source));
+        is_comparable(state.map(|state| state.kind))
+            && checkpoint
+                .database()
+                .activity(table, &repair.source, progress)
+                != Some(StateKind::Following)
+    })
+}
+
+/// See [`RepairRules::is_compared_anyway`]. The name is that of a table, or of a member.
+fn is_compared_anyway(checkpoint: &Checkpoint, name: &str) -> bool {
+    let database = checkpoint.database();
+    let is_logged = database
+        .postgres
+        .is_logged(name)
+        .or_else(|| database.mysql.is_logged(name));
+    let progress = checkpoint.tables.get(name);
+    is_logged == Some(false) || progress.is_some_and(|progress| progress.database().poll.is_some())
+}
+
+/// The name of the mirror that writes a source to a table.
+pub(super) fn mirror_name(checkpoint: &Checkpoint, table: &str, source: &str) -> String {
+    if is_merged(checkpoint, table) {
+        member_name(table, source)
+    } else {
+        table.to_owned()
+    }
+}
+
 impl Running {
     pub(super) fn exchange(&self) -> MutexGuard<'_, Exchange> {
         self.exchange.lock().unwrap_or_else(PoisonError::into_inner)
@@ -77,12 +124,47 @@ impl Running {
         self.read(|checkpoint| checkpoint.states.len())
     }
 
-    fn publish(&self, table: &str, pass: Pass, kind: UpdateKind) {
+    fn rules(&self, table: &str, source: &str) -> RepairRules {
+        self.read(|checkpoint| {
+            let progress = checkpoint.tables.get(table);
+            RepairRules {
+                settings: self.policy.settings,
+                may_be_archive: progress
+                    .is_some_and(|progress| progress.database().verify.may_be_archive),
+                is_compared_anyway: is_compared_anyway(
+                    checkpoint,
+                    &mirror_name(checkpoint, table, source),
+                ),
+            }
+        })
+    }
+
+    /// Whether the mirror has yet to receive or finish a repair of a table.
+    fn is_repairing(&self, table: &str) -> bool {
+        let exchange = self.exchange();
+        let updates = exchange
+            .updates
+            .iter()
+            .filter(|update| update.table == table);
+        let mut effects = updates.flat_map(|update| &update.effects);
+        let progress = exchange.checkpoint.tables.get(table);
+        effects.any(|(_, effect)| matches!(effect, PassEffect::Repair(..)))
+            || progress.is_some_and(|progress| awaits_repair(&exchange.checkpoint, table, progress))
+    }
+
+    /// Lets the mirror of a single run take the updates, catch up, and finish its repairs.
+    async fn run_mirror(&self) {
+        self.needs_mirror.notify_one();
+        self.has_caught_up.notified().await;
+    }
+
+    fn publish(&self, table: &str, pass: Pass, kind: UpdateKind, effects: PassEffects) {
         let update = Update {
             table: table.to_owned(),
             time_ms: self.host.now_ms(),
             pass,
             kind,
+            effects,
         };
         let mut exchange = self.exchange();
         if let Some(progress) = exchange.checkpoint.tables.get_mut(table) {
@@ -91,8 +173,8 @@ impl Running {
         exchange.updates.push(update);
     }
 
-    /// The tables that are due: first those that were requested or repaired, and then those with the oldest results.
-    fn due_tables(&self) -> Vec<String> {
+    /// The tables that are due: first those that were requested or repaired, and then those that have waited longest.
+    pub(super) fn due_tables(&self) -> Vec<String> {
         let checkpoint = self.read(Checkpoint::clone);
         let now_ms = self.host.now_ms();
         let comparable = Vec::from_iter(checkpoint.tables.iter().filter(|(table, _)| {
@@ -105,12 +187,25 @@ impl Running {
         let load = self.policy.load(&tables, checkpoint.states.len());
         let mut due = BTreeSet::new();
         for (table, progress) in comparable {
+            // A single run has just compared such a table, if that was due.
+            if self.policy.is_single_run
+                && !is_merged(&checkpoint, table)
+                && is_compared_anyway(&checkpoint, table)
+            {
+                continue;
+            }
+            let pass = progress.database().verify.pass.as_ref();
             let is_urgent = progress.database().verify.is_requested
+                || pass.is_some_and(|pass| pass.is_read)
                 || is_repaired(&checkpoint, table, progress);
             let progress = progress.database();
             if is_urgent || self.policy.is_due(progress, load, now_ms) {
                 let latest_ms = progress.verification.as_ref().map(|latest| latest.time_ms);
-                due.insert((!is_urgent, latest_ms, table));
+                due.insert((
+                    !is_urgent,
+                    pass.map(|pass| pass.advanced_ms).or(latest_ms),
+                    table,
+                ));
             }
         }
         due.into_iter().map(|(.., table)| table.clone()).collect()
@@ -131,30 +226,39 @@ impl Running {
         })
     }
 
-    /// Verifies until the future is dropped.
+    fn worker(&self, directory: &Path) -> Result<Worker<'_>> {
+        let mut database = Database::new(crate::spec::address(&self.spec)?);
+        database.pacing = self
+            .policy
+            .budget()
+            .map(|fraction| (self.host.clone(), Budget::new(fraction)));
+        let comparer = Comparer {
+            spec: &self.spec,
+            mirrored: self,
+            database,
+            memory: self.host.sink.tables().memory().queries(),
+            directory: directory.to_owned(),
+        };
+        Ok(Worker {
+            running: self,
+            comparer,
+            unconfirmed: BTreeMap::new(),
+            deadline: self
+                .policy
+                .is_single_run
+                .then(|| self.host.elapsed() + BURST),
+        })
+    }
+
+    /// Verifies until the future is dropped, or until the time of a single run is up.
     pub(super) async fn verify(&self) -> Result<()> {
         let scratch = self.host.scratch()?;
-        let worker = || {
-            let mut database = Database::new(crate::spec::address(&self.spec)?);
-            database.pacing = self
-                .policy
-                .budget()
-                .map(|fraction| (self.host.clone(), Budget::new(fraction)));
-            let comparer = Comparer {
-                spec: &self.spec,
-                mirrored: self,
-                database,
-                memory: self.host.sink.tables().memory().queries(),
-                directory: scratch.path().to_owned(),
-            };
-            Ok::<_, Error>(Worker {
-                running: self,
-                comparer,
-                unconfirmed: BTreeMap::new(),
-            })
-        };
-        let passes = Box::pin(worker()?.run_passes());
-        let samples = Box::pin(worker()?.run_samples());
+        if self.policy.is_single_run {
+            Box::pin(self.worker(scratch.path())?.run_due_passes()).await;
+            return Ok(());
+        }
+        let passes = Box::pin(self.worker(scratch.path())?.run_passes());
+        let samples = Box::pin(self.worker(scratch.path())?.run_samples());
         futures::future::join(passes, samples).await;
         Ok(())
     }
@@ -203,6 +307,9 @@ impl Mirrored for Running {
     }
 
     async fn run_if_stopped(&self) -> Result<()> {
+        if self.policy.is_single_run {
+            self.run_mirror().await;
+        }
         Ok(())
     }
 }
@@ -212,6 +319,8 @@ struct Worker<'a> {
     comparer: Comparer<'a>,
     /// The tables or samples with a finding that must show a second time, each with the time of that check.
     unconfirmed: BTreeMap<String, Duration>,
+    /// From this time on, a single run only confirms and repairs what it has found.
+    deadline: Option<Duration>,
 }
 
 impl Worker<'_> {
@@ -232,8 +341,12 @@ impl Worker<'_> {
     /// Charges a table with the bytes that were read since the last call, and returns them.
     fn record_transfer(&self, table: &str) -> u64 {
         let bytes = self.comparer.database.take_received_bytes();
-        self.running
-            .publish(table, Pass::default(), UpdateKind::Transfer { bytes });
+        self.running.publish(
+            table,
+            Pass::default(),
+            UpdateKind::Transfer { bytes },
+            Vec::new(),
+        );
         bytes
     }
 
@@ -250,6 +363,32 @@ impl Worker<'_> {
             self.confirm_findings().await;
             self.comparer.database.close().await;
             sleep(IDLE_INTERVAL + Duration::from_millis(search_interval)).await;
+        }
+    }
+
+    async fn run_due_passes(mut self) {
+        let running = self.running;
+        for table in running.due_tables() {
+            loop {
+                if running.is_repairing(&table) {
+                    running.run_mirror().await;
+                }
+                if !Box::pin(self.advance_pass(&table)).await
+                    && !self.unconfirmed.contains_key(&table)
+                {
+                    break;
+                }
+            }
+        }
+        self.comparer.database.close().await;
+
+        let needs_comparisons = running
+            .exchange()
+            .updates
+            .iter()
+            .any(|update| !update.pass.repairable.is_empty());
+        if needs_comparisons {
+            running.run_mirror().await;
         }
     }
 
@@ -273,12 +412,12 @@ impl Worker<'_> {
                 .get(table)
                 .is_some_and(|progress| progress.database().verify.is_requested)
         });
-        let limits_size = !is_requested && running.policy.settings.interval.is_none();
+
         let suspended = self.comparer.database.pacing.take_if(|_| is_requested);
         let end = running.host.elapsed() + TURN_MAX;
         while running.host.elapsed() < end {
             self.comparer.database.pause().await;
-            if !Box::pin(self.compare_range(table, limits_size)).await {
+            if !Box::pin(self.advance_pass(table)).await {
                 break;
             }
         }
@@ -287,29 +426,75 @@ impl Worker<'_> {
         }
     }
 
-    /// Compares a table's next range. Returns whether another can follow now.
-    async fn compare_range(&mut self, table: &str, limits_size: bool) -> bool {
+    /// Makes the next step of a table's pass: a range, a request for repairs, or the check of one. Returns whether
+    /// another can follow.
+    async fn advance_pass(&mut self, table: &str) -> bool {
         let running = self.running;
         let is_second_check = self.unconfirmed.remove(table).is_some();
+        if running.is_repairing(table) {
+            return false;
+        }
         let earlier =
             running.read(|checkpoint| checkpoint.tables.get(table)?.database().verify.pass.clone());
         let mut pass = earlier.as_deref().cloned().unwrap_or_else(|| Pass {
             started_ms: running.host.now_ms(),
             ..Pass::default()
         });
-        let [source, next_source] = running.sources_from(table, &pass.source);
-        let Some(source) = source else {
+
+        let is_late = self
+            .deadline
+            .is_some_and(|deadline| deadline <= running.host.elapsed());
+        let effects =
+            if let Some(position) = pass.repairs.iter().position(|repair| repair.is_requested) {
+                Box::pin(self.check_repair(table, &mut pass, position)).await
+            } else if pass.is_read || (is_late && !is_second_check) {
+                Some(repairs::request(&mut pass)).filter(|effects| !effects.is_empty())
+            } else {
+                Box::pin(self.compare_range(table, &mut pass, is_second_check)).await
+            };
+        let Some(effects) = effects else {
             return false;
         };
+
+        let begins_repairs = pass.is_read || pass.repairs.iter().any(|repair| repair.is_requested);
+        let stage = if pass.is_read && pass.repairs.is_empty() {
+            PassStage::Ends
+        } else if begins_repairs && !std::mem::replace(&mut pass.is_reported, true) {
+            PassStage::Repairs
+        } else {
+            PassStage::Continues
+        };
+        pass.advanced_ms = running.host.now_ms();
+        running.publish(table, pass, UpdateKind::Range { earlier, stage }, effects);
+        stage != PassStage::Ends
+    }
+
+    /// Compares a table's next range. None if the pass must wait.
+    async fn compare_range(
+        &mut self,
+        table: &str,
+        pass: &mut Pass,
+        is_second_check: bool,
+    ) -> Option<PassEffects> {
+        let running = self.running;
+        let [source, next_source] = running.sources_from(table, &pass.source);
+        let source = source?;
         let is_followed = is_comparable(running.state(table, &source));
         // One tenant does not stop the verification of the others, but a table's only source is waited for.
         if !is_followed && !running.read(|checkpoint| is_merged(checkpoint, table)) {
-            return false;
+            return None;
         }
         pass.source.clone_from(&source);
-        let extent = Extent::Range {
-            after: pass.cursor.clone(),
-            limits_size,
+
+        // A single run has small ranges, so that the last one ends soon after its deadline.
+        let rows_max = if running.policy.is_single_run {
+            RANGE_ROWS.min(running.spec.trigger.max_events.get() as u64)
+        } else {
+            STAGED_ROWS_MAX
+        };
+        let extent = Extent::Next {
+            after: pass.range.clone(),
+            rows_max,
         };
         let result = if !is_followed {
             Ok(Compared::skipped(format!("it is not following {source}")))
@@ -321,22 +506,74 @@ impl Worker<'_> {
         pass.bytes += self.record_transfer(table);
         // The table's state explains whatever a comparison found after the table stopped following.
         if is_followed && !is_comparable(running.state(table, &source)) {
-            return false;
+            return None;
         }
-        let has_finding =
-            pass.failure.is_some() || pass.total.differences() + pass.current.differences() > 0;
-        if is_finding(&result) && !is_second_check && !has_finding {
+        let rules = running.rules(table, &source);
+        let is_first = pass.failure.is_none() && pass.counts().differences() == 0;
+        if is_finding(&result)
+            && !is_second_check
+            && (is_first || repairs::may_halt(&result, rules))
+        {
             self.postpone(table);
-            return false;
+            return None;
         }
-        add_range(&mut pass, result, running.policy.settings);
-        let is_last = pass.cursor.is_none() && next_source.is_none();
-        if let Some(next_source) = next_source.filter(|_| pass.cursor.is_none()) {
-            pass.source = next_source;
+
+        let effects = add_range(pass, result, rules);
+        if pass.range.is_none() {
+            match next_source {
+                Some(next_source) => pass.source = next_source,
+                None => pass.is_read = true,
+            }
         }
-        tracing::debug!(table, source, is_last, "verified a key range");
-        running.publish(table, pass, UpdateKind::Range { earlier, is_last });
-        !is_last
+        tracing::debug!(
+            table,
+            source,
+            is_last = pass.is_read,
+            "verified a key range"
+        );
+        Some(Vec::from_iter(
+            effects.into_iter().map(|effect| (source.clone(), effect)),
+        ))
+    }
+
+    /// Compares a range again after its repair. None if the pass must wait.
+    async fn check_repair(
+        &mut self,
+        table: &str,
+        pass: &mut Pass,
+        position: usize,
+    ) -> Option<PassEffects> {
+        let running = self.running;
+        let repair = pass.repairs.get(position)?;
+        let source = repair.source.clone();
+        let extent = repair.range.clone().map_or(Extent::All, Extent::Again);
+        let is_followed = is_comparable(running.state(table, &source));
+        if !is_followed && !running.read(|checkpoint| is_merged(checkpoint, table)) {
+            return None;
+        }
+
+        self.comparer.database.cost_factor = 2;
+        let result = if is_followed {
+            Some(Box::pin(self.comparer.compare(table, &source, extent)).await)
+        } else {
+            None
+        };
+        pass.bytes += self.record_transfer(table);
+        self.comparer.database.cost_factor = 1;
+        tracing::debug!(table, source, "checked a repair");
+
+        // Without a result, the range still counts as different.
+        let effect = match result.filter(|_| is_comparable(running.state(table, &source))) {
+            Some(Ok(compared)) => repairs::check(pass, position, compared),
+            unchecked => {
+                pass.repairs.remove(position);
+                if let Some(Err(error)) = unchecked {
+                    pass.failure = Some(Failure::from(&error).to_string());
+                }
+                None
+            }
+        };
+        Some(Vec::from_iter(effect.map(|effect| (source, effect))))
     }
 
     /// Compares once a table has reached a position, and so has finished any change of its columns before that.
@@ -402,6 +639,7 @@ impl Worker<'_> {
             source: source.to_owned(),
             ..Pass::default()
         };
+        let mut effects = PassEffects::new();
         // A source that is copied again, polled or no longer followed needs no sample.
         let follows_log = self
             .comparer
@@ -418,13 +656,19 @@ impl Worker<'_> {
             {
                 return self.postpone(&name);
             }
+            // A sample says too little to repair or stop a table, so it leaves that to a pass.
+            if is_finding(&result) && running.policy.settings.repairs() {
+                effects.push((source.to_owned(), PassEffect::Repeat));
+            }
             let result = result.map(|compared| Compared {
-                cursor: None,
+                range: None,
                 ..compared
             });
-            add_range(&mut pass, result, running.policy.settings);
+            let mut rules = RepairRules::default();
+            rules.settings.repair = Some(false);
+            add_range(&mut pass, result, rules);
             tracing::debug!(table, source, "verified a sample");
         }
-        running.publish(table, pass, UpdateKind::Sample { requested_ms });
+        running.publish(table, pass, UpdateKind::Sample { requested_ms }, effects);
     }
 }

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::pipeline::HaltCause;
 use tidegate_change::{Digest, LastingWarnings, SharedMap, TableVersion};
 use tidegate_cluster::metadata::TableId;
 use tidegate_engine::embedded::origin::SourceOrigin;
@@ -100,6 +101,12 @@ pub struct TableProgress {
     /// Set while the state of one of its sources is stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stale_error: Option<Failure>,
+    /// By the name of the table or of a member: why it is stopped until a command continues it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub halts: BTreeMap<String, TableHalt>,
+    /// Whether its rejects may have parked changes that have not been replayed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_parked: bool,
     /// The table after the last complete batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completed: Option<CompletedTable>,
@@ -113,6 +120,30 @@ pub struct TableProgress {
     pub error: Option<Failure>,
     #[serde(skip)]
     pub by_source: BySource<dyn StoredFields>,
+}
+
+/// Why a table of a mirror is stopped until a command continues it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TableHalt {
+    pub cause: HaltCause,
+    /// The error, whose hint names the command.
+    pub failure: Failure,
+    /// The values of the settings that are responsible for the cause.
+    pub settings: serde_json::Value,
+    /// Whether the table keeps its changes among its rejects, so that the database need not retain them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_parking: bool,
+}
+
+impl TableHalt {
+    /// The hint of a halt starts with this text, which the command and a backtick follow.
+    pub(crate) const HINT_START: &str = "to continue with the source's rows, run `";
+
+    /// The command in the hint of an error, if that is the error of a halt.
+    #[must_use]
+    pub fn command_in(hint: &str) -> Option<&str> {
+        Some(hint.strip_prefix(Self::HINT_START)?.split_once('`')?.0)
+    }
 }
 
 /// A batch that all tables completed.

@@ -73,6 +73,12 @@ impl Session {
         &mut self,
         mut deliveries: BTreeMap<String, Delivery>,
     ) -> Result<BTreeMap<String, Error>> {
+        if !deliveries.is_empty()
+            && let Some(error) = Box::pin(self.lack_of_room()).await
+        {
+            let tables = deliveries.into_keys();
+            return Ok(tables.map(|table| (table, error.duplicate())).collect());
+        }
         let (mut batches, mut errors) = (Vec::new(), BTreeMap::new());
         for (table, delivery) in &mut deliveries {
             match self.batch(table, delivery).await {

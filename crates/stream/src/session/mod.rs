@@ -6,7 +6,9 @@ pub mod backup;
 mod catching_up;
 mod commit;
 mod completion;
+mod disk;
 mod early_ddl;
+mod halts;
 mod history;
 mod milestones;
 mod pacing;
@@ -35,6 +37,7 @@ pub use milestones::Milestones;
 pub use recovery::BackupFilter;
 
 use self::completion::Basis;
+use self::disk::DiskWatch;
 use self::history::{Journal, claim_event};
 use self::pacing::Pacer;
 use self::recovery::Recovery;
@@ -64,6 +67,16 @@ fn table_failure(table: &str, error: &Error) -> Failure {
     let mut failure = Failure::from(error);
     if !failure.message.starts_with(&format!("table {table}")) {
         failure.message = format!("table {table}: {}", failure.message);
+    }
+    failure
+}
+
+/// An error with a message that names the table and, for a member, its source.
+fn mirror_failure(name: &str, error: &Error) -> Failure {
+    let MirrorName { table, source } = MirrorName::parse(name);
+    let mut failure = table_failure(table, error);
+    if let Some(source) = source.filter(|source| !failure.message.contains(source)) {
+        failure.message = format!("{} (source {source})", failure.message);
     }
     failure
 }
@@ -108,6 +121,7 @@ pub struct Session {
     related_targets: Option<Vec<SourcedTable>>,
     journal: Journal,
     pacer: Pacer,
+    disk: DiskWatch,
     saving: Saving,
     recovery: Recovery,
     basis: Basis,
@@ -188,6 +202,7 @@ impl Session {
             saving: Saving::of(record, &saved),
             recovery: Recovery::default(),
             pacer: Pacer::default(),
+            disk: DiskWatch::default(),
             basis: Basis::new(&empty),
             observations: Observations::default(),
             pending_settings: PendingSettings::default(),
@@ -244,6 +259,8 @@ impl Session {
     /// restored, or added to the pipeline file.
     pub async fn refresh(&mut self) -> Result<Vec<String>> {
         self.options.stop.check()?;
+        // ORDER: a vacuum may commit, so the tables' states are read after it.
+        Box::pin(self.watch_disk()).await?;
         let state = self.host.sink.state().await?;
         let record = state.pipelines.get(self.spec.name());
         self.pacer.requests = record.and_then(|record| record.commit_requests);
@@ -280,14 +297,17 @@ impl Session {
             let id = self.stored.get(&table).map(|(id, _)| id.clone());
             let batch = self.position(&table, BATCH).unwrap_or(0);
             let progress = self.checkpoint.table_mut(&table);
-            if (progress.id.is_some() && progress.id != id) || batch < progress.batch {
+            let is_dropped = progress.id.is_some() && progress.id != id;
+            progress.has_parked &= !is_dropped;
+            if is_dropped || batch < progress.batch {
                 progress.settings = None;
                 for source in self.saved.by_source.iter() {
                     source.rewind(progress);
                 }
-                rewound.push(table);
+                rewound.push(table.clone());
             }
             (progress.id, progress.batch) = (id, batch);
+            self.review_halts(&table, is_dropped);
         }
         Box::pin(self.recheck_missing()).await?;
         Ok(rewound)
@@ -410,7 +430,7 @@ impl Session {
 
     /// Whether a table may be written now. A single run does not retry.
     pub fn is_due(&self, table: &str) -> bool {
-        self.is_retry_due(table) && !self.recovery.is_missing(table)
+        self.is_retry_due(table) && !self.recovery.is_missing(table) && !self.is_halted(table)
     }
 
     /// Whether the lake lacks a table's Delta log.
@@ -427,6 +447,7 @@ impl Session {
     pub fn has_failed(&self, name: &str) -> bool {
         let progress = self.checkpoint.tables.get(name);
         self.retries.contains_key(name)
+            || self.is_halted(name)
             || self.recovery.is_missing(name)
             || progress.is_some_and(|own| own.error.is_some())
     }
@@ -440,11 +461,8 @@ impl Session {
 
     /// Records the failure of a table or member, and schedules its retry.
     pub fn fail(&mut self, name: &str, error: &Error) {
-        let MirrorName { table, source } = MirrorName::parse(name);
-        let mut failure = table_failure(table, error);
-        if let Some(source) = source.filter(|own| !failure.message.contains(own)) {
-            failure.message = format!("{} (source {source})", failure.message);
-        }
+        let table = MirrorName::parse(name).table;
+        let failure = mirror_failure(name, error);
         let earlier = self.retries.get(name);
         let count = earlier.map_or(1, |own| own.count.saturating_add(1));
         if earlier.is_none_or(|own| own.last != failure) {
@@ -465,13 +483,16 @@ impl Session {
         self.show_failure(MirrorName::parse(name).table);
     }
 
-    /// Makes a table's error its own, or else that of its first failing member, of its settings or of a stale source.
+    /// Makes a table's error that of a halt, or its own, or else that of its first failing member, of its settings or of a stale source.
     fn show_failure(&mut self, table: &str) {
         let members = members_of(&self.retries, table).map(|(_, own)| own);
         let first = self.retries.get(table).into_iter().chain(members).next();
         let error = first.map(|own| own.last.clone());
         let progress = self.progress(table);
-        progress.error = error
+        let halted = progress.halts.values().next();
+        progress.error = halted
+            .map(|halt| halt.failure.clone())
+            .or(error)
             .or_else(|| progress.settings_error.clone())
             .or_else(|| progress.stale_error.clone());
     }

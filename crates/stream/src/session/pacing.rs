@@ -215,6 +215,12 @@ impl Session {
         }
     }
 
+    /// Forgets the costs that were measured under other trigger settings.
+    pub(super) fn restart_pacing(&mut self) {
+        self.pacer = Pacer::default();
+        self.clear_obsolete_pacing();
+    }
+
     /// Removes what a run with other trigger settings left in the checkpoint.
     pub(super) fn clear_obsolete_pacing(&mut self) {
         if !self.spec.trigger.is_paced() {

@@ -62,6 +62,8 @@ pub struct StreamSpec {
     pub format: SourceFormat,
     pub reading: ReadSettings,
     pub trigger: Trigger,
+    /// Whether the file has `trigger.interval` or `trigger.max_interval`.
+    pub(crate) sets_interval: bool,
     /// Most rows in a chunk of a database copy. Unless the file sets `trigger.max_events`, only its bytes are limited.
     pub chunk_rows_max: usize,
     pub verify: Option<VerifySpec>,
@@ -208,6 +210,9 @@ impl StreamSpec {
             format: choice.format,
             reading: choice.reading,
             trigger: document.trigger.with_paced_defaults(&json["trigger"]),
+            sets_interval: ["/trigger/interval", "/trigger/max_interval"]
+                .iter()
+                .any(|pointer| json.pointer(pointer).is_some()),
             chunk_rows_max: json
                 .pointer("/trigger/max_events")
                 .map_or(usize::MAX, |_| document.trigger.max_events.get()),

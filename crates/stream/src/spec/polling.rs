@@ -89,15 +89,29 @@ pub struct VerifySpec {
     #[serde(default, deserialize_with = "budget")]
     pub budget: Option<f64>,
     /// The average bytes a day that repeated comparisons may read from the database. It takes precedence over `interval`.
-    /// By default, equal tables back off to 24h beyond 50MB, unless `interval`, `budget` or `repair` is set.
+    /// By default, tables back off to 24h beyond 50MB, unless `interval` or `budget` is set.
     #[serde(default, deserialize_with = "daily_bytes")]
     pub max_bytes_per_day: Option<Bytes>,
-    /// Whether a table that differs is corrected.
-    #[serde(default)]
-    pub repair: bool,
-    /// The largest fraction of a source table's mirrored rows that a repair may delete. Unlimited by default.
+    /// `false` only reports a table that differs, instead of correcting it.
+    pub repair: Option<bool>,
+    /// The largest fraction of a source table's mirrored rows that a repair may delete: 0.5 by default. Beyond it, the
+    /// table stops.
     #[serde(default, deserialize_with = "delete_fraction")]
     pub max_delete_fraction: Option<f64>,
+}
+
+impl VerifySpec {
+    /// Whether a table that differs is corrected. If verification is off, a pass that is requested only reports by default.
+    #[must_use]
+    pub fn repairs(self) -> bool {
+        self.repair.or(self.enabled).unwrap_or(true)
+    }
+
+    /// The largest fraction of a source's rows that a repair may delete. By default, it never deletes most of them.
+    #[must_use]
+    pub fn delete_fraction_max(self) -> f64 {
+        self.max_delete_fraction.unwrap_or(0.5)
+    }
 }
 
 fn budget<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<f64>, D::Error> {

@@ -109,6 +109,11 @@ impl Target {
         parse(&self.fields)
     }
 
+    /// One field of a spec, if the pipeline file sets it.
+    pub fn field(&self, name: &str) -> Option<&Value> {
+        self.fields.get(name)
+    }
+
     /// Where in the lake the table is created.
     pub fn location(&self) -> &str {
         self.fields

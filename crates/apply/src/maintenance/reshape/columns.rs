@@ -23,6 +23,8 @@ pub(super) struct Target {
     pub(super) default: Option<ArrayRef>,
     /// The mask that its stored values do not have yet.
     pub(super) new_mask: Option<Mask>,
+    /// Whether it is a mirrored number that gets another type.
+    pub(super) converts_number: bool,
 }
 
 /// The columns before and after a change.
@@ -57,7 +59,9 @@ impl ColumnPlan {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let changes = changes.unwrap_or_default();
         let has_default = after.columns.iter().any(|own| own.column.default.is_some());
+        let converted = converted_numbers(before, after, changes)?;
         let changes_format = is_hiding
+            || !converted.is_empty()
             || changes_file_format(before, after)
             || converts_to_doubles(before, after, changes)?;
         let new_times = new_times(before, after);
@@ -100,6 +104,7 @@ impl ColumnPlan {
                 plan.masks = load_masks(after)?;
             }
             plan.targets.push(Target {
+                converts_number: converted.contains(&column.name),
                 new_mask,
                 name: column.name,
                 sources,
@@ -204,6 +209,38 @@ fn converts_to_doubles(
         }
     }
     Ok(false)
+}
+
+/// The mirrored numbers that get another type, by their new names.
+fn converted_numbers(
+    before: &ResolvedSpec,
+    after: &ResolvedSpec,
+    changes: &[ColumnChange],
+) -> Result<Vec<String>> {
+    let spec = &after.spec;
+    let mut names = Vec::new();
+    for old in before.columns.iter().map(|known| &known.column) {
+        let new = ColumnChange::follow(changes, &old.name).and_then(|name| after.column(name));
+        let Some(new) = new.map(|known| &known.column) else {
+            continue;
+        };
+        let name = &new.name;
+        if new.type_name == old.type_name
+            || !spec.converts_number(name, &old.data_type()?, &new.data_type()?)
+        {
+            continue;
+        }
+        // Their values decide where a row is stored, and the hashes of erased keys.
+        if spec.keys.contains(name) || spec.partition_by.contains(name) {
+            let message = format!(
+                "table {}: column {name} is a key or partition column, its type cannot change",
+                spec.name
+            );
+            return Err(Error::new(Code::InvalidAlter, message));
+        }
+        names.push(name.clone());
+    }
+    Ok(names)
 }
 
 /// Whether Iceberg readers, or Delta readers after them, need the same rows in new files.

@@ -7,6 +7,7 @@ use arrow::array::{Array, ArrayRef, RecordBatch, TimestampMicrosecondArray, new_
 use arrow::compute::interleave;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
+use tidegate_change::numbers::{self, NonNumbers};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::{Code, Error, Result, types};
 use tidegate_delta::schema::{conform, rounds_longs};
@@ -87,7 +88,12 @@ fn source_values(target: &Target, rows: &RecordBatch, wanted: &DataType) -> Resu
         let values = column(rows, &source.name)?;
         require_exact_doubles(target, &source.name, values, wanted)?;
         // The cause is left out, because it quotes the value.
-        conform(values, wanted).map_err(|_| {
+        let converted = if target.converts_number {
+            numbers::convert(values, wanted, NonNumbers::Keep)?
+        } else {
+            conform(values, wanted).ok()
+        };
+        converted.ok_or_else(|| {
             let message = format!("column {}: a value does not fit type {wanted}", source.name);
             Error::new(Code::InvalidAlter, message).with_hint("widen the column first")
         })

@@ -329,10 +329,10 @@ impl<const HAS_LOG: bool> Catalog for Fake<HAS_LOG> {
             };
             Ok(Followed {
                 verdict,
-                has_lost_cascades: false,
                 suspicion: None,
                 unlogged: (!dropped.is_empty())
                     .then_some((Scope::Ranges(ranges), "a range was dropped")),
+                ..Followed::default()
             })
         })
     }

@@ -329,6 +329,10 @@ impl Status for Tables {
             .insert(table.to_owned(), self.elapsed() + Duration::from_secs(4));
     }
 
+    fn halt(&mut self, table: &str, cause: tidegate_change::pipeline::HaltCause, error: &Error) {
+        panic!("{table} was halted for {cause:?}: {error}");
+    }
+
     fn succeed(&mut self, table: &str) {
         self.failed.remove(table);
     }

@@ -30,13 +30,23 @@ pub(crate) struct Mirror {
     /// Tables to leave out, as patterns like those of --tables. Later runs keep them; --exclude '' removes them.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     exclude: Option<Vec<String>>,
-    /// Type of PostgreSQL's numeric columns without a precision, such as 'decimal(38,10)' [default: string].
+    /// Type of numeric columns without a precision or with over 38 digits: string, or a decimal such as 'decimal(38,10)',
+    /// which rounds. By default each gets a decimal that holds its values exactly. Later runs keep this setting.
     #[arg(long, value_name = "TYPE")]
     numeric: Option<String>,
-    /// Correct the differences that background verification finds, unless that deletes over half of a table. Later runs
-    /// keep this setting.
+    /// What happens to a value that Delta cannot represent, such as NaN in a decimal. Later runs keep this setting
+    /// [default: fail].
+    #[arg(long, value_name = "POLICY", value_parser = ["fail", "null", "quarantine"])]
+    on_unrepresentable: Option<String>,
+    /// Repair is the default. This flag only turns it on again if the pipeline has it off.
     #[arg(long)]
     repair: bool,
+    /// Start a new mirror although PostgreSQL has no limit on the WAL that it retains for a stopped one.
+    #[arg(long)]
+    unlimited_wal: bool,
+    /// Let a new mirror replace the rows of tables that came from another database.
+    #[arg(long)]
+    replace_tables: bool,
     /// Also write Iceberg metadata for the tables.
     #[arg(long)]
     iceberg: bool,
@@ -98,7 +108,10 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
     .with_options(&MirrorOptions {
         exclude: arguments.exclude.clone(),
         numeric: arguments.numeric.clone(),
+        on_unrepresentable: arguments.on_unrepresentable.clone(),
         repair: arguments.repair,
+        unlimited_wal: arguments.unlimited_wal,
+        replace_tables: arguments.replace_tables,
         iceberg: arguments.iceberg,
         iceberg_version: arguments.iceberg_version,
         iceberg_location: arguments.iceberg_location.clone(),

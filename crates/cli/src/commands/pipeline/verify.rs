@@ -84,7 +84,7 @@ impl Mirrored for Pipeline<'_> {
     async fn run_if_stopped(&self) -> Result<()> {
         if self.is_stopped {
             // The status has the failures of single tables.
-            tidegate_pipeline::run_once(&local_host(self.context).await?, &self.spec).await?;
+            tidegate_pipeline::run_unverified(&local_host(self.context).await?, &self.spec).await?;
         }
         Ok(())
     }
@@ -205,7 +205,7 @@ async fn repair(pipeline: &Pipeline<'_>, outcomes: &[&Verified]) -> Result<()> {
     if !pipeline.is_stopped {
         return Ok(());
     }
-    tidegate_pipeline::run_once(&local_host(context).await?, spec)
+    tidegate_pipeline::run_unverified(&local_host(context).await?, spec)
         .await?
         .check()
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::WarningCode;
 use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_rpc::v1;
+use tidegate_stream::checkpoint::TableHalt;
 use tidegate_stream::spec::NotifySpec;
 
 /// In the order of a message's lines.
@@ -63,6 +64,17 @@ impl Alert {
             code: Some(code.to_owned()),
             ..Self::new(kind, table, format!("failed with {code}"))
         }
+    }
+
+    /// Adds the command that continues a halted table. The rest of a hint may quote a row.
+    fn with_command(mut self, hint: &str) -> Self {
+        if let Some(command) = TableHalt::command_in(hint) {
+            self.summary = format!(
+                "{}, and stays stopped until you run `{command}`",
+                self.summary
+            );
+        }
+        self
     }
 
     fn view_not_created() -> Self {
@@ -202,7 +214,7 @@ fn of_status(status: &v1::Pipeline, spec: &NotifySpec) -> Vec<Alert> {
             table
                 .error
                 .iter()
-                .map(|error| Alert::failure(name, &error.code)),
+                .map(|error| Alert::failure(name, &error.code).with_command(&error.hint)),
         );
         match &table.verification {
             Some(latest) if latest.status == "different" => {
@@ -474,6 +486,18 @@ mod tests {
             let found = can_resolve(kind, &status, status.tables.first());
             assert_eq!(found, expected, "{kind:?} {status:?}");
         }
+    }
+
+    #[test]
+    fn only_the_alert_of_a_halt_has_a_command() {
+        let summary = |hint| Alert::failure(Some("t"), "CODE").with_command(hint).summary;
+        assert_eq!(
+            summary(
+                "to continue with the source's rows, run `tidegate pipeline recopy p --table t`; or `secret`"
+            ),
+            "failed with CODE, and stays stopped until you run `tidegate pipeline recopy p --table t`"
+        );
+        assert_eq!(summary("correct `secret`"), "failed with CODE");
     }
 
     #[test]

@@ -115,18 +115,16 @@ export function maskChoice({ selected, columnsOf }) {
 
 export function settingChoice(isPostgres) {
   const decimals = ["decimal(38,10)", "decimal(38,18)", "decimal(38,2)"].map((type) => option(type));
-  const numeric = html("select", {}, option("", "string"), decimals);
+  const numeric = html("select", {}, option("", "automatic"), option("string"), decimals);
   const iceberg = checkbox();
-  const repair = checkbox();
   const choice = (box, label, help) => html("div", {}, html("label", { class: "choice" }, box, ` ${label}`), muted(help));
-  const numericHelp = "A string is exact, but sorts and compares as text. A decimal is rounded to its scale.";
+  const numericHelp = "By default each column gets a decimal that holds its values exactly. A chosen decimal rounds them.";
   const controls = html(
     "div",
     { class: "body fields" },
     isPostgres && field("Numeric without a precision", numeric, numericHelp),
     choice(iceberg, "Iceberg metadata", "Lets Iceberg engines read the same files"),
-    choice(repair, "Repair differences", "Corrects the rows that background verification finds to differ"),
   );
-  const fields = () => ({ numeric: numeric.value || null, iceberg: iceberg.checked, repair: repair.checked });
+  const fields = () => ({ numeric: numeric.value || null, iceberg: iceberg.checked });
   return { element: card("Options", null, controls), fields };
 }

@@ -14,6 +14,7 @@ use super::checks::{check, check_table, select};
 use crate::databases::adapt;
 use crate::mirrors::MirrorSession;
 use crate::progress::mysql::Tracked;
+use crate::spec::DatabaseSettings;
 
 fn fingerprints(source: &Table) -> BTreeSet<u32> {
     source.watches.iter().map(my::Watch::fingerprint).collect()
@@ -145,15 +146,16 @@ impl Catalog for Mysql {
 
     fn describe<'a>(
         &'a mut self,
-        _: &'a MirrorSession,
+        session: &'a MirrorSession,
         tables: &'a [&'a Table],
     ) -> BoxFuture<'a, Result<Vec<Table>>> {
         Box::pin(async move {
-            my::describe(
-                &mut self.connection,
-                &Vec::from_iter(tables.iter().map(|table| table.shape.name())),
-            )
-            .await
+            let names = Vec::from_iter(tables.iter().map(|table| table.shape.name()));
+            let mut tables = my::describe(&mut self.connection, &names).await?;
+            for table in &mut tables {
+                session.spec.choose_mysql_decimals(table);
+            }
+            Ok(tables)
         })
     }
 
@@ -181,6 +183,10 @@ impl Catalog for Mysql {
                 own.lsn >= known.examined && own.concerns(&known.shape, self.reading.folds_names)
             };
             let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
+            let may_be_written = self.spool.effects.iter().any(|effect| {
+                effect.lsn >= known.examined
+                    && effect.may_write(&known.shape, self.reading.folds_names)
+            });
             let position = self.stream.position;
             let mut ahead = None;
             if effects.iter().any(|effect| effect.alters_columns()) {
@@ -238,6 +244,7 @@ impl Catalog for Mysql {
                 unlogged,
                 suspicion,
                 has_lost_cascades,
+                may_be_written,
             })
         })
     }

@@ -15,6 +15,7 @@ use tidegate_stream::spec::StreamSpec;
 use crate::databases::set_warning;
 use crate::privacy::withhold;
 use crate::progress::HasDatabase;
+use crate::spec::DatabaseSettings;
 
 /// The table that gh-ost or pt-online-schema-change would be altering with one of this name.
 fn shadowed(name: &str) -> Option<&str> {
@@ -58,6 +59,9 @@ pub(super) async fn select(
     };
     let (selected, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_selected);
     let mut tables = my::describe(connection, &selected).await?;
+    for table in &mut tables {
+        spec.choose_mysql_decimals(table);
+    }
     my::add_watches(connection, &mut tables).await?;
     if preflight.filter_warning().is_some() {
         my::add_storage_ids(connection, &mut tables).await?;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tidegate_capture::mirror::{ChangeLog, Distances, Mirror, Span};
+use tidegate_capture::mirror::{ChangeLog, Distances, Mirror, SourceLoss, Span};
 use tidegate_capture::{Changes, Lsn, SpooledTable};
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::Result;
 use tidegate_mysql::{self as my, Effect, History, Route, Table};
 use tidegate_stream::host::{blocking, sleep};
 
@@ -104,6 +104,14 @@ impl ChangeLog for Mysql {
         self.spool.touched()
     }
 
+    fn logged_losses(&self, source: &Tracked, from: Lsn) -> Vec<SourceLoss> {
+        let from = from.max(source.snapshot.unwrap_or_default());
+        let effects = self.spool.effects.iter().filter(|effect| {
+            effect.lsn >= from && effect.concerns(&source.shape, self.reading.folds_names)
+        });
+        effects.filter_map(Effect::loss).collect()
+    }
+
     fn record<'a>(&'a mut self, session: &'a mut MirrorSession) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let capture = &mut session.checkpoint.database_mut().mysql;
@@ -118,13 +126,6 @@ impl ChangeLog for Mysql {
             let (bookmarks, end) = (&mut capture.log.bookmarks, self.stream.position);
             bookmarks.retain(|own| needed.contains(&own.position()) && own.position() != end);
             bookmarks.push(self.spool.end.clone());
-            if self.spool.effects.iter().any(Effect::is_write) {
-                let message = "a session logged a write as a statement; the tables that it writes are copied again, but \
-                    what it changed through triggers or views is missing; set binlog_format = ROW in that session";
-                session
-                    .warn(None, Warning::new(WarningCode::StatementLogged, message))
-                    .await?;
-            }
             // ORDER: a table stores only a count, so the GTIDs behind it are saved before any table commits it.
             session.save().await
         })

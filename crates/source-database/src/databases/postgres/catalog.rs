@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use tidegate_capture::Scope;
-use tidegate_capture::mirror::{Catalog, ChangeLog, Followed, Mirror, Verdict};
+use tidegate_capture::mirror::{Catalog, ChangeLog, Followed, Mirror, SourceLoss, Verdict};
 use tidegate_change::{Result, WarningCode};
-use tidegate_postgres::{self as pg, Table, table_warnings};
+use tidegate_postgres::{self as pg, Table, UnloggedUpdates, table_warnings};
 use tidegate_stream::checkpoint::parts::json_bytes;
 use tidegate_stream::source::Listing;
 
 use super::Postgres;
-use super::checks::{check_again, select};
+use super::checks::{check_again, select_published};
 use super::notices::give_notices;
-use super::warnings::{choose_decimals, watch_key_grants, watch_triggers, watch_wal_limit};
+use super::warnings::{end_partition_warnings, watch_key_grants, watch_triggers, watch_wal_limit};
 use crate::databases::{adapt, set_warning};
 use crate::mirrors::MirrorSession;
 use crate::privacy::{describe_postgres, describe_postgres_shape, sighting};
@@ -53,7 +53,7 @@ impl Catalog for Postgres {
             let problem = pg::TriggerProblem::find(connection, &self.slot).await?;
             Box::pin(watch_triggers(session, problem)).await?;
             pg::forget_visible(connection, &mut self.unseen).await?;
-            let (mut tables, mut listing) = select(
+            let (mut tables, mut listing) = select_published(
                 connection,
                 &session.spec,
                 &self.slot,
@@ -68,8 +68,8 @@ impl Catalog for Postgres {
             tables.retain(|table| !withheld.contains(&table.shape.source()));
             let (mut tables, skipped): (Vec<_>, Vec<_>) =
                 tables.into_iter().partition(Table::is_logged);
-            let oids: Vec<u32> = tables.iter().map(|table| table.shape.oid).collect();
-            self.slot.unpublish_others(connection, &oids).await?;
+            self.slot.unpublish_others(connection, &tables).await?;
+            Box::pin(end_partition_warnings(session, &tables)).await?;
             self.published.clear();
             let oids = skipped.iter().map(|table| table.shape.oid).collect();
             let capture = &mut session.checkpoint.database_mut().postgres;
@@ -78,7 +78,9 @@ impl Catalog for Postgres {
             for warning in Vec::from_iter(new.flat_map(|table| table_warnings(table, true))) {
                 session.warn(None, warning).await?;
             }
-            Box::pin(choose_decimals(session, &mut tables)).await?;
+            for table in &mut tables {
+                session.spec.choose_decimals(table);
+            }
             let grants = BTreeMap::from_iter(
                 tables
                     .iter()
@@ -130,6 +132,7 @@ impl Catalog for Postgres {
     ) -> BoxFuture<'a, Result<Followed>> {
         Box::pin(async move {
             let (known, mut unlogged) = (&mut mirror.source, None);
+            let mut suspicion = source.suspicion(&known.shape);
             let is_upgraded =
                 std::mem::replace(&mut known.upgraded, self.slot.upgraded()) != known.upgraded;
             if is_upgraded {
@@ -146,6 +149,15 @@ impl Catalog for Postgres {
                         "a partition was attached, detached, dropped, truncated or rewritten",
                     )
                 });
+                let reason = "the log may lack updates and deletes of a new partition";
+                match partitions
+                    .follow_publication(&mut self.connection, &known.shape, &source.shape)
+                    .await?
+                {
+                    UnloggedUpdates::Impossible => {}
+                    UnloggedUpdates::Possible => suspicion = Some(reason),
+                    UnloggedUpdates::Found => unlogged = Some((Scope::Whole, reason)),
+                }
             }
             // The stream has skipped any changes that the table got under another name.
             if mirror.gone.is_some() {
@@ -165,19 +177,26 @@ impl Catalog for Postgres {
                     Verdict::Alter { renames, fills }
                 }
             };
-            let suspicion = match is_upgraded {
+            if is_upgraded {
                 // A slot that was created again by hand looks like one that pg_upgrade kept.
-                true => Some("the server was upgraded"),
-                false => source.suspicion(&known.shape),
-            };
+                suspicion = Some("the server was upgraded");
+            }
             known.shape = source.shape.clone();
             Ok(Followed {
                 verdict,
                 unlogged,
                 suspicion,
-                has_lost_cascades: false,
+                ..Followed::default()
             })
         })
+    }
+
+    fn catalog_loss(known: &Tracked, source: &Table) -> Option<SourceLoss> {
+        if known.shape.oid != source.shape.oid {
+            return Some(SourceLoss::Table);
+        }
+        let has_lost = source.shape.has_lost_partitions(&known.shape);
+        has_lost.then_some(SourceLoss::Partitions)
     }
 
     fn tracked_bytes(source: &Table) -> usize {

@@ -18,7 +18,7 @@ use crate::progress::HasDatabase;
 use crate::spec::DatabaseSettings;
 
 /// The tables that the pipeline file selects, and the list of all.
-pub(super) async fn select(
+async fn select(
     connection: &mut Connection,
     spec: &StreamSpec,
     slot: &Slot,
@@ -47,6 +47,34 @@ pub(super) async fn select(
         .chain(unlogged)
         .map(|table| (table.shape.source(), omission(table, spec)))
         .collect();
+    Ok((tables, listing))
+}
+
+/// As [`select`], after publishing the partitions that have gained a replica identity.
+pub(super) async fn select_published(
+    connection: &mut Connection,
+    spec: &StreamSpec,
+    slot: &Slot,
+    known: &mut Descriptions,
+) -> Result<(Vec<Table>, Listing)> {
+    let (tables, listing) = select(connection, spec, slot, known).await?;
+    let mut has_published = false;
+    for table in tables.iter().filter(|table| table.is_logged()) {
+        for sql in slot.partition_transactions(table) {
+            match connection.query(&sql).await {
+                Ok(_) => has_published = true,
+                Err(error) if !connection.is_usable().await => return Err(error),
+                // The table stays as it is described, and the next reading of the catalog retries.
+                Err(error) => {
+                    let table = table.shape.source();
+                    tracing::warn!(table, %error, "failed to publish a partition; retrying");
+                }
+            }
+        }
+    }
+    if has_published {
+        return select(connection, spec, slot, known).await;
+    }
     Ok((tables, listing))
 }
 
@@ -80,6 +108,11 @@ pub(super) async fn check(
     }
     let (tables, listing) = select(connection, spec, slot, &mut Descriptions::default()).await?;
     let mut problems = preflight.problems(is_new);
+    // A mirror keeps its slot's name when it copies all tables again.
+    let is_first_slot = slot.name.is_empty();
+    if is_first_slot && !spec.allows_unlimited_wal() {
+        problems.extend(preflight.wal_problem());
+    }
     let logged = Vec::from_iter(tables.iter().filter(|table| table.is_logged()));
     match is_new {
         true => problems.extend(preflight.problems_of(
@@ -90,8 +123,7 @@ pub(super) async fn check(
         )),
         false => problems.extend(logged.into_iter().flat_map(table_problems)),
     }
-    // A mirror keeps its slot's name when it copies all tables again.
-    if slot.name.is_empty() {
+    if is_first_slot {
         problems.extend(preflight.standby_problem());
     }
     Problem::check(&problems)?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
-use tidegate_capture::mirror::{ChangeLog, Distances, Mirror, Phase, Span};
+use tidegate_capture::mirror::{ChangeLog, Distances, Mirror, Phase, SourceLoss, Span};
 use tidegate_capture::{Changes, Lsn, SpooledTable};
 use tidegate_change::Result;
 use tidegate_postgres::{self as pg, Moves, Relations, Route, Table};
@@ -109,6 +109,15 @@ impl ChangeLog for Postgres {
 
     fn touched(&self) -> Option<BTreeSet<u64>> {
         Some(self.spool.tables.clone())
+    }
+
+    fn logged_losses(&self, source: &Tracked, from: Lsn) -> Vec<SourceLoss> {
+        let truncated = self.spool.truncated.get(&source.shape.oid);
+        Vec::from_iter(
+            truncated
+                .filter(|at| **at >= from)
+                .map(|_| SourceLoss::Truncate),
+        )
     }
 
     fn record<'a>(&'a mut self, session: &'a mut MirrorSession) -> BoxFuture<'a, Result<()>> {

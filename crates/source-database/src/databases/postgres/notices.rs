@@ -73,7 +73,11 @@ pub(super) fn give_notices(session: &mut Session, tables: &[Table], all_names: &
     });
     let script: Vec<String> = tables
         .iter()
-        .filter_map(Table::identity_statement)
+        .filter_map(|table| {
+            table
+                .identity_statement()
+                .or_else(|| table.partition_identity_statements())
+        })
         .collect();
     let identities = (!script.is_empty()).then(|| {
         format!(

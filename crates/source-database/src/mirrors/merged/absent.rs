@@ -20,7 +20,8 @@ impl Members {
             .layouts
             .keys()
             .filter_map(|name| MirrorName::parse(name).source);
-        format!("NOT ({})", of_sources(sources))
+        let former = self.former_names.values().flatten().map(String::as_str);
+        format!("NOT ({})", of_sources(sources.chain(former)))
     }
 }
 

@@ -17,6 +17,7 @@ use super::MirrorSession;
 use super::keys::is_hidden;
 use super::stored_events::{Origin, StoredEvents, of_sources};
 use crate::mirrors::commit::arrow_sources;
+use crate::mirrors::numbers::fill_digits;
 use crate::rows::{renamed, union};
 use crate::target;
 
@@ -128,6 +129,8 @@ struct Steps {
     fields: BTreeSet<String>,
     /// The columns that leave with their last member.
     dropped: Vec<String>,
+    /// The fields and texts that the rewrites give to stored rows.
+    fills: Vec<(String, String)>,
 }
 
 impl Steps {
@@ -164,6 +167,7 @@ impl Steps {
                     result.recopy = Some("its stored rows have other values now");
                     continue;
                 }
+                steps.fills.extend(change.fills.clone());
                 steps.rewrites.push(Rewrite {
                     layout: change.layout.clone(),
                     plan,
@@ -214,15 +218,21 @@ impl MirrorSession {
                 && is_added_by_batch(&stored, renamed(&stored.spec, name)))
         });
         let mut warnings = Vec::new();
-        if !target::grow(self, table, &before, &mut warnings).await? {
+        let digits = fill_digits(steps.fills.iter().map(|(field, text)| (field, text)));
+        let grown = self
+            .with_decimals(table, before.clone(), &digits, &[])
+            .await?;
+        if !target::grow(self, table, &grown, &mut warnings).await? {
             for result in steps.results.values_mut() {
                 result.recopy = Some("the merged table gets another key or other types");
             }
             return Ok(steps.results);
         }
+        Box::pin(self.fit_digits(table, &after, &digits)).await?;
         Box::pin(self.commit_rewrites(table, &after, steps.rewrites)).await?;
         // No batch adds the columns of members without rows.
         if after != before {
+            let after = self.with_decimals(table, after, &digits, &[]).await?;
             target::grow(self, table, &after, &mut warnings).await?;
         }
         target::drop_columns(&self.host.sink, &stored, &steps.dropped).await?;

@@ -33,7 +33,7 @@ pub(super) fn is_stored_key(spec: &TableSpec, keys: &[String]) -> bool {
 }
 
 /// Whether settings mask or leave out a column of the source.
-pub(super) fn is_hidden(spec: &TableSpec, field: &str) -> bool {
+pub(in crate::mirrors) fn is_hidden(spec: &TableSpec, field: &str) -> bool {
     let is_named = |name: &String| {
         name.eq_ignore_ascii_case(field) || name.eq_ignore_ascii_case(renamed(spec, field))
     };

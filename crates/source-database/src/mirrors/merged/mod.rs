@@ -4,11 +4,13 @@
 //! added with the first source that has it, and removed after the last.
 //!
 //! - `keys` chooses the key, and `alter` follows changes of a source's columns.
+//! - `renamed` removes the rows of a source's former name.
 //! - `absent` keeps the rows of sources that cannot be read. Like `alter`, it uses `stored_events`.
 
 mod absent;
 mod alter;
 mod keys;
+mod renamed;
 mod stored_events;
 
 use std::collections::BTreeMap;
@@ -21,6 +23,7 @@ use tidegate_cluster::metadata::limits::OFFSETS_MAX;
 use tidegate_stream::run::Failure;
 use tidegate_stream::spec::invalid;
 
+pub(super) use self::keys::is_hidden;
 use super::MirrorSession;
 use crate::progress;
 use crate::progress::{HasDatabase, HasDatabaseTable};
@@ -37,6 +40,8 @@ pub(super) struct Members {
     uses_row_ids: bool,
     /// Whether only the rows of an absent source need that.
     has_absent_rows: bool,
+    /// By member: the former names of its source, whose rows its running copy replaces.
+    pub(super) former_names: BTreeMap<String, Vec<String>>,
     /// Those of the members that are behind.
     lags: BTreeMap<String, Lag>,
 }
@@ -298,6 +303,9 @@ impl MirrorSession {
     /// Creates the table for a member's copy, or gives it the member's columns.
     pub(super) async fn prepare_member(&mut self, table: &str, source: &str) -> Result<Prepared> {
         let union = self.with_marks(table, self.members(table)?.1.clone());
+        let union = self
+            .with_decimals(table, union, &BTreeMap::new(), &[])
+            .await?;
         let followed = self.followed(table);
         if self.stored(table).is_none() {
             target::prepare(self, table, &union, &followed).await?;
@@ -310,7 +318,18 @@ impl MirrorSession {
             true => has_rows(&stored.of_source(Some(source))).await?,
             false => true,
         };
-        let doubles = has_rows && spec.mode == TableMode::Append;
+        let former = if has_rows {
+            Vec::new()
+        } else {
+            self.former_names(table, source)
+        };
+        let replaces_rows = has_rows || !former.is_empty();
+        let members = self.merged.entry(table.to_owned()).or_default();
+        members
+            .former_names
+            .insert(member_name(table, source), former);
+
+        let doubles = replaces_rows && spec.mode == TableMode::Append;
         let mut warnings = Vec::new();
         let is_joint = doubles || !target::grow(self, table, &union, &mut warnings).await?;
         if is_joint && self.is_first_joint(table) {
@@ -324,7 +343,7 @@ impl MirrorSession {
             self.warn(Some(table), warning).await?;
         }
         Ok(Prepared {
-            is_atomic: has_rows || is_joint,
+            is_atomic: replaces_rows || is_joint,
             is_joint,
             ..target::prepared(&spec, has_rows)
         })

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use tidegate_apply::{Guard, load_masks};
-use tidegate_change::Result;
+use tidegate_change::{Result, numbers};
 use tidegate_privacy::identity::DistinctCounts;
 use tidegate_privacy::polling::{
     self, ComparisonInputs, Evidence, SourceChange, Verdicts, add_evidence, event_column,
@@ -157,14 +157,21 @@ async fn has_most(stored: &Stored, field: String, mut missing: HashSet<String>) 
     }
     let column = renamed(&stored.resolved.spec, &field).to_owned();
     let mut rows = stored.rows(vec![column], None)?;
+    let is_decimal = numbers::has_decimals(rows.schema().field(0).data_type());
     let mut rows_read = 0;
     while rows_read < STORED_ROWS_MAX
         && let Some(batch) = rows.next_batch().await?
     {
         rows_read += batch.num_rows();
+        // A decimal does not keep the source's spelling of a number.
+        let mut shortest = HashSet::new();
         for value in texts(batch.column(0))?.iter().flatten() {
             missing.remove(value);
+            if is_decimal {
+                shortest.insert(numbers::shortest_text(value));
+            }
         }
+        missing.retain(|value| !is_decimal || !shortest.contains(&numbers::shortest_text(value)));
         if missing.len() * 2 < count {
             return Ok(true);
         }

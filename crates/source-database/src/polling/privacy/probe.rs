@@ -1,10 +1,11 @@
 //! Compares rows of a polled source with a table, column by column. It stores nothing about them.
 
-use arrow::array::{Array, RecordBatch};
+use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::DataType;
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, ValueRange};
 use tidegate_change::Result;
+use tidegate_change::numbers::{self, NonNumbers};
 use tidegate_change::spec::{Hiding, Mask};
 use tidegate_privacy::polling::{Compared, Matcher, event_column, texts};
 use tidegate_stream::staging::failed;
@@ -101,6 +102,7 @@ impl Probe {
         let column = event_column(&self.rows, field).ok()?;
         let mut values = Vec::from_iter(texts(column).ok()?.into_iter().flatten());
         match column.data_type() {
+            _ if self.layout.numbers.contains_key(field) => return None,
             DataType::Utf8 if values.iter().all(|value| !value.contains('\\')) => {
                 values.sort_unstable();
             }
@@ -146,9 +148,16 @@ impl Probe {
                 .filter(|name| is_clear(name) && !keys.contains(name))
                 .cloned(),
         );
+        // A decimal does not keep the source's spelling of a number.
+        let comparable = |field: &String, values: &ArrayRef| {
+            if self.layout.numbers.contains_key(field) && is_clear(field) {
+                return texts(&numbers::to_text(values, NonNumbers::Keep)?);
+            }
+            texts(values)
+        };
         let columns = fields
             .iter()
-            .map(|field| texts(event_column(&self.rows, field)?))
+            .map(|field| comparable(field, event_column(&self.rows, field)?))
             .collect::<Result<Vec<_>>>()?;
         let is_hashed = |field: &&String| {
             hidden.get(field) == Some(Hiding::Masked(Mask::Hash))
@@ -166,7 +175,7 @@ impl Probe {
                 for (field, values) in fields.iter().zip(batch.columns()) {
                     // The source may have converted the column. Values that cannot be cast count as different.
                     let converted = cast(values, event_column(&self.rows, field)?.data_type());
-                    columns.push(texts(converted.as_ref().unwrap_or(values))?);
+                    columns.push(comparable(field, converted.as_ref().unwrap_or(values))?);
                 }
                 matcher.add(&columns);
                 if matcher.is_all_equal() {

@@ -248,8 +248,9 @@ impl Session {
             .or_else(|| self.retries.get(table));
         // An error of an earlier run does not say which of several sources it belongs to.
         let is_attributable = progress.sources.len() == 1 && progress.stale_error.is_none();
-        retry
-            .map(|retry| &retry.last)
+        self.halt_of(&member_name(table, source))
+            .map(|halt| &halt.failure)
+            .or_else(|| retry.map(|retry| &retry.last))
             .or(progress.settings_error.as_ref())
             .or_else(|| progress.error.as_ref().filter(|_| is_attributable))
     }
