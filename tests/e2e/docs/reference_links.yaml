@@ -95,14 +95,12 @@ warnings:
   SHARED_KEY: {tenants: tenants.md#when-a-table-is-merged}
   SOURCE_COLUMN_DIVERGED: {Delta source: pipelines.md#delta-tables}
   SOURCE_DDL: {DMS message: guides/dms.md#dms-messages, 'dropped, renamed or truncated a table or partition': column-changes.md#what-the-source-reports}
-  STATEMENT_LOGGED: {logged a write as a statement: mysql.md#what-the-binlog-lacks}
   STREAMS_INTERRUPTED: {Restart Spark's streams: column-changes.md#streams-and-column-mapping}
   TABLE_RECREATED: {key changed: mirrors.md#schema-changes}
   TEXT_ESCAPES: {text export: formats.md#text-exports}
   TOMBSTONE_SKIPPED: {compacted topics: guides/debezium-kafka.md#compacted-topics}
   TOPIC_MISSING: {Kafka topic: kafka.md#gaps-and-resets}
   TRANSACTIONS_HIDDEN: {polled: polling.md#late-commits}
-  UNCHECKED_KEY: {'`keys`': mirrors.md#table-settings}
   UNRESOLVED_VALUES: {key change: semantics.md#primary-key-changes, overlapping keys: semantics.md#overlapping-keys}
   UNROUTED_RECORDS: {invalid records: kafka.md#records-and-the-schema-registry}
   ICEBERG_REPLACED: {no downgrade: open-tables.md#choose-version-2-or-3}

@@ -146,14 +146,14 @@ def moment(parse):
     return parsed
 
 
-def reading(kind):
+def reading(kind, stored_type):
     """For a column type: an expression of the column, and the function that makes a Python value of its bytes."""
     name = kind.split("(")[0].split()[0]
     if kind == "bit(1)" or name in {"tinyint", "smallint", "mediumint", "int", "bigint", "year"}:
         return "{} + 0", int
     if name == "decimal":
         is_wide = int(kind.split("(")[1].split(",")[0]) > 38
-        return "{} + 0", bytes.decode if is_wide else lambda text: decimal.Decimal(text.decode())
+        return "{} + 0", bytes.decode if is_wide and stored_type == "string" else lambda text: decimal.Decimal(text.decode())
     if name in {"float", "double"}:
         return "CAST({} AS DOUBLE)", float
     if name == "date":
@@ -206,7 +206,7 @@ class Database(Mirror):
         columns = dict(line.split("\t")[:2] for line in self.sql(f"SHOW COLUMNS FROM {table}").split("\n"))
         if sorted(columns) != sorted(name for name in mirror.column_names if name != "_row_id"):
             return [f"expected the columns {list(columns)}, found {mirror.column_names}"]
-        readings = {name: reading(kind) for name, kind in columns.items()}
+        readings = {name: reading(kind, str(mirror.schema.field(name).type)) for name, kind in columns.items()}
         cells = ", ".join(f"hex(CAST({own.format(f'`{name}`')} AS BINARY))" for name, (own, _) in readings.items())
         lines = [line.split("\t")[1:] for line in self.sql(f"SELECT 0, {cells} FROM {table}").splitlines()]
         expected = collections.Counter(

@@ -19,6 +19,7 @@ def test_a_view_that_joins_by_case_warns_until_it_is_corrected(db, cli):
 
 
 def test_a_query_warns_exactly_if_it_differs_from_the_database(db):
+    db.source = "{mysql: {url: 'env:MYSQL_URL', numeric: {'*': string}}}"
     db.sql(TABLE)
     db.sync()
     columns = ["code", "exact", "padded", "level", "wide"]

@@ -99,6 +99,15 @@ def literal(value):
     return str(value)
 
 
+def by_value(column, stored_type):
+    """A decimal keeps a number's value, but not its trailing zeros."""
+    if str(stored_type).startswith("decimal"):
+        return f"trim_scale({column})"
+    if "decimal" in str(stored_type):
+        return f"{column} IS NULL, ARRAY(SELECT trim_scale(element) FROM unnest({column}) element)"
+    return column
+
+
 class Database(Mirror):
     """A database whose owner is not a superuser, and its mirror in the namespace `shop`."""
 
@@ -146,7 +155,8 @@ class Database(Mirror):
         ]
         rows = "".join(",".join(row) + "\n" for row in zip(*cells, strict=True))
         listed = ", ".join(f'"{name}"' for name in names)
-        source, copy = f"SELECT (t.*)::text FROM {table} t", "SELECT (t.*)::text FROM loaded t"
+        values = ", ".join(by_value(f'"{name}"', mirror.schema.field(name).type) for name in expected)
+        source, copy = (f"SELECT ROW({values})::text FROM {rows_of}" for rows_of in (table, "loaded"))
         return self.admin(
             f"CREATE TEMP TABLE loaded AS TABLE {table} WITH NO DATA;\n"
             f"COPY loaded ({listed}) FROM STDIN (FORMAT csv);\n{rows}\\.\n"

@@ -10,6 +10,7 @@ from support.mirror_comparisons import (
     source_rows,
 )
 
+AS_TEXT = "{postgres: {url: 'env:PG_URL', numeric: {'*': string}}}"
 KEY = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
 TABLE = f"""CREATE TABLE t (id int PRIMARY KEY, n numeric, c char(4), m mood, plain text COLLATE "C",
         name text, u uuid, span interval, ip inet);
@@ -20,6 +21,7 @@ TABLE = f"""CREATE TABLE t (id int PRIMARY KEY, n numeric, c char(4), m mood, pl
 
 @pytest.mark.core
 def test_a_view_warns_through_other_views_until_its_column_is_a_number(db, cli):
+    db.source = AS_TEXT
     db.sql(TABLE)
     db.sync()
     assert "VIEW_INEXACT" not in declare_views(db, silver="SELECT id, n AS amount FROM t WHERE n > 9 ORDER BY m")
@@ -36,6 +38,7 @@ def test_a_view_warns_through_other_views_until_its_column_is_a_number(db, cli):
 
 
 def test_a_query_warns_exactly_if_it_differs_from_the_database(db, icu):
+    db.source = AS_TEXT
     db.sql(f'{TABLE} ALTER TABLE t ALTER name TYPE text COLLATE "en-x-icu"')
     db.sync()
     columns = ["n", "c", "m", "plain", "name", "span", "ip"]
@@ -58,6 +61,7 @@ def test_a_query_warns_exactly_if_it_differs_from_the_database(db, icu):
 
 
 def test_the_elements_of_an_array_keep_their_marks(db):
+    db.source = AS_TEXT
     db.sql("CREATE TABLE t (id int PRIMARY KEY, ns numeric[], ms mood[], c char(4), names text[])")
     db.sql("INSERT INTO t VALUES (1, '{9, 10}', '{sad, happy}', 'ab', '{a, b}')")
     db.sync()

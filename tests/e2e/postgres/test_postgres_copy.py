@@ -35,7 +35,8 @@ def test_special_values_among_ordinary_ones_stay_in_their_rows(db: Database) -> 
         INSERT INTO t SELECT n, n / 8.0, date '2020-01-01' + n FROM generate_series(1, 700) n;
         UPDATE t SET amount = 'NaN' WHERE id % 64 = 0;
         UPDATE t SET amount = 10000 WHERE id % 64 = 1;
-        UPDATE t SET day = 'infinity' WHERE id % 32 = 0""")
+        UPDATE t SET day = '10000-01-01' WHERE id % 32 = 0""")
+    db.pipeline("[{match: t, name: shop.t, on_unrepresentable: null}]")
     db.sync()
     rows = db.read("t").sort_by("id").to_pylist()
     amounts = db.sql("SELECT id, round(amount, 2) FROM t WHERE amount < 10000").split()

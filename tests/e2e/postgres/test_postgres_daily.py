@@ -82,6 +82,7 @@ def test_clean_works_while_a_mirror_runs(db, cli, eventually):
 def test_python_operates_a_mirror_on_a_node(db, serve, eventually):
     create(db, "orders", "items", "taken")
     file = db.pipeline("[{match: public.orders, name: 'shop.{table}'}]")
+    file.write_text(file.read_text() + "verify: {repair: false}\n")
     db.cli = node = serve()
 
     def states():

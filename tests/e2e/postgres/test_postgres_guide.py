@@ -19,7 +19,7 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
     monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
     from transcript import follow
 
-    server = Server(tmp_path, wal_level="replica")
+    server = Server(tmp_path, wal_level="replica", max_slot_wal_keep_size=-1)
     try:
         monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
         server.sql("CREATE ROLE app; CREATE DATABASE shop OWNER app")
@@ -46,7 +46,7 @@ def test_the_polling_page_works_as_written(repo, tmp_path, binary, monkeypatch):
     monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
     from transcript import follow
 
-    server = Server(tmp_path, wal_level="replica")
+    server = Server(tmp_path, wal_level="replica", max_slot_wal_keep_size=-1)
     try:
         monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
         text = (repo / "docs/polling.md").read_text()

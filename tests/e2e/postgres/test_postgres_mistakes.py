@@ -18,11 +18,18 @@ def test_polls_do_not_continue_from_the_watermark_of_another_database(db, cli):
     db.sync()
     staging = Database(db.server, f"staging_{db.name}", cli)
     staging.sql(TABLE + "UPDATE t SET n = n + 100")
-    staging.sync()
-    assert warning_codes(cli) == ["SOURCE_DATABASE_CHANGED"]
+    for _ in range(2):
+        assert "SOURCE_RESET" in staging.sync(code=1)
+    db.assert_mirrored("t")
     cli.env["PG_URL"] = db.url
+    db.sql("UPDATE t SET n = n + 1")
     db.sync()
     db.assert_mirrored("t")
+
+    cli.env["PG_URL"] = staging.url
+    cli.run("pipeline", "recopy", "shop")
+    staging.sync()
+    staging.assert_mirrored("t")
 
 
 def test_another_host_name_changes_nothing_and_another_database_obeys_the_delete_limit(db, cli):
@@ -34,6 +41,7 @@ def test_another_host_name_changes_nothing_and_another_database_obeys_the_delete
     assert warning_codes(cli) == []
     staging = Database(db.server, f"staging_{db.name}", cli)
     staging.sql(TABLE + "DELETE FROM t")
+    cli.run("pipeline", "recopy", "shop")
     assert "TOO_MANY_DELETES" in staging.sync(code=None)
     db.assert_mirrored("t")
 
@@ -46,16 +54,36 @@ def test_a_drop_with_another_url_prints_the_sql_for_the_first_database(db, cli):
     assert (db.slots(), db.admin("SELECT pubname FROM pg_publication")) == ([], "")
 
 
-def test_a_file_that_matches_nothing_leaves_a_warning_until_it_is_corrected(db, cli):
+def test_a_file_that_matches_nothing_is_rejected_and_costs_no_copy(db, cli):
     db.sql(TABLE)
     db.sync()
+    db.sql("UPDATE t SET n = 0")
     db.pipeline("[{match: public.typo}]")
-    db.sync()
-    assert warning_codes(cli) == ["UNMATCHED_RULE"]
-    db.assert_mirrored("t")
+    for _ in range(2):
+        assert "no entry in `tables` matches" in db.sync(code=2)
     db.pipeline()
-    db.sync()
+    assert "copying" not in db.sync()
+    db.assert_mirrored("t")
     assert warning_codes(cli) == []
+
+
+@pytest.mark.core
+def test_a_new_mirror_replaces_the_rows_of_another_database_only_on_request(db, cli):
+    db.sql(TABLE)
+    cli.run(*MIRROR, "--once")
+    cli.run("pipeline", "drop", "shop")
+    cli.env["PG_URL"] = db.url.replace("127.0.0.1", "localhost")
+    db.sql("DELETE FROM t WHERE id = 1")
+    cli.run(*MIRROR, "--once")
+    cli.run("pipeline", "drop", "shop")
+
+    crm = Database(db.server, f"crm_{db.name}", cli)
+    crm.sql(TABLE + "UPDATE t SET n = 7")
+    for _ in range(2):
+        assert "--replace-tables" in cli.run(*MIRROR, "--once", code=1).stderr
+    db.assert_mirrored("t")
+    cli.run(*MIRROR, "--once", "--replace-tables")
+    crm.assert_mirrored("t")
 
 
 def test_a_new_selection_is_stored_while_the_database_is_down(db, cli, serve, eventually):

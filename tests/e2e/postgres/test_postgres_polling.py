@@ -295,7 +295,7 @@ def test_a_node_polls_beside_the_log_and_verifies_on_a_schedule(db, serve, free_
     node.env["PG_URL"] = db.url
     polled = "{match: t, name: shop.t, poll: {column: at, count: false}}"
     file = db.pipeline(f"[{{match: public.*, name: 'shop.{{table}}'}}, {polled}]")
-    node.write("shop.yaml", (node.cwd / file).read_text() + "verify: {interval: 200ms}\n")
+    node.write("shop.yaml", (node.cwd / file).read_text() + "verify: {interval: 200ms, repair: false}\n")
     node.run("pipeline", "create", "-f", file)
 
     def verified():

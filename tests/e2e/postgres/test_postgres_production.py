@@ -18,21 +18,20 @@ def test_the_suggested_settings_work_when_uncommented(db, cli):
     text = re.sub(r"(?m)^# ", "", printed)
     settings = yaml.safe_load(text)
     assert settings["trigger"] == {"interval": "1m", "max_interval": "5m"}
-    assert settings["verify"] == {"repair": True, "max_delete_fraction": 0.5, "max_bytes_per_day": "1GB"}
+    assert settings["verify"] == {"max_bytes_per_day": "1GB"}
     assert settings["notify"] == {"url": "env:SLACK_WEBHOOK_URL"}
-    assert settings["defaults"] == {"on_unrepresentable": "fail", "properties": {"hiddenColumns.strict": "true"}}
+    assert settings["defaults"] == {"properties": {"hiddenColumns.strict": "true"}}
     # A run without a failure sends nothing, so the webhook only needs a reserved port.
     with socket.socket() as webhook:
         webhook.bind(("127.0.0.1", 0))
         env = {"SLACK_WEBHOOK_URL": f"http://127.0.0.1:{webhook.getsockname()[1]}"}
         cli.run("pipeline", "run", "-f", "-", "--once", stdin=text, env=env)
-    assert cli.json("sql", "SELECT max(n) AS n FROM shop.t") == [{"n": "100.0400000000"}]
+    assert cli.json("sql", "SELECT max(n) AS n FROM shop.t") == [{"n": "100.040000"}]
     assert "#" not in cli.run(*MIRROR, "--print").stdout
 
 
 @pytest.mark.core
-def test_only_missing_settings_of_that_database_are_suggested(cli):
-    printed = cli.run("mirror", "mysql://me@127.0.0.1/shop", "--print", "--repair", "--iceberg").stdout
-    assert "numeric" not in printed
-    assert printed.count("repair") == 1
-    assert "## Add to `defaults` above:\n#   on_unrepresentable: fail" in printed
+def test_only_missing_settings_are_suggested(cli):
+    printed = cli.run("mirror", "mysql://me@127.0.0.1/shop", "--print", "--max-interval", "9m", "--iceberg").stdout
+    assert printed.count("max_interval") == 1
+    assert "## Add to `defaults` above:\n#   properties:" in printed

@@ -42,16 +42,6 @@ def test_a_running_mirror_compares_when_the_counters_rise(db, eventually):
         eventually(lambda: not any(db.differences(table) for table in ["links", "heap", "readings"]))
 
 
-def test_a_warning_returns_where_the_settings_rule_out_a_comparison(db, eventually):
-    db.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (1), (2)")
-    db.pipeline("[{name: shop.t, mode: append}]")
-    assert "NO_REPLICA_IDENTITY" in db.sync()
-    for n in (1, 2):
-        db.cli.run("table", "acknowledge", "shop.t")
-        db.sql(f"DELETE FROM t WHERE n = {n}")
-        eventually(lambda: "CHANGES_NOT_MIRRORED" in db.sync())
-
-
 def test_readers_see_the_old_rows_until_a_new_copy_is_complete(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT n, n FROM generate_series(1, 9) n")
     db.sql("CREATE TABLE bag AS TABLE t; ALTER TABLE bag REPLICA IDENTITY FULL; CREATE TABLE report AS TABLE t")
@@ -79,18 +69,17 @@ def test_a_scheduled_verification_repairs_what_it_finds(db, eventually):
     db.sync()
     db.cli.run("sql", "DELETE FROM shop.t WHERE id = 1")
     file = db.cli.cwd / "shop.yaml"
-    file.write_text(file.read_text() + "verify: {interval: 1s, repair: true}\n")
+    file.write_text(file.read_text() + "verify: {interval: 1s}\n")
     with db.running() as diagnostics:
         eventually(lambda: "repairing it" in diagnostics() and not db.differences("t"))
-    assert db.cli.json("pipeline", "show", "shop")["verify"] == {"interval": "1s", "repair": True}
+    assert db.cli.json("pipeline", "show", "shop")["verify"] == {"interval": "1s"}
 
 
 def test_a_setting_makes_numeric_a_decimal(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, total numeric); INSERT INTO t VALUES (1, 98.96), (2, 100.04)")
-    assert "NUMERIC_AS_STRING" in db.sync()
-    assert "numeric" not in db.sync()
+    db.sync()
     db.source = "{postgres: {url: 'env:PG_URL', numeric: {'*': 'decimal(10,2)'}}}"
-    db.pipeline()
+    db.pipeline("[{match: t, name: shop.t, on_unrepresentable: null}]")
     db.sql("INSERT INTO t VALUES (3, 'Infinity')")
     db.sync()
     assert db.read("t", "SELECT max(total) AS most FROM shop.t").to_pylist() == [{"most": decimal.Decimal("100.04")}]
@@ -122,6 +111,7 @@ def test_text_that_the_server_cannot_convert_stops_nothing(postgres, cli, encodi
     postgres.sql(f"CREATE DATABASE {db.name} OWNER {db.name} ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0")
     insert = "INSERT INTO t VALUES ({0}, chr(233)), ({0} + 1, chr(129)), ({0} + 2, 'plain')".format
     db.sql(f"CREATE TABLE t (id int PRIMARY KEY, v text); {insert(0)}")
+    db.pipeline("[{match: t, name: shop.t, on_unrepresentable: null}]")
     db.sync()
     db.sql(insert(3))
     db.sync()
@@ -174,7 +164,7 @@ def test_a_decimal_setting_rounds_values_but_no_key(db):
     db.source = "{postgres: {url: 'env:PG_URL', numeric: {'*': 'decimal(10,2)'}}}"
     db.pipeline()
     db.sync()
-    assert [(row["id"], float(row["n"])) for row in db.cli.rows("shop.t")] == [("7.001", 0.33), ("7.002", 0.67)]
+    assert [(float(row["id"]), float(row["n"])) for row in db.cli.rows("shop.t")] == [(7.001, 0.33), (7.002, 0.67)]
     assert db.warnings("shop.t") == ["VALUE_ROUNDED"]
     db.cli.run("table", "acknowledge", "shop.t")
     for value, codes in [("1.2500", []), ("1.251", ["VALUE_ROUNDED"])]:

@@ -30,7 +30,7 @@ def found_by(db, error):
 def test_the_error_for_an_invalid_key_leads_to_its_row(db):
     db.sql("""
         CREATE TABLE t (day date PRIMARY KEY, n numeric(3));
-        INSERT INTO t VALUES ('0001-01-01', 'NaN'), ('9999-12-31', 1), ('infinity', 2)""")
+        INSERT INTO t VALUES ('0001-01-01', 3), ('9999-12-31', 1), ('infinity', 2)""")
     assert found_by(db, db.sync(code=1)) == ["infinity|2"]
     db.sql("DELETE FROM t WHERE n <> 1")
     db.cli.run("pipeline", "recopy", "shop", "--table", "shop.t")
@@ -45,12 +45,15 @@ def test_values_that_delta_cannot_represent_follow_the_policy(db, cli):
         INSERT INTO t VALUES (2, '12345-01-01', '-infinity', 1, '[0:1]={1,2}');
         INSERT INTO t (id) VALUES (3)""")
     db.pipeline(
-        "[{name: nulls}, {name: kept, on_unrepresentable: quarantine}, {name: strict, on_unrepresentable: fail}]"
+        "[{name: nulls, on_unrepresentable: null}, {name: kept, on_unrepresentable: quarantine}, {name: strict}]"
     )
     error = db.sync(code=1)
     assert "INVALID_VALUE" in error
     assert [row[0] for row in found_by(db, error)] == ["1", "2"]
-    assert [list(row.values()) for row in cli.rows("nulls")][:2] == [[1] + [None] * 4, [2, None, None, "1.00", [1, 2]]]
+    assert [list(row.values()) for row in cli.rows("nulls")][:2] == [
+        [1, "9999-12-31", None, None, None],
+        [2, None, "0001-01-01T00:00:00Z", "1.00", [1, 2]],
+    ]
     assert set(db.warnings("nulls")) == {"SET_TO_NULL"}
     assert ([row["id"] for row in cli.rows("kept")], len(cli.json("rejects", "kept"))) == ([3], 2)
 

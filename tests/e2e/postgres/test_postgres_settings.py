@@ -53,7 +53,7 @@ def test_keys_replace_the_primary_key(db, cli):
     db.sql(TABLE)
     assert "REPLICA IDENTITY FULL" in cli.fails("pipeline", "validate", "-f", configure(db, keys=["code"]), code=2)
     db.sql(FULL)
-    assert "UNCHECKED_KEY" in db.sync()
+    db.sync()
     db.sql("UPDATE t SET code = 'z' WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (3, 'b', 3)")
     db.sync()
     db.assert_mirrored("t")

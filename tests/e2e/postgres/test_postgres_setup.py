@@ -121,7 +121,7 @@ def test_the_owner_restores_a_dump_as_the_manual_describes(db, reader, tmp_path)
 
 
 def test_a_managed_service_gets_steps_that_need_no_superuser(cli, tmp_path):
-    server = Server(tmp_path, wal_level="replica", max_replication_slots=0)
+    server = Server(tmp_path, wal_level="replica", max_replication_slots=0, max_slot_wal_keep_size=-1)
     try:
         db = Database(server, "shop", cli)
         db.admin("ALTER ROLE shop NOREPLICATION")
@@ -136,6 +136,7 @@ def test_a_managed_service_gets_steps_that_need_no_superuser(cli, tmp_path):
             db.admin(f"CREATE ROLE {role}")
             script = hint(db)
             assert step in script
+            assert "set max_slot_wal_keep_size" in script
             assert "ALTER SYSTEM" not in script
             assert ("ALTER ROLE" in script) == (role not in ("rds_replication", "neon_superuser"))
             db.admin(f"BEGIN; {script}\nROLLBACK; DROP ROLE {role}")
@@ -185,43 +186,6 @@ def test_the_sql_leaves_other_tables_alone(db, reader, selection, other):
     assert "copied all 2 rows" in db.sync()
 
 
-def test_numeric_strings_warn_until_a_type_is_chosen(db, cli):
-    db.sql("CREATE TABLE t (id int PRIMARY KEY, amount numeric); INSERT INTO t VALUES (1, 98.96), (2, 100.04)")
-    db.sync()
-    assert db.warnings("shop.t") == ["NUMERIC_AS_STRING"]
-    assert "NUMERIC_AS_STRING" not in db.sync()
-    db.sql("ALTER TABLE t ADD tax numeric")
-    db.sync()
-    assert db.warnings("shop.t").count("NUMERIC_AS_STRING") == 2
-    db.source = "{postgres: {url: 'env:PG_URL', numeric: {'*': 'decimal(12,2)'}}}"
-    db.pipeline()
-    db.sync()
-    assert "NUMERIC_AS_STRING" not in db.warnings("shop.t")
-    db.assert_mirrored("t")
-
-
-def test_numeric_strings_warn_a_polled_table(db):
-    db.sql("CREATE TABLE t (id int PRIMARY KEY, amount numeric); INSERT INTO t VALUES (1, 98.96)")
-    db.pipeline("[{match: public.t, name: shop.t, poll: {}}]")
-    db.sync()
-    # The warning needs a reading of the catalog after the table was created.
-    db.sync()
-    assert db.warnings("shop.t") == ["NUMERIC_AS_STRING"]
-
-
-def test_unlimited_wal_warns_until_it_is_limited(db):
-    create_tables(db, "t")
-    db.admin("ALTER SYSTEM SET max_slot_wal_keep_size = -1; SELECT pg_reload_conf()")
-    try:
-        db.sync()
-        assert "UNLIMITED_WAL" not in db.sync()
-        assert db.pipeline_warnings() == ["UNLIMITED_WAL"]
-    finally:
-        db.admin("ALTER SYSTEM RESET max_slot_wal_keep_size; SELECT pg_reload_conf()")
-    db.sync()
-    assert db.pipeline_warnings() == []
-
-
 @pytest.mark.parametrize("settings", ["", ", column_mapping: name, iceberg: true"])
 def test_a_history_table_gains_commit_times(db, cli, settings):
     def now():
@@ -268,6 +232,37 @@ def test_the_sql_needs_no_superuser_on_cloud_sql(cli, tmp_path):
         db.assert_mirrored("t")
     finally:
         server.close()
+
+
+@pytest.mark.parametrize("is_added_later", [False, True])
+def test_the_sql_keeps_new_partitions_of_a_listed_table_writable(db, reader, is_added_later):
+    create_tables(db, "t")
+    if is_added_later:
+        db.pipeline("[{match: public.t, name: shop.t}]")
+        run_hint(db)
+        db.sync()
+    db.sql("""
+        CREATE TABLE parts (p int, v int) PARTITION BY LIST (p);
+        CREATE TABLE one PARTITION OF parts FOR VALUES IN (1); ALTER TABLE one REPLICA IDENTITY FULL;
+    """)
+    db.pipeline("[{match: public.t, name: shop.t}, {match: public.parts, name: shop.parts}]")
+    if is_added_later:
+        db.sql(f"GRANT SELECT ON parts TO {reader}")
+        db.sync(code=1)
+        tables = db.cli.json("pipeline", "status", "shop")["source_tables"]
+        [remedy] = [table["remedy"] for table in tables if table["table"] == "shop.parts"]
+        db.admin(remedy.rpartition("run as an administrator:")[2])
+    else:
+        run_hint(db)
+    db.sync()
+    db.sql("CREATE TABLE two PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (2, 1); UPDATE parts SET v = 2")
+    db.sync()
+    db.assert_mirrored("parts")
+    assert db.pipeline_warnings() == []
+
+    db.admin("DROP EVENT TRIGGER tidegate_identity")
+    db.sync()
+    assert db.pipeline_warnings() == ["MISSING_EVENT_TRIGGER"]
 
 
 def test_the_sql_does_not_need_its_trigger_to_fire_for_the_publication(db, reader):

@@ -1,7 +1,9 @@
 """Verification in the background, and `pipeline verify` on tables that are not followed."""
 
+import re
+
 import pytest
-from support.mirror_verification import configure, last_equal, statuses, verified, verify_events
+from support.mirror_verification import configure, failed_sources, last_equal, statuses, verified, verify_events
 from support.webhook_receiver import receiving
 
 pytestmark = pytest.mark.background_work
@@ -45,11 +47,94 @@ def test_key_ranges_contain_every_row_once(db, cli, eventually):
     for table in KEYS:
         cli.run("sql", f"UPDATE shop.{table} SET n = 0")
     cli.run("sql", "INSERT INTO shop.numbers VALUES (-100, 0), (100, 0)")
-    configure(db, "verify: {interval: 1h}", trigger="{interval: 100ms, max_events: 4}")
+    configure(db, "verify: {interval: 1h, repair: false}", trigger="{interval: 100ms, max_events: 4}")
     with db.running():
         eventually(lambda: len(verified(db)) == len(KEYS))
     found = {table: result["differences"] for table, result in verified(db).items()}
     assert found == dict.fromkeys(KEYS, 10) | {"numbers": 12}, verified(db)
+
+
+def test_a_single_run_repairs_every_kind_of_key(db, cli):
+    keys = KEYS | {"decimals": "(n * 1e19)::numeric(30, 0)"}
+    for table, key in keys.items():
+        create(db, table, key)
+    db.sql("CREATE TABLE bag AS TABLE numbers; ALTER TABLE bag REPLICA IDENTITY FULL; ANALYZE")
+    db.sync()
+    cli.run("sql", ";".join(f"UPDATE shop.{table} SET n = 0 WHERE n % 4 = 1" for table in keys))
+    cli.run("sql", "DELETE FROM shop.texts WHERE n = 2; UPDATE shop.bag SET n = 0")
+    cli.run("sql", "INSERT INTO shop.numbers (id, n) VALUES (-100, 0), (100, 0)")
+    cli.run("sql", "INSERT INTO shop.texts (id, n) VALUES ('X', 0), ('y', 0)")
+    configure(db, "verify: {interval: 1ms}", trigger="{max_events: 4}")
+    # Each run verifies for only three seconds.
+    for _ in range(20):
+        db.sync()
+        if statuses(db) == dict.fromkeys([*keys, "bag"], "equal"):
+            break
+    db.assert_mirrored(*keys, "bag")
+    assert db.recopies() == {}
+
+
+def test_a_single_run_counts_its_copy_as_a_pass(db):
+    create(db, "t", rows=100_000)
+    db.sync()
+    db.sync()
+    assert verified(db) == {}
+
+
+def test_the_command_reports_what_a_single_run_would_repair(db, cli):
+    create(db, "t")
+    configure(db, "verify: {interval: 1ms}")
+    db.sync()
+    cli.run("sql", "DELETE FROM shop.t WHERE id = 1")
+    assert cli.json("pipeline", "verify", "shop", code=1)[0]["missing"] == 1
+    db.sync()
+    db.assert_mirrored("t")
+
+
+def test_a_repair_reads_only_the_range_that_differs(db, cli):
+    create(db, "t", rows=30)
+    db.sync()
+    cli.run("sql", "DELETE FROM shop.t WHERE id = 15")
+    configure(db, "verify: {interval: 1ms}", trigger="{max_events: 10}")
+    cli.env["TIDEGATE_LOG"] = "tidegate_capture=debug"
+    [started] = [line for line in db.sync().splitlines() if "started a comparison" in line]
+    assert re.findall(r"Some\(\W+(\d+)", started) == ["10", "20"]
+    db.assert_mirrored("t")
+
+
+def test_duplicate_keys_stop_the_table(db):
+    db.sql("CREATE TABLE t (id int, n int); ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1, 1)")
+    configure(db, "verify: {interval: 1ms}", tables="[{match: public.t, name: shop.t, keys: [id]}]")
+    db.sync()
+    db.sql("INSERT INTO t VALUES (1, 2)")
+    assert "DUPLICATE_KEY" in db.sync(code=None)
+    assert failed_sources(db) == ["public.t"]
+
+
+def test_an_append_table_may_keep_rows_but_not_lack_them(db, cli):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY) PARTITION BY LIST (id)")
+    db.sql("CREATE TABLE t_1 PARTITION OF t FOR VALUES IN (1, 2); CREATE TABLE t_2 PARTITION OF t DEFAULT")
+    db.sql("INSERT INTO t VALUES (1), (2), (3)")
+    configure(db, "verify: {interval: 1ms}", tables="[{match: public.t, name: shop.t, mode: append}]")
+    db.sync()
+    db.sql("DROP TABLE t_1")
+    db.sync()
+    assert (statuses(db), len(cli.rows("shop.t"))) == ({"t": "equal"}, 3)
+    cli.run("sql", "DELETE FROM shop.t WHERE id = 3")
+    assert "rules out a repair" in db.sync(code=None)
+    assert (failed_sources(db), len(cli.rows("shop.t"))) == (["public.t"], 2)
+
+
+def test_a_table_that_ignores_truncates_stops_only_for_wrong_rows(db, cli):
+    create(db, "t")
+    configure(db, "verify: {interval: 1ms}", tables="[{match: public.t, name: shop.t, on_truncate: ignore}]")
+    db.sync()
+    db.sql("TRUNCATE t; INSERT INTO t VALUES (1, 5)")
+    db.sync()
+    assert statuses(db) == {"t": "equal"}
+    cli.run("sql", "UPDATE shop.t SET n = 0")
+    assert "1 of the source's rows are missing or different" in db.sync(code=None)
+    assert (failed_sources(db), len(cli.rows("shop.t"))) == (["public.t"], 10)
 
 
 def test_the_transfer_is_reported_and_limited(db, cli, eventually):
@@ -68,7 +153,7 @@ def test_the_transfer_is_reported_and_limited(db, cli, eventually):
 def test_a_repair_is_verified_at_once(db, cli, eventually):
     create(db, "t")
     tables = "[{match: public.t, name: shop.t}, {match: public.t, name: shop.polled, poll: {column: id}}]"
-    configure(db, "verify: {interval: 7d, repair: true, max_bytes_per_day: 1B}", tables=tables)
+    configure(db, "verify: {interval: 7d, max_bytes_per_day: 1B}", tables=tables)
     db.sync()
     for table in ["t", "polled"]:
         cli.run("sql", f"DELETE FROM shop.{table} WHERE id = 1")
@@ -82,7 +167,7 @@ def test_the_command_clears_a_difference_that_has_ended(db, cli, eventually):
     for table in ["a", "b_1", "b_2"]:
         create(db, table)
     tables = "[{match: public.a, name: shop.a}, {match: 'public.b_*', name: shop.b}]"
-    configure(db, "verify: {interval: 7d}", tables=tables)
+    configure(db, "verify: {interval: 7d, repair: false}", tables=tables)
     db.sync()
     for table in "ab":
         cli.run("sql", f"DELETE FROM shop.{table} WHERE id = 1")
@@ -99,22 +184,21 @@ def test_the_command_clears_a_difference_that_has_ended(db, cli, eventually):
 def test_the_delete_limit_applies_to_each_tenant(db, cli, eventually):
     for table in ["t_1", "t_2", "t_3"]:
         create(db, table, rows=2)
-    settings = "verify: {interval: 1s, repair: true, max_delete_fraction: 0.2}"
+    settings = "verify: {interval: 1s, max_delete_fraction: 0.2}"
     configure(db, settings, tables="[{match: 'public.t_*', name: shop.t}]")
     db.sync()
     cli.run("sql", "INSERT INTO shop.t (_source_table, id, n) VALUES ('public.t_1', 9, 9)")
     cli.run("sql", "DELETE FROM shop.t WHERE _source_table = 'public.t_3'")
     with db.running():
-        eventually(lambda: verified(db).get("t", {}).get("differences") == 1)
+        eventually(lambda: len(cli.rows("shop.t")) == 7 and failed_sources(db) == ["public.t_1"])
     db.assert_merged("t", "public.t_2", "public.t_3")
-    assert "not repaired" in verified(db)["t"]["reason"]
 
 
 def test_a_stale_tenant_does_not_stop_the_repair_of_another(db, cli, eventually):
     for table in ["t_1", "t_2"]:
         create(db, table)
     db.admin("CREATE PUBLICATION tidegate FOR TABLE t_1, t_2")
-    configure(db, "verify: {interval: 1s, repair: true}", tables="[{match: 'public.t_*', name: shop.t}]")
+    configure(db, "verify: {interval: 1s}", tables="[{match: 'public.t_*', name: shop.t}]")
     db.sync()
     db.admin("ALTER PUBLICATION tidegate DROP TABLE t_1")
     cli.run("sql", "DELETE FROM shop.t WHERE _source_table = 'public.t_2'")
@@ -128,7 +212,7 @@ def test_a_column_change_is_followed_by_a_sample(db, cli, eventually):
     tables = ["numbers", "texts"]
     for table in tables:
         create(db, table, KEYS[table], rows=1500)
-    configure(db, "verify: {interval: 7d}")
+    configure(db, "verify: {interval: 7d, repair: false}")
     with db.running():
         eventually(lambda: statuses(db) == dict.fromkeys(tables, "equal"))
         for table in tables:
@@ -144,7 +228,7 @@ def test_erased_rows_are_neither_reported_nor_restored(db, serve, eventually):
     db.sql("CREATE TABLE bag AS TABLE t; ALTER TABLE bag REPLICA IDENTITY FULL")
     db.cli = node = serve()
     node.env["PG_URL"] = db.url
-    configure(db, "verify: {interval: 1s, repair: true}")
+    configure(db, "verify: {interval: 1s}")
     node.run("pipeline", "create", "-f", "shop.yaml")
     eventually(lambda: statuses(db) == {"bag": "equal", "t": "equal"})
     for table in ["shop.t", "shop.bag"]:
@@ -152,7 +236,10 @@ def test_erased_rows_are_neither_reported_nor_restored(db, serve, eventually):
     eventually(lambda: statuses(db) == {"bag": "skipped", "t": "equal"})
     [result] = node.json("pipeline", "verify", "shop", "--table", "shop.t")
     assert (result["equal"], result["erased"], result["differences"]) == (9, 1, [])
-    assert len(node.rows("shop.bag")) == 9
+    node.run("sql", "DELETE FROM shop.t WHERE id = 4; DELETE FROM shop.bag WHERE id = 4")
+    eventually(lambda: statuses(db)["bag"] == "different" and len(node.rows("shop.t")) >= 9)
+    assert 3 not in [row["id"] for row in node.rows("shop.t")]
+    assert len(node.rows("shop.bag")) == 8
     node.run("pipeline", "drop", "shop")
 
 

@@ -23,6 +23,11 @@ def statuses(db: Mirror) -> dict[str, str]:
     return {table: result["status"] for table, result in verified(db).items()}
 
 
+def failed_sources(db: Mirror) -> list[str]:
+    output = db.cli.run("pipeline", "status", "shop", "-o", "json", code=None).stdout
+    return [state["source"] for state in json.loads(output)["source_tables"] if state["state"] == "failed"]
+
+
 def last_equal(db: Mirror) -> list[str | None]:
     return [table.get("last_equal") for table in db.cli.json("pipeline", "status", "shop")["tables"]]
 

@@ -334,7 +334,6 @@ def test_the_form_applies_its_options_and_covers_future_tables(request, db, page
     page.get_by_label("Mask secret").fill("env:MASK_SECRET")
     page.get_by_label("Numeric without a precision").select_option("decimal(38,10)")
     page.get_by_label("Iceberg metadata").check()
-    page.get_by_label("Repair differences").check()
     press(page, "Check")
     check(page, "new-mirror", "The preflight failed")
     db.admin(copied(page, page))
@@ -347,7 +346,7 @@ def test_the_form_applies_its_options_and_covers_future_tables(request, db, page
     assert node.json("sql", "SELECT id FROM store.orders ORDER BY amount DESC LIMIT 1") == [{"id": 240}]
     assert all(row["valid_from"] and "@" not in row["email"] for row in node.rows("store.customers_history"))
     file = node.json("pipeline", "show", "store")
-    assert (file["defaults"]["iceberg"], file["verify"]["repair"]) == (True, True)
+    assert file["defaults"]["iceberg"] is True
 
     follow(page, "Tables")
     expect(page.locator(".stats .card", has_text="Events per second").locator("dd")).to_have_text("0")
@@ -392,11 +391,11 @@ def test_an_admin_operates_a_mirror_after_a_migration(request, db, page, eventua
     press(page, "Add")
     expect_state(page, "shop.sales.leads", "following")
 
-    node.run("sql", "DELETE FROM shop.orders WHERE id = 1")
+    node.run("sql", "INSERT INTO shop.orders (id) SELECT id + 1000 FROM shop.orders UNION ALL SELECT 0")
     press(source_row(page, "shop.orders"), "Verify")
-    check(page, "mirror-different", "found 1 different key")
+    check(page, "mirror-different", "found 241 different keys")
     press(source_row(page, "shop.orders"), "Copy again")
-    expect(page.locator("main")).not_to_contain_text("found 1 different key")
+    expect(page.locator("main")).not_to_contain_text("found 241 different keys")
     eventually(lambda: db.differences("orders") == [])
     db.assert_mirrored("sessions")
 

@@ -13,7 +13,7 @@ def test_retained_wal_and_verification_fire_alerts(request, repo, tmp_path):
     with contextlib.closing(Server(tmp_path, max_slot_wal_keep_size="'128MB'")) as database:
         database.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
         source = f"{{postgres: {{url: '{database.url('postgres')}'}}}}"
-        text = f"name: shop\nsource: {source}\nverify: {{interval: 1s}}\ntables: [{{match: t}}]\n"
+        text = f"name: shop\nsource: {source}\nverify: {{interval: 1s, repair: false}}\ntables: [{{match: t}}]\n"
         node.run("pipeline", "create", "-f", node.write("shop.yaml", text))
         with prometheus(rig, repo / "deploy/monitoring", [node], hastened) as server:
             rig.eventually(lambda: server.query("tidegate_pipeline_verify_differences") == [0])
