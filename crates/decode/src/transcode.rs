@@ -4,6 +4,8 @@ use serde_json::Value;
 use tidegate_change::json::write_string;
 use tidegate_change::text::{binary, time};
 
+use crate::column::INFINITE_TIME;
+
 /// The most types in a schema after its named types are expanded.
 pub const TYPES_MAX: usize = 1 << 16;
 /// The longest record as JSON. A value can take no input, so the input's length is no bound.
@@ -14,6 +16,8 @@ pub const JSON_BYTES_MAX: usize = 64 << 20;
 pub enum BinaryFormat {
     /// Avro.
     Avro,
+    /// JSON with the JSON Schema of a Connect converter. It is decoded like Avro.
+    JsonSchema,
     /// Protobuf.
     Protobuf,
     /// Protobuf with a schema in which no scalar can be absent.
@@ -25,6 +29,7 @@ impl BinaryFormat {
     pub(crate) fn schema_start(self) -> &'static str {
         match self {
             Self::Avro => r#"{"origin":"avro","#,
+            Self::JsonSchema => r#"{"origin":"avro","json":true,"#,
             Self::Protobuf => r#"{"origin":"protobuf","#,
             Self::ProtobufWithoutNulls => r#"{"origin":"protobuf","nulls":false,"#,
         }
@@ -44,11 +49,19 @@ pub(crate) fn is_transcoded(lines: &[u8], are_records: bool) -> bool {
     if !are_records {
         return lines.starts_with(br#"{"schema":{"origin":"avro","#);
     }
-    const START: &[u8] = br#""value":"{\"schema\":{\"origin\":\""#;
-    memchr::memmem::find_iter(lines, START).any(|at| {
-        let origin = lines.get(at + START.len()..).unwrap_or_default();
-        origin.starts_with(br#"avro\","#) || origin.starts_with(br#"protobuf\","#)
-    })
+    let has = |start: &[u8]| {
+        memchr::memmem::find_iter(lines, start).any(|at| {
+            let origin = lines.get(at + start.len()..).unwrap_or_default();
+            origin.starts_with(br#"avro\","#) || origin.starts_with(br#"protobuf\","#)
+        })
+    };
+    // Tombstones have only their keys to show it.
+    let starts_with_null = || {
+        let first = lines.split(|byte| *byte == b'\n').next();
+        first.is_some_and(|line| line.ends_with(br#""value":null}"#))
+    };
+    has(br#""value":"{\"schema\":{\"origin\":\""#)
+        || (starts_with_null() && has(br#""key":"{\"schema\":{\"origin\":\""#))
 }
 
 /// Ends an object or an array whose members each end with a comma.
@@ -76,10 +89,15 @@ pub fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 
 /// Writes nanoseconds since the epoch as an ISO 8601 string.
 pub fn write_instant(nanos: i128, out: &mut Vec<u8>) {
-    let Ok(Ok(micros)) = i64::try_from(nanos.div_euclid(1000)).map(time::timestamp_in_range) else {
-        // Read as unrepresentable (R-K9).
-        return write_string(if nanos < 0 { "-infinity" } else { "infinity" }, out);
+    let is_infinite = |unit: i128| {
+        i64::try_from(nanos / unit).is_ok_and(|count| count.unsigned_abs() >= INFINITE_TIME)
     };
+    if is_infinite(1_000) || is_infinite(1_000_000) {
+        return write_string(if nanos < 0 { "-infinity" } else { "infinity" }, out);
+    }
+    // A time that a long cannot hold is as unrepresentable as the limit of a long (R-K9).
+    let limit = if nanos < 0 { i64::MIN } else { i64::MAX };
+    let micros = i64::try_from(nanos.div_euclid(1000)).unwrap_or(limit);
     out.push(b'"');
     time::write_timestamp(micros, false, out);
     if let rest @ 1.. = nanos.rem_euclid(1000) {

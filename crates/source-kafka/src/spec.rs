@@ -40,8 +40,8 @@ pub struct KafkaSpec {
     /// Names or glob patterns.
     pub(crate) topics: Vec<String>,
     /// Where the first run starts: `earliest` (the default), `latest`, or a time such as `2025-01-31T00:00:00Z`.
-    #[serde(default)]
-    pub(crate) start: Start,
+    /// Unless it is set, a new table with a key stops if its topic's first records have expired.
+    pub(crate) start: Option<Start>,
     /// librdkafka properties. Those of a Java client's OAuth or MSK IAM login work too.
     #[serde(default)]
     pub(crate) properties: BTreeMap<String, Value>,
@@ -97,7 +97,7 @@ pub(crate) struct RegistrySpec {
     pub(crate) token: Option<SecretPlace>,
     /// OAuth's client credentials, for which Tidegate requests tokens.
     pub(crate) oauth: Option<RegistryOAuth>,
-    /// CA certificate (PEM) used to verify the registry and its token endpoint.
+    /// CA certificate (PEM), or a directory of them, used to verify the registry and its token endpoint.
     pub(crate) ca_certificate: Option<String>,
     /// Selects the schema registry of AWS Glue, instead of a URL.
     pub(crate) glue: Option<GlueSpec>,
@@ -115,6 +115,9 @@ pub(crate) struct RegistryOAuth {
     pub(crate) client_secret: SecretPlace,
     /// The scope to request.
     pub(crate) scope: Option<String>,
+    /// Whether to form-encode the id and secret in the request's header, as Keycloak expects.
+    #[serde(default)]
+    pub(crate) urlencode: bool,
     /// Confluent Cloud: the id of the registry's cluster.
     pub(crate) logical_cluster: Option<String>,
     /// Confluent Cloud: the id of the identity pool.

@@ -39,15 +39,16 @@ def kafka():
 
 @pytest.fixture
 def registry():
-    """Serves `schemas` by path, to the requests whose headers it `admits`."""
+    """Serves `schemas` by path, to the requests whose headers it `admits`. A path without a subject serves any."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             server.requests.append(self.path)
-            found = 200 if self.path in server.schemas else 404
+            path = self.path if self.path in server.schemas else self.path.partition("?subject=")[0]
+            found = 200 if path in server.schemas else 404
             self.send_response(503 if server.is_down else found if server.admits(self.headers) else 401)
             self.end_headers()
-            self.wfile.write(json.dumps(server.schemas.get(self.path, server.missing)).encode())
+            self.wfile.write(json.dumps(server.schemas.get(path, server.missing)).encode())
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         server.url, server.requests, server.is_down = f"http://127.0.0.1:{server.server_port}", [], False

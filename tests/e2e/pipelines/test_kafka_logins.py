@@ -1,9 +1,12 @@
 """OAuth and MSK IAM, as far as they need no broker with SASL. The suite `kafka` has a real one."""
 
 import json
+import shutil
+import ssl
 
 import pytest
 from pipeline_events import once, pipeline
+from support.database_certificates import make_certificates
 from support.token_server import CLIENT, SECRET, TokenServer
 
 
@@ -40,6 +43,33 @@ def test_validate_names_why_there_is_no_token(cli, kafka, provider):
 )
 def test_invalid_properties(cli, kafka, provider, properties, cause):
     assert cause in validate(cli, kafka.source(properties=provider.properties() | properties), "--offline")
+
+
+def test_credentials_are_form_encoded_on_request(cli, kafka, registry):
+    registry.schemas["/schemas/types"] = ["AVRO"]
+    kafka.send("shop.a", [(None, {"ts_ms": 1})], 0)
+    with TokenServer() as provider:
+        provider.secret = secret = "a+b%41:c"
+        assert "header.urlencode" in validate(cli, kafka.source(properties=provider.properties()), secret=secret)
+        # The endpoint checks the scope after the credentials.
+        properties = provider.properties("write") | {"sasl.oauthbearer.header.urlencode": True}
+        assert "check the scope" in validate(cli, kafka.source(properties=properties), secret=secret)
+        login = {"token_url": provider.url, "client_id": CLIENT, "client_secret": "env:SECRET", "urlencode": True}
+        assert validate(cli, kafka.source(schema_registry={"url": registry.url, "oauth": login}), secret=secret) is None
+        assert provider.issued
+
+
+def test_ca_certificates_may_be_in_a_directory(cli, kafka):
+    make_certificates(cli.cwd)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(cli.cwd / "named.crt", cli.cwd / "named.key")
+    (directory := cli.cwd / "authorities").mkdir()
+    with TokenServer(context) as provider:
+        source = kafka.source(properties=provider.properties("write") | {"https.ca.location": str(directory)})
+        assert "no readable PEM certificate" in validate(cli, source)
+        for name in ("other.crt", "ca.crt", "ca.conf"):
+            shutil.copy(cli.cwd / name, directory)
+        assert "check the scope" in validate(cli, source)
 
 
 def test_msk_needs_a_region_that_agrees_with_its_brokers(cli, kafka, aws):

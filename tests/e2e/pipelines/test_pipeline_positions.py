@@ -65,11 +65,35 @@ def test_a_table_added_after_retention_fails_until_a_seek(cli, kafka, db, added)
     assert cli.rows("b") == [{"id": 2, "v": 2}]
 
 
-def test_a_first_run_after_retention_warns(cli, kafka, db):
+@pytest.mark.parametrize("remedy", ["start", "seek", "acknowledge", "rows"])
+def test_a_first_run_after_retention_stops_an_empty_table_with_a_key(cli, kafka, db, remedy):
     kafka.send("shop.a", [db.change("a", 1, 1)], 0)
     expire(kafka, "shop.a")
     kafka.send("shop.a", [db.change("a", 2, 2)], 0)
-    once(cli, pipeline(cli, kafka.source()))
+    kafka.send("shop.b", [db.change("b", 1, 1)], 0)
+    file = pipeline(cli, kafka.source())
+    result = once(cli, file, code=1)
+    assert errors(result) == {"a": "TABLE_WOULD_DIFFER"} and "kafka.start" in result["a"]["error"]["hint"]
+    assert (cli.rows("a"), cli.rows("b")) == ([], db.rows("b"))
+
+    match remedy:
+        case "start":
+            file = pipeline(cli, kafka.source(start="earliest"))
+        case "seek":
+            seek(cli, file, "--table", "a", "--to", "earliest")
+        case "acknowledge":
+            cli.run("table", "acknowledge", "a", "--code", "INCOMPLETE_HISTORY")
+        case "rows":
+            cli.apply("a", [db.change("a", 1, 1)[1]])
+    once(cli, file)
+    assert cli.rows("a") == db.rows("a")[0 if remedy == "rows" else 1 :]
+
+
+def test_a_first_run_after_retention_only_warns_an_append_table(cli, kafka, db):
+    kafka.send("shop.a", [db.change("a", 1, 1)], 0)
+    expire(kafka, "shop.a")
+    kafka.send("shop.a", [db.change("a", 2, 2)], 0)
+    once(cli, pipeline(cli, kafka.source(), [{"mode": "append"}]))
     assert codes(cli.json("table", "describe", "a")) == ["INCOMPLETE_HISTORY"]
 
 

@@ -5,7 +5,7 @@ import json
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, unquote_plus
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
@@ -17,10 +17,12 @@ AUDIENCES = {"read": "kafka", "schemas": "registry", "payroll": "payroll"}
 
 class Handler(BaseHTTPRequestHandler):
     def reply(self, status, body):
+        content = json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(content)))
         self.end_headers()
-        self.wfile.write(json.dumps(body).encode())
+        self.wfile.write(content)
 
     def do_GET(self):
         key = jwt.algorithms.RSAAlgorithm.to_jwk(self.server.key.public_key(), as_dict=True)
@@ -31,7 +33,9 @@ class Handler(BaseHTTPRequestHandler):
         scope, server = form.get("scope", ["read"])[0], self.server
         if server.is_down:
             return self.reply(503, {})
-        if self.headers["Authorization"] != "Basic " + base64.b64encode(f"{CLIENT}:{SECRET}".encode()).decode():
+        # RFC 6749, section 2.3.1.
+        credentials = base64.b64decode(self.headers["Authorization"].removeprefix("Basic ")).decode()
+        if [unquote_plus(part) for part in credentials.split(":")] != [CLIENT, server.secret]:
             return self.reply(401, {"error": "invalid_client"})
         if form["grant_type"] != ["client_credentials"]:
             return self.reply(400, {"error": "unsupported_grant_type"})
@@ -48,11 +52,14 @@ class Handler(BaseHTTPRequestHandler):
 
 
 class TokenServer(ThreadingHTTPServer):
-    def __init__(self):
+    def __init__(self, tls=None):
         super().__init__(("127.0.0.1", 0), Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        origin = "https://localhost" if tls else "http://127.0.0.1"
         self.key = rsa.generate_private_key(65537, 2048)
-        self.url, self.keys_url = (f"http://127.0.0.1:{self.server_port}/{path}" for path in ("token", "keys"))
-        self.lifetime, self.is_down, self.issued = 4, False, []
+        self.url, self.keys_url = (f"{origin}:{self.server_port}/{path}" for path in ("token", "keys"))
+        self.lifetime, self.is_down, self.issued, self.secret = 4, False, [], SECRET
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def __exit__(self, *_):

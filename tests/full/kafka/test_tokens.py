@@ -16,7 +16,7 @@ def source(broker, topic, properties):
 def test_the_properties_of_a_java_client(cli, broker, provider):
     db, module = Database(), "org.apache.kafka.common.security.oauthbearer.OAuthBearer"
     broker.send("java", db.workload(["a"], 9))
-    jaas = f'{module}LoginModule required clientId="{CLIENT}" clientSecret="{SECRET}" extension_logicalCluster="c";'
+    jaas = f'{module}LoginModule required clientId="{CLIENT}" clientSecret="{SECRET}" extension_identityPoolId="a,b";'
     properties = {
         "security.protocol": "SASL_PLAINTEXT",
         "sasl.mechanism": "OAUTHBEARER",

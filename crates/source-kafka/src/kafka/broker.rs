@@ -26,8 +26,17 @@ const SETTINGS_LIFETIME: Duration = Duration::from_secs(60);
 /// Kafka's default `delete.retention.ms`, assumed for a topic whose settings cannot be read.
 const DELETE_RETENTION_MS: i64 = 86_400_000;
 
-/// By topic: its `delete.retention.ms` if it may be compacted.
-type Retentions = BTreeMap<String, Option<i64>>;
+#[derive(Clone, Copy)]
+enum CleanupPolicy {
+    Delete,
+    /// With the topic's `delete.retention.ms`.
+    Compact(i64),
+    /// The topic's settings cannot be read.
+    Unknown,
+}
+
+/// By topic.
+type Retentions = BTreeMap<String, CleanupPolicy>;
 
 /// Has its own connections, so that requests do not queue behind fetches.
 pub(crate) struct Broker {
@@ -139,7 +148,7 @@ impl Broker {
         if !names.is_empty() {
             extent.ids = native::topic_ids(client, leader, &names)
                 .map_err(|e| client.failed("read topic ids", e))?;
-            extent.delete_retention_ms = self.delete_retentions(leader, &names, now);
+            self.add_retentions(leader, &names, now, &mut extent);
         }
         Ok(extent)
     }
@@ -191,12 +200,7 @@ impl Broker {
         ranges.ok_or(RDKafkaErrorCode::OffsetNotAvailable)
     }
 
-    fn delete_retentions(
-        &self,
-        broker: i32,
-        names: &[&str],
-        now: Duration,
-    ) -> BTreeMap<String, i64> {
+    fn add_retentions(&self, broker: i32, names: &[&str], now: Duration, extent: &mut Extent) {
         let mut cached = self
             .retentions
             .lock()
@@ -209,18 +213,32 @@ impl Broker {
                 });
             let retention = |name: &&str| {
                 let setting = |key: &str| settings.get(*name)?.get(key);
-                let is_compacted = setting("cleanup.policy").is_none_or(|p| p.contains("compact"));
                 let ms = setting("delete.retention.ms").and_then(|ms| ms.parse().ok());
-                let ms = is_compacted.then_some(ms.unwrap_or(DELETE_RETENTION_MS));
-                ((*name).to_owned(), ms)
+                let policy = match setting("cleanup.policy") {
+                    Some(policy) if policy.contains("compact") => {
+                        CleanupPolicy::Compact(ms.unwrap_or(DELETE_RETENTION_MS))
+                    }
+                    Some(_) => CleanupPolicy::Delete,
+                    None => CleanupPolicy::Unknown,
+                };
+                ((*name).to_owned(), policy)
             };
             *cached = (
                 now + SETTINGS_LIFETIME,
                 names.iter().map(retention).collect(),
             );
         }
-        let retention = |name: &&str| Some(((*name).to_owned(), (*cached.1.get(*name)?)?));
-        names.iter().filter_map(retention).collect()
+        for name in names {
+            let ms = match cached.1.get(*name) {
+                Some(CleanupPolicy::Delete) => continue,
+                Some(CleanupPolicy::Compact(ms)) => *ms,
+                Some(CleanupPolicy::Unknown) | None => {
+                    extent.assumed_compacted.insert((*name).to_owned());
+                    DELETE_RETENTION_MS
+                }
+            };
+            extent.delete_retention_ms.insert((*name).to_owned(), ms);
+        }
     }
 
     pub(super) fn matches(&self, topic: &str) -> bool {

@@ -68,7 +68,7 @@ impl Log for Kafka {
         "Kafka"
     }
 
-    fn start(&self) -> Start {
+    fn start(&self) -> Option<Start> {
         self.spec.start
     }
 

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::broker::Partition;
 use super::events::Record;
 use crate::log::{Events, SelectedLines};
-use crate::registry::{Converted, Part, Schemas};
+use crate::registry::{Converted, Part, SchemaSubject, Schemas};
 
 /// The only header that decoding uses.
 const OLD_KEY_HEADER: &CStr = c"__debezium.oldkey";
@@ -351,9 +351,12 @@ impl Encoder {
         message: &'a Record<'_>,
         buffer: &mut PartitionBuffer,
     ) -> Result<(Part<'a>, Converted<'a>)> {
+        let topic = message.topic();
+        let subject = |part| SchemaSubject { topic, part };
+        let id = message.header(VALUE_SCHEMA_HEADER);
         let value = self
             .schemas
-            .convert(message.payload(), message.header(VALUE_SCHEMA_HEADER))?;
+            .convert(subject("value"), message.payload(), id)?;
         let (bytes, id) = (
             message.key().unwrap_or_default(),
             message.header(KEY_SCHEMA_HEADER),
@@ -363,7 +366,10 @@ impl Encoder {
         if may_be_integer && buffer.has_framed_keys == Some(false) {
             return Ok((Part::default(), value));
         }
-        let mut key = self.schemas.convert(message.key(), id)?.ok();
+        let mut key = self
+            .schemas
+            .convert(subject("key"), message.key(), id)?
+            .ok();
         match (&key, &value) {
             (Some(_), _) if is_prefixed && !may_be_integer => buffer.has_framed_keys = Some(true),
             _ if !may_be_integer || buffer.has_framed_keys.is_some() => {}

@@ -41,7 +41,15 @@ impl TokenLogin {
                 if let Some(jaas) = resolved(&oauth.jaas)? {
                     oauth.add_jaas(&jaas)?;
                 }
-                extensions = parse_extensions(oauth.extensions.as_deref().unwrap_or_default())?;
+                for text in oauth
+                    .extension_pairs()?
+                    .into_iter()
+                    .flat_map(<[String; 2]>::from)
+                {
+                    let text = CString::new(text);
+                    extensions
+                        .push(text.map_err(|_| invalid("a SASL extension contains a NUL byte"))?);
+                }
 
                 let certificates = match resolved(&oauth.ca_location)? {
                     Some(path) => Some(http::read_certificates(&path)?),
@@ -54,6 +62,7 @@ impl TokenLogin {
                     id: id.clone(),
                     secret: secret.clone(),
                     scope: resolved(&oauth.scope)?,
+                    encodes_header: oauth.encodes_header,
                 })
             }
         };
@@ -61,22 +70,6 @@ impl TokenLogin {
         tokens.valid().await?;
         Ok(Self { tokens, extensions })
     }
-}
-
-fn parse_extensions(text: &str) -> Result<Vec<CString>> {
-    let malformed = || {
-        invalid(
-            "Kafka property sasl.oauthbearer.extensions: expected NAME=VALUE pairs between commas",
-        )
-    };
-    let mut parts = Vec::new();
-    for pair in text.split(',').filter(|pair| !pair.trim().is_empty()) {
-        let (name, value) = pair.split_once('=').ok_or_else(malformed)?;
-        for part in [name, value] {
-            parts.push(CString::new(part.trim()).map_err(|_| malformed())?);
-        }
-    }
-    Ok(parts)
 }
 
 /// The task never owns the consumer, because dropping the last reference blocks.

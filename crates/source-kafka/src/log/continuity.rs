@@ -24,7 +24,7 @@ impl Driver<'_> {
         };
         let opened: BTreeSet<_> = topics.iter().filter(is_unopened).cloned().collect();
         let mut starts = match is_first || !opened.is_empty() {
-            true => self.resolve(self.log.start()).await?,
+            true => self.resolve(self.log.start().unwrap_or_default()).await?,
             false => Offsets::new(),
         };
         starts.retain(|own, _| {
@@ -132,7 +132,7 @@ impl Driver<'_> {
         start: Option<i64>,
         is_unknown: bool,
     ) {
-        let wants_all = matches!(self.log.start(), Start::Earliest);
+        let wants_all = matches!(self.log.start(), None | Some(Start::Earliest));
         let stored = positions::all_offsets(self.session, partition);
         let stored = stored.into_iter().map(|(_, offset)| offset).min();
         let (start, next) = match (start, is_unknown) {
@@ -327,6 +327,8 @@ impl Driver<'_> {
         if !is_stored {
             progress.log_mut().floors.clear();
             progress.log_mut().resets.clear();
+            progress.log_mut().stops.clear();
+            progress.log_mut().accepted_ends.clear();
         }
         let LogTableProgress { behind, resets, .. } = progress.log_mut();
         behind.retain(|name, _| resets.contains_key(name));

@@ -106,9 +106,13 @@ impl Driver<'_> {
         Ok(done)
     }
 
-    async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<BTreeSet<String>> {
+    async fn commit(
+        &mut self,
+        mut deliveries: BTreeMap<String, Delivery>,
+    ) -> Result<BTreeSet<String>> {
         // A warning about these records must not be lost once they are committed.
         self.store_warnings().await?;
+        Box::pin(self.hold_back_stopped(&mut deliveries)).await?;
         let names = deliveries.keys();
         let new: Vec<_> = names
             .filter(|table| self.session.positions_of(table, "").is_empty())
@@ -116,7 +120,9 @@ impl Driver<'_> {
             .collect();
         let committed = Box::pin(self.session.commit(deliveries)).await?;
         for table in new.iter().filter(|table| committed.contains(*table)) {
-            self.warn_of_partial_history(table);
+            for warning in self.partial_histories(table) {
+                self.warnings.push((Some(table.clone()), warning));
+            }
         }
         Ok(committed)
     }

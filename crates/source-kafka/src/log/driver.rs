@@ -17,6 +17,8 @@ pub(super) struct Driver<'a> {
     pub(super) extent: Extent,
     /// Warnings to store before the next save, each with its table.
     pub(super) warnings: Vec<(Option<String>, Warning)>,
+    /// As `warnings`, for those that can also stop their table.
+    pub(super) damages: Vec<(String, Warning)>,
     /// Tables whose order is broken if they are sequenced by offset, each with the cause.
     pub(super) reordered: Vec<(String, String)>,
     /// Why the first record of a partition names no table.
@@ -62,6 +64,7 @@ impl<'a> Driver<'a> {
             log,
             extent: Extent::default(),
             warnings: Vec::new(),
+            damages: Vec::new(),
             reordered: Vec::new(),
             unrouted: BTreeMap::new(),
             read_ms: BTreeMap::new(),

@@ -8,6 +8,7 @@
 //! - `positions` are stored in each table. `continuity` checks them and the checkpoint against the log.
 //! - `availability` stops the tables of a topic that cannot be read.
 //! - `seek` moves positions, `lag` measures them, and `warnings` reports what they cannot guarantee.
+//! - `stops` holds back a table for which such a warning means wrong rows.
 
 mod availability;
 mod catch_up;
@@ -17,6 +18,7 @@ mod driver;
 mod lag;
 mod positions;
 mod seek;
+mod stops;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -65,6 +67,8 @@ pub(crate) struct Extent {
     pub(crate) ranges: Ranges,
     /// Topics that may be compacted, and for how many milliseconds they keep a delete.
     pub(crate) delete_retention_ms: BTreeMap<String, i64>,
+    /// Those of them whose settings cannot be read, so that their compaction is only assumed.
+    pub(crate) assumed_compacted: BTreeSet<String>,
     /// Configured names and patterns that select no topic.
     pub(crate) missing: BTreeSet<String>,
     /// Topics that exist but cannot be read now. A probe returns no ranges for them.
@@ -96,8 +100,8 @@ pub(crate) trait Log: Send + Sync {
     /// The source's name in messages.
     fn name(&self) -> &'static str;
 
-    /// Where the first run starts.
-    fn start(&self) -> Start;
+    /// Where the first run starts, if the pipeline file says so.
+    fn start(&self) -> Option<Start>;
 
     /// Whether the pipeline file selects a topic, whether or not it exists.
     fn selects(&self, topic: &str) -> bool;

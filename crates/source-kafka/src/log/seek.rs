@@ -184,6 +184,7 @@ impl Driver<'_> {
     /// Moves the reader too, and accepts gaps for source tables that have not appeared yet.
     fn move_partitions(&mut self, targets: &Offsets) {
         for (partition, to) in targets {
+            self.topic_mut(&partition.topic).is_partial = false;
             if self.next(partition) != *to {
                 self.topic_mut(&partition.topic).spans = None;
                 self.progress_mut(partition).anchor = None;
@@ -212,6 +213,7 @@ impl Driver<'_> {
                     format!("topic {}: offsets were reused", step.topic),
                 ));
             }
+            self.accept_stops(table);
             self.session.succeed(table);
             let Some(to) = step.to_offset else { continue };
             if to < self.next(&partition) {

@@ -23,8 +23,11 @@ impl Driver<'_> {
                     "{cause}, so `_source_offset` no longer orders a key's changes and new ones may be ignored as late; load a new table that is sequenced by a column of the events"
                 );
                 let warning = Warning::new(WarningCode::OffsetOrder, message);
-                self.warnings.push((Some(table), warning));
+                self.damages.push((table, warning));
             }
+        }
+        for (table, warning) in std::mem::take(&mut self.damages) {
+            Box::pin(self.stop_or_warn(&table, warning)).await?;
         }
         for (topic, place) in std::mem::take(&mut self.waiting) {
             self.session.warn_of_waiting(&topic, &place).await?;
@@ -93,16 +96,17 @@ impl Driver<'_> {
     }
 
     /// For a table's first batch.
-    pub(super) fn warn_of_partial_history(&mut self, table: &str) {
-        for (name, topic) in &self.session.checkpoint.log().topics {
-            if topic.is_partial && !self.sources_of(table, name).is_empty() {
-                let message = format!(
-                    "topic {name} had lost its first records before the pipeline started, so older rows may be missing; snapshot the source table again"
-                );
-                let warning = Warning::new(WarningCode::IncompleteHistory, message);
-                self.warnings.push((Some(table.to_owned()), warning));
-            }
-        }
+    pub(super) fn partial_histories(&self, table: &str) -> Vec<Warning> {
+        let topics = self.session.checkpoint.log().topics.iter();
+        let partial = topics
+            .filter(|(name, topic)| topic.is_partial && !self.sources_of(table, name).is_empty());
+        let warning = |name: &String| {
+            let message = format!(
+                "topic {name} had lost its first records before the pipeline started, so older rows may be missing; snapshot the source table again"
+            );
+            Warning::new(WarningCode::IncompleteHistory, message)
+        };
+        partial.map(|(name, _)| warning(name)).collect()
     }
 
     /// Compaction removes a row's delete only after keeping it for a time. A table can have missed one only if it
@@ -128,6 +132,10 @@ impl Driver<'_> {
         for table in self.tables_of(topic) {
             let progress = self.session.progress(&table);
             let from = progress.log().behind.get(&partition.to_string());
+            let accepted_end = progress.log().accepted_ends.get(&partition.to_string());
+            if accepted_end.is_some_and(|end| hole < *end) {
+                continue;
+            }
             let is_exposed = match behind {
                 None => from.is_none(),
                 Some(tables) => {
@@ -147,7 +155,11 @@ impl Driver<'_> {
                 );
                 let warning = Warning::new(WarningCode::CompactedDeletes, message);
                 let warning = warning.at(format!("{partition} offset {hole}"));
-                self.warnings.push((Some(table), warning));
+                if self.extent.assumed_compacted.contains(topic) {
+                    self.warnings.push((Some(table), warning));
+                } else {
+                    self.damages.push((table, warning));
+                }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Requests to token endpoints and schema registries.
 
+use std::path::Path;
 use std::time::Duration;
 
 use reqwest::{Certificate, Client, RequestBuilder, StatusCode};
@@ -19,8 +20,33 @@ pub(crate) fn client(ca_pem: Option<&[u8]>) -> Result<Client> {
     builder.timeout(REQUEST_TIMEOUT).build().map_err(unusable)
 }
 
+/// The PEM text of a file, or of the files in a directory.
 pub(crate) fn read_certificates(path: &str) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|e| Error::io(path, e))
+    if !Path::new(path).is_dir() {
+        return std::fs::read(path).map_err(|e| Error::io(path, e));
+    }
+    let mut bundle = Vec::new();
+    for entry in std::fs::read_dir(path).map_err(|e| Error::io(path, e))? {
+        let file = entry.map_err(|e| Error::io(path, e))?.path();
+        // Such a directory can also hold other formats, and private keys that only their owner may read.
+        let text = match std::fs::read(&file) {
+            Ok(text) => text,
+            Err(error) => {
+                tracing::debug!(file = %file.display(), %error, "skipped a file among CA certificates");
+                continue;
+            }
+        };
+        if memchr::memmem::find(&text, b"-----BEGIN CERTIFICATE-----").is_some() {
+            bundle.extend(text);
+            bundle.push(b'\n');
+        }
+    }
+    if bundle.is_empty() {
+        return Err(invalid(format!(
+            "directory {path} has no readable PEM certificate"
+        )));
+    }
+    Ok(bundle)
 }
 
 /// The status and the body of the response.

@@ -5,7 +5,7 @@ use reqwest::StatusCode;
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
 use tidegate_stream::spec::{invalid, resolve};
-use url::{Position, Url};
+use url::{Position, Url, form_urlencoded};
 
 use super::{Token, http};
 
@@ -34,6 +34,9 @@ pub(crate) struct OAuthClient {
     pub(crate) id: String,
     pub(crate) secret: String,
     pub(crate) scope: Option<String>,
+    /// Whether the id and secret are form-encoded, as section 2.3.1 requires. By default, Kafka's own clients send them
+    /// unchanged, and some providers expect that.
+    pub(crate) encodes_header: bool,
 }
 
 impl OAuthClient {
@@ -41,11 +44,14 @@ impl OAuthClient {
         let (id, secret) = (resolve(&self.id)?, resolve(&self.secret)?);
         let mut form = vec![("grant_type", "client_credentials")];
         form.extend(self.scope.as_deref().map(|scope| ("scope", scope)));
-        // Kafka's own clients send the credentials in the header, without escaping them.
+        let [user, password] = [&id, &secret].map(|text| match self.encodes_header {
+            true => form_encoded(text),
+            false => text.clone(),
+        });
         let request = self
             .http
             .post(self.url.clone())
-            .basic_auth(&id, Some(&secret));
+            .basic_auth(&user, Some(&password));
         let request = request.header("accept", "application/json").form(&form);
 
         let token = http::send(request).await.and_then(|(status, body)| {
@@ -54,7 +60,14 @@ impl OAuthClient {
             if status.is_success() {
                 token_of(&body, now_ms)
             } else {
-                Err(refusal(status, &body, &id, &secret))
+                // An endpoint may echo the request's header.
+                let header = BASE64_STANDARD.encode(format!("{user}:{password}"));
+                let needs_encoding = !self.encodes_header
+                    && [&id, &secret]
+                        .iter()
+                        .any(|text| text.contains(['+', '%', ':']));
+                let secrets = [header.as_str(), &password, &secret];
+                Err(refusal(status, &body, secrets, needs_encoding))
             }
         });
         token.map_err(|e| {
@@ -66,17 +79,20 @@ impl OAuthClient {
     }
 }
 
-fn refusal(status: StatusCode, body: &Value, id: &str, secret: &str) -> Error {
+fn form_encoded(text: &str) -> String {
+    form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}
+
+/// `needs_encoding` says that an endpoint which decodes the credentials would have misread them.
+fn refusal(status: StatusCode, body: &Value, secrets: [&str; 3], needs_encoding: bool) -> Error {
     let details = ["error", "error_description"]
         .iter()
         .filter_map(|name| body[name].as_str());
     let mut message = details.fold(format!("HTTP {status}"), |text, detail| {
         format!("{text}: {detail}")
     });
-    if !secret.is_empty() {
-        // An endpoint may echo the request's header.
-        let header = BASE64_STANDARD.encode(format!("{id}:{secret}"));
-        message = message.replace(&header, "***").replace(secret, "***");
+    for secret in secrets.into_iter().filter(|secret| !secret.is_empty()) {
+        message = message.replace(secret, "***");
     }
     let is_temporary = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
     let (code, hint) = match body["error"].as_str() {
@@ -87,6 +103,11 @@ fn refusal(status: StatusCode, body: &Value, id: &str, secret: &str) -> Error {
         Some("invalid_scope") => (
             Code::PermissionDenied,
             "check the scope, and that the client may request it",
+        ),
+        Some("invalid_client" | "unauthorized_client") if needs_encoding => (
+            Code::PermissionDenied,
+            "check the client's id and secret; if the provider decodes them, as Keycloak does, set \
+             sasl.oauthbearer.header.urlencode, or the registry's oauth.urlencode, to true",
         ),
         Some("unauthorized_client" | "unsupported_grant_type") => (
             Code::PermissionDenied,

@@ -34,6 +34,9 @@ pub(crate) struct OAuthLogin {
     pub(crate) scope: Option<String>,
     /// `NAME=VALUE` pairs between commas, which are sent with the token.
     pub(crate) extensions: Option<String>,
+    jaas_extensions: Vec<(String, String)>,
+    /// Whether the id and secret are form-encoded.
+    pub(crate) encodes_header: bool,
     pub(crate) ca_location: Option<String>,
     pub(crate) ca_pem: Option<String>,
     /// The Java client's way to give the id, the secret, the scope and the extensions.
@@ -121,6 +124,11 @@ impl OAuthLogin {
                 "Kafka property sasl.oauthbearer.grant.type: expected client_credentials",
             ));
         }
+        let encodes_header = take("header.urlencode")
+            .map_or(Ok(false), |text| text.to_ascii_lowercase().parse())
+            .map_err(|_| {
+                invalid("Kafka property sasl.oauthbearer.header.urlencode: expected true or false")
+            })?;
         let token_url = take("token.endpoint.url");
         let mut client = |part: &str| {
             let names = [
@@ -136,6 +144,8 @@ impl OAuthLogin {
             secret: client("secret"),
             scope: take("scope"),
             extensions: take("extensions"),
+            jaas_extensions: Vec::new(),
+            encodes_header,
             ca_location: properties
                 .remove("https.ca.location")
                 .filter(|path| path != "probe"),
@@ -153,6 +163,21 @@ impl OAuthLogin {
         self.id.as_ref().zip(self.secret.as_ref()).ok_or_else(|| {
             invalid("OAuth requires the Kafka properties sasl.oauthbearer.client.id and sasl.oauthbearer.client.secret")
         })
+    }
+
+    /// The names and values of the SASL extensions.
+    pub(crate) fn extension_pairs(&self) -> Result<Vec<(String, String)>> {
+        let items = split_list(self.extensions.as_deref().unwrap_or_default());
+        let mut pairs = Vec::new();
+        for item in items.iter().filter(|item| !item.trim().is_empty()) {
+            let (name, value) = item.split_once('=').ok_or_else(|| {
+                invalid("Kafka property sasl.oauthbearer.extensions: expected NAME=VALUE pairs between commas")
+                    .with_hint("write a comma inside a value as \\,")
+            })?;
+            pairs.push((name.trim().to_owned(), value.trim().to_owned()));
+        }
+        pairs.extend(self.jaas_extensions.iter().cloned());
+        Ok(pairs)
     }
 
     /// Fills in what the properties lack from a JAAS configuration, such as `Module required clientId="a" scope='b';`.
@@ -175,10 +200,7 @@ impl OAuthLogin {
                 ("clientId", _) => drop(self.id.get_or_insert(value)),
                 ("clientSecret", _) => drop(self.secret.get_or_insert(value)),
                 ("scope", _) => drop(self.scope.get_or_insert(value)),
-                (_, Some(name)) => self
-                    .extensions
-                    .get_or_insert_default()
-                    .push_str(&format!(",{name}={value}")),
+                (_, Some(name)) => self.jaas_extensions.push((name.to_owned(), value)),
                 _ => {
                     return Err(malformed().with_hint(
                         "only clientId, clientSecret, scope and extension_NAME are supported",
@@ -188,6 +210,20 @@ impl OAuthLogin {
         }
         Ok(())
     }
+}
+
+/// The items of one of librdkafka's lists, in which a backslash escapes a comma or itself.
+fn split_list(text: &str) -> Vec<String> {
+    let (mut items, mut item, mut chars) = (Vec::new(), String::new(), text.chars());
+    while let Some(next) = chars.next() {
+        match next {
+            ',' => items.push(std::mem::take(&mut item)),
+            '\\' => item.extend(chars.next()),
+            other => item.push(other),
+        }
+    }
+    items.push(item);
+    items
 }
 
 /// The value at the start of some text, and the rest.
@@ -252,7 +288,21 @@ mod tests {
         let mut login = OAuthLogin::default();
         let text = r#"a.Module required clientId=me clientSecret = "a=\" b" scope='x y' extension_pool="p";"#;
         login.add_jaas(text).unwrap();
-        let found = [login.id, login.secret, login.scope, login.extensions].map(Option::unwrap);
-        assert_eq!(found, ["me", "a=\" b", "x y", ",pool=p"]);
+        let found = [login.id, login.secret, login.scope].map(Option::unwrap);
+        assert_eq!(found, ["me", "a=\" b", "x y"]);
+    }
+
+    #[test]
+    fn the_value_of_an_extension_may_be_a_list() {
+        let mut login = OAuthLogin {
+            extensions: Some(r"cluster=c, pools=a\,b".to_owned()),
+            ..OAuthLogin::default()
+        };
+        login
+            .add_jaas(r#"a.Module required extension_more="d,e";"#)
+            .unwrap();
+        let expected = [("cluster", "c"), ("pools", "a,b"), ("more", "d,e")];
+        let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(login.extension_pairs().unwrap(), expected);
     }
 }

@@ -21,8 +21,16 @@ use super::invalid_schema;
 /// No import can have this name.
 const MAIN_FILE: &str = "<schema>";
 
-/// The package and the types of each file that Confluent's clients bundle, besides those of `google/protobuf`.
-const BUNDLED: [(&str, &str); 17] = [
+/// The package and the types of each file that Confluent's or Glue's clients bundle, besides those of `google/protobuf`.
+const BUNDLED: [(&str, &str); 19] = [
+    (
+        "additionalTypes/decimal",
+        "message Decimal { int64 units = 1; int32 fraction = 2; uint32 precision = 3; int32 scale = 4; }",
+    ),
+    (
+        "confluent/type/variant",
+        "message Variant { bytes metadata = 1; bytes value = 2; }",
+    ),
     (
         "confluent/type/decimal",
         "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",

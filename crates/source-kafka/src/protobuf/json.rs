@@ -77,6 +77,12 @@ fn write_well_known(message: &DynamicMessage, known: WellKnown, out: &mut Vec<u8
             let seconds = (field(1) * 60 + field(2)) * 60 + field(3);
             out.extend((seconds * 1_000_000_000 + field(4)).to_string().as_bytes());
         }
+        WellKnown::Billionths => {
+            let billionths = field(1) * 1_000_000_000 + field(2);
+            let (sign, size) = (if billionths < 0 { "-" } else { "" }, billionths.abs());
+            let (units, fraction) = (size / 1_000_000_000, size % 1_000_000_000);
+            out.extend(format!("{sign}{units}.{fraction:09}").as_bytes());
+        }
         WellKnown::Decimal => {
             out.extend(format!(r#"{{"scale":{},"value":"#, field(3)).as_bytes());
             write_unscaled(message, out);

@@ -35,6 +35,8 @@ pub(super) enum WellKnown {
     Date,
     TimeOfDay,
     Decimal,
+    /// Glue's decimal: whole units, and a fraction in billionths.
+    Billionths,
 }
 
 impl WellKnown {
@@ -50,6 +52,7 @@ impl WellKnown {
             ("google.type", "Date") => Self::Date,
             ("google.type", "TimeOfDay") => Self::TimeOfDay,
             ("confluent.type", "Decimal") => Self::Decimal,
+            ("additionalTypes", "Decimal") => Self::Billionths,
             _ => return None,
         })
     }
@@ -185,6 +188,8 @@ impl Walk<'_> {
             Some(WellKnown::Timestamp) => named("string", "io.debezium.time.ZonedTimestamp"),
             Some(WellKnown::Date) => named("string", "io.debezium.time.IsoDate"),
             Some(WellKnown::TimeOfDay) => named("int64", "io.debezium.time.NanoTime"),
+            // The units have at most 19 digits.
+            Some(WellKnown::Billionths) => decimal(Some("28"), 9),
             Some(WellKnown::Decimal) => match self
                 .parameter(field, "scale")
                 .and_then(|own| own.parse().ok())

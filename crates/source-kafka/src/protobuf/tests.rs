@@ -101,3 +101,29 @@ fn an_index_that_serializers_count_differently_is_refused() {
     let error = payload(types, &[4, 0, 2, 8, 5], Numbering::Confluent).unwrap_err();
     assert!(error.to_string().contains("O.B or O.A"), "{error}");
 }
+
+#[test]
+fn glues_decimal_has_its_sign_in_both_parts() {
+    let types =
+        "import 'additionalTypes/decimal.proto'; message A { additionalTypes.Decimal a = 1; }";
+    for (units, fraction, expected) in [
+        (12, 340_000_000, "12.340000000"),
+        (-1, -5, "-1.000000005"),
+        (0, -500_000_000, "-0.500000000"),
+    ] {
+        let (mut decimal, mut record) = (Vec::new(), vec![0]);
+        prost::encoding::int64::encode(1, &units, &mut decimal);
+        prost::encoding::int32::encode(2, &fraction, &mut decimal);
+        prost::encoding::bytes::encode(1, &decimal, &mut record);
+        let found = payload(types, &record, Numbering::Glue).unwrap();
+        assert_eq!(found["a"].to_string(), expected);
+    }
+}
+
+#[test]
+fn confluents_variant_needs_no_reference() {
+    let types =
+        "import 'confluent/type/variant.proto'; message A { confluent.type.Variant a = 1; }";
+    let found = payload(types, &[0, 10, 3, 18, 1, 0], Numbering::Confluent).unwrap();
+    assert_eq!(found, json!({"a": {"metadata": "", "value": "AA=="}}));
+}

@@ -9,8 +9,8 @@ use tidegate_engine::config::SecretPlace;
 use tidegate_stream::spec::{invalid, resolve};
 use url::Url;
 
-use super::Definition;
 use super::framing::SchemaId;
+use super::{Definition, SchemaSubject};
 use crate::login::{Issuer, OAuthClient, Tokens, http, token_url};
 use crate::spec::RegistrySpec;
 
@@ -29,7 +29,30 @@ struct Registered {
     schema: String,
     schema_type: Option<String>,
     references: Option<Vec<Reference>>,
+    /// Outside the default context, it starts with `:.CONTEXT:`.
+    subject: Option<String>,
 }
+
+impl Registered {
+    /// Its references. One that names no context is in the schema's own.
+    fn qualified_references(&self) -> Vec<Reference> {
+        let context = self.subject.as_deref().and_then(context_of);
+        let mut references = self.references.clone().unwrap_or_default();
+        for Reference { subject, .. } in &mut references {
+            if let (Some(context), None) = (context, context_of(subject)) {
+                *subject = format!(":.{context}:{subject}");
+            }
+        }
+        references
+    }
+}
+
+fn context_of(subject: &str) -> Option<&str> {
+    Some(subject.strip_prefix(":.")?.split_once(':')?.0)
+}
+
+/// The name and value of a query's only parameter.
+type QueryParameter<'a> = Option<(&'a str, &'a str)>;
 
 #[derive(Clone, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Reference {
@@ -63,6 +86,7 @@ impl ConfluentRegistry {
                 id: oauth.client_id.clone(),
                 secret: oauth.client_secret.to_string(),
                 scope: oauth.scope.clone(),
+                encodes_header: oauth.urlencode,
             })));
         }
         Ok(Self {
@@ -78,39 +102,59 @@ impl ConfluentRegistry {
         self.get(&["schemas", "types"], None).await.map(drop)
     }
 
-    pub(super) async fn definition(&self, id: SchemaId) -> Result<Definition> {
-        let collection = match id {
-            SchemaId::Number(_) => "ids",
-            SchemaId::Guid(_) => "guids",
+    pub(super) async fn definition(
+        &self,
+        id: SchemaId,
+        subject: SchemaSubject<'_>,
+    ) -> Result<Definition> {
+        let registered = match id {
+            SchemaId::Number(_) => self.by_number(&id.to_string(), subject).await?,
+            SchemaId::Guid(_) => self.by_guid(&id.to_string()).await?,
         };
-        let registered = self
-            .schema(&["schemas", collection, &id.to_string()], None)
-            .await?;
+        let references = registered.qualified_references();
         let mut definition = Definition {
             format: registered.schema_type.unwrap_or_else(|| "AVRO".to_owned()),
             text: registered.schema,
             references: Vec::new(),
         };
-        // JSON is read without its schema.
+        // JSON can be read without the schemas that it references.
         if definition.format != "JSON" {
-            self.collect(
-                registered.references,
-                &mut BTreeSet::new(),
-                &mut definition.references,
-            )
-            .await?;
+            self.collect(references, &mut BTreeSet::new(), &mut definition.references)
+                .await?;
         }
         Ok(definition)
+    }
+
+    /// Each context has its own numbers. As for Confluent's deserializers, the registry finds the context by the subject.
+    async fn by_number(&self, number: &str, subject: SchemaSubject<'_>) -> Result<Registered> {
+        let path = ["schemas", "ids", number];
+        let subject = format!("{}-{}", subject.topic, subject.part);
+        match self.schema(&path, Some(("subject", &subject))).await {
+            // A producer may name its subjects otherwise, and not every registry then searches the default context.
+            Err(error) if error.code() == Code::NotFound => self.schema(&path, None).await,
+            found => found,
+        }
+    }
+
+    /// Before release 8.0, the registry has no GUIDs, and answers as a proxy without its route would. Another request
+    /// distinguishes the two.
+    async fn by_guid(&self, guid: &str) -> Result<Registered> {
+        let (status, body) = self.request(&["schemas", "guids", guid], None).await?;
+        if status == StatusCode::NOT_FOUND && !is_about_a_schema(&body) {
+            self.check().await?;
+            return Err(Error::new(Code::NotFound, "the registry has no GUIDs"));
+        }
+        self.parse(&self.successful(status, body)?)
     }
 
     /// Appends each referenced schema after those that it references.
     async fn collect(
         &self,
-        references: Option<Vec<Reference>>,
+        references: Vec<Reference>,
         seen: &mut BTreeSet<Reference>,
         texts: &mut Vec<(String, String)>,
     ) -> Result<()> {
-        for reference in references.unwrap_or_default() {
+        for reference in references {
             if seen.len() >= REFERENCES_MAX {
                 return Err(Error::new(
                     Code::Unsupported,
@@ -127,20 +171,23 @@ impl ConfluentRegistry {
                 let referenced = match self.schema(&path, None).await {
                     // Old records still need a version that was soft-deleted.
                     Err(error) if error.code() == Code::NotFound => {
-                        self.schema(&path, Some("deleted=true")).await
+                        self.schema(&path, Some(("deleted", "true"))).await
                     }
                     found => found,
                 }?;
-                Box::pin(self.collect(referenced.references, seen, texts)).await?;
+                Box::pin(self.collect(referenced.qualified_references(), seen, texts)).await?;
                 texts.push((reference.name, referenced.schema));
             }
         }
         Ok(())
     }
 
-    async fn schema(&self, path: &[&str], query: Option<&str>) -> Result<Registered> {
-        let body = self.get(path, query).await?;
-        serde_json::from_slice(&body).map_err(|e| {
+    async fn schema(&self, path: &[&str], query: QueryParameter<'_>) -> Result<Registered> {
+        self.parse(&self.get(path, query).await?)
+    }
+
+    fn parse(&self, body: &[u8]) -> Result<Registered> {
+        serde_json::from_slice(body).map_err(|e| {
             self.named(Error::new(Code::Unavailable, "invalid response").with_source(e))
         })
     }
@@ -149,9 +196,20 @@ impl ConfluentRegistry {
         error.context(format!("schema registry {}", self.base))
     }
 
-    async fn get(&self, path: &[&str], query: Option<&str>) -> Result<Vec<u8>> {
+    async fn get(&self, path: &[&str], query: QueryParameter<'_>) -> Result<Vec<u8>> {
+        let (status, body) = self.request(path, query).await?;
+        self.successful(status, body)
+    }
+
+    async fn request(
+        &self,
+        path: &[&str],
+        query: QueryParameter<'_>,
+    ) -> Result<(StatusCode, Vec<u8>)> {
         let mut url = self.base.clone();
-        url.set_query(query.or_else(|| self.base.query()));
+        if let Some((name, value)) = query {
+            url.query_pairs_mut().append_pair(name, value);
+        }
         url.path_segments_mut()
             .map_err(|()| invalid("schema_registry: invalid URL"))?
             .pop_if_empty()
@@ -179,8 +237,11 @@ impl ConfluentRegistry {
             tokens.forget();
             response = send().await;
         }
+        response.map_err(|e| self.named(e))
+    }
 
-        let (status, body) = response.map_err(|e| self.named(e))?;
+    /// The body of a successful response, or the error that any other stands for.
+    fn successful(&self, status: StatusCode, body: Vec<u8>) -> Result<Vec<u8>> {
         let token = self.tokens.as_ref().and_then(Tokens::latest);
         let (code, advice) = match status {
             _ if status.is_success() => return Ok(body),

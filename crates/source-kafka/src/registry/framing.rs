@@ -23,6 +23,11 @@ pub(super) enum SchemaId {
 }
 
 impl SchemaId {
+    /// Whether Confluent's registry can have assigned it. It counts from 1, in a signed 32-bit integer.
+    pub(super) fn is_possible(self) -> bool {
+        !matches!(self, Self::Number(number) if number.cast_signed() <= 0)
+    }
+
     /// Confluent's id at the start of some bytes, and the rest.
     fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
         match bytes.split_first()? {

@@ -1,10 +1,12 @@
 //! Converts records that name their schema to JSON, fetching each schema from the registry once.
 //!
-//! `framing` finds the schema's id in a record. `confluent` and `glue` are the two kinds of registry.
+//! `framing` finds the schema's id in a record. `confluent` and `glue` are the two kinds of registry, and
+//! `json_schema` reads the types of JSON records.
 
 mod confluent;
 mod framing;
 mod glue;
+mod json_schema;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -26,6 +28,14 @@ pub(crate) type Part<'a> = Cow<'a, [u8]>;
 /// JSON, or why a key or value cannot be converted to it.
 pub(crate) type Converted<'a> = Result<Part<'a>, String>;
 
+/// Where a schema is used. In Confluent's registry, this selects the context in which its id applies.
+#[derive(Clone, Copy)]
+pub(crate) struct SchemaSubject<'a> {
+    pub(crate) topic: &'a str,
+    /// `key` or `value`.
+    pub(crate) part: &'static str,
+}
+
 /// A schema as a registry returns it.
 struct Definition {
     /// `AVRO`, `JSON` or `PROTOBUF`.
@@ -37,20 +47,22 @@ struct Definition {
 
 enum Schema {
     Avro(AvroSchema),
-    Json,
+    /// With the start of each line, if the schema has Connect's types.
+    Json(Option<String>),
     Protobuf(Box<ProtobufSchema>),
     /// With the reason.
     Unusable(String),
 }
 
 impl Schema {
-    fn parse(definition: Definition) -> Self {
+    fn parse(definition: Definition, has_json_types: bool) -> Self {
         let parsed = match definition.format.as_str() {
             "AVRO" => {
                 let texts = Vec::from_iter(definition.references.into_iter().map(|(_, text)| text));
                 AvroSchema::parse(&definition.text, &texts).map(Self::Avro)
             }
-            "JSON" => Ok(Self::Json),
+            "JSON" if has_json_types => Ok(Self::Json(json_schema::line_prefix(&definition.text))),
+            "JSON" => Ok(Self::Json(None)),
             "PROTOBUF" => ProtobufSchema::parse(&definition.text, &definition.references)
                 .map(|schema| Self::Protobuf(Box::new(schema))),
             other => Ok(Self::Unusable(format!(
@@ -67,7 +79,10 @@ impl Schema {
             // Only a Protobuf message can be empty beside a header. Any other empty value is a tombstone.
             _ if framed.is_empty_beside_header() => return Ok(datum),
             Self::Avro(schema) => schema.write_json(&datum, &mut json).map(|()| json),
-            Self::Json => return Ok(datum),
+            Self::Json(Some(prefix)) if datum.trim_ascii_start().starts_with(b"{") => {
+                Ok([prefix.as_bytes(), &datum, b"}"].concat())
+            }
+            Self::Json(_) => return Ok(datum),
             Self::Unusable(reason) => return Err(reason.clone()),
         };
         converted.map(Part::from).map_err(|e| e.to_string())
@@ -82,7 +97,10 @@ enum Server {
 /// The schemas of a source. Without a registry, it has none.
 pub(crate) struct Schemas {
     server: Option<Server>,
-    known: BTreeMap<SchemaId, Schema>,
+    /// By topic, and then by part and id.
+    known: BTreeMap<String, BTreeMap<(&'static str, SchemaId), Schema>>,
+    /// Whether the types of a JSON Schema apply. A node of an earlier protocol would infer other column types.
+    has_json_types: bool,
 }
 
 impl Schemas {
@@ -96,7 +114,13 @@ impl Schemas {
         Ok(Self {
             server: server.map_err(|e| e.context("schema_registry"))?,
             known: BTreeMap::new(),
+            has_json_types: false,
         })
+    }
+
+    pub(crate) fn with_json_types(mut self, has_json_types: bool) -> Self {
+        self.has_json_types = has_json_types;
+        self
     }
 
     /// Checks that the registry answers, and accepts the credentials.
@@ -122,6 +146,7 @@ impl Schemas {
     /// Blocks while a schema is fetched. Fails only if the record may be readable later, so that it is not lost.
     pub(crate) fn convert<'a>(
         &mut self,
+        subject: SchemaSubject<'_>,
         bytes: Option<&'a [u8]>,
         header: Option<&'a [u8]>,
     ) -> Result<Converted<'a>> {
@@ -151,20 +176,23 @@ impl Schemas {
         };
 
         let id = framed.id;
-        if !self.known.contains_key(&id) {
-            match Handle::current().block_on(Box::pin(self.fetch(id))) {
-                Ok(schema) => drop(self.known.insert(id, schema)),
-                // Not remembered: the schema may be registered later.
-                Err(error) if error.code() == Code::NotFound => return Ok(Err(self.unknown(id))),
-                Err(error) => return Err(error.context(format!("schema {id}"))),
-            }
+        let convert = |schema: &mut Schema| {
+            let converted = schema.convert(&framed);
+            converted.map_err(|reason| format!("schema {id}: {reason}"))
+        };
+        let known = self.known.get_mut(subject.topic);
+        if let Some(schema) = known.and_then(|known| known.get_mut(&(subject.part, id))) {
+            return Ok(convert(schema));
         }
-        let converted = self
-            .known
-            .get_mut(&id)
-            .map(|schema| schema.convert(&framed));
-        let converted = converted.ok_or_else(|| Error::internal("a schema was not kept"))?;
-        Ok(converted.map_err(|reason| format!("schema {id}: {reason}")))
+        match Handle::current().block_on(Box::pin(self.fetch(id, subject))) {
+            Ok(schema) => {
+                let known = self.known.entry(subject.topic.to_owned()).or_default();
+                Ok(convert(known.entry((subject.part, id)).or_insert(schema)))
+            }
+            // Not remembered: the schema may be registered later.
+            Err(error) if error.code() == Code::NotFound => Ok(Err(self.unknown(id))),
+            Err(error) => Err(error.context(format!("schema {id}"))),
+        }
     }
 
     fn unknown(&self, id: SchemaId) -> String {
@@ -179,11 +207,10 @@ impl Schemas {
         )
     }
 
-    async fn fetch(&self, id: SchemaId) -> Result<Schema> {
+    async fn fetch(&self, id: SchemaId, subject: SchemaSubject<'_>) -> Result<Schema> {
         let definition = match &self.server {
-            // Registries count from 1.
-            Some(Server::Confluent(registry)) if id != SchemaId::Number(0) => {
-                registry.definition(id).await
+            Some(Server::Confluent(registry)) if id.is_possible() => {
+                registry.definition(id, subject).await
             }
             Some(Server::Glue(registry)) => registry.definition(id).await,
             _ => Err(Error::new(Code::NotFound, "no such schema")),
@@ -194,7 +221,7 @@ impl Schemas {
             }
             definition => definition?,
         };
-        Ok(Schema::parse(definition))
+        Ok(Schema::parse(definition, self.has_json_types))
     }
 }
 

@@ -42,6 +42,8 @@ pub(super) struct State {
     pub(super) partitions: BTreeMap<Partition, Segment>,
     pub(super) ids: BTreeMap<String, i64>,
     pub(super) delete_retention_ms: BTreeMap<String, i64>,
+    pub(super) assumed_compacted: BTreeSet<String>,
+    pub(super) start: Option<Start>,
     pub(super) acknowledged: Offsets,
     /// Topics whose records cannot be read now.
     pub(super) unreadable: BTreeSet<String>,
@@ -104,8 +106,8 @@ impl Log for FakeLog {
         "fake"
     }
 
-    fn start(&self) -> Start {
-        Start::Earliest
+    fn start(&self) -> Option<Start> {
+        self.state().start
     }
 
     fn selects(&self, _: &str) -> bool {
@@ -132,6 +134,7 @@ impl Log for FakeLog {
                     .map(|(p, s)| (p.clone(), s.start..s.end))
                     .collect(),
                 delete_retention_ms: state.delete_retention_ms.clone(),
+                assumed_compacted: state.assumed_compacted.clone(),
                 ..Extent::default()
             })
         })

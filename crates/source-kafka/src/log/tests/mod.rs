@@ -11,6 +11,10 @@ use serde_json::json;
 use fake::partition;
 use rig::Rig;
 
+use crate::spec::Start;
+
+const STOPPED: &[(&str, &str)] = &[("a", "TABLE_WOULD_DIFFER")];
+
 /// Tables `a` and `b` with one row each, from these topics.
 async fn loaded(topics: [&str; 2]) -> Rig {
     let rig = Rig::new().await;
@@ -60,12 +64,15 @@ async fn an_accepted_topic_outlives_the_checkpoint_but_not_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_that_was_lost_with_the_checkpoint_warns_of_expired_records() {
+async fn a_table_that_was_lost_with_the_checkpoint_needs_a_start_after_records_expired() {
     let rig = loaded(["x", "y"]).await;
     Box::pin(rig.tables().drop_table("a", false)).await.unwrap();
     rig.lose_checkpoint().await;
     expire(&rig, "x");
     let id = rig.log.append(&partition("x", 0), "a");
+    rig.expect(STOPPED).await;
+    rig.expect(STOPPED).await;
+    rig.log.state().start = Some(Start::Earliest);
     rig.expect(&[]).await;
     assert_eq!(rig.ids("a").await, BTreeSet::from([id]));
     assert_eq!(rig.warnings("a").await, ["INCOMPLETE_HISTORY"]);
@@ -132,30 +139,54 @@ async fn an_unreadable_topic_holds_back_only_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn added_partitions_warn_tables_that_are_sequenced_by_offset() {
+async fn added_partitions_stop_tables_that_are_sequenced_by_offset() {
     let mut rig = Rig::new().await;
     rig.rules = json!([{}, {"match": "a", "sequence_by": "_source_offset"}]);
     rig.log.append(&partition("x", 0), "a");
     rig.log.append(&partition("x", 0), "b");
     rig.expect(&[]).await;
     assert!(rig.warnings("a").await.is_empty());
-    rig.log.append(&partition("x", 1), "a");
-    rig.expect(&[]).await;
+    let id = rig.log.append(&partition("x", 1), "a");
+    rig.expect(STOPPED).await;
+    // Acknowledging all warnings accepts no cause.
     assert_eq!(rig.warnings("a").await, ["OFFSET_ORDER"]);
     assert!(rig.warnings("b").await.is_empty());
+    rig.expect(STOPPED).await;
+    rig.accept("a", "OFFSET_ORDER").await;
+    rig.expect(&[]).await;
+    assert_eq!(rig.ids("a").await, BTreeSet::from([1, id]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_hole_warns_only_beyond_the_retention_of_deletes() {
+/// Tables `a` and `b` before a hole, where only the topic of `a` has stopped retaining deletes. Also returns the next key of `a`.
+async fn compacted() -> (Rig, i64) {
     let rig = loaded(["x", "y"]).await;
-    for (topic, table, retention_ms) in [("x", "a", 0), ("y", "b", 86_400_000)] {
+    let [id, _] = [("x", "a", -1), ("y", "b", 86_400_000)].map(|(topic, table, retention_ms)| {
         let place = partition(topic, 0);
         let retentions = [(topic.to_owned(), retention_ms)];
         rig.log.state().delete_retention_ms.extend(retentions);
         rig.log.change(&place, |segment| segment.end += 1);
-        rig.log.append(&place, table);
-    }
+        rig.log.append(&place, table)
+    });
+    (rig, id)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hole_beyond_the_retention_of_deletes_stops_its_table_until_a_seek() {
+    let (rig, id) = compacted().await;
+    rig.expect(STOPPED).await;
+    rig.expect(STOPPED).await;
+    assert_eq!(rig.ids("a").await, BTreeSet::from([1]));
+    rig.seek(Some("a"), "earliest").await;
     rig.expect(&[]).await;
+    assert_eq!(rig.ids("a").await, BTreeSet::from([1, id]));
     assert_eq!(rig.warnings("a").await, ["COMPACTED_DELETES"]);
     assert!(rig.warnings("b").await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hole_only_warns_if_compaction_is_assumed() {
+    let (rig, _) = compacted().await;
+    rig.log.state().assumed_compacted.insert("x".to_owned());
+    rig.expect(&[]).await;
+    assert_eq!(rig.warnings("a").await, ["COMPACTED_DELETES"]);
 }

@@ -162,6 +162,12 @@ impl Rig {
             .collect()
     }
 
+    pub(super) async fn accept(&self, table: &str, code: &str) {
+        Box::pin(self.tables().acknowledge(table, &[code.to_owned()]))
+            .await
+            .unwrap();
+    }
+
     /// The keys of a table's rows.
     pub(super) async fn ids(&self, table: &str) -> BTreeSet<i64> {
         let mut ids = BTreeSet::new();

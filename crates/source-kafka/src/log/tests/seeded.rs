@@ -1,7 +1,7 @@
 //! Random histories of a log, its tables and the checkpoint.
 //!
 //! After every complete run, a table has exactly its records, or fails with `EXPIRED`. If both the table and the
-//! checkpoint were lost, it starts as in a new pipeline, with `INCOMPLETE_HISTORY`. Until records are given up or
+//! checkpoint were lost, it stops as in a new pipeline, because of `INCOMPLETE_HISTORY`. Until records are given up or
 //! replayed, each is committed once. `TIDEGATE_TEST_LOG_SEEDS` sets the number of histories.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,7 +120,9 @@ impl History {
             let lacking: BTreeSet<_> = &(&expected - &ids) - &self.excused;
             match failures.get(table).map(String::as_str) {
                 Some(_) if self.broken == Some(table) => {}
-                Some("EXPIRED") if self.has_expired => self.accept_gap(table, &lacking).await,
+                Some("EXPIRED" | "TABLE_WOULD_DIFFER") if self.has_expired => {
+                    self.accept_gap(table, &lacking).await;
+                }
                 Some(code) => panic!("seed {seed}: {table} failed with {code}"),
                 // A source table whose records all expired unread is unknown.
                 None if self.has_expired && self.rig.version(table).await.is_none() => {}
