@@ -69,15 +69,32 @@ def test_a_replay_with_other_bytes_gives_no_second_version(sink, write, caplog):
 @pytest.mark.parametrize("write", [micro_batch(0), WriteId("day-1")], ids=["stream", "batch"])
 def test_a_replay_with_another_number_of_rows_fails_or_leaves_a_warning(sink, write):
     sink.write(write, 1, 2)
-    strict = replace(sink.options, on_replay_mismatch="fail")
     with pytest.raises(tidegate.TidegateError, match="BATCH_CONTENT_MISMATCH.*has 2 rows, but its replay has 1"):
-        commit(strict, write, [sink.stage(write, 1)])
+        sink.write(write, 1)
     assert sink.state() == (1, [1, 2], [])
-    commit(sink.options, write, [sink.stage(write, 1, 2), sink.stage(write, 3)])
+    lenient = replace(sink.options, on_replay_mismatch="warn")
+    commit(lenient, write, [sink.stage(write, 1, 2), sink.stage(write, 3)])
     assert sink.state()[1:] == ([1, 2], [])
     [warning] = sink.node.json("table", "describe", "t")["warnings"]
     assert warning["code"] == "REPLAY_MISMATCH"
     assert f"batch {write.batch_id} has 2 rows in version 1, but a replay with 3 rows" in warning["message"]
+
+
+@pytest.mark.parametrize("write", [micro_batch(0), WriteId("day-1")], ids=["stream", "batch"])
+def test_a_table_with_a_key_applies_a_replay_with_another_number_of_rows_once(sink, write):
+    sink.node.create({"name": "k", "keys": ["id"], "sequence_by": "id"})
+    options, staging = replace(sink.options, table="k"), Staging(sink.options.staging, "k")
+
+    def write_rows(options, *ids):
+        commit(options, write, [staging.write(write.batch_id, [pa.record_batch({"id": ids})])])
+
+    write_rows(options, 1)
+    with pytest.raises(tidegate.TidegateError, match="BATCH_CONTENT_MISMATCH"):
+        write_rows(replace(options, on_replay_mismatch="fail"), 1, 2)
+    for _ in range(2):
+        write_rows(options, 1, 2)
+    assert sink.node.rows("k") == [{"id": 1}, {"id": 2}]
+    assert (sink.node.json("table", "describe", "k")["version"], staging.files()) == (2, [])
 
 
 def test_rows_that_the_table_did_not_keep_are_not_a_mismatch(sink):
@@ -128,6 +145,7 @@ def test_a_replay_is_recognized_after_its_id_has_left_the_latest_batches(sink):
     with tidegate.connect(sink.node.endpoint) as lake:
         for number in range(260):
             lake.apply("t", sink.node.write(f"{number}.jsonl", [{"id": number}]))
+    sink.options = replace(sink.options, on_replay_mismatch="warn")
     sink.write(micro_batch(0), -1, -1)
     assert sink.state()[1:] == (list(range(-1, 260)), [])
     assert [warning["code"] for warning in sink.node.json("table", "describe", "t")["warnings"]] == ["REPLAY_MISMATCH"]

@@ -119,7 +119,7 @@ def replay():
     Path("growing/2.json").write_text('{"id": 2}\n{"id": 3}')
     with pytest.raises(Exception, match="has 1 rows, but its replay has 3"):
         run(on_replay_mismatch="fail")
-    run()
+    run(on_replay_mismatch="warn")
 
 
 def variants():

@@ -11,7 +11,7 @@ from .._errors import TidegateError
 from .._node import Node
 from .._results import Batch, batch_from_message
 from ._options import Options
-from ._replay import skip_replay
+from ._replay import review_replay
 from ._staging import StagedFile, Staging
 from ._write_id import WriteId
 
@@ -30,18 +30,21 @@ def commit(options: Options, write: WriteId, names: Sequence[str]) -> None:
     staging = Staging(options.staging, options.table)
     with options.connect() as lake:
         manifest = staging.write_manifest(write.batch_id, names) if len(names) > _URLS_MAX else None
+        submitted = write
         try:
             if names and not _apply_files(lake, options, write, names, manifest):
-                skip_replay(lake, options, write, names)
+                if replay := review_replay(lake, options, write, names):
+                    submitted = replay
+                    _apply_files(lake, options, replay, names, manifest)
         except TidegateError as error:
             # A failed write that commits later would add its rows twice when the application repeats it. A micro-batch
             # may continue, because its replay has the same id.
             if write.number is None and error.code in _OUTAGE_CODES and not error.connection_lost:
-                _cancel(lake, options.table, write.batch_id)
+                _cancel(lake, options.table, submitted.batch_id)
             # After a transient error, a node may have accepted the batch without listing it yet.
             if not error.retryable and error.code != "TIMED_OUT":
                 with _cleanup(options):
-                    if not _is_running(lake, options.table, write.batch_id):
+                    if not _is_running(lake, options.table, submitted.batch_id):
                         staging.remove([*names, manifest] if manifest else names)
             raise
         with _cleanup(options):

@@ -30,7 +30,7 @@ class Options:
     name: str | None = None
     retry_timeout: float = 300
     orphan_hours: float = 168
-    on_replay_mismatch: str = "warn"
+    on_replay_mismatch: str | None = None
 
     @classmethod
     def parse(cls, given: Mapping[str, object]) -> "Options":

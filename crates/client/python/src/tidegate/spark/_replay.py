@@ -13,16 +13,31 @@ from ._write_id import WriteId
 _log = logging.getLogger("tidegate.spark")
 
 
-def skip_replay(lake: Connection, options: Options, write: WriteId, names: Sequence[str]) -> None:
-    """Reports a replay with these files, or raises an error if it must not be skipped."""
+def review_replay(lake: Connection, options: Options, write: WriteId, names: Sequence[str]) -> WriteId | None:
+    """Returns the id under which a replay with these files must be applied, or None if it is skipped.
+
+    Raises an error if it can be neither applied nor skipped.
+    """
     _require_latest(lake, options.table, write)
     committed = _committed_rows(lake, options.table, write)
     replayed = _staged_rows(options, names)
     if committed is None or replayed is None:
         _log.warning("table %s: the rows of batch %s can no longer be compared", options.table, write.batch_id)
     elif committed != replayed:
-        _report_mismatch(lake, options, write, committed, replayed)
+        message = f"table {options.table}: batch {write.batch_id} has {committed} rows, but its replay has {replayed}"
+        # A table with a key merges the rows that it already has, whereas an append table would repeat them.
+        if options.on_replay_mismatch is None and lake.describe(options.table).spec.get("keys"):
+            _log.warning("%s, so the replay is applied too", message)
+            return WriteId(f"{write.batch_id}.replay{replayed}")
+        if options.on_replay_mismatch != "warn":
+            identity = "batch_id" if write.number is None else "checkpoint location"
+            hint = f"write the missing rows with a new {identity}, or set on_replay_mismatch to warn to skip the replay"
+            raise TidegateError("BATCH_CONTENT_MISMATCH", message, hint)
+        _log.warning("REPLAY_MISMATCH: %s", message)
+        report: dict[str, Any] = {"batch_id": write.batch_id, "committed_rows": committed, "replayed_rows": replayed}
+        lake._cluster.call("TableService", "ReportReplayMismatch", table=options.table, **report)
     _log.warning("table %s: batch %s is already committed, so it is skipped", options.table, write.batch_id)
+    return None
 
 
 def _committed_rows(lake: Connection, table: str, write: WriteId) -> int | None:
@@ -39,17 +54,6 @@ def _staged_rows(options: Options, names: Sequence[str]) -> int | None:
         return Staging(options.staging, options.table).count_rows(names)
     except FileNotFoundError:
         return None
-
-
-def _report_mismatch(lake: Connection, options: Options, write: WriteId, committed: int, replayed: int) -> None:
-    message = f"table {options.table}: batch {write.batch_id} has {committed} rows, but its replay has {replayed}"
-    if options.on_replay_mismatch == "fail":
-        identity = "batch_id" if write.number is None else "checkpoint location"
-        hint = f"write the missing rows with a new {identity}, or set on_replay_mismatch to warn to skip the replay"
-        raise TidegateError("BATCH_CONTENT_MISMATCH", message, hint)
-    _log.warning("REPLAY_MISMATCH: %s", message)
-    report: dict[str, Any] = {"batch_id": write.batch_id, "committed_rows": committed, "replayed_rows": replayed}
-    lake._cluster.call("TableService", "ReportReplayMismatch", table=options.table, **report)
 
 
 def _require_latest(lake: Connection, table: str, write: WriteId) -> None:
