@@ -77,16 +77,32 @@ impl HttpService for Service {
     }
 }
 
-/// An error document with only its code, message and request id; None for any other text. S3's details repeat the request's
-/// session token, and errors are logged and stored.
+const AZURE_DETAIL: &str = "AuthenticationErrorDetail";
+
+/// An error document with only its code, explanations and request id; None for any other text. S3's other elements repeat
+/// the request's session token, and errors are logged and stored.
 fn without_details(xml: &str) -> Option<String> {
     let element = |name: &str| {
         let (open, close) = (format!("<{name}>"), format!("</{name}>"));
-        let text = xml.split_once(&open)?.1.split_once(&close)?.0;
+        let mut text = xml.split_once(&open)?.1.split_once(&close)?.0;
+        if name == AZURE_DETAIL {
+            text = without_signature(text);
+        }
         Some(format!("{open}{text}{close}"))
     };
-    let rest = String::from_iter(["Message", "RequestId"].into_iter().filter_map(element));
+    // Google Cloud Storage names the identity and the missing permission in `Details`.
+    let names = ["Message", "Details", AZURE_DETAIL, "RequestId"];
+    let rest = String::from_iter(names.into_iter().filter_map(element));
     Some(format!("<Error>{}{rest}</Error>", element("Code")?))
+}
+
+/// Azure's explanation of a failed login, without the request's signature and the string to sign.
+fn without_signature(detail: &str) -> &str {
+    if detail.to_ascii_lowercase().contains("string to sign") {
+        "The signature does not match."
+    } else {
+        detail
+    }
 }
 
 /// Whether the answer to a batch delete has errors, and a retry may resolve all of them.
@@ -104,6 +120,28 @@ fn report_skipped(keys: Vec<String>) {
         if reported.len() < REPORTED_KEYS_MAX && !reported.contains(&key) {
             tracing::warn!(target: LOG_TARGET, "skipped the empty object {key:?}, whose key cannot be addressed");
             reported.insert(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_keeps_its_explanation_but_no_credentials() {
+        for (name, text, is_kept) in [
+            ("Details", "etl lacks storage.objects.get", true),
+            (AZURE_DETAIL, "Issuer validation failed.", true),
+            (AZURE_DETAIL, "String to sign used was r", false),
+            ("CanonicalRequest", "x-amz-security-token:t", false),
+        ] {
+            let xml = format!("<Error><Code>Denied</Code><{name}>{text}</{name}></Error>");
+            assert_eq!(
+                without_details(&xml).unwrap().contains(text),
+                is_kept,
+                "{text}"
+            );
         }
     }
 }
