@@ -16,6 +16,7 @@ def test_no_migration_hides_a_truncate(db, migration):
     halts.assert_no_migration_hides_a_truncate(db, migration, RETYPE)
 
 
+@pytest.mark.core
 def test_a_source_that_returns_halts_its_table(db):
     halts.assert_a_source_that_returns_halts_its_table(db, RETYPE)
 

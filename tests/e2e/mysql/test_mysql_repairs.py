@@ -89,13 +89,15 @@ def test_routine_work_needs_no_new_copy(db):
         ALTER TABLE regions REORGANIZE PARTITION a INTO (PARTITION a VALUES IN (1)); TRUNCATE {db.name}.2024;
         INSERT INTO t VALUES (2, '客户😀ß'); ALTER TABLE t ADD gift bool DEFAULT 1 NOT NULL;
         ALTER TABLE t ALTER gift DROP DEFAULT;
-        SET sql_mode = PAD_CHAR_TO_FULL_LENGTH; ALTER TABLE t ADD code char(5) DEFAULT 'ab'; OPTIMIZE TABLE t;
-        SET binlog_format = STATEMENT; INSERT INTO sums SELECT count(*) FROM t""")
+        SET sql_mode = PAD_CHAR_TO_FULL_LENGTH; ALTER TABLE t ADD code char(5) DEFAULT 'ab'; OPTIMIZE TABLE t""")
+    db.sync()
+    db.assert_mirrored("days", "regions", "t")
+    assert db.comparisons() == {"shop.days": "a range of it", "shop.regions": "it"}
+    db.sql("SET binlog_format = STATEMENT; INSERT INTO sums SELECT count(*) FROM t")
     db.sync()
     db.assert_mirrored("days", "regions", "t", "sums")
     assert db.cli.rows("shop.2024") == []
     assert list(db.recopies()) == ["shop.sums"]
-    assert db.comparisons() == {"shop.days": "a range of it", "shop.regions": "it"}
     assert "shop._t_gho" not in [table["name"] for table in db.cli.json("table", "list")]
 
 

@@ -40,7 +40,7 @@ def test_no_repair_follows_a_source_that_was_emptied(db, cli, eventually):
     db.sql("SET sql_log_bin = 0; DELETE FROM t")
     configure(db, settings.format("1s"), trigger=trigger)
     with db.running():
-        eventually(lambda: failed_sources(db) == ["shop.t"])
+        eventually(lambda: failed_sources(db) == [f"{db.name}.t"])
     assert verified(db)["t"]["differences"] == 3
     assert "not repaired: the source lacks 3 of its 3 rows" in verify_events(db)[-1]
     assert last_equal(db)[0]

@@ -160,3 +160,47 @@ def test_a_renamed_tenant_has_its_rows_once_in_every_version(db, settings):
         db.assert_merged("t", "s_a.t", f"{new}.t")
         assert len(rows(db)) == key + 2
     assert all(len({row["_source_table"] for row in version}) <= 2 for version in db.versions("t"))
+
+
+@pytest.mark.parametrize("settings", ["on_truncate: fail", "on_truncate: ignore", "mode: append"])
+def test_a_rename_does_not_remove_the_rows_that_a_tenant_has_lost(db, cli, settings):
+    db.sql("".join(f"CREATE SCHEMA {tenant}; {TABLE.replace(' t ', f' {tenant}.t ')}" for tenant in ("s_a", "s_b")))
+    db.pipeline(f"[{{match: 's_*.t', name: shop.t, {settings}}}]")
+    db.sync()
+    db.sql("TRUNCATE s_b.t; INSERT INTO s_b.t VALUES (3, 3)")
+    db.sync(code=None)
+    before = rows(db)
+    db.sql("ALTER SCHEMA s_b RENAME TO s_c")
+    error = db.sync(code=1)
+    assert rows(db) == before
+    if "ignore" in settings:
+        cli.run("sql", error.partition("save those rows, and run: ")[2].splitlines()[0])
+    else:
+        assert "--table shop.t --source s_b.t`" in error
+        cli.run(*RECOPY, "--source", "s_b.t")
+    db.sync()
+    db.assert_merged("t", "s_a.t", "s_c.t")
+
+
+def test_an_archive_takes_the_rows_of_a_partition_that_their_transaction_created(db):
+    db.sql("""CREATE TABLE t (id int PRIMARY KEY, v int) PARTITION BY LIST (id);
+        CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1); INSERT INTO t VALUES (1, 1)""")
+    follow(db, "mode: append")
+    db.sync()
+    db.sql("DROP TABLE t1")
+    db.sync()
+    db.sql("BEGIN; CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2); INSERT INTO t VALUES (2, 2); COMMIT")
+    db.sync()
+    assert rows(db) == [(1, 1), (2, 2)]
+
+
+def test_a_history_parks_a_number_that_no_decimal_holds(db, cli):
+    db.sql(TABLE.replace("v int", "v numeric"))
+    follow(db, "stored_as_scd_type: 2")
+    db.sync()
+    db.sql("".join(f"UPDATE t SET v = '{value}' WHERE id = 1;" for value in (3, "NaN", 4)))
+    outlast_the_log(db)
+    assert_halted(db, "INVALID_VALUE")
+    cli.run(*RECOPY)
+    assert "HISTORY_GAP" not in db.sync()
+    assert [value for key, value in rows(db) if key == 1] == ["1", "3", "4", "NaN"]

@@ -27,7 +27,7 @@ def streamed(db):
 @pytest.mark.parametrize("has_index", [False, True])
 def test_a_partition_is_compared_until_it_has_an_identity(db, has_index):
     if has_index:
-        db.sql("CREATE UNIQUE INDEX pair ON t (id, month); ALTER TABLE t REPLICA IDENTITY USING INDEX pair")
+        db.sql("CREATE UNIQUE INDEX own ON t (id, month); ALTER TABLE t REPLICA IDENTITY USING INDEX own")
     db.sync()
     db.sql(CREATE + LOAD + CHANGE)
     assert "ALTER TABLE public.t2 REPLICA IDENTITY FULL" in db.sync()

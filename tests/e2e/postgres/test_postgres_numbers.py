@@ -43,7 +43,7 @@ def current(db, condition="true"):
     ],
 )
 def test_a_column_is_rewritten_for_a_value_that_it_cannot_hold(db, cli, settings, condition):
-    db.sql(PAYMENTS)
+    db.sql(f"{PAYMENTS} ALTER TABLE t REPLICA IDENTITY FULL")
     entry(db, settings)
     db.sync()
     assert type_of(db) == "decimal(18,6)"
@@ -167,7 +167,7 @@ def test_a_new_table_keeps_the_type_of_a_key_that_was_erased(db, cli):
     db.source = AS_TEXT
     db.sync()
     cli.run("erase", "shop.t", "--where", "id = '1'")
-    cli.run("table", "drop", "shop.t")
+    cli.run("table", "drop", "shop.t", "--yes")
     db.source = AUTOMATIC
     db.pipeline()
     db.sync()
@@ -281,4 +281,23 @@ def test_only_a_value_that_the_table_stores_stops_it(db, settings, code):
     entry(db, settings)
     db.sync()
     db.sql("INSERT INTO t VALUES (1, '20231-01-05')")
-    assert ("column day:" in db.sync(code=code)) == bool(code)
+    assert ("column day: Delta cannot represent" in db.sync(code=code)) == bool(code)
+
+
+def test_a_transform_computes_with_numbers(db):
+    db.sql("""CREATE TABLE t (id numeric PRIMARY KEY, p numeric, q numeric, n int, other numeric);
+        ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1.50, 98.96, 100.04, 2, 'NaN'), (-1, 1, 1, 1, 1)""")
+    query = (
+        "SELECT id, p, greatest(p, q) AS high, p > q AS falls, p - q AS gain, p * n AS total, "
+        "CAST(q AS decimal(30, 1)) AS near, other FROM {} WHERE id > 0"
+    )
+    entry(db, f'transform: "{query.format("source")}"')
+    for values in ["(2, 0.0001, NULL, 3, 1)", "(3, 12345678901234567.89, 9.5, 1, 1)"]:
+        db.sql(f"INSERT INTO t VALUES {values}")
+        db.sync()
+        for column in ("p", "high", "gain", "total", "near"):
+            stored = db.cli.json("sql", f"SELECT {column} AS n FROM shop.t WHERE {column} IS NOT NULL ORDER BY id")
+            expected = db.sql(f"SELECT {column} FROM ({query.format('t')}) rows ORDER BY id").split()
+            assert [Decimal(str(row["n"])) for row in stored] == list(map(Decimal, expected))
+    assert [row["falls"] for row in db.cli.json("sql", "SELECT falls FROM shop.t ORDER BY id")] == [False, None, True]
+    assert [type_of(db, "t", column) for column in ("gain", "near", "other")] == ["decimal(28,10)", "decimal(30,1)", "string"]

@@ -52,7 +52,7 @@ def test_values_that_delta_cannot_represent_follow_the_policy(db, cli):
     assert [row[0] for row in found_by(db, error)] == ["1", "2"]
     assert [list(row.values()) for row in cli.rows("nulls")][:2] == [
         [1, "9999-12-31", None, None, None],
-        [2, None, "0001-01-01T00:00:00Z", "1.00", [1, 2]],
+        [2, None, "0001-01-01T00:00:00.000000Z", "1.00", [1, 2]],
     ]
     assert set(db.warnings("nulls")) == {"SET_TO_NULL"}
     assert ([row["id"] for row in cli.rows("kept")], len(cli.json("rejects", "kept"))) == ([3], 2)

@@ -181,6 +181,10 @@ impl<D: Database> Driver<'_, D> {
             has_lost_cascades,
             may_be_written,
         } = self.database.follow(&mut mirror, source).await?;
+        // Such an append table keeps the rows of an emptied partition anyway, and a new copy would halt it.
+        if source.is_partitioned() && self.target.has_kept_rows(table) != Some(false) {
+            mirror.source.trust_partitions();
+        }
         let reason = match &verdict {
             _ if mirror.selection != self.target.selection(table) => {
                 Some("the pipeline file selects other columns, or changes its transform")

@@ -159,6 +159,8 @@ pub trait Tracking: Clone + Debug + Send + Sync + 'static {
     fn has_fills(&self) -> bool {
         false
     }
+    /// Accepts the logged rows of new partitions, even if the source may have removed them without a trace.
+    fn trust_partitions(&mut self) {}
     /// Whether the stream relies on the table being exactly a copy's snapshot plus the later changes.
     fn has_snapshot(&self) -> bool {
         false

@@ -133,6 +133,11 @@ impl NewPartitions {
         self.removed.contains(&partition)
     }
 
+    /// Ends the doubts about rows that the log has.
+    pub fn trust(&mut self) {
+        self.doubted.clear();
+    }
+
     /// Whether the rows that a transaction wrote to a partition may be gone.
     pub(crate) fn doubts(&self, partition: u32, xid: u32) -> bool {
         // A subtransaction's id follows that of its transaction, and ids wrap around.

@@ -43,7 +43,7 @@ fn fill(template: &str, version: u32, publication: &str) -> String {
     template
         .replace(
             "{is_published}",
-            &format!("({is_published} OR {HAS_LISTED_ROOT})"),
+            &format!("({is_published}\n      OR {HAS_LISTED_ROOT})"),
         )
         .replace("{publication}", &literal(publication))
 }

@@ -7,7 +7,8 @@
 //! - `fit_numbers` rewrites a column before a batch with a value that it cannot hold.
 //! - `settle_numbers` converts the columns that are still text once a table is copied, or warns of them.
 //!
-//! Invariant: no value is rounded, and after its first copy a column becomes text only if a setting asks for that.
+//! Invariant: no value is rounded, and after its first copy a column becomes text only if a setting asks for that, or if
+//! its table must park changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -368,11 +369,17 @@ impl MirrorSession {
                 continue;
             }
             let can_change = !(column.was_fixed && has_keys);
+            // Text is better than a history that cannot park its changes, and loses them.
+            let mut may_be_text = is_first_copy || self.progress(table).has_parked;
             if can_change && column.decimal_for(digits).is_some() {
                 digits.include(Box::pin(self.stored_digits(table, &column.name)).await?);
+            } else if can_change && !may_be_text && self.awaits_copy(table) {
+                // This is the first copy of a column that a migration has added.
+                let stored = Box::pin(self.stored_digits(table, &column.name)).await?;
+                may_be_text = stored == NumberDigits::default();
             }
             let chosen = column.decimal_for(digits);
-            let chosen = chosen.or_else(|| is_first_copy.then_some(DataType::Utf8));
+            let chosen = chosen.or_else(|| may_be_text.then_some(DataType::Utf8));
             let Some(chosen) = chosen.filter(|_| can_change) else {
                 return Err(column.outgrown(self.spec.name(), table, &layout.source, digits));
             };
@@ -493,11 +500,13 @@ impl MirrorSession {
         let digest = (!chosen.is_empty()).then(|| {
             xxhash_rust::xxh3::xxh3_64(json!([layout.numbers, chosen]).to_string().as_bytes())
         });
+        let has_parked = known.has_parked;
         let known = known.database();
         let is_settled = known.numbers_digest == digest
             && !known.is_first_copy
             && (digest.is_some() || known.numeric_strings.is_empty());
         if is_settled
+            || has_parked
             || self.stored(table).is_none()
             || !self.has_exact_values()
             || self.awaits_copy(table)

@@ -34,7 +34,7 @@ impl MirrorSession {
         layout: &Layout,
     ) -> Result<Option<Transform>> {
         match self.target(table) {
-            Some(target) => Transform::of(&self.host, target, layout).await,
+            Some(target) => Transform::of(&self.host, &self.spec, target, layout).await,
             None => Ok(None),
         }
     }

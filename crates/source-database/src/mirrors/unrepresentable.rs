@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_capture::mirror::Delivery;
 use tidegate_change::source::SourceOperation;
-use tidegate_change::spec::{Mask, OnUnrepresentable, ResolvedSpec};
+use tidegate_change::spec::{Mask, OnUnrepresentable, ResolvedSpec, ScdType};
 use tidegate_change::{
     Code, Error, LastingWarnings, Result, TableSpec, TableVersion, WarningCode, capture,
 };
@@ -128,10 +128,15 @@ impl MirrorSession {
             let message = format!("column {field}: Delta cannot represent the value");
             let search = share.invalid_rows.as_ref();
             let search = search.map(|query| format!("; to find the row, run: {query};"));
+            let recopy = format!(
+                "; or correct the row, and run `tidegate pipeline recopy {} --table {table}`",
+                self.spec.name()
+            );
+            // A copy would skip the versions that all rows have had since.
+            let recopy = Some(recopy).filter(|_| spec.stored_as_scd_type != ScdType::Two);
             return Err(Error::new(Code::InvalidValue, message).with_hint(format!(
-                "to store NULL instead, run `mirror` with `--on-unrepresentable null`, or set `on_unrepresentable: null`; \
-                 or correct the row, and run `tidegate pipeline recopy {} --table {table}`{}",
-                self.spec.name(),
+                "to store NULL instead, run `mirror` with `--on-unrepresentable null`, or set `on_unrepresentable: null`{}{}",
+                recopy.unwrap_or_default(),
                 search.unwrap_or_default()
             )));
         }

@@ -160,7 +160,7 @@ impl Source {
             ));
         }
         let (poll, layout) = (target.poll.clone().unwrap_or_default(), &relation.layout);
-        let transform = Transform::of(host, target, layout).await?;
+        let transform = Transform::of(host, spec, target, layout).await?;
         let output = transform.iter().flat_map(|own| &own.output.fields);
         let columns = layout.fields.iter().chain(output);
         let columns = columns.map(|own| {

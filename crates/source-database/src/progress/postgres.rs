@@ -64,6 +64,12 @@ impl Tracking for Tracked {
         }
     }
 
+    fn trust_partitions(&mut self) {
+        if let Some(partitions) = &mut self.new_partitions {
+            partitions.trust();
+        }
+    }
+
     fn has_fills(&self) -> bool {
         self.former
             .as_ref()

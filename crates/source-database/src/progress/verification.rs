@@ -196,6 +196,11 @@ impl VerifyState {
         hours.filter(move |(hour, _)| hour.abs_diff(now_ms / HOUR_MS) < 24)
     }
 
+    /// The bytes that comparisons have read in the last day.
+    pub(crate) fn daily_bytes(&self, now_ms: i64) -> u64 {
+        self.last_day(now_ms).map(|(_, bytes)| bytes).sum()
+    }
+
     /// Counts bytes that were just read from the database.
     pub(crate) fn add_transfer(&mut self, bytes: u64, now_ms: i64) {
         let mut hours = BTreeMap::from_iter(self.last_day(now_ms));
@@ -211,8 +216,7 @@ impl VerifyState {
         v1::PipelineVerification {
             equal_at: self.equal_ms.or(latest_equal_ms).map(timestamp),
             // Earlier releases did not count bytes.
-            bytes_per_day: (self.total_bytes > 0)
-                .then(|| self.last_day(now_ms).map(|(_, bytes)| bytes).sum()),
+            bytes_per_day: (self.total_bytes > 0).then(|| self.daily_bytes(now_ms)),
             ..latest.clone().into()
         }
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_expression::ast::{Expr, Select, SelectItem, Statement, TableFactor};
+use tidegate_expression::ast::{Expr, Select, SelectItem, SetExpr, Statement, TableFactor};
 use tidegate_expression::sqlparser::dialect::GenericDialect;
 use tidegate_expression::sqlparser::parser::Parser;
+use tidegate_privacy::identity::has_word;
 
 /// Passes facts about the source's columns to their copies. The columns of any other query than one `SELECT` from
 /// `source` count as computed.
@@ -20,6 +21,24 @@ pub(crate) fn copied_columns<T: Clone>(
         _ => None,
     };
     copies.unwrap_or_default()
+}
+
+/// Whether a query names a column anywhere but as a whole item of its select list.
+pub(super) fn computes_with(sql: &str, column: &str) -> bool {
+    let mut statements = Parser::parse_sql(&GenericDialect {}, sql).unwrap_or_default();
+    let [Statement::Query(query)] = statements.as_mut_slice() else {
+        return has_word(sql, column);
+    };
+    if let SetExpr::Select(select) = &mut *query.body {
+        select.projection.retain(|item| match item {
+            SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
+                !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+            }
+            SelectItem::Wildcard(options) => options.opt_replace.is_some(),
+            _ => true,
+        });
+    }
+    has_word(&query.to_string(), column)
 }
 
 fn copies_in<T: Clone>(

@@ -26,6 +26,7 @@ use super::renamed;
 use super::{Columns, ComparedNumbers, explain_duplicate};
 
 /// The latest version of a table.
+#[derive(Clone)]
 pub(crate) struct Stored {
     root: TableRoot,
     snapshot: Arc<TableSnapshot>,

@@ -17,6 +17,7 @@ mod member_events;
 mod numbers;
 mod reader;
 mod transform;
+mod transform_numbers;
 pub(crate) mod union;
 
 pub(crate) use compared::{Columns, change_filter_of, explain_duplicate, filter_of, masked};

@@ -13,18 +13,21 @@ use arrow::compute::{concat_batches, filter, filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use futures::{TryStreamExt, stream};
 use tidegate_capture::{Layout, ORIGINALS, Staged, StagedWriter};
-use tidegate_change::numbers::element_type;
+use tidegate_change::numbers::{VALUE_TYPES, element_type};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, LastingWarnings, Result, capture};
+use tidegate_cluster::format::Feature;
 use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Rows;
 use tidegate_stream::host::{Host, ROW_NUMBER, TransformInput};
-use tidegate_stream::spec::{Target, invalid};
+use tidegate_stream::spec::{StreamSpec, Target, invalid};
 use tidegate_stream::staging::failed;
 
 use super::copied_columns;
 use super::events::{self, control};
 use super::filter::{Evaluator, RowFilter, inexact_warning};
+use super::transform_numbers::TransformNumbers;
+use crate::spec::DatabaseSettings;
 
 /// The query runs once for about this many bytes of events.
 const GROUP_BYTES: usize = 16 << 20;
@@ -38,6 +41,7 @@ pub(crate) struct Transform {
     lookups: ViewCounts,
     /// Decides instead of the query, if that is only a filter.
     filter: Option<Arc<RowFilter>>,
+    numbers: TransformNumbers,
     input: Layout,
     /// The columns of its result, and the row id of a table without a key.
     pub(crate) output: Layout,
@@ -57,7 +61,12 @@ fn changed_key(name: &str) -> Error {
 
 impl Transform {
     /// Plans a target's query, if it has one, to find its columns.
-    pub(crate) async fn of(host: &Host, target: &Target, input: &Layout) -> Result<Option<Self>> {
+    pub(crate) async fn of(
+        host: &Host,
+        spec: &StreamSpec,
+        target: &Target,
+        input: &Layout,
+    ) -> Result<Option<Self>> {
         let Some(sql) = &target.transform else {
             return Ok(None);
         };
@@ -67,6 +76,7 @@ impl Transform {
             sql: sql.clone(),
             lookups: ViewCounts::default(),
             filter: RowFilter::of(target, input)?.map(Arc::new),
+            numbers: TransformNumbers::default(),
             input: input.clone(),
             output: Layout {
                 filter: None,
@@ -74,9 +84,13 @@ impl Transform {
             },
         };
         let empty = RecordBatch::new_empty(Arc::new(Schema::new(input.fields.clone())));
-        let (rows, _) = transform
-            .query(&empty, &BooleanArray::from(Vec::<bool>::new()))
-            .await?;
+        let selected = BooleanArray::from(Vec::<bool>::new());
+        let protocol = host.sink.local_state().protocol;
+        if transform.filter.is_none() && Feature::EXACT_VALUES.is_in(protocol) {
+            let rows = transform.numbered(&empty, &selected)?;
+            transform.numbers = Box::pin(transform.plan_numbers(spec, &rows)).await?;
+        }
+        let (rows, _) = transform.query(&empty, &selected).await?;
         let fields = rows.schema_ref().fields().iter();
         let mut fields: Vec<_> = fields.map(|own| (**own).clone()).collect();
         fields.extend(input.fields.last().filter(|_| !input.has_key).cloned());
@@ -113,11 +127,46 @@ impl Transform {
                 Some((field.name().clone(), column.clone()))
             };
             transform.output.numbers = fields.iter().filter(is_text).filter_map(number).collect();
+            let results = transform.numbers.results.clone();
+            transform.output.numbers.extend(results);
         }
         transform.output.fields = fields;
         // The query above had no rows, so its versions are not recorded.
         transform.lookups = host.lookups.of(&target.name);
         Ok(Some(transform))
+    }
+
+    /// Finds the numbers that the query computes with, and the results that depend on them.
+    async fn plan_numbers(
+        &self,
+        spec: &StreamSpec,
+        rows: &RecordBatch,
+    ) -> Result<TransformNumbers> {
+        let sources = [self.input.source.clone()].into();
+        let is_text = |column: &str| spec.chooses_text(&sources, column);
+        let mut numbers = TransformNumbers::of(&self.sql, &self.input, is_text);
+        if !numbers.is_empty() {
+            let [narrow, .., wide] = VALUE_TYPES;
+            let narrow = self
+                .run_query(numbers.to_decimals(rows, &[narrow])?)
+                .await?;
+            let wide = self.run_query(numbers.to_decimals(rows, &[wide])?).await?;
+            numbers.find_results(narrow.schema_ref(), wide.schema_ref());
+        }
+        Ok(numbers)
+    }
+
+    /// The selected events as the query sees them, each with its position.
+    fn numbered(&self, events: &RecordBatch, selected: &BooleanArray) -> Result<RecordBatch> {
+        let mut fields = visible(&self.input).to_vec();
+        let mut columns = events.columns()[..fields.len()].to_vec();
+        fields.push(Field::new(ROW_NUMBER, DataType::Int64, true));
+        columns.push(Arc::new(Int64Array::from_iter_values(
+            (0..).take(events.num_rows()),
+        )));
+        let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns);
+        rows.and_then(|rows| filter_record_batch(&rows, selected))
+            .map_err(failed)
     }
 
     /// Runs the query on the selected events. Returns its rows, and the event of each.
@@ -126,26 +175,15 @@ impl Transform {
         events: &RecordBatch,
         selected: &BooleanArray,
     ) -> Result<(RecordBatch, Int64Array)> {
-        let mut fields = visible(&self.input).to_vec();
-        let mut columns = events.columns()[..fields.len()].to_vec();
-        fields.push(Field::new(ROW_NUMBER, DataType::Int64, true));
-        columns.push(Arc::new(Int64Array::from_iter_values(
-            (0..).take(events.num_rows()),
-        )));
-        let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns);
-        let rows = rows
-            .and_then(|rows| filter_record_batch(&rows, selected))
-            .map_err(failed)?;
-        let mut rows = match &self.filter {
-            Some(_) => rows,
-            None => self.run_query(rows).await?,
-        };
-        let numbers = rows.remove_column(rows.schema().index_of(ROW_NUMBER).map_err(failed)?);
-        let numbers = numbers.as_primitive_opt::<Int64Type>().cloned();
-        Ok((
-            rows,
-            numbers.ok_or_else(|| Error::internal("row numbers are not integers"))?,
-        ))
+        let mut rows = self.numbered(events, selected)?;
+        if self.filter.is_none() {
+            let input = self.numbers.to_decimals(&rows, &VALUE_TYPES)?;
+            rows = self.run_query(input).await?;
+        }
+        let origins = rows.remove_column(rows.schema().index_of(ROW_NUMBER).map_err(failed)?);
+        let origins = origins.as_primitive_opt::<Int64Type>().cloned();
+        let origins = origins.ok_or_else(|| Error::internal("row numbers are not integers"))?;
+        Ok((self.numbers.to_text(&rows, events, &origins)?, origins))
     }
 
     /// The upserts that the filter selects.

@@ -360,7 +360,7 @@ async fn list(
                 .await?
                 .layout();
                 Box::pin(check_filter(spec, target, &layout)).await?;
-                Transform::of(host, target, &layout).await
+                Transform::of(host, spec, target, &layout).await
             };
             checked
                 .await

@@ -34,8 +34,12 @@ pub(super) fn recopy(
     let (is_all, mut moves) = (table.is_none() && source.is_none(), Vec::new());
     let mut mirrors = Vec::new();
     for (own, progress) in checkpoint.tables.iter_mut() {
+        // A source may have been dropped or renamed since it halted.
+        let mut sources = progress.sources.clone();
+        let halted = progress.halts.keys().filter(|_| !is_all);
+        sources.extend(halted.filter_map(|name| Some(MirrorName::parse(name).source?.to_owned())));
         if table.is_some_and(|table| table != own)
-            || source.is_some_and(|source| !progress.sources.contains(source))
+            || source.is_some_and(|source| !sources.contains(source))
         {
             continue;
         }
@@ -53,8 +57,7 @@ pub(super) fn recopy(
             *stream = stored.next_version().0.cast_signed();
         }
         let count = progress.database().merged.map_or(1, |_| usize::MAX);
-        let sources = progress
-            .sources
+        let sources = sources
             .iter()
             .filter(|own| source.is_none_or(|source| source == *own));
         moves.extend(sources.take(count).map(|source| v1::PipelineMove {

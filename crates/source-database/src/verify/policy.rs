@@ -143,6 +143,12 @@ impl Policy {
         }
     }
 
+    /// Whether a table that has read so much in the last day is still within an equal share of the daily bytes.
+    pub(super) fn affords_extra_pass(self, daily_bytes: u64, tables: usize) -> bool {
+        let limit = self.settings.max_bytes_per_day;
+        daily_bytes < limit.map_or(DEFAULT_BYTES_PER_DAY, |bytes| bytes.0) / tables.max(1) as u64
+    }
+
     fn shortest_interval(self, table: &DatabaseTableProgress, source_tables: usize) -> Duration {
         let work_ms =
             INTERVAL_PER_TABLE_MS * source_tables as u64 + INTERVAL_PER_ROW_MS * table.verify.rows;
@@ -209,6 +215,12 @@ mod tests {
         };
         assert_eq!(Policy::new(None).budget(), Some(0.01));
         assert_eq!(Policy::new(Some(hourly)).budget(), None);
+    }
+
+    #[test]
+    fn extra_passes_stay_within_the_daily_bytes() {
+        assert!(Policy::new(None).affords_extra_pass(4_000_000, 10));
+        assert!(!Policy::new(None).affords_extra_pass(5_000_000, 10));
     }
 
     /// The second in which a table is first due.

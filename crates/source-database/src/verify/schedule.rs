@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
-use tidegate_change::pipeline::MirrorName;
+use tidegate_change::pipeline::{HaltCause, MirrorName};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
@@ -96,8 +96,12 @@ impl Schedule {
     pub(crate) fn request_pass(&self, session: &mut Session, name: &str) -> bool {
         let policy = self.running.policy;
         let will_repair = policy.is_enabled && policy.settings.repairs();
-        if will_repair {
-            make_due(session, MirrorName::parse(name).table);
+        let (table, now_ms) = (MirrorName::parse(name).table, session.host.now_ms());
+        let tables = session.checkpoint.tables.len();
+        let state = &session.progress(table).database().verify;
+        // Otherwise the next regular pass finds the write.
+        if will_repair && policy.affords_extra_pass(state.daily_bytes(now_ms), tables) {
+            make_due(session, table);
         }
         will_repair
     }
@@ -220,6 +224,9 @@ fn record(session: &mut Session, update: &Update) {
                     .mysql
                     .request_repair(&name, scope.clone(), limits.clone());
             }
+            // An earlier release may have left the differences, as with NULL for `infinity`. They are only reported.
+            PassEffect::Halt(HaltCause::MissedChanges, _)
+                if !session.progress(table).database().halts_at_missed_changes => {}
             PassEffect::Halt(cause, error) => {
                 session.halt(&name, *cause, error);
                 // If an edit of the file continues the table, its differences are still there.

@@ -315,13 +315,13 @@ impl MirrorSession {
         self.check_admits(&spec, source)?;
         self.check_erased_row_ids(&spec, source).await?;
         let has_rows = match tidegate_stream::spec::is_merged(&spec) {
-            true => has_rows(&stored.of_source(Some(source))).await?,
+            true => has_rows(&stored.clone().of_source(Some(source))).await?,
             false => true,
         };
         let former = if has_rows {
             Vec::new()
         } else {
-            self.former_names(table, source)
+            self.replaced_names(&stored, source).await?
         };
         let replaces_rows = has_rows || !former.is_empty();
         let members = self.merged.entry(table.to_owned()).or_default();

@@ -7,17 +7,53 @@ use std::path::Path;
 
 use tidegate_capture::mirror::member_name;
 use tidegate_capture::{CopyPlan, EventFile, Layout, Lsn, Staged};
-use tidegate_change::Result;
 use tidegate_change::source::SourceOperation;
+use tidegate_change::spec::OnTruncate;
+use tidegate_change::{Code, Error, Result};
 use tidegate_privacy::identity::Descent;
 
-use super::MirrorSession;
-use crate::progress::HasDatabase;
-use crate::rows::MemberEvents;
+use super::stored_events::of_sources;
+use super::{MirrorSession, has_rows};
+use crate::progress::{HasDatabase, HasDatabaseTable};
+use crate::rows::{MemberEvents, Stored};
 
 impl MirrorSession {
+    /// The former names whose rows the copy of a source removes. Fails if the source may lack some of those rows.
+    pub(super) async fn replaced_names(
+        &self,
+        stored: &Stored,
+        source: &str,
+    ) -> Result<Vec<String>> {
+        let spec = &stored.resolved.spec;
+        let table = &spec.name;
+        let ignores_truncates = self
+            .target(table)
+            .is_some_and(|target| target.on_truncate == OnTruncate::Ignore);
+        let mut names = Vec::new();
+        for former in self.former_names(table, source) {
+            if !has_rows(&stored.clone().of_source(Some(&former))).await? {
+                continue;
+            }
+            let member = member_name(table, &former);
+            let progress = self.checkpoint.tables.get(table);
+            let kept_rows =
+                progress.and_then(|progress| progress.database().kept_rows.get(&member));
+            if ignores_truncates || self.is_halted(&member) || kept_rows == Some(&true) {
+                let message = format!(
+                    "its source was renamed from {former}, and may lack some of the rows that the table keeps under that name"
+                );
+                return Err(Error::new(Code::TooManyDeletes, message).with_hint(format!(
+                    "save those rows, and run: DELETE FROM {table} WHERE {}",
+                    of_sources([former.as_str()])
+                )));
+            }
+            names.push(former);
+        }
+        Ok(names)
+    }
+
     /// The names that a source had while a table received its rows, unless another source has taken them.
-    pub(super) fn former_names(&self, table: &str, source: &str) -> Vec<String> {
+    fn former_names(&self, table: &str, source: &str) -> Vec<String> {
         let identities = self.checkpoint.database().identities(false);
         let Some((identity, members)) = identities.get(source).zip(self.merged.get(table)) else {
             return Vec::new();
