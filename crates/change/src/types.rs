@@ -163,6 +163,18 @@ pub fn is_long_to_double(from: &DataType, to: &DataType) -> bool {
     *from == DataType::Int64 && *to == DataType::Float64
 }
 
+/// Whether a string gets another type, as an inferred field or sequence can. That also requires a rewrite (R-E2).
+#[must_use]
+pub fn is_text_to_typed(from: &DataType, to: &DataType) -> bool {
+    *from == DataType::Utf8 && *to != DataType::Utf8
+}
+
+/// Whether a batch can change an inferred type in this way by rewriting the table.
+#[must_use]
+pub fn is_inferred_again(from: &DataType, to: &DataType) -> bool {
+    is_long_to_double(from, to) || is_text_to_typed(from, to)
+}
+
 /// Whether a change of a primitive type undoes a widening or a conversion to a double, as a restore can.
 #[must_use]
 pub fn narrows_to(from: &DataType, to: &DataType) -> bool {

@@ -4,19 +4,23 @@ pub(crate) mod announced;
 mod ddl;
 pub(crate) mod defaults;
 mod definition;
+mod empty_fields;
 mod fills;
 pub(crate) mod memory;
 pub(crate) mod mistyped;
+pub(crate) mod shape;
 mod statement;
+pub(crate) mod tables;
 mod warnings;
 
+use arrow::datatypes::DataType;
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ColumnSpec, RESERVED, ResolvedSpec, SchemaEvolution, SourceFormat};
 use tidegate_change::{Code, Error, HIDDEN_PREFIX, Result, types};
 
 use crate::findings::{Findings, SeenField};
 use crate::names::same_name;
-use crate::seen::FIELDS_MAX;
+use crate::seen::{FIELDS_MAX, Seen};
 use crate::{members, metadata_columns};
 
 /// The spec with what was found, under its `schema_evolution` (R-E1, R-E2); None when nothing changes.
@@ -84,10 +88,14 @@ pub fn evolve(
 }
 
 fn add_column(next: &mut ResolvedSpec, field: &SeenField, since: u32) -> Result<()> {
-    let Some(data_type) = field.data_type() else {
+    let Some(mut data_type) = field.data_type() else {
         return Ok(());
     };
     let name = &field.name;
+    // As doubles, the keys 1.1 and 1.10 would be one.
+    if field.seen == Seen::Double && next.spec.keys.iter().any(|key| same_name(key, name)) {
+        data_type = DataType::Utf8;
+    }
     if next.column(name).is_some() || next.is_dropped(name) {
         return Ok(());
     }
@@ -102,6 +110,7 @@ fn add_column(next: &mut ResolvedSpec, field: &SeenField, since: u32) -> Result<
     };
     check_type(next, &column)?;
     inherit_lists(next, &column.name);
+    empty_fields::remember(next, &column.name, &field.seen);
     next.columns.push(ResolvedColumn { column, since });
     Ok(())
 }
@@ -182,6 +191,7 @@ fn grow_column(next: &mut ResolvedSpec, field: &SeenField) -> Result<()> {
             .with_hint("use a map or string column for objects with variable names")
         })?;
         known.column.type_name = types::type_name(&grown)?;
+        empty_fields::remember(next, &field.name, &field.seen);
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use tidegate_privacy::guard::samples::{FieldSample, merge_samples};
 
 use crate::evolve::announced::Announcements;
 use crate::evolve::defaults::FieldDefault;
+use crate::evolve::shape::SeenShape;
 use crate::members;
 use crate::names::{fold, same_name};
 use crate::paths::PathValue;
@@ -45,12 +46,18 @@ pub struct SeenField {
     /// Where it was met first, if it has no column.
     pub at: Option<FoundAt>,
     pub(crate) seen: Seen,
+    /// Whether a CSV cell had the bare word `NULL`, which `seen` leaves out.
+    #[serde(default)]
+    pub(crate) spells_null: bool,
 }
 
 impl SeenField {
     /// The least type that holds all values seen; None while they were all NULL.
     #[must_use]
     pub fn data_type(&self) -> Option<DataType> {
+        if self.spells_null {
+            return Some(DataType::Utf8);
+        }
         self.seen.data_type()
     }
 }
@@ -68,6 +75,9 @@ pub struct Findings {
     /// Columns with values that contradict their inferred type, at any depth.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) mistyped: Vec<SeenField>,
+    /// What the strings received in the columns that have fields without values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) filled: Vec<SeenField>,
     /// Columns that some upsert had no field for.
     #[serde(default)]
     pub lacking: BTreeSet<String>,
@@ -102,6 +112,9 @@ pub struct Findings {
     /// What schema change records announce.
     #[serde(default)]
     pub(crate) ddl: Announcements,
+    /// The source tables, keys and lists of fields that the events have.
+    #[serde(default)]
+    pub(crate) shape: SeenShape,
 }
 
 impl Findings {
@@ -114,6 +127,7 @@ impl Findings {
         merge_fields(&mut self.widened, other.widened);
         merge_fields(&mut self.grown, other.grown);
         merge_fields(&mut self.mistyped, other.mistyped);
+        merge_fields(&mut self.filled, other.filled);
         self.lacking.extend(other.lacking);
         for order in other.column_orders {
             crate::privacy::push_order(&mut self.column_orders, order);
@@ -125,6 +139,7 @@ impl Findings {
             self.defaults.entry(name).or_insert(default);
         }
         self.ddl.merge(other.ddl);
+        self.shape.merge(other.shape);
         self.has_fixed_fields |= other.has_fixed_fields;
         match (&self.position, other.position) {
             (Some(a), Some(b)) if *a != b => {
@@ -193,7 +208,10 @@ fn merge_fields(fields: &mut Vec<SeenField>, others: Vec<SeenField>) {
     for other in others {
         let place = *places.entry(fold(&other.name)).or_insert(fields.len());
         match fields.get_mut(place) {
-            Some(field) => field.seen.join(other.seen),
+            Some(field) => {
+                field.seen.join(other.seen);
+                field.spells_null |= other.spells_null;
+            }
             None => fields.push(other),
         }
     }
@@ -209,6 +227,7 @@ fn by_column(plan: &DecodePlan, seen: Vec<Seen>) -> Vec<SeenField> {
             name: column.name.clone(),
             at: None,
             seen,
+            spells_null: false,
         })
         .collect()
 }
@@ -223,10 +242,12 @@ pub(crate) struct FieldOrder<'p> {
     misfits: Vec<Seen>,
     grown: Vec<Seen>,
     mistyped: Vec<Seen>,
+    filled: Vec<Seen>,
     lacking: BTreeSet<String>,
     lacking_first: Option<BTreeSet<String>>,
     defaults: BTreeMap<String, FieldDefault>,
     pub(crate) ddl: Announcements,
+    pub(crate) shape: SeenShape,
     pub(crate) column_orders: Vec<Vec<usize>>,
     pub(crate) sampler: Option<Sampler>,
     has_events: bool,
@@ -261,10 +282,12 @@ impl<'p> FieldOrder<'p> {
             misfits: vec![Seen::Nothing; plan.columns.len()],
             grown: vec![Seen::Nothing; plan.columns.len()],
             mistyped: vec![Seen::Nothing; plan.columns.len()],
+            filled: vec![Seen::Nothing; plan.columns.len()],
             lacking: BTreeSet::new(),
             lacking_first: None,
             defaults: BTreeMap::new(),
             ddl: Announcements::default(),
+            shape: SeenShape::default(),
             column_orders: Vec::new(),
             sampler: plan.samples_forms.then(|| Sampler::new(plan)),
             has_events: false,
@@ -284,7 +307,7 @@ impl<'p> FieldOrder<'p> {
         self.line = line;
     }
 
-    fn here(&self) -> FoundAt {
+    pub(crate) fn here(&self) -> FoundAt {
         FoundAt {
             file: Arc::clone(&self.file),
             line: self.line,
@@ -413,6 +436,15 @@ impl<'p> FieldOrder<'p> {
         self.observe(name, |seen| seen.join(Seen::of_text(text, quoted)));
     }
 
+    /// Notes the word `NULL` in a field that has no column.
+    pub(crate) fn observe_null_word(&mut self, name: &str) {
+        self.observe(name, |_| {});
+        let place = self.places.get(name);
+        if let Some(field) = place.and_then(|place| self.fields.get_mut(*place)) {
+            field.spells_null = true;
+        }
+    }
+
     /// Notes a field that has no column, with the type that a schema gives it.
     pub(crate) fn observe_type(&mut self, name: &str, data_type: DataType) {
         self.observe(name, |seen| seen.join(Seen::Typed(data_type)));
@@ -458,6 +490,19 @@ impl<'p> FieldOrder<'p> {
         }
     }
 
+    /// Notes the fields of a whole row, in its order.
+    pub(crate) fn observe_fields(&mut self, names: &[impl AsRef<str>]) {
+        let plan = self.plan;
+        let names = names.iter().map(AsRef::as_ref);
+        let names = names.filter(|name| !name.is_empty() && !plan.change.is_control(name));
+        let name_of = |name| match self.column(name).and_then(|at| plan.columns.get(at)) {
+            Some(column) => column.name.clone(),
+            None => plan.renamed(name).trim().to_owned(),
+        };
+        let list = names.map(name_of).collect();
+        crate::privacy::push_order(&mut self.shape.field_lists, list);
+    }
+
     /// Notes the changes in a schema change record.
     pub(crate) fn observe_ddl(&mut self, line: &str) {
         self.ddl.add(self.plan, line, &self.here());
@@ -472,6 +517,7 @@ impl<'p> FieldOrder<'p> {
                     name: renamed,
                     at: Some(self.here()),
                     seen: Seen::Nothing,
+                    spells_null: false,
                 });
                 self.places.insert(name.into(), self.fields.len() - 1);
                 self.fields.len() - 1
@@ -491,6 +537,9 @@ impl<'p> FieldOrder<'p> {
         }
         for (mistyped, builder) in self.mistyped.iter_mut().zip(rows.builders()) {
             mistyped.join(builder.mistyped());
+        }
+        for (filled, builder) in self.filled.iter_mut().zip(rows.builders()) {
+            filled.join(builder.filled());
         }
         let plan = self.plan;
         let names = |lacking: &[bool]| -> BTreeSet<String> {
@@ -536,6 +585,7 @@ impl<'p> FieldOrder<'p> {
                     name: column.name.clone(),
                     at: None,
                     seen: Seen::Typed(needed),
+                    spells_null: false,
                 })
             });
         let mut fields = Vec::new();
@@ -556,10 +606,12 @@ impl<'p> FieldOrder<'p> {
             widened: widened.collect(),
             grown: by_column(self.plan, self.grown),
             mistyped: by_column(self.plan, self.mistyped),
+            filled: by_column(self.plan, self.filled),
             lacking: self.lacking,
             lacking_first: self.lacking_first,
             defaults: self.defaults,
             ddl: self.ddl,
+            shape: self.shape,
             has_fixed_fields: self.has_events,
             fields,
             position: self.position,

@@ -53,11 +53,12 @@ pub use chunk::parts::{
     footer_of, open_part, outline,
 };
 pub use chunk::{Chunk, Chunks, open, open_path, open_rows};
-pub use column::ValueReader;
+pub use column::{ValueReader, parse_instant};
 pub use evolve::announced::compact_ddl;
 pub use evolve::evolve;
 pub use evolve::memory::{BatchRows, DdlMemory};
-pub use evolve::mistyped::DoubleConversion;
+pub use evolve::mistyped::TypeConversion;
+pub use evolve::tables::TableEffects;
 pub use findings::{Findings, FoundAt, SeenField};
 pub use flat::{DetectedExport, detect_text_export, numbered_column};
 pub use input::{FileFormat, Input};
@@ -68,7 +69,10 @@ pub use order::{
     Advance, Observed, OrderRules, SourceState, append_identity, without_unused_members,
 };
 pub use parquet_file::LegacyCalendar;
-pub use paths::{is_data_file, partitions_above};
+pub use paths::{
+    STAGING_DIRECTORY, SUCCESS_MARKER, finished_name, is_data_file, is_unfinished, looks_empty,
+    missing_parts, part_series, partitions_above, uncompressed_name,
+};
 pub use plan::{DecodePlan, Decoded};
 pub use rows::NANOSECONDS;
 pub use sample::{Sampled, sample};

@@ -68,6 +68,7 @@ mod tests {
                 line: 7,
             }),
             seen,
+            spells_null: false,
         };
         let nested = Seen::Struct(vec![("x".into(), Seen::Big), ("y".into(), Seen::Nothing)]);
         let found = Findings {

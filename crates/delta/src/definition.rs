@@ -167,7 +167,7 @@ impl TableDefinition {
             if spec.spec.converts_number(&column.name, &stored, wanted) {
                 convert_column(column, wanted, numbers::is_conversion);
             } else if !declared.contains(column.name.as_str()) {
-                convert_column(column, wanted, types::is_long_to_double);
+                convert_column(column, wanted, types::is_inferred_again);
             }
         }
         let mut assigned = assign_all(spec, (&previous, &arrow), table_id, mapping, from)

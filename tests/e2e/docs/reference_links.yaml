@@ -48,7 +48,7 @@ errors:
   INVALID_ALTER: {cannot change: spec.md#changing-a-spec}
   PERMISSION_DENIED: {roles: security.md#roles}
   QUARANTINED: {leaving quarantine: runbooks.md#leaving-quarantine}
-  RESNAPSHOT: {second initial snapshot: guides/debezium-kafka.md#a-second-initial-snapshot}
+  RESNAPSHOT: {second snapshot: guides/debezium-kafka.md#a-second-initial-snapshot}
   RESOURCE_EXHAUSTED: {limit: limits.md}
   SOURCE_NOT_READY: {MySQL: mysql.md, PostgreSQL: postgres.md}
   SOURCE_RESET: {'`pipeline recopy`': mirrors.md#failures, '`pipeline seek`': kafka.md#gaps-and-resets, log positions restarted: guides/debezium-kafka.md#positions-that-restart}
@@ -79,8 +79,8 @@ warnings:
   DUPLICATE_SOURCE_KEY: {Delta source: pipelines.md#delta-tables}
   ERASED_KEY_RETURNED: {erased key: erasure.md#after-an-erasure}
   EXPECTATION_VIOLATED: {expectation: expectations.md}
-  FILE_MOVED: {archived: file-sources.md#archiving}
   HISTORY_GAP: {copied again: mirrors.md#copies, compared: mirrors.md#comparisons}
+  INCOMPLETE_EXPORT: {full export: snapshots.md#incomplete-snapshots}
   KEY_CHANGE_PENDING: {key change: semantics.md#primary-key-changes}
   KEY_NOT_IDENTITY: {replica identity: guides/debezium-kafka.md#keys}
   LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-snapshots}
@@ -89,15 +89,17 @@ warnings:
   NEW_COLUMN: {set it: column-changes.md}
   NOTIFY_FAILED: {webhook: notifications.md#delivery}
   NO_REPLICA_IDENTITY: {replica identity: postgres.md#tables-without-a-replica-identity}
+  NULL_AS_TEXT: {CSV file: formats.md#csv}
   PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': postgres.md#statements-that-postgresql-rejects}
   SCOPE_CHANGED: {scoped snapshot: snapshots.md#snapshots-of-one-region-or-day}
   SHARED_ICEBERG_LOCATION: {'`iceberg_location`': catalogs.md#protect-the-delta-table}
-  SHARED_KEY: {tenants: tenants.md#when-a-table-is-merged}
+  SECOND_SOURCE: {tenants: tenants.md#when-a-table-is-merged}
   SOURCE_COLUMN_DIVERGED: {Delta source: pipelines.md#delta-tables}
-  SOURCE_DDL: {DMS message: guides/dms.md#dms-messages, 'dropped, renamed or truncated a table or partition': column-changes.md#what-the-source-reports}
+  SOURCE_DDL: {DMS message: guides/dms.md#dms-messages, 'dropped or renamed a table': column-changes.md#what-the-source-reports}
   STREAMS_INTERRUPTED: {Restart Spark's streams: column-changes.md#streams-and-column-mapping}
   TABLE_RECREATED: {key changed: mirrors.md#schema-changes}
   TEXT_ESCAPES: {text export: formats.md#text-exports}
+  TEXT_SEQUENCE: {undeclared sequence column: formats.md#sequences-that-arrive-as-text}
   TOMBSTONE_SKIPPED: {compacted topics: guides/debezium-kafka.md#compacted-topics}
   TOPIC_MISSING: {Kafka topic: kafka.md#gaps-and-resets}
   TRANSACTIONS_HIDDEN: {polled: polling.md#late-commits}

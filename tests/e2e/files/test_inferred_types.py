@@ -133,12 +133,74 @@ def test_a_pipeline_follows_the_conversion_of_its_source(cli: Any, source: str) 
         assert copied() == as_text([order(1, 5.0)])
 
 
-def test_values_in_a_field_that_was_empty_are_reported(cli: Any) -> None:
+@pytest.mark.parametrize(
+    "fields",
+    [{}, {"iceberg": True}, {"column_mapping": "name"}, {"mode": "append", "keys": [], "sequence_by": None}],
+    ids=["plain", "iceberg", "mapped", "append"],
+)
+def test_a_nested_field_gets_the_type_of_its_first_value(cli: Any, other_readers: Any, fields: dict[str, Any]) -> None:
+    cli.create(SPEC | fields)
+    batches = [
+        {"items": [], "ship": {"fee": None, "note": None, "to": None}},
+        {"items": [{"n": None}], "ship": {"fee": 2.5, "note": "fragile", "to": {"zip": 7}}},
+        {"items": [{"n": 3}], "ship": {"fee": None, "note": None, "to": None}},
+    ]
+    expected = [{"id": key, "seq": 1} | values for key, values in enumerate(batches)]
+    for row in expected:
+        cli.apply("t", cli.write(f"{row['id']}.jsonl", [row]))
+    cli.apply("t", "0.jsonl", "--batch-id", "replay")
+
+    found = other_readers(cli.location("t"), polars="column_mapping" not in fields)
+    found |= {"tidegate": cli.json("read", "t"), "feed": cli.json("changes", "t", "--from", 1)}
+    if "iceberg" in fields:
+        found["PyIceberg"] = StaticTable.from_metadata(cli.location("t")).scan().to_arrow().to_pylist()
+    for reader, rows in found.items():
+        rows = sorted(rows, key=lambda row: row["id"])
+        assert [{name: row[name] for name in expected[0]} for row in rows] == expected, reader
+
+
+def test_other_values_in_a_field_that_holds_strings_are_reported(cli: Any) -> None:
     def apply(key: int, extra: object, **ship: object) -> list[str]:
         return warned(cli.apply("t", [{"id": key, "seq": 1, "extra": extra, "ship": ship}]), "STORED_AS_TEXT")
 
     cli.create(SPEC)
-    assert apply(1, {}, fee=None, sizes=[], note=None) == []
-    assert apply(2, {}, fee=None, sizes=[], note="fragile") == []
-    assert apply(3, {"a": 1}, fee=2.5, sizes=[7], note="8") == ["extra", "ship.fee", "ship.sizes[]"]
-    assert cli.rows("t")[2]["ship"] == {"fee": "2.5", "sizes": ["7"], "note": "8"}
+    assert apply(1, {}, fee=None, sizes=[]) == []
+    assert apply(2, {}, fee="007", sizes=["S"]) == []
+    assert apply(3, {"a": 1}, fee=2.5, sizes=[7]) == ["extra", "ship.fee", "ship.sizes[]"]
+    assert [row["ship"]["fee"] for row in cli.rows("t")] == [None, "007", "2.5"]
+
+
+def test_a_key_with_a_fraction_is_a_string(cli: Any) -> None:
+    cli.create(SPEC)
+    cli.apply("t", cli.write("a.csv", "id,seq\n1.1,1\n1.10,1\n"))
+    assert sorted(row["id"] for row in cli.rows("t")) == ["1.1", "1.10"]
+
+
+@pytest.mark.parametrize(
+    ("content", "source", "expected"),
+    [
+        ("id,seq,v\n1,1,5\n2,1,NULL\n", {"null_value": "NULL"}, [5, None]),
+        ("id,seq,v\n1,1,a\n2,1,\\N\n", {"null_value": "\\N"}, ["a", None]),
+        ("id\tseq\tv\n1\t1\ta\\tb\n2\t1\t\\N\n", {"text_export": "postgres"}, ["a\tb", None]),
+        (",id,seq\n2026-05-01,1,1\n", {"columns": {"": "v"}}, ["2026-05-01"]),
+    ],
+    ids=["word", "escape", "export", "unnamed"],
+)
+def test_a_misread_cell_stops_the_table_and_names_its_setting(
+    cli: Any, content: str, source: dict, expected: list
+) -> None:
+    cli.create(SPEC)
+    file = cli.write("a.csv", content)
+    error = cli.fails("apply", "t", file)
+    assert "TABLE_WOULD_DIFFER" in error and f"source.{next(iter(source))}" in error
+
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(SPEC | {"source": source}))
+    cli.apply("t", file)
+    assert [row["v"] for row in cli.rows("t")] == expected
+
+
+def test_text_that_resembles_null_or_an_escape_stays(cli: Any) -> None:
+    cli.create(SPEC)
+    cli.apply("t", cli.write("a.tsv", "id\tseq\tv\n1\t1\tNull\n2\t1\tC:\\temp\n"))
+    cli.apply("t", cli.write("b.csv", 'id,seq,v\n3,1,"\\N"\n4,1,CORP\\Nina\n'))
+    assert [row["v"] for row in cli.rows("t")] == ["Null", "C:\\temp", "\\N", "CORP\\Nina"]

@@ -81,6 +81,44 @@ def test_ambiguous_or_lossy_values_are_rejected(cli, kind, text, message):
     assert message in cli.fails("apply", "t", cli.write("in.csv", f"c0;c1\n1;{text}\n"))
 
 
+@pytest.mark.parametrize(
+    ("column", "value"),
+    [
+        ({"type": "timestamp", "encoding": "epoch_s"}, 1_777_600_000_000),
+        ({"type": "date"}, 20260501),
+        ({"type": "array<date>"}, ["0000-00-00", "10000-01-01"]),
+    ],
+)
+def test_a_date_beyond_the_calendar_is_invalid_unless_null_is_chosen(cli, column, value):
+    create(cli, column)
+    file = cli.write("a.jsonl", [{"c0": value}])
+    assert "on_unrepresentable: null" in cli.fails("apply", "t", file)
+    create(cli, column, name="nulls", on_unrepresentable="null")
+    assert warned(cli.apply("nulls", file)) == {("SET_TO_NULL", "c0")}
+
+
+def test_infinite_dates_become_the_bounds_of_the_calendar(cli):
+    # The numbers are those of Debezium's `PostgresValueConverter`.
+    cases = [
+        ({"type": "date"}, "infinity", "9999-12-31"),
+        ({"type": "date"}, -2147472692, "9999-12-31"),
+        ({"type": "date"}, -2147472691, "0001-01-01"),
+        ({"type": "timestamp"}, "-infinity", "0001-01-01T00:00:00.000000Z"),
+        ({"type": "timestamp_ntz", "encoding": "epoch_us"}, 9223372036825200000, "9999-12-31T23:59:59.999999"),
+        ({"type": "timestamp_ntz", "encoding": "epoch_ms"}, -9223372036832400000, "0001-01-01T00:00:00.000000"),
+    ]
+    columns, values, expected = zip(*cases, strict=True)
+    create(cli, *columns)
+    cli.apply("t", [{f"c{n}": value for n, value in enumerate(values)}])
+    assert tuple(cli.rows("t")[0].values()) == expected
+
+
+def test_a_format_reads_a_date_from_a_json_number(cli):
+    create(cli, {"type": "date", "format": "yyyyMMdd"})
+    cli.apply("t", [{"c0": 20260501}])
+    assert cli.rows("t") == [{"c0": "2026-05-01"}]
+
+
 def test_a_detected_decimal_comma_applies_to_the_file_and_its_rejects(cli):
     create(cli, {"type": "double"}, {"type": "byte"}, on_invalid="quarantine")
     cli.apply("t", cli.write("in.csv", "c0;c1\n1,5;1\n1,234;1\n2.000;1\n3.000;999\n"))

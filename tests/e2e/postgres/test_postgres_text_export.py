@@ -36,13 +36,14 @@ def test_the_table_has_the_values_of_the_database(db, cli, export):
     assert {row["note"] for row in cli.json("read", "notes")} == {*TEXTS, None}
 
 
-def test_init_writes_the_setting_and_a_table_without_it_warns(cli, export):
+def test_init_writes_the_setting_and_a_table_without_it_stops(cli, export):
     expected = [*enumerate(TEXTS), (99, None)]
     assert rows_by_init(cli, "named", export("id, note", "(HEADER)"), "postgres") == expected
     numbered = rows_by_init(cli, "numbered", export("id, NULL, NULL, note"), "postgres")
     assert numbered == [(key, None, None, text) for key, text in expected]
 
     file = export("id, replace(note, '\"', '') AS note", "(HEADER)")
-    for table, source, codes in [("unset", {}, ["TEXT_ESCAPES"]), ("csv", {"text_export": "none"}, [])]:
-        cli.create({"name": table, "mode": "append", "source": source})
-        assert [warning["code"] for warning in cli.apply(table, file).get("warnings", [])] == codes
+    cli.create({"name": "unset", "mode": "append"})
+    assert "source.text_export: postgres" in cli.fails("apply", "unset", file)
+    cli.create({"name": "csv", "mode": "append", "source": {"text_export": "none"}})
+    assert not cli.apply("csv", file).get("warnings")

@@ -8,21 +8,26 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ResolvedSpec, TableLayout, TableMode};
-use tidegate_change::{Error, Result};
-use tidegate_decode::{BatchRows, DdlMemory, Findings, Observed, SourceState, evolve};
+use tidegate_change::{AcceptedCauses, Error, Result};
+use tidegate_decode::{
+    BatchRows, DdlMemory, Findings, Observed, SourceState, TypeConversion, evolve,
+};
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_privacy::guard::guard_columns;
 
 use super::mismatch::explained;
-use super::{privacy, text_sequence};
+use super::privacy;
+use super::source_changes;
+use super::text_sequence::{self, TextOrder};
 use crate::events::reject::refusal;
 use crate::read::classify::{Classifier, nanoseconds};
 use crate::read::deliveries::{Comparison, Fingerprint};
 use crate::read::spec::{DDL_DOMAIN, ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
+use crate::read::tie_plan::TiePlan;
 
 /// Rounds of reading after which the columns must be known.
-const ROUNDS_MAX: u32 = 8;
+const ROUNDS_MAX: u32 = 10;
 
 /// What the summaries of a round say.
 #[derive(Clone, Debug, PartialEq)]
@@ -49,12 +54,21 @@ pub struct Settled {
     /// The dialect of that condition. Without it, the condition is in the legacy dialect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope_dialect: Option<tidegate_change::spec::Dialect>,
+    /// Whether the snapshot replaces an earlier one of its version (R-P9).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_correction: bool,
     /// Whether the events set columns that are added later to NULL (R-N5).
     #[serde(default)]
     pub authors_future_columns: bool,
     /// The file histories and remembered schema changes to commit; only the coordinator needs them.
     #[serde(skip)]
     pub domains: Vec<DomainMetadata>,
+    /// None if no warning of the merge stops the batch; only the coordinator needs it.
+    #[serde(skip)]
+    pub accepted: Option<AcceptedCauses>,
+    /// How ties are broken.
+    #[serde(default)]
+    pub ties: TiePlan,
     /// Which payload columns some source carries, in table order (R-N5).
     pub carried: Vec<bool>,
     /// Whether a key change leaves a column open that its old key may fill (R-K6).
@@ -99,7 +113,7 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
         is_table_unwritten: spec.is_unwritten,
         has_events: all.events > 0,
     };
-    let ddl = findings.recall_ddl(&spec.ddl, rows);
+    let mut ddl = findings.recall_ddl(&spec.ddl, rows);
     let evolved = match findings.follow_ddl(&spec.resolved, spec.order.latest_commit_ms()) {
         Some(followed) => Some(followed),
         None => evolve(&spec.resolved, &findings, spec.first)
@@ -113,6 +127,9 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
         &privacy::field_facts(&findings, &all),
         evolved,
     );
+    if let Some((accepted, evolved)) = spec.accepted.as_ref().zip(evolved.as_ref()) {
+        accepted.check(&evolved.spec.name, &findings.spelled_nulls(evolved))?;
+    }
     if spec.snapshot.is_some() {
         // Its rows take the given position instead of their own.
         findings.order = Observed::default();
@@ -126,27 +143,29 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
             ..spec.clone()
         });
     }
+    if let Some(conversion) = findings.type_empty_fields(&spec.resolved, spec.can_convert_text)? {
+        return read_converted(spec, conversion);
+    }
+    let text = match text_sequence::decide(spec, &all.forms)? {
+        TextOrder::Typed(conversion) => return read_converted(spec, *conversion),
+        TextOrder::Kept(warnings) => warnings,
+    };
     // Only a batch that would otherwise fail is worth a rewrite of the table.
     if all.refused.is_some()
         && spec.can_convert_to_doubles
         && let Some(conversion) = findings.convert_to_doubles(&spec.resolved)?
     {
-        let mut next = spec.clone();
-        next.evolved = true;
-        next.resolved = conversion.resolved;
-        next.conversion_warnings.extend(conversion.warnings);
-        return read_again(next);
+        return read_converted(spec, conversion);
     }
     all.truncates
         .extend(advance.sweep.map(|sequence| sequence.to_string()));
     let (stored, latest_ms) = (spec.stored.as_deref(), spec.order.latest_commit_ms());
     let mut columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
     columns.extend_from_slice(&spec.conversion_warnings);
-    let is_first = spec.is_unwritten && all.events > 0;
-    let text = text_sequence::warnings(&spec.resolved).filter(|_| is_first);
     for warning in advance.warnings.into_iter().chain(columns).chain(text) {
         all.warnings.push(warning);
     }
+    source_changes::follow(spec, &findings, &mut ddl, &mut all)?;
     let mut settlement =
         conclude(spec, all, advance.state, &findings, files).map_err(|e| explained(e, || hint))?;
     if let Settlement::Settled(settled) = &mut settlement
@@ -186,6 +205,8 @@ fn conclude(
     }
     let layout = checked(resolved, layout, all.unread)?;
     if let Some(event) = &all.refused {
+        // A change of the source explains its invalid events.
+        source_changes::check_stops(spec, &all)?;
         return Err(refused(&resolved.spec.name, event));
     }
     let mut ledger = spec.erased.clone();
@@ -208,16 +229,20 @@ fn conclude(
     };
     let private = privacy::domains(spec, ledger.as_deref(), findings, &mut all)?;
     domains.extend(private);
+    source_changes::check_stops(spec, &all)?;
     all.carried.resize(layout.payload_columns().count(), false);
     let settled = Settled {
         snapshot: serde_json::Value::Null,
         snapshot_scope: None,
         scope_dialect: None,
+        is_correction: false,
         resolved: resolved.clone(),
         evolved: spec.evolved,
         authors_future_columns: !findings.has_fixed_fields
             && resolved.spec.json_authors_future_columns(),
         domains,
+        accepted: spec.accepted.clone(),
+        ties: TiePlan::new(spec, &layout, &all.warnings)?,
         carried: all.carried,
         has_open_changes: all.has_open_changes,
         truncates: all.truncates,
@@ -258,6 +283,14 @@ fn checked(
 
 fn refused(table: &str, event: &RefusedEvent) -> Error {
     refusal(table, event.code(), &event.file, &event.detail)
+}
+
+fn read_converted(spec: &ReadSpec, conversion: TypeConversion) -> Result<Settlement> {
+    let mut next = spec.clone();
+    next.evolved = true;
+    next.resolved = conversion.resolved;
+    next.conversion_warnings.extend(conversion.warnings);
+    read_again(next)
 }
 
 fn read_again(spec: ReadSpec) -> Result<Settlement> {

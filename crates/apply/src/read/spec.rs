@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
 use serde::{Deserialize, Serialize};
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
-use tidegate_change::{ExpectationReport, Warning, Warnings};
+use tidegate_change::{AcceptedCauses, ExpectationReport, Warning, Warnings};
 use tidegate_change::{capture, types};
 use tidegate_decode::DdlMemory;
 use tidegate_delta::{Domain, TableSnapshot, properties};
@@ -16,11 +17,12 @@ use tidegate_privacy::row_ids::RecordIdentity;
 
 use super::order::ReadOrder;
 use super::privacy;
+use super::text_sequence::{self, StoredSequences};
 use crate::read::deliveries::Deliveries;
 use crate::read::privacy::ledger::Ledger;
 use crate::read::privacy::masks::{MASK_DOMAIN, load_masks};
 use crate::table::progress;
-use crate::work::Work;
+use crate::work::{BatchRole, Work};
 
 /// Up to this size, a batch may have no events, and reading it twice costs little.
 const SMALL_BATCH_BYTES: u64 = 1 << 20;
@@ -51,6 +53,15 @@ pub struct ReadSpec {
     /// Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) ddl: DdlMemory,
+    /// As [`Work::has_safe_defaults`].
+    #[serde(default)]
+    pub(crate) has_safe_defaults: bool,
+    /// Set if the source's order breaks ties.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) input_order: Option<InputOrder>,
+    /// None if no warning stops the batch. Only the node that settles needs it.
+    #[serde(skip)]
+    pub(crate) accepted: Option<AcceptedCauses>,
     /// The erased keys, if the table has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) erased: Option<Arc<Ledger>>,
@@ -68,6 +79,12 @@ pub struct ReadSpec {
     /// Whether the table can be rewritten with doubles for longs. Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) can_convert_to_doubles: bool,
+    /// Whether the table can be rewritten with other types for inferred strings. Only the node that settles needs it.
+    #[serde(skip)]
+    pub(crate) can_convert_text: bool,
+    /// Only the node that settles needs them.
+    #[serde(skip)]
+    pub(crate) sequences: StoredSequences,
     /// The warnings of such conversions in earlier rounds. Only the node that settles needs them.
     #[serde(skip)]
     pub(crate) conversion_warnings: Vec<Warning>,
@@ -119,13 +136,21 @@ impl ReadSpec {
                 .unwrap_or_else(|| privacy::unguarded_table(work).identity()),
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
             can_convert_to_doubles: can_convert_to_doubles(work),
+            can_convert_text: can_convert_text(work),
+            sequences: StoredSequences::of(&work.resolved, &work.snapshot)?,
             index_seed: compares_versions(&work.resolved.spec)
                 .then(|| progress::index_of(&work.snapshot).seed()),
             stored_masks: stored,
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
+            has_safe_defaults: work.has_safe_defaults,
+            input_order: super::tie_plan::input_order(work),
+            accepted: can_stop(work)
+                .then(|| work.snapshot.domain(Domain::AcceptedCauses))
+                .transpose()?,
             ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
         };
+        super::blank_snapshot::require_content(work).await?;
         spec.with_captured_sequence(work)
     }
 
@@ -164,12 +189,17 @@ impl ReadSpec {
             stored: (!first).then(|| Box::new(resolved.clone())),
             deliveries: Deliveries::default(),
             ddl: DdlMemory::default(),
+            has_safe_defaults: true,
+            input_order: None,
+            accepted: None,
             erased: None,
             mask_secret: None,
             stored_masks: StoredMasks::default(),
             identity: RecordIdentity::All,
             may_hold_hidden: false,
             can_convert_to_doubles: false,
+            can_convert_text: false,
+            sequences: StoredSequences::default(),
             conversion_warnings: Vec::new(),
             index_seed: None,
             resolved,
@@ -184,10 +214,25 @@ impl ReadSpec {
     }
 }
 
+/// A mirror repairs its tables itself, and a replay repeats batches that are already committed.
+fn can_stop(work: &Work) -> bool {
+    work.has_safe_defaults
+        && work.resolved.spec.source.format != SourceFormat::Postgres
+        && !matches!(work.role, BatchRole::Replay { .. })
+}
+
 /// Iceberg needs a new field id for the new type. Under column mapping, Delta readers would take that for a dropped column.
 fn can_convert_to_doubles(work: &Work) -> bool {
     let is_mapped = work.snapshot.property(properties::MAPPING_MODE) == Some("name");
     !(is_mapped && work.resolved.spec.iceberg)
+}
+
+/// Most tables have no such string, so their files are not searched for those of other engines, which prevent a rewrite.
+fn can_convert_text(work: &Work) -> bool {
+    work.has_safe_defaults
+        && (!work.resolved.empty_fields.is_empty() || text_sequence::has_text(&work.resolved))
+        && can_convert_to_doubles(work)
+        && work.snapshot.files.iter().all(|file| file.is_own())
 }
 
 /// Counts of reading a batch.

@@ -16,6 +16,7 @@ use tidegate_privacy::guard::VersionSample;
 use crate::events::event_part::EventPart;
 use crate::read::classify::Classified;
 use crate::read::deliveries::Fingerprint;
+use crate::read::text_sequence::SequenceForms;
 
 /// What a source holds, events apart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,6 +53,9 @@ pub(crate) struct ReadSummary {
     pub absent: u64,
     /// Values that Delta cannot hold (R-K9).
     pub unrepresentable: u64,
+    /// The forms of the inferred text in the sequences.
+    #[serde(default)]
+    pub forms: SequenceForms,
     /// Sequences of truncates, as JSON text.
     pub truncates: BTreeSet<String>,
     /// Those of single source tables, each after its table's name.
@@ -160,6 +164,7 @@ impl ReadSummary {
         self.ignored += classified.ignored;
         ExpectationCounts::add_all(&mut self.expectations, &classified.expectations);
         self.timing.add(&classified.timing);
+        self.forms.merge(&classified.forms);
         for warning in &classified.warnings {
             self.warnings.push(warning.clone());
         }
@@ -227,6 +232,7 @@ impl ReadSummary {
         self.ignored += other.ignored;
         ExpectationCounts::add_all(&mut self.expectations, &other.expectations);
         self.timing.add(&other.timing);
+        self.forms.merge(&other.forms);
         self.absent += other.absent;
         self.warnings.add(&other.warnings);
         self.unrepresentable += other.unrepresentable;

@@ -48,6 +48,7 @@ pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> 
         sequence_type: stored.sequence_type.clone(),
         schema_number,
         column_changes: stored.column_changes.clone(),
+        empty_fields: stored.empty_fields.clone(),
     };
     resolved.confine_new_masks(stored);
     check_masks(stored, &resolved).map_err(|error| explained(error, &resolved.spec))?;

@@ -1,5 +1,6 @@
 //! What a table looks like once its source columns are known: roles, types and order of columns.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
@@ -99,13 +100,17 @@ pub struct ResolvedSpec {
     pub spec: TableSpec,
     /// All source columns in payload order: declared ones first, then inferred ones.
     pub columns: Vec<ResolvedColumn>,
-    /// Type of the sequence, once known; never changes then (R-S1).
+    /// Type of the sequence, once known. It differs from its column's if that is inferred text (R-S1).
     pub sequence_type: Option<String>,
     /// Number of the newest schema; rises with each added or widened column.
     pub schema_number: u32,
     /// The renames and drops so far, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub column_changes: Vec<ColumnChange>,
+    /// The nested fields that are strings only because they have had no value. Each path has the names of the column and
+    /// of the struct fields below it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub empty_fields: BTreeSet<Vec<String>>,
 }
 
 /// What a stored column is.
@@ -202,6 +207,7 @@ impl ResolvedSpec {
             sequence_type: None,
             schema_number: 0,
             column_changes,
+            empty_fields: BTreeSet::new(),
         }
     }
 

@@ -164,7 +164,7 @@ pub struct TableSpec {
     /// All columns but these are stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub except_column_list: Option<Vec<String>>,
-    /// What decides between batches at an equal sequence. The default is `greatest_value`.
+    /// What decides between events with an equal `sequence_by`. The default is `later_batch`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Ties")]
     pub ties: Option<Ties>,
@@ -273,7 +273,8 @@ pub struct TableSpec {
     /// What truncate records of the source do (R-X6).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_truncate: Option<OnTruncate>,
-    /// What happens to values that Delta cannot hold (R-K9). The default is `null`, and `fail` in a database's mirror.
+    /// What happens to values that Delta cannot hold (R-K9). By default, infinite dates become the first or last date, zero
+    /// dates and NaN become NULL, and other values are invalid. In a database's mirror, the default is `fail`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "options::chosen")]
     #[schemars(with = "OnUnrepresentable")]
@@ -320,10 +321,20 @@ impl TableSpec {
         self.dialect.unwrap_or_default()
     }
 
-    /// The rule for ties: the chosen one, or else the default.
+    /// The rule for ties: the chosen one, or else the default. Equal log positions are one change, so their arrival
+    /// decides nothing by default.
     #[must_use]
     pub fn ties(&self) -> Ties {
-        self.ties.unwrap_or_default()
+        self.ties.unwrap_or(match self.sequence_by {
+            Some(_) => Ties::LaterBatch,
+            None => Ties::GreatestValue,
+        })
+    }
+
+    /// Whether a later event of a key replaces or deletes its row.
+    #[must_use]
+    pub fn follows_changes(&self) -> bool {
+        self.mode == TableMode::Cdc && self.stored_as_scd_type != ScdType::Zero
     }
 
     /// The policy for values that Delta cannot hold: the chosen one, or else that of a batch. A mirror enforces its own
@@ -395,6 +406,14 @@ impl TableSpec {
                 (TableMode::Append, _) | (_, ScdType::Two) => OnTruncate::Fail,
                 (_, ScdType::Zero | ScdType::One) => OnTruncate::Apply,
             })
+    }
+
+    /// Whether `column_list` or `except_column_list` leaves a source column out.
+    #[must_use]
+    pub fn omits_column(&self, name: &str) -> bool {
+        let has = |list: &Vec<String>| list.iter().any(|own| own.eq_ignore_ascii_case(name));
+        self.column_list.as_ref().is_some_and(|list| !has(list))
+            || self.except_column_list.as_ref().is_some_and(has)
     }
 
     /// The columns that rows are ordered by: the key, or what stands for it in an append table.

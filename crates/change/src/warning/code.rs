@@ -11,8 +11,7 @@ crate::codes::documented_codes! {
     /// Every event was older than the table. That is expected for a replay; otherwise check the sequence. It is kept
     /// only for tables with `sequence_by`.
     AllLate = "ALL_LATE";
-    /// The names of an export's files suggest several exports, a missing part or a missing `scope_by`. Or it has only a
-    /// `_SUCCESS` file.
+    /// The names of an export's files suggest several exports or a missing `scope_by`, or it has only a `_SUCCESS` file.
     AmbiguousExport = "AMBIGUOUS_EXPORT";
     /// A DMS file without operations was read as a full load.
     AssumedFullLoad = "ASSUMED_FULL_LOAD";
@@ -36,10 +35,19 @@ crate::codes::documented_codes! {
     ColumnNotFilled = "COLUMN_NOT_FILLED";
     /// The dump of a resync lacks a column, whose stored values were kept.
     ColumnNotResynced = "COLUMN_NOT_RESYNCED";
-    /// An undeclared Parquet column has a type that Delta lacks, a Delta source has a `void` column, or a mirror leaves
-    /// out a generated column of PostgreSQL.
+    /// Within one batch, the source's DDL gave a column's name to another column, so rows would keep the earlier values.
+    /// It stops the table. Acknowledge it, and snapshot the source table again.
+    ColumnReused = "COLUMN_REUSED";
+    /// The first column of a CSV file has values but no name, or an undeclared Parquet column has a type that Delta lacks.
+    /// That stops the table. It is only a warning if a Delta source has a `void` column, or a mirror leaves out a
+    /// generated column of PostgreSQL.
     ColumnSkipped = "COLUMN_SKIPPED";
-    /// The table was behind a compacted topic for longer than `delete.retention.ms`, so deleted rows may remain.
+    /// A new field has the position of a missing column, or almost its name. It stops the table until you rename the
+    /// column, map the field with `source.columns`, or add it as another column.
+    ColumnSplit = "COLUMN_SPLIT";
+    /// The table was behind a compacted topic for longer than `delete.retention.ms`, so deleted rows may remain. It
+    /// [stops](../kafka.md#gaps-and-resets) a table with a key, unless Tidegate lacks `DescribeConfigs` and only assumes
+    /// compaction.
     CompactedDeletes = "COMPACTED_DELETES";
     /// An SCD 2 table reads a compacted topic, so versions are missing or end too early.
     CompactedHistory = "COMPACTED_HISTORY";
@@ -54,6 +62,9 @@ crate::codes::documented_codes! {
     /// At their current growth, the tables of a local lake will fill its disk before their retention ends. The warning
     /// cannot be acknowledged, and ends with its cause.
     DiskFilling = "DISK_FILLING";
+    /// A MongoDB document moved to another shard, and its delete came last, which removes it from the table. Load a new
+    /// table with `source.shard_key`.
+    DocumentMoved = "DOCUMENT_MOVED";
     /// Events have values for a column that was dropped. Add it again, or set `schema_evolution: none`.
     DroppedColumn = "DROPPED_COLUMN";
     /// A Delta source has several rows of one key, and its mirror keeps the one written last.
@@ -61,8 +72,6 @@ crate::codes::documented_codes! {
     /// An empty string in a partition column was stored as NULL, as in Delta for Spark. A key, a `NOT NULL` column and a
     /// materialized view refuse it instead.
     EmptyPartitionValue = "EMPTY_PARTITION_VALUE";
-    /// A snapshot had no rows, so all older rows were deleted.
-    EmptySnapshot = "EMPTY_SNAPSHOT";
     /// The source still sends rows of erased keys, which were dropped. Delete them there.
     ErasedKeyInSource = "ERASED_KEY_IN_SOURCE";
     /// An erased key got a newer event, and is a new record. Erase it with `--block` to drop such events.
@@ -82,8 +91,6 @@ crate::codes::documented_codes! {
     FeedNotPortable = "FEED_NOT_PORTABLE";
     /// DMS files were skipped because their directory is another table's. Check `source.table`, or use a pipeline.
     FilesSkipped = "FILES_SKIPPED";
-    /// An applied file was archived inside the source, and applied again.
-    FileMoved = "FILE_MOVED";
     /// A file repeats records of an earlier file of its name, and they were appended again. Or the table has rows of
     /// that name without checksums, so records are compared one by one.
     FileNameReused = "FILE_NAME_REUSED";
@@ -100,7 +107,11 @@ crate::codes::documented_codes! {
     /// The table went from `iceberg_version: 3` back to 2. Iceberg has no downgrade, so its readers get a new table
     /// without the earlier snapshots.
     IcebergReplaced = "ICEBERG_REPLACED";
-    /// A topic's first records had expired before the pipeline read it. Snapshot the source table again.
+    /// A full export has lacked a part or its `_SUCCESS` file for ten minutes, which stops the table. Complete or remove
+    /// the export.
+    IncompleteExport = "INCOMPLETE_EXPORT";
+    /// A topic's first records had expired before the pipeline read it. Snapshot the source table again. It
+    /// [stops](../kafka.md#gaps-and-resets) an empty table with a key, unless the pipeline sets `start`.
     IncompleteHistory = "INCOMPLETE_HISTORY";
     /// A mirror's [filter](../mirrors.md#filters) may select other rows than the database would, because neither
     /// Tidegate nor the database can compare the named column by its type and collation. Rewrite that condition as a
@@ -111,15 +122,19 @@ crate::codes::documented_codes! {
     /// The insert of a key change arrived before the old key's delete, so its unchanged values may be NULL or stale.
     /// It clears by itself when the delete arrives. If it stays, check that every partition or file is read.
     KeyChangePending = "KEY_CHANGE_PENDING";
+    /// The source's primary key gained a column that `keys` lacks, so rows would overwrite each other. It stops the
+    /// table. Load a table with the new key from a new snapshot.
+    KeyExtended = "KEY_EXTENDED";
     /// A mirror's role may not use the schema of a key's type, which slows down copies and verification. Earlier
     /// releases could skip rows of such a table. Run the `GRANT` in the message, and `tidegate pipeline verify`.
     KeyIndexUnusable = "KEY_INDEX_UNUSABLE";
     /// `keys` is not the source's replica identity, or the table lacks a DMS before-image column.
     KeyNotIdentity = "KEY_NOT_IDENTITY";
-    /// A full export arrived or changed too late to be applied. Give it a later version.
+    /// A full export was skipped, because it arrived, changed or was still incomplete after a later one had arrived. To
+    /// apply it, give it a later version.
     LateExport = "LATE_EXPORT";
     /// Spark wrote timestamps before 1900 in its legacy calendar and an unknown or non-UTC time zone, so they may be
-    /// off by minutes or a day. Rewrite the files in `CORRECTED` mode.
+    /// off by minutes or a day. It stops the table. Rewrite the files in `CORRECTED` mode.
     LegacyCalendar = "LEGACY_CALENDAR";
     /// With Spark's file rules, a header, record or value did not fit the columns, so values are NULL, dropped or in
     /// another column. Correct the schema or the options, or add `rescuedDataColumn`.
@@ -131,8 +146,9 @@ crate::codes::documented_codes! {
     MaskUnused = "MASK_UNUSED";
     /// A mirror was asked to resume, but only commands run it. Store it on a node to start it there.
     MirrorNotStored = "MIRROR_NOT_STORED";
-    /// A Maxwell or Canal change arrived after a later-dated change of its key. Use binlog positions or
-    /// `_source_offset`. Or changes were resent or late around lone tombstones; snapshot the table again.
+    /// A Maxwell, Canal or MongoDB change arrived after a later-dated change of its key, in a file or in another
+    /// partition. Use binlog positions, or read the topic itself. Or changes were resent or late around lone tombstones;
+    /// snapshot the table again.
     Misordered = "MISORDERED";
     /// A PostgreSQL publication includes future tables or partitions, but its event trigger is missing, disabled or
     /// outdated, so the database may reject updates. Run the SQL that `tidegate pipeline events -o json` shows.
@@ -153,16 +169,23 @@ crate::codes::documented_codes! {
     /// it, so its updates and deletes are not mirrored. It ends when the table is copied with an identity, or
     /// compared.
     NoReplicaIdentity = "NO_REPLICA_IDENTITY";
-    /// Debezium's Protobuf schema cannot express NULL, so NULL arrives as 0, false or an empty string. Set
+    /// A CSV file spells NULL as `\N` or `NULL`, which would be stored as text, or is a text export with other escapes.
+    /// Set `source.null_value` or `source.text_export`.
+    NullAsText = "NULL_AS_TEXT";
+    /// Debezium's Protobuf schema cannot express NULL, so NULL arrives as 0, false or an empty string. It stops the table. Set
     /// `optional.for.nullables=true` on the connector's converters, and snapshot the table again.
     NullsLost = "NULLS_LOST";
+    /// Debezium's converter sends a column's default in place of NULL. Set `replace.null.with.default=false`, or
+    /// `ignore.default.for.nullables=true` for Confluent's converters, and snapshot the table again.
+    NullsReplaced = "NULLS_REPLACED";
     /// A mirrored number is stored as a string, which sorts and compares as text, because no decimal holds its values or
     /// it is an existing key. Cast it in queries. Once you acknowledge the warning, the column stays a string.
     NumericAsString = "NUMERIC_AS_STRING";
     /// Partitions were added or offsets were reused, so `sequence_by: _source_offset` no longer orders a key's
-    /// changes.
+    /// changes. It [stops](../kafka.md#gaps-and-resets) the table.
     OffsetOrder = "OFFSET_ORDER";
-    /// A CSV file grew after its partial last line was applied. Correct that row, and raise `source.settle`.
+    /// A CSV file grew after its partial last line was applied, which stops the table. Restore the table to the version
+    /// before that file, or correct the row and acknowledge this code.
     PartialRecord = "PARTIAL_RECORD";
     /// A partitioned PostgreSQL table has no key, and the mirror's role does not own all of it, so the database rejects
     /// updates of a new partition for a moment. Let the role own the table and its partitions.
@@ -187,14 +210,23 @@ crate::codes::documented_codes! {
     /// Write them again under a new checkpoint or `batch_id`. Any client also gets this warning if the secret of a table's
     /// input digests was lost, because Tidegate then cannot compare a repeated batch with the first one.
     ReplayMismatch = "REPLAY_MISMATCH";
-    /// The connector may have taken a second snapshot or full load, so rows deleted in between may remain.
+    /// A snapshot under `on_resnapshot: sync` is incomplete. Or a table with several sources got another snapshot, which may
+    /// be the first of a new source.
     Resnapshot = "RESNAPSHOT";
     /// The row ids of a mirrored table without a key were computed from hidden values, which can be guessed from them.
     /// Drop the table to copy it again.
     RevealingRowId = "REVEALING_ROW_ID";
+    /// The source removed rows without events, as by dropping a partition, and the table cannot tell which. It stops the
+    /// table. Acknowledge it, and resync the table.
+    RowsRemain = "ROWS_REMAIN";
     /// A scoped snapshot replaced rows of another scope. If both scopes have those keys, `keys` needs the scope's
     /// columns.
     ScopeChanged = "SCOPE_CHANGED";
+    /// A second snapshot or full load does not report the rows that were deleted since the first. It stops the table with
+    /// the error `RESNAPSHOT`. For Debezium, set `source.on_resnapshot`. Otherwise resync the table, and acknowledge it.
+    SecondSnapshot = "SECOND_SNAPSHOT";
+    /// A second source table would overwrite and delete rows of the first. It stops the table. See tenants.
+    SecondSource = "SECOND_SOURCE";
     /// Digits beyond microseconds were dropped from the sequence.
     SequenceTruncated = "SEQUENCE_TRUNCATED";
     /// An unrepresentable value became NULL. See `on_unrepresentable`.
@@ -202,23 +234,17 @@ crate::codes::documented_codes! {
     /// An entry in an Iceberg catalog or Glue has the location of the Delta table, so `DROP TABLE` or orphan file
     /// removal there can delete the Delta log. The warning ends when `iceberg_location` is set.
     SharedIcebergLocation = "SHARED_ICEBERG_LOCATION";
-    /// Several source tables share a key without `_source_table`, so rows with equal keys overwrite each other. See
-    /// tenants. For a MongoDB collection, one `_id` was inserted twice without a delete.
+    /// In a MongoDB collection, one `_id` was inserted twice without a delete. Set `source.shard_key`.
     SharedKey = "SHARED_KEY";
-    /// A declared column is missing, and an undeclared one has almost its name.
-    SimilarColumn = "SIMILAR_COLUMN";
     /// A mirror was copied again from another database, and did not drop its replication slot in the first one. The slot
     /// retains WAL until you run the SQL in the message.
     SlotLeftBehind = "SLOT_LEFT_BEHIND";
     /// Batches download the rows that they replace, because the table does not fit in the disk caches. Raise
     /// `stores.cache.size`, add workers, or commit less often.
     SmallCache = "SMALL_CACHE";
-    /// PostgreSQL events lack `source.sequence`, so a transaction that was open during a snapshot can be lost. For
-    /// flattened events, add it to `add.fields`.
-    SnapshotOrder = "SNAPSHOT_ORDER";
     /// A Delta source changed a column in a way that the target did not follow.
     SourceColumnDiverged = "SOURCE_COLUMN_DIVERGED";
-    /// The source dropped, renamed or truncated a table or partition, or a DMS message reports a column change.
+    /// The source dropped or renamed a table, or changed its key or a type, or a DMS message reports a column change.
     /// Follow the message.
     SourceDdl = "SOURCE_DDL";
     /// A source table was dropped or renamed. Its mirror keeps its rows, which are incomplete if its copy had not
@@ -232,10 +258,13 @@ crate::codes::documented_codes! {
     /// Data files from release 0.3.0 may have pages of several zstd frames, which Velox cannot read. Run `tidegate
     /// optimize TABLE --full`, then acknowledge the warning. Only the table shows it.
     SplitPages = "SPLIT_PAGES";
+    /// A Delta source changed a column's values without feed rows, and the table cannot read all rows again. It stops the
+    /// table. Drop the table to reload it.
+    StaleValues = "STALE_VALUES";
     /// The table was already resynced or truncated at or after this position, so its rows were kept.
     StaleSnapshotPosition = "STALE_SNAPSHOT_POSITION";
-    /// Numbers, booleans, arrays or objects were stored as text, because their column or nested field was inferred as a
-    /// string. Cast it in queries, or declare its type and reload the table.
+    /// Numbers, booleans, arrays or objects were stored as text, because their column or nested field already holds
+    /// strings. Cast it in queries, or declare its type and reload the table.
     StoredAsText = "STORED_AS_TEXT";
     /// A column was renamed or dropped without `column_mapping: name`. Restart Spark's streams, if you have any.
     StreamsInterrupted = "STREAMS_INTERRUPTED";
@@ -250,15 +279,16 @@ crate::codes::documented_codes! {
     /// A file looks like a text export of PostgreSQL or MySQL, and its backslash escapes were kept as text. Set
     /// `source.text_export`.
     TextEscapes = "TEXT_ESCAPES";
-    /// A new table's sequence column is a string that was not declared, and compares as text: `"10"` comes before
-    /// `"9"`, and time zones are ignored. Create the table again with a number or timestamp type for it; in SQL, use
-    /// `schemaHints` or a `CAST`. A SQL flow marks such a column with the table property `sequence.COLUMN.inferred`.
+    /// An undeclared sequence column has text whose order is unknown, such as `v9` and `v10`, or `12/31/2025`. Create the
+    /// table again with a number or timestamp type for it; in SQL, use `schemaHints` or a `CAST`. Once you acknowledge the
+    /// code, the column compares as text. A SQL flow marks such a column with the table property `sequence.COLUMN.inferred`.
     TextSequence = "TEXT_SEQUENCE";
-    /// Different events have the same key and sequence. Add a column to `sequence_by` (R-T5), or set `ties:
-    /// later_batch` with `table alter` (R-T7). In an append table, identical rows share a log position. A join of
-    /// streams in AUTO CDC can also deliver a pair twice.
+    /// Different events have the same key and sequence, and the source's order did not decide between them, or a tied
+    /// delete had other values than its row. Add a column to `sequence_by` (R-T5). In an append table, identical rows
+    /// share a log position. A join of streams in AUTO CDC can also deliver a pair twice.
     Ties = "TIES";
-    /// A Kafka tombstone could not be applied as a delete, so its row may remain. See compacted topics.
+    /// A Kafka tombstone cannot be applied as a delete, so its row would remain. It stops the table, unless it only waits
+    /// for the first change of its topic. See compacted topics.
     TombstoneSkipped = "TOMBSTONE_SKIPPED";
     /// A name or pattern matches no Kafka topic, or a table's topic was deleted or is no longer selected.
     TopicMissing = "TOPIC_MISSING";
@@ -303,6 +333,6 @@ crate::codes::documented_codes! {
     /// A materialized view is behind, because one of its inputs is not ready or not refreshed. A query of a `waiting` view
     /// also warns.
     ViewWaiting = "VIEW_WAITING";
-    /// A file looks like another `source.format`, or plain rows have Avro's JSON wrappers.
+    /// A file looks like another `source.format`.
     WrongFormat = "WRONG_FORMAT";
 }

@@ -66,10 +66,7 @@ impl Column {
             Err(Failure::Invalid) => self.lenient_scalar(value),
             cast => cast,
         };
-        if cast.is_err() {
-            self.append_null();
-        }
-        cast
+        cast.or_else(|failure| self.substitute_scalar(value, failure))
     }
 
     pub(super) fn try_append(&mut self, value: Scalar<'_>) -> Parsed<()> {

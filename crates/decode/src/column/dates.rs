@@ -141,8 +141,18 @@ pub(crate) fn parse_lenient(text: &str) -> Parsed<Moment> {
     }
 }
 
+/// Reads text as a timestamp column without a `format` does. Returns the time, and the nanoseconds that it lacks.
+#[must_use]
+pub fn parse_instant(text: &str) -> Option<(ZonedText, i32)> {
+    if let Ok(time) = time::parse_timestamp(text) {
+        return Some((time, 0));
+    }
+    let moment = parse_lenient(text).ok()?;
+    Some((moment.time, moment.nanos.try_into().ok()?))
+}
+
 /// MySQL's `0000-00-00`, and its dates with a zero month or day.
-fn is_zero_date(text: &str) -> bool {
+pub(super) fn is_zero_date(text: &str) -> bool {
     let date = text.split([' ', 'T']).next().unwrap_or_default();
     let is_shaped = date.split('-').map(str::len).eq([4, 2, 2])
         && date.bytes().all(|b| b.is_ascii_digit() || b == b'-');

@@ -11,6 +11,7 @@ mod lenient;
 mod numbers;
 mod reader;
 mod rules;
+mod substitutes;
 mod untyped;
 
 use std::sync::Arc;
@@ -32,10 +33,12 @@ use crate::scan::Raw;
 use crate::seen::{Seen, observe_member};
 
 pub(crate) use cast::Scalar;
+pub use dates::parse_instant;
 pub(crate) use dates::parse_lenient;
 pub(crate) use numbers::{decimal_separator_of, fits_double, has_prefix, is_ambiguous, normalize};
 pub use reader::ValueReader;
 pub(crate) use rules::TextRules;
+pub(crate) use substitutes::INFINITE_TIME;
 pub(crate) use untyped::{epoch_micros, last_members, variable_scale};
 
 /// A set of remarks on the last value, including its nested values.
@@ -78,6 +81,8 @@ pub(crate) struct Column {
     has_base64: bool,
     /// Whether a value contradicted the inferred type: a fraction for a long, or other JSON than a string for a string.
     is_mistyped: bool,
+    /// The type of the JSON values in a string, if [`TextRules::has_empty_fields`].
+    received: Seen,
     /// Fields of JSON objects that the struct does not have.
     unknown: Vec<(String, Seen)>,
 }
@@ -225,6 +230,7 @@ impl Column {
             truncated_nanos: 0,
             has_base64: false,
             is_mistyped: false,
+            received: Seen::Nothing,
             unknown: Vec::new(),
         })
     }
@@ -409,19 +415,40 @@ impl Column {
 
     /// The fields whose values contradicted the inferred type, each with the type that holds those values.
     pub(crate) fn mistyped(&self) -> Seen {
+        if !self.rules.is_inferred {
+            return Seen::Nothing;
+        }
+        self.by_leaf(|leaf| match leaf.values {
+            Values::Long(_) if leaf.is_mistyped => Seen::Double,
+            Values::Text(_) if leaf.is_mistyped => Seen::Text,
+            _ => Seen::Nothing,
+        })
+    }
+
+    /// The types of the values that the strings received, if some of those strings have had none so far.
+    pub(crate) fn filled(&self) -> Seen {
+        if !self.rules.has_empty_fields {
+            return Seen::Nothing;
+        }
+        self.by_leaf(|leaf| match (&leaf.values, &leaf.received) {
+            // The values of other formats than JSON are not observed.
+            (Values::Text(texts), Seen::Nothing) if !texts.values_slice().is_empty() => Seen::Text,
+            (_, received) => received.clone(),
+        })
+    }
+
+    fn by_leaf(&self, describe: fn(&Self) -> Seen) -> Seen {
         match &self.values {
-            _ if !self.rules.is_inferred => Seen::Nothing,
-            Values::Long(_) if self.is_mistyped => Seen::Double,
-            Values::Text(_) if self.is_mistyped => Seen::Text,
-            Values::List { items, .. } => members::in_elements(items.mistyped()),
-            Values::Map { pair, .. } => members::in_elements(pair.1.mistyped()),
+            Values::List { items, .. } => members::in_elements(items.by_leaf(describe)),
+            Values::Map { pair, .. } => members::in_elements(pair.1.by_leaf(describe)),
             Values::Struct {
                 fields, members, ..
             } => {
                 let names = fields.iter().map(|field| field.name().clone());
-                members::in_struct(names.zip(members.iter().map(Self::mistyped)))
+                let described = members.iter().map(|member| member.by_leaf(describe));
+                members::in_struct(names.zip(described))
             }
-            _ => Seen::Nothing,
+            _ => describe(self),
         }
     }
 

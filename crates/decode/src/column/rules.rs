@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_change::spec::{ColumnSpec, ResolvedSpec, TimestampEncoding};
+use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SourceFormat, TimestampEncoding};
 use tidegate_change::{Code, Error, Result, types};
 
 use super::dates::DateFormat;
@@ -32,6 +32,10 @@ pub(crate) struct TextRules {
     pub(crate) keeps_nanos: bool,
     /// Whether the table adds the new fields of a struct.
     pub(crate) stores_new_fields: bool,
+    /// Whether some nested field is a string only because it has had no value.
+    pub(crate) has_empty_fields: bool,
+    /// Whether a value that Delta cannot hold gets a substitute or is invalid, because the spec sets no policy.
+    pub(crate) substitutes: bool,
 }
 
 impl TextRules {
@@ -65,7 +69,15 @@ impl TextRules {
             .flat_map(|by| by.names().iter().rev().skip(1));
         // A declared column usually has the same position in the declaration.
         let declared = table.schema.as_deref().unwrap_or_default();
+        let mut ordering = table.sequence_by.iter().flat_map(|by| by.names());
+        let mut empty_fields = spec.empty_fields.iter();
         Ok(Self {
+            has_empty_fields: empty_fields.any(|path| path.first() == Some(name)),
+            // A mirror applies its own policy when it captures the rows.
+            substitutes: table.on_unrepresentable.is_none()
+                && table.source.format != SourceFormat::Postgres
+                && !table.keys.contains(name)
+                && !ordering.any(|member| member == name),
             encoding: column.encoding,
             hex_prefix: table
                 .source

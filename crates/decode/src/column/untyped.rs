@@ -75,7 +75,12 @@ impl Column {
     /// # Errors
     /// Why the value does not fit.
     pub(crate) fn append_json(&mut self, raw: Raw<'_>) -> Parsed<()> {
-        self.is_mistyped |= self.is_text() && shows_other_type(raw);
+        if self.is_text() {
+            self.is_mistyped |= shows_other_type(raw);
+            if self.rules.has_empty_fields && raw.0 != "NaN" {
+                self.received.observe(raw);
+            }
+        }
         match raw.kind() {
             Kind::Null => {
                 self.append_null();
@@ -113,7 +118,7 @@ impl Column {
             Err(Failure::Invalid) => self.lenient_text(text),
             parsed => parsed,
         };
-        parsed.or_else(|failure| self.refuse(failure))
+        parsed.or_else(|failure| self.substitute(text, failure))
     }
 
     fn refuse(&mut self, failure: Failure) -> Parsed<()> {
@@ -164,9 +169,13 @@ impl Column {
             Err(Failure::Invalid) if !matches!(self.values, Values::Double(_)) => {
                 self.lenient_number(raw.0)
             }
+            // A date such as 20260501 is far beyond the calendar as a number of days.
+            Err(Failure::Unrepresentable) if self.bypasses_strict(raw.0) => {
+                self.lenient_text(raw.0)
+            }
             parsed => parsed,
         };
-        parsed.or_else(|failure| self.refuse(failure))
+        parsed.or_else(|failure| self.substitute(raw.0, failure))
     }
 
     #[inline(always)]

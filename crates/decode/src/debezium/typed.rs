@@ -134,7 +134,7 @@ fn append_leaf(column: &mut Column, raw: Raw<'_>, source: &SourceType) -> Parsed
     };
     match scalar {
         Ok(scalar) => column.append(scalar),
-        Err(failure) => refuse(column, failure),
+        Err(failure) => column.substitute(raw.0, failure),
     }
 }
 
@@ -172,7 +172,7 @@ fn append_string(column: &mut Column, raw: Raw<'_>, source: &SourceType) -> Pars
             (_, SourceType::ZonedTimestamp) => column.append_text(&text),
             _ => column.append_text(without_stray_z(&text)),
         },
-        Err(failure) => refuse(column, failure),
+        Err(failure) => column.substitute(&text, failure),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Handles values that contradict the type that an earlier batch inferred.
 //!
-//! JSON writes the price 5.00 as `5`, so a long may later receive `4.99`, and then becomes a double. A nested field that
-//! had only NULLs is a string. It stays one, with a warning, because readers may rely on that type.
+//! JSON writes the price 5.00 as `5`, so a long may later receive `4.99`, and then becomes a double. A string that
+//! receives other values stays one, with a warning, unless it has had no value (see `empty_fields`).
 
 use tidegate_change::spec::{OnInvalid, ResolvedSpec, SchemaEvolution, SourceFormat};
 use tidegate_change::{Result, Warning, WarningCode, types};
@@ -11,9 +11,9 @@ use crate::findings::Findings;
 use crate::members;
 use crate::seen::Seen;
 
-/// A spec in which some inferred longs are doubles. The table's files must be rewritten for it.
+/// A spec in which some inferred types have changed. The table's files must be rewritten for it.
 #[derive(Debug)]
-pub struct DoubleConversion {
+pub struct TypeConversion {
     /// The new spec.
     pub resolved: ResolvedSpec,
     /// One for each converted column or nested field that the table stores.
@@ -25,7 +25,7 @@ impl Findings {
     ///
     /// # Errors
     /// `INVALID_SPEC` if a stored type is invalid.
-    pub fn convert_to_doubles(&self, stored: &ResolvedSpec) -> Result<Option<DoubleConversion>> {
+    pub fn convert_to_doubles(&self, stored: &ResolvedSpec) -> Result<Option<TypeConversion>> {
         let spec = &stored.spec;
         // A mirror follows the types in its database's catalog.
         if spec.schema_evolution == SchemaEvolution::None
@@ -63,7 +63,23 @@ impl Findings {
             return Ok(None);
         }
         resolved.schema_number += 1;
-        Ok(Some(DoubleConversion { resolved, warnings }))
+        Ok(Some(TypeConversion { resolved, warnings }))
+    }
+
+    /// Reports the new columns that only the word `NULL` makes strings.
+    #[must_use]
+    pub fn spelled_nulls(&self, evolved: &ResolvedSpec) -> Vec<Warning> {
+        let message = "the word NULL would make this column a string; set `source.null_value: 'NULL'`, or declare the \
+                       column as string";
+        let fields = self.fields.iter();
+        let fields = fields.filter(|field| field.spells_null && field.seen != Seen::Text);
+        let warnings = fields.filter_map(|field| {
+            let name = &evolved.find_column(&field.name)?.column.name;
+            let warning = Warning::new(WarningCode::NullAsText, message).in_column(name);
+            let file = &*field.at.as_ref()?.file;
+            (!evolved.spec.excludes(name)).then(|| warning.at(file))
+        });
+        warnings.collect()
     }
 
     /// Reports the strings in a table's existing columns that received other JSON values.
@@ -109,8 +125,8 @@ fn converted(path: &str) -> Warning {
 
 fn stored_as_text(path: &str) -> Warning {
     let message = format!(
-        "{path} was inferred as string, which is also the type of null and empty values, so its other JSON values are \
-         stored as text; cast it in queries, or declare the column's type and reload the table"
+        "{path} was inferred as string, so its other JSON values are stored as text; cast it in queries, or declare \
+         the column's type and reload the table"
     );
     Warning::new(WarningCode::StoredAsText, message)
 }

@@ -8,6 +8,7 @@ use tidegate_change::{Result, Warning, WarningCode, json};
 use tidegate_privacy::guard::samples::ValueForm;
 
 use super::layout::{CsvLayout, describe};
+use super::misread::MisreadCells;
 use crate::chunk::{Chunk, Content};
 use crate::column::normalize;
 use crate::findings::FieldOrder;
@@ -27,6 +28,9 @@ pub(crate) fn decode_csv(
     let source = CsvTexts::of(chunk, bytes, header);
     let mut fields = FieldOrder::new(plan, &chunk.name);
     let positions = Positions::of(plan, header);
+    if !header.mixes_tables {
+        fields.observe_fields(&header.names);
+    }
     fields.require_known(positions.by_column.iter().any(Option::is_some), &chunk.path)?;
     if let Some(sampler) = &mut fields.sampler {
         sampler.set_positions(positions.by_column.iter().copied());
@@ -43,7 +47,9 @@ pub(crate) fn decode_csv(
     let (mut records, mut cells) = (header.records(bytes), Vec::new());
     let mut row = chunk.first_row;
     let mut advice = String::new();
-    if let Some(export) = header.undeclared_export(plan, bytes) {
+    let export = header.undeclared_export(plan, bytes);
+    let mut misread = MisreadCells::new(plan, (header, bytes), &positions.by_column, export);
+    if let Some(export) = export {
         advice = format!(
             "; if the file is a database's text export, set `source.text_export: {}`",
             export.as_str()
@@ -70,6 +76,10 @@ pub(crate) fn decode_csv(
         } else if let Some(fault) = positions.fault(header, &cells) {
             rows.refuse(place, &format!("{fault}{advice}"));
         } else {
+            if let Some(warning) = misread.check(&cells) {
+                rows.warnings
+                    .push(warning.at(format!("{} line {line}", chunk.name)));
+            }
             for (position, name) in &positions.unknown {
                 if let Some(cell) = cells.get(*position).filter(|cell| !header.is_null(cell)) {
                     observe(&mut fields, header, name, cell);
@@ -118,7 +128,7 @@ impl DecodePlan {
 struct Positions<'a> {
     by_column: Vec<Option<usize>>,
     unknown: Vec<(usize, &'a str)>,
-    /// Cells that must be empty. An unnamed first column is a row index, and is ignored.
+    /// Cells that must be empty. [`MisreadCells`] checks an unnamed first column.
     unnamed: Vec<usize>,
 }
 
@@ -129,15 +139,20 @@ impl<'a> Positions<'a> {
             unknown: Vec::new(),
             unnamed: Vec::new(),
         };
+        // `source.columns` can name only one of several empty names.
+        let first_unnamed = header.names.iter().position(String::is_empty);
+        let named = first_unnamed.filter(|_| plan.renames.contains_key(""));
         for (position, (name, column)) in header
             .names
             .iter()
             .zip(plan.names.bind(&header.names))
             .enumerate()
         {
+            let has_name = !name.is_empty() || named == Some(position);
+            let column = column.filter(|_| has_name);
             match column.and_then(|column| positions.by_column.get_mut(column)) {
                 Some(slot) => *slot = Some(position),
-                None if !name.is_empty() => positions.unknown.push((position, name)),
+                None if has_name => positions.unknown.push((position, name)),
                 None if position > 0 => positions.unnamed.push(position),
                 None => {}
             }
@@ -167,6 +182,9 @@ impl<'a> Positions<'a> {
 }
 
 fn observe(fields: &mut FieldOrder<'_>, header: &CsvLayout, name: &str, cell: &CsvCell<'_>) {
+    if !cell.quoted && !header.has_null_value() && cell.text.eq_ignore_ascii_case("NULL") {
+        return fields.observe_null_word(name);
+    }
     if header.decimal_separator != Some(',') || !cell.text.contains(['.', ',']) {
         return fields.observe_text(name, &cell.text, cell.quoted);
     }

@@ -62,6 +62,11 @@ impl CsvLayout {
         text_export::recognize(bytes, self.dialect.delimiter, reads_null)
     }
 
+    /// Whether the spec says how the file spells NULL.
+    pub(super) fn has_null_value(&self) -> bool {
+        self.null_value.is_some()
+    }
+
     pub(crate) fn is_null(&self, cell: &CsvCell<'_>) -> bool {
         !cell.quoted
             && ((self.empty_is_null && cell.text.is_empty())

@@ -5,6 +5,7 @@ mod csv;
 mod header;
 mod json;
 mod layout;
+mod misread;
 mod record;
 mod text;
 mod text_export;

@@ -131,19 +131,22 @@ impl Rows<'_> {
     }
 
     pub(super) fn unrepresentable(&mut self, index: usize, place: Place) -> Option<Fault> {
-        let strict = self
-            .plan
-            .columns
-            .get(index)
-            .is_some_and(|column| column.strict);
+        let column = self.plan.columns.get(index);
+        let strict = column.is_some_and(|column| column.strict);
+        let lacks_substitute = column.is_some_and(|column| column.rules.substitutes);
         let policy = self.plan.unrepresentable_policy();
-        if policy.is_none() && !strict {
+        if policy.is_none() && !strict && !lacks_substitute {
             self.unrepresentable += 1;
             self.tally.add(index, Notes::SET_TO_NULL, place);
             return None;
         }
         let (field, type_name) = self.describe(index);
-        let detail = format!("the value cannot be represented as {type_name}");
+        let mut detail = format!("the value cannot be represented as {type_name}");
+        if lacks_substitute {
+            detail.push_str(
+                "; check the column's `encoding` or `format`, or set on_unrepresentable: null to store NULL",
+            );
+        }
         let policy = if strict { None } else { policy };
         Some(Fault {
             field,

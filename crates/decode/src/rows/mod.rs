@@ -22,7 +22,8 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::position::FROM_FILE_NAME;
 use tidegate_change::source::{
-    HAS_UNAVAILABLE, InvalidEvent, Origin, OtherRecords, SourceOperation,
+    FROM_PATH, HAS_UNAVAILABLE, InvalidEvent, Origin, OtherRecords, SourceOperation,
+    TransactionPlace,
 };
 use tidegate_change::spec::AbsentFields;
 use tidegate_change::text::Failure;
@@ -73,6 +74,7 @@ pub(crate) struct Rows<'p> {
     topics: Sparse<Arc<str>>,
     partitions: Sparse<i64>,
     offsets: Sparse<i64>,
+    transactions: Sparse<TransactionPlace>,
     /// The numbers of the events at fault.
     dropped: Vec<usize>,
     positions: Option<Positions>,
@@ -124,6 +126,7 @@ impl<'p> Rows<'p> {
             topics: Sparse::new(),
             partitions: Sparse::new(),
             offsets: Sparse::new(),
+            transactions: Sparse::new(),
             dropped: Vec::new(),
             positions: None,
             old_keys: None,
@@ -174,6 +177,19 @@ impl<'p> Rows<'p> {
         {
             *lacking = true;
             self.open.retain(|open| *open != index);
+        }
+    }
+
+    /// Counts a record without a value, with the warning that it deletes nothing.
+    pub(crate) fn skip_tombstone(
+        &mut self,
+        warning: Option<tidegate_change::Warning>,
+        place: tidegate_change::source::Place,
+    ) {
+        self.other.count("null");
+        if let Some(warning) = warning {
+            self.warnings
+                .push(warning.at(format!("{} {place}", self.source.file)));
         }
     }
 
@@ -239,6 +255,7 @@ impl<'p> Rows<'p> {
         self.push_topic(before, event.topic);
         self.partitions.push(before, event.place.partition);
         self.offsets.push(before, event.place.offset);
+        self.transactions.push(before, event.transaction);
         self.operations.push(event.operation);
         self.numbers.push(event.place.row);
         Ok(())
@@ -337,6 +354,7 @@ impl<'p> Rows<'p> {
     #[cold]
     fn note(&mut self, index: usize, notes: Notes, entry: &Entry) {
         self.tally.add(index, notes, entry.place);
+        self.unrepresentable += u64::from(notes.has(Notes::SET_TO_NULL));
         if self
             .plan
             .columns
@@ -416,12 +434,6 @@ impl<'p> Rows<'p> {
         }
         self.tally
             .report(self.plan, &self.source, &mut self.warnings);
-        notes::report_similar_names(
-            self.plan,
-            &self.lacking,
-            &self.source.file,
-            &mut self.warnings,
-        );
         let batch = SourceBatch {
             columns,
             authored,
@@ -435,6 +447,7 @@ impl<'p> Rows<'p> {
                 topics: self.topics.finish(length),
                 partitions: self.partitions.finish(length),
                 offsets: self.offsets.finish(length),
+                transactions: self.transactions.finish(length),
                 records: Some(self.source.records),
             },
             invalid: self.invalid,
@@ -471,12 +484,11 @@ impl<'p> Rows<'p> {
                 authored.push(None);
             } else if authors.any {
                 let mut field = Field::new(&column.name, column.data_type.clone(), true);
-                if self
-                    .from_path
-                    .get(&index)
-                    .is_some_and(|(directory, is_used)| *is_used && directory.is_in_name)
-                {
-                    field.metadata_mut().insert(FROM_FILE_NAME, String::new());
+                if let Some((directory, true)) = self.from_path.get(&index) {
+                    field.metadata_mut().insert(FROM_PATH, String::new());
+                    if directory.is_in_name {
+                        field.metadata_mut().insert(FROM_FILE_NAME, String::new());
+                    }
                 }
                 if authors.has_unavailable {
                     let metadata = field.metadata_mut();

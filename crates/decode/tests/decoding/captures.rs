@@ -216,7 +216,9 @@ fn truncates_are_events_of_their_table() {
 
 #[test]
 fn fifty_types_infer_and_decode_by_the_event_schema() {
-    let yaml = "name: types\nkeys: [id]\nsource: {format: debezium, table: shop.types_all}\n";
+    // One row has dates before the year 1.
+    let yaml = "name: types\nkeys: [id]\nsource: {format: debezium, table: shop.types_all}\n\
+                on_unrepresentable: null\n";
     for set in ["pg_default", "pg_string"] {
         let input = || lines(&format!("small-pg/{set}/events.sch.jsonl.zst"), Shape::Dump);
         let spec = resolved(yaml);
@@ -271,13 +273,14 @@ fn fifty_types_infer_and_decode_by_the_event_schema() {
 }
 
 #[test]
-fn infinities_read_null_and_are_counted() {
+fn infinities_follow_the_chosen_policy() {
     let yaml = "name: types\nkeys: [id]\nsource: {format: debezium, table: shop.types_all}\nschema:\n  \
                 - {name: id, type: string}\n  - {name: c_date, type: date}\n  - {name: c_ts, type: timestamp_ntz}\n  \
                 - {name: c_tstz, type: timestamp}\n  - {name: c_num38, type: 'decimal(38,10)'}\n";
     for set in ["pg_default", "pg_string"] {
         let input = || lines(&format!("small-pg/{set}/events.sch.jsonl.zst"), Shape::Dump);
-        let whole = decode(&resolved(yaml), None, input());
+        let nulls = format!("{yaml}on_unrepresentable: null\n");
+        let whole = decode(&resolved(&nulls), None, input());
         let count: u64 = whole
             .batches
             .iter()

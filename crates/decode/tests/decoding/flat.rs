@@ -146,7 +146,8 @@ fn timestamps_and_encodings_follow_the_declaration() {
     let lines = br#"{"id":1,"a":"2026-01-01 02:00:00+02","b":"2026-01-01T00:00:00.5","c":1767225600000,"d":"DEad","e":"AYag","f":0}
 {"id":2,"a":"2026-01-01T00:00:00","b":"2026-01-01T00:00:00Z"}
 {"id":3,"a":1767225600}
-{"id":4,"a":"infinity","f":"10000-01-01"}
+{"id":4,"a":"infinity","f":"0000-00-00"}
+{"id":5,"f":"10000-01-01"}
 "#;
     let whole = decode(&resolved(spec), None, lines.to_vec());
     assert_eq!(whole.column("id"), ["1", "4"]);
@@ -156,7 +157,8 @@ fn timestamps_and_encodings_follow_the_declaration() {
     assert_eq!(whole.column("d")[0], "\"3q0=\"");
     assert_eq!(whole.column("e")[0], "\"1000.00\"");
     assert_eq!(whole.column("f"), ["\"1970-01-01\"", "null"]);
-    assert_eq!(whole.batches[0].unrepresentable, 2);
+    assert_eq!(whole.column("a")[1], "\"9999-12-31T23:59:59.999999Z\"");
+    assert_eq!(whole.batches[0].unrepresentable, 1);
 }
 
 #[test]

@@ -108,7 +108,7 @@ impl Epochs {
             let snapshot = log.snapshot(Some(before)).await?;
             let changes = epochs.locate(before, &State::of(&snapshot), latest)?;
             if replaces_table(actions) {
-                check_schema(range.first, &snapshot.metadata, latest.schema(), &changes)?;
+                check_schema(range.first, &snapshot.metadata, latest, &changes)?;
             }
         }
         if let Some(state) = &state {
@@ -179,7 +179,7 @@ impl Epochs {
             return Err(Error::new(Code::NotRecorded, message));
         }
         let changes = self.locate(version, state, latest)?;
-        check_schema(version, &state.metadata, latest.schema(), &changes)?;
+        check_schema(version, &state.metadata, latest, &changes)?;
         let identity = identity(state, FeedMode::Inferred)
             .map_err(|e| e.context(format!("version {version}: the stored spec")))?;
         let identity = identity.iter();
@@ -243,10 +243,16 @@ fn identity(state: &State, mode: FeedMode) -> Result<Arc<[String]>> {
 fn check_schema(
     version: TableVersion,
     metadata: &Metadata,
-    latest: &TableSchema,
+    snapshot: &TableSnapshot,
     changes: &[ColumnChange],
 ) -> Result<()> {
     let then = TableSchema::from_metadata(metadata)?;
+    let latest = snapshot.schema();
+    // Of the columns that no source has, only those that show sequences can be strings.
+    let shows_sequence = |name: &str| {
+        let spec = snapshot.domain::<Option<ResolvedSpec>>(SPEC_DOMAIN);
+        matches!(spec, Ok(Some(spec)) if spec.column(name).is_none())
+    };
     for field in then.arrow().fields() {
         let Some(name) = renames::current_name(changes, field.name()) else {
             continue;
@@ -263,6 +269,8 @@ fn check_schema(
                     // A placeholder for a derived sequence, which changes only while the table has no rows.
                     || (field.data_type().is_integer() && logical.data_type().is_nested())
                     || types::is_long_to_double(field.data_type(), logical.data_type())
+                    || (types::is_text_to_typed(field.data_type(), logical.data_type())
+                        && shows_sequence(name))
                     || types::widens_to(field.data_type(), logical.data_type()))
         });
         if !holds {

@@ -110,7 +110,7 @@ pub(crate) fn of_arrow(fields: &Fields) -> Result<Vec<Column>> {
         .collect()
 }
 
-fn type_of_arrow(data_type: &DataType) -> Result<ColumnType> {
+pub(super) fn type_of_arrow(data_type: &DataType) -> Result<ColumnType> {
     Ok(match data_type {
         DataType::Struct(fields) => ColumnType::Struct(of_arrow(fields)?),
         DataType::List(item) => ColumnType::Array {

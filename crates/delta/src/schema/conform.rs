@@ -64,6 +64,8 @@ pub fn conform(array: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
             .map(shared)
             .map_err(failed)
         }
+        // A field without values may have got any type since.
+        _ if array.null_count() == array.len() => Ok(new_null_array(target, array.len())),
         _ => {
             let options = CastOptions {
                 safe: false,
@@ -78,6 +80,12 @@ pub fn conform(array: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
 #[must_use]
 pub fn rounds_longs(array: &ArrayRef, target: &DataType) -> bool {
     is_inexact(array, target, types::is_long_to_double)
+}
+
+/// Whether [`conform`] would fail on a string or lose its spelling.
+#[must_use]
+pub fn changes_text(array: &ArrayRef, target: &DataType) -> bool {
+    is_inexact(array, target, types::is_text_to_typed)
 }
 
 /// Whether the target type cannot hold a value that was written before a conversion, or before a restore undid one.

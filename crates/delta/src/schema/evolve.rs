@@ -85,11 +85,14 @@ fn convert_type(
     wanted: &DataType,
     change: types::LeafChange,
 ) -> bool {
+    // A type that Delta lacks is reported when the new columns are assigned.
+    if matches!(column_type, ColumnType::Primitive(stored) if change(stored, wanted))
+        && let Ok(converted) = super::column::type_of_arrow(wanted)
+    {
+        *column_type = converted;
+        return true;
+    }
     match (column_type, wanted) {
-        (ColumnType::Primitive(stored), _) if change(stored, wanted) => {
-            *stored = wanted.clone();
-            true
-        }
         (ColumnType::Array { element, .. }, DataType::List(item)) => {
             convert_type(element, item.data_type(), change)
         }

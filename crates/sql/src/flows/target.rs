@@ -423,7 +423,7 @@ impl Events {
         for rule in &mut definition.expectations {
             rule.expect = Fragment::of(&rule.expect)?.to_renamed_sql(event_name);
         }
-        self.add_columns(&mut spec, &mut definition, target.stored.as_ref())?;
+        self.add_columns(&mut spec, &mut definition, target)?;
         let spec = definition.apply_to(spec)?;
         self.check_variants(&spec)?;
         Ok(spec)
@@ -452,8 +452,9 @@ impl Events {
         &self,
         spec: &mut TableSpec,
         definition: &mut TableDefinition,
-        stored: Option<&ResolvedSpec>,
+        target: &Target,
     ) -> Result<()> {
+        let stored = target.stored.as_ref();
         let found = columns_of(&self.columns)?;
         for column in &mut definition.columns {
             let name = self.column(&column.name);
@@ -481,7 +482,8 @@ impl Events {
                 .iter()
                 .all(|declared| declared.name != column.name)
             {
-                if is_new {
+                // A declared `__START_AT STRING` asks for the order of text.
+                if is_new && !matches!(target.version_type(), Ok(Some(DataType::Utf8))) {
                     mark_text_sequence(spec, &column);
                 }
                 definition.columns.push(column);
@@ -499,7 +501,7 @@ impl Events {
     }
 }
 
-/// Lets the first batch warn if an undeclared column orders the events as text.
+/// Lets the table compare an undeclared sequence column of strings by value.
 fn mark_text_sequence(spec: &mut TableSpec, column: &ColumnDefinition) {
     let mut sequence = spec.sequence_by.iter().flat_map(|by| by.names());
     if sequence.any(|name| *name == column.name)

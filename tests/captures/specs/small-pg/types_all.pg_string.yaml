@@ -57,6 +57,8 @@ schema:
   - {name: c_oid, type: long}
   - {name: g_len, type: integer}
 keys: [id]
+# One row has dates before the year 1.
+on_unrepresentable: "null"
 change_data_feed: true
 source:
   format: debezium

@@ -35,6 +35,8 @@ pub(crate) struct ColumnPlan {
     pub(crate) resolved: ResolvedSpec,
     pub(super) targets: Vec<Target>,
     changes_format: bool,
+    /// Whether a sequence of text gets a type that compares by value.
+    pub(super) converts_sequence: bool,
     /// Whether every file is rewritten, so that no deleted row or dropped column keeps hidden values.
     pub(super) is_hiding: bool,
     /// Set if a column has a new mask.
@@ -60,10 +62,12 @@ impl ColumnPlan {
         let changes = changes.unwrap_or_default();
         let has_default = after.columns.iter().any(|own| own.column.default.is_some());
         let converted = converted_numbers(before, after, changes)?;
+        let converts_sequence = converts_sequence(before, after)?;
         let changes_format = is_hiding
+            || converts_sequence
             || !converted.is_empty()
             || changes_file_format(before, after)
-            || converts_to_doubles(before, after, changes)?;
+            || converts_inferred(before, after, changes)?;
         let new_times = new_times(before, after);
         let is_same = changes.is_empty() && !has_default && !changes_format && new_times.is_empty();
         if before.columns.is_empty() || is_same {
@@ -74,6 +78,7 @@ impl ColumnPlan {
             resolved: after.clone(),
             targets: Vec::new(),
             changes_format,
+            converts_sequence,
             is_hiding,
             masks: None,
             new_times,
@@ -165,11 +170,14 @@ impl ColumnPlan {
         kept.count() < self.before.columns.len()
     }
 
-    /// Whether state files hold a column that changes: all have the key, and those of SCD 2 whole rows.
+    /// Whether state files hold a column that changes: all have the key and sequences, and those of SCD 2 whole rows.
     pub(super) fn changes_states(&self) -> bool {
         let keys = self.before.keys.iter();
         let keys = keys.map(|at| &self.before.columns[*at].name);
-        self.is_hiding || self.before.history.is_some() || keys.ne(&self.resolved.spec.keys)
+        self.is_hiding
+            || self.converts_sequence
+            || self.before.history.is_some()
+            || keys.ne(&self.resolved.spec.keys)
     }
 }
 
@@ -189,8 +197,18 @@ fn new_times(before: &ResolvedSpec, after: &ResolvedSpec) -> Vec<(String, String
     }
 }
 
-/// Whether a stored long becomes a double, which no reader converts by itself.
-fn converts_to_doubles(
+fn converts_sequence(before: &ResolvedSpec, after: &ResolvedSpec) -> Result<bool> {
+    if before.sequence_type == after.sequence_type || after.spec.sequence_by.is_none() {
+        return Ok(false);
+    }
+    // A table whose sequence column is not known yet has no sequence to convert.
+    let from = before.layout().ok().and_then(|layout| layout.sequence_type);
+    let types = from.zip(after.layout()?.sequence_type);
+    Ok(types.is_some_and(|(from, to)| types::has_leaf_change(&from, &to, types::is_text_to_typed)))
+}
+
+/// Whether a stored long becomes a double, or a string gets another type, which no reader converts by itself.
+fn converts_inferred(
     before: &ResolvedSpec,
     after: &ResolvedSpec,
     changes: &[ColumnChange],
@@ -202,7 +220,7 @@ fn converts_to_doubles(
             && types::has_leaf_change(
                 &old.data_type()?,
                 &new.column.data_type()?,
-                types::is_long_to_double,
+                types::is_inferred_again,
             )
         {
             return Ok(true);

@@ -10,7 +10,7 @@ use arrow::error::ArrowError;
 use tidegate_change::numbers::{self, NonNumbers};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::{Code, Error, Result, types};
-use tidegate_delta::schema::{conform, rounds_longs};
+use tidegate_delta::schema::{changes_text, conform, rounds_longs};
 
 use super::authors::Authors;
 use super::columns::{ColumnPlan, Target};
@@ -32,6 +32,7 @@ pub(super) fn convert(
     schema: &SchemaRef,
     encoder: &SequenceEncoder,
 ) -> Result<RecordBatch> {
+    let rows = &with_typed_sequences(plan, rows, schema, encoder)?;
     let authors = Authors::of(rows, encoder)?;
     let mut columns = Vec::new();
     let mut choices = HashMap::new();
@@ -66,6 +67,51 @@ pub(super) fn convert(
     RecordBatch::try_new(Arc::clone(schema), columns).map_err(failed)
 }
 
+/// The rows with the new type of sequence in every hidden or history column that holds one.
+fn with_typed_sequences(
+    plan: &ColumnPlan,
+    rows: &RecordBatch,
+    schema: &SchemaRef,
+    encoder: &SequenceEncoder,
+) -> Result<RecordBatch> {
+    if !plan.converts_sequence {
+        return Ok(rows.clone());
+    }
+    let inconvertible = |why: &str| {
+        let table = &plan.resolved.spec.name;
+        let message = format!("table {table}: the sequence no longer sorts as text, and {why}");
+        Error::new(Code::TableWouldDiffer, message).with_hint(format!(
+            "create the table again with a declared type for it; to keep comparing text, run `tidegate table \
+             acknowledge {table} --code TEXT_SEQUENCE`"
+        ))
+    };
+
+    let mut columns = Vec::new();
+    for (field, values) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+        let name = field.name();
+        let is_source = plan.before.columns.iter().any(|known| known.name == *name);
+        let values = match schema.field_with_name(name) {
+            // The cause is left out, because it quotes the value.
+            Ok(wanted) if !is_source => conform(values, wanted.data_type())
+                .map_err(|_| inconvertible("a stored sequence is neither an integer nor a time"))?,
+            _ => Arc::clone(values),
+        };
+        columns.push((name, values, true));
+    }
+    let rows = RecordBatch::try_from_iter_with_nullable(columns).map_err(failed)?;
+
+    if let Some(history) = &plan.before.history {
+        let ends = column(&rows, &history.end)?;
+        let start_bytes = encoder.encode(column(&rows, &history.start)?)?;
+        let end_bytes = encoder.encode(ends)?;
+        let is_reversed = |row| ends.is_valid(row) && end_bytes.row(row) < start_bytes.row(row);
+        if (0..rows.num_rows()).any(is_reversed) {
+            return Err(inconvertible("stored versions are already misordered"));
+        }
+    }
+    Ok(rows)
+}
+
 /// A hidden or history column. A new commit timestamp is NULL where its sequence is, so that closed versions stay closed.
 fn system_column(plan: &ColumnPlan, rows: &RecordBatch, name: &str) -> Result<ArrayRef> {
     let Some((_, sequence)) = plan.new_times.iter().find(|(time, _)| time == name) else {
@@ -87,6 +133,13 @@ fn source_values(target: &Target, rows: &RecordBatch, wanted: &DataType) -> Resu
     let sources = target.sources.iter().map(|source| {
         let values = column(rows, &source.name)?;
         require_exact_doubles(target, &source.name, values, wanted)?;
+        if !target.converts_number && changes_text(values, wanted) {
+            let name = &source.name;
+            let message =
+                format!("column {name}: a nested field that holds strings received another type");
+            return Err(Error::new(Code::InvalidValue, message)
+                .with_hint("declare the column's current type with `table alter`"));
+        }
         // The cause is left out, because it quotes the value.
         let converted = if target.converts_number {
             numbers::convert(values, wanted, NonNumbers::Keep)?

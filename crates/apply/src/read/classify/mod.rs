@@ -8,10 +8,12 @@
 mod appended;
 mod batch_values;
 mod classes;
+mod deletes;
 mod expectations;
 pub(crate) mod nanoseconds;
 mod not_null;
 mod operation_column;
+mod parsed_sequence;
 mod payload;
 mod sequence;
 
@@ -35,7 +37,9 @@ use tidegate_merge::{EventKind, PayloadColumn};
 
 use self::classes::{Class, Part};
 use self::sequence::null_sequences;
+use crate::events::source_rank::SourceRank;
 use crate::read::expectations::Rule;
+use crate::read::text_sequence::{SequenceForms, inferred_members};
 
 /// The changes of one decoded part, valid ones only.
 #[derive(Debug)]
@@ -44,6 +48,8 @@ pub(crate) struct Classified {
     pub keys: Vec<ArrayRef>,
     /// Sequences.
     pub sequence: ArrayRef,
+    /// The forms of the inferred text in the sequences of changes and truncates.
+    pub forms: SequenceForms,
     /// Upsert or delete.
     pub kinds: Vec<EventKind>,
     /// Values by payload column of the table.
@@ -52,6 +58,8 @@ pub(crate) struct Classified {
     pub old_keys: Option<StructArray>,
     /// Record numbers in the file.
     pub rows: Vec<u64>,
+    /// As in [`crate::events::event_part::Places`].
+    pub ranks: Vec<SourceRank>,
     /// The position of each change in the decoded part.
     pub events_in_batch: UInt32Array,
     /// Sequences of truncates.
@@ -78,6 +86,8 @@ pub(crate) struct Classifier {
     spec: TableSpec,
     layout: TableLayout,
     sequence_type: DataType,
+    /// As [`inferred_members`].
+    inferred_members: Vec<usize>,
     /// All source columns, and behind them the pseudo-columns that the spec names.
     source_schema: SchemaRef,
     /// The default and the type of each source column that has a default, by name.
@@ -132,6 +142,7 @@ impl Classifier {
                 .sequence_type
                 .clone()
                 .ok_or_else(|| Error::internal("classifying before the sequence type is known"))?,
+            inferred_members: inferred_members(spec),
             text_partitions: text_partitions(spec, layout),
             spec: spec.clone(),
             layout: layout.clone(),
@@ -146,9 +157,11 @@ impl Classifier {
     /// `TRUNCATE_REFUSED` under `on_truncate: fail`; failures of an expression.
     pub(crate) fn classify(&self, batch: &SourceBatch) -> Result<Classified> {
         let source = self.source_columns(batch)?;
-        let sequence = self.sequences(batch, &source)?;
+        let parsed = self.parse_sequence(&source)?;
+        let sequence = self.sequences(batch, &parsed.columns)?;
         let is_position = self.layout.sequence_by == SequenceSource::Position;
-        let null_sequence = null_sequences(&sequence, is_position);
+        let mut null_sequence = null_sequences(&sequence, is_position);
+        let undated = self.undated_deletes(batch, &source, &mut null_sequence)?;
         let keys = self.keys(batch, &source)?;
         let mut rejects = batch.invalid.clone();
         let part = Part {
@@ -158,7 +171,9 @@ impl Classifier {
             keys: &keys,
         };
         let mut classes = self.classes(&part, &mut rejects)?;
+        let imprecise = self.check_parsed(parsed, &part, &mut classes, &mut rejects);
         let mut checked = self.check_expectations(&part, &mut classes, &mut rejects)?;
+        checked.warnings.extend(imprecise);
         let emptied = self.check_nulls(&part, &mut classes, &mut rejects);
         checked.warnings.extend(emptied);
 
@@ -187,20 +202,24 @@ impl Classifier {
             }
             _ => None,
         };
-        Ok(Classified {
+        let sequences = gather(&sequence)?;
+        let truncates = taken(&sequence, &truncated)?;
+        let classified = Classified {
+            ranks: Vec::new(),
+            forms: SequenceForms::of(&[&sequences, &truncates], &self.inferred_members),
             timing: self.timing(batch, &source, &sequence, &classes)?,
             keys: keys
                 .iter()
                 .map(|k| gather(k).map(|k| normalize_floats(&k)))
                 .collect::<Result<_>>()?,
-            sequence: gather(&sequence)?,
+            sequence: sequences,
             kinds: classes.iter().filter_map(|class| class.kind()).collect(),
             payload: self.payload(batch, &source, &changes, all)?,
             old_keys,
             warnings: checked.warnings,
             expectations: checked.report,
             rows: places(batch, &changes),
-            truncates: taken(&sequence, &truncated)?,
+            truncates,
             truncated_sources: (self.layout.source_key())
                 .map(|at| taken(&keys[at], &truncated))
                 .transpose()?,
@@ -208,7 +227,8 @@ impl Classifier {
             ignored: picked(|class| class == Class::Ignored).len() as u64,
             rejects,
             events_in_batch: changes,
-        })
+        };
+        self.prepare_ties(batch, &undated, classified)
     }
 
     /// The columns of `source_schema`, NULL where the batch does not carry them.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int32Array, StructArray};
+use arrow::array::{Array, ArrayRef, AsArray, Int32Array, RecordBatch, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Int32Type};
 use tidegate_change::spec::{ResolvedSpec, ScdType, TableMode};
 use tidegate_change::{Error, Result, SourceBatch, WarningCode, Warnings, types};
@@ -30,17 +30,14 @@ pub(crate) fn extend_sequence(
         return None;
     }
     let name = spec.sequence_by.as_ref()?.names().last()?;
-    let column = resolved
-        .columns
-        .iter()
-        .find(|known| known.column.name == *name)?;
-    if !matches!(column.column.data_type(), Ok(DataType::Timestamp(..))) {
-        return None;
-    }
     let mut fields: Vec<FieldRef> = match resolved.layout().ok()?.sequence_type? {
         DataType::Struct(fields) => fields.to_vec(),
         timestamp => vec![Arc::new(Field::new(name, timestamp, true))],
     };
+    // Once nanoseconds are the last member, only other members can be truncated.
+    if !matches!(fields.last()?.data_type(), DataType::Timestamp(..)) {
+        return None;
+    }
     fields.push(Arc::new(Field::new(NANOSECONDS, DataType::Int32, true)));
     let sequence_type = types::type_name(&DataType::Struct(fields.into())).ok()?;
     Some(ResolvedSpec {
@@ -49,10 +46,11 @@ pub(crate) fn extend_sequence(
     })
 }
 
-/// Appends the decoded nanoseconds to a sequence, if the table's sequence has them.
+/// Appends the decoded nanoseconds, or those `parsed` from text, to a sequence, if the table's sequence has them.
 pub(super) fn append(
     sequence: ArrayRef,
     batch: &SourceBatch,
+    parsed: &RecordBatch,
     sequence_type: &DataType,
 ) -> Result<ArrayRef> {
     let fields = match sequence_type {
@@ -63,7 +61,8 @@ pub(super) fn append(
         Some(members) => members.columns().to_vec(),
         None => vec![Arc::clone(&sequence)],
     };
-    let values = match batch.columns.column_by_name(NANOSECONDS) {
+    let decoded = batch.columns.column_by_name(NANOSECONDS);
+    let values = match parsed.column_by_name(NANOSECONDS).or(decoded) {
         Some(values) => values.as_primitive::<Int32Type>().values().clone(),
         None => vec![0i32; batch.len()].into(),
     };

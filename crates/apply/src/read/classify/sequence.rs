@@ -48,7 +48,7 @@ impl Classifier {
             },
             SequenceSource::None => Arc::new(Int64Array::from(vec![0; batch.len()])),
         };
-        let sequence = super::nanoseconds::append(sequence, batch, &self.sequence_type)?;
+        let sequence = super::nanoseconds::append(sequence, batch, source, &self.sequence_type)?;
         if sequence.data_type() == &self.sequence_type {
             return Ok(sequence);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidegate_apply::Manifest;
 use tidegate_apply::progress::{PROGRESS, Progress};
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableSpec};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, types};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata};
 use tidegate_delta::stored::OnReplacement;
 use tidegate_delta::{Domain, TableDefinition, TableSnapshot, properties};
@@ -234,7 +234,17 @@ fn not_replaceable(table: &TableState, why: &str) -> Error {
 pub(super) fn keeps_sequence(stored: &ResolvedSpec, defined: &ResolvedSpec) -> Result<bool> {
     let before = stored.layout()?;
     let after = defined.layout()?;
-    Ok(before.sequence_by == after.sequence_by && before.sequence_type == after.sequence_type)
+    // The first batch gives a column of text its order again, unless that had nanoseconds as a further member.
+    let is_inferred = stored.sequence_type.is_some() && defined.sequence_type.is_none();
+    let sequence_type = match (&before.sequence_type, after.sequence_type) {
+        (Some(typed), Some(text)) if is_inferred => {
+            Some(types::change_leaves(&text, typed, |from, to| {
+                types::is_text_to_typed(from, to) && !to.is_nested()
+            }))
+        }
+        (_, other) => other,
+    };
+    Ok(before.sequence_by == after.sequence_by && before.sequence_type == sequence_type)
 }
 
 /// Whether equal keys would get other hashes.
