@@ -69,7 +69,7 @@ codes! {
     AppendOnly = "APPEND_ONLY", Invalid;
     /// The source truncated the table (R-X6). Set `on_truncate` and resubmit.
     TruncateRefused = "TRUNCATE_REFUSED", Invalid;
-    /// The snapshot version is not higher than the last one (R-P2).
+    /// The snapshot version is not higher than the last one (R-P2), or a resync repeats its position (R-P7).
     OutOfOrderSnapshotVersion = "OUT_OF_ORDER_SNAPSHOT_VERSION", Invalid;
     /// A snapshot repeats a key, SQL or a batch violates a primary key, or several `MERGE` source rows match one target
     /// row (R-P3, R-I1).
@@ -85,7 +85,7 @@ codes! {
     SourceReset = "SOURCE_RESET", Invalid;
     /// A PostgreSQL or MySQL source lacks a setting or a grant. Run the SQL in the hint.
     SourceNotReady = "SOURCE_NOT_READY", Invalid;
-    /// The connector took a second initial snapshot. Set `source.on_resnapshot`.
+    /// The source took a second snapshot or full load. For Debezium, set `source.on_resnapshot`; otherwise follow the hint.
     Resnapshot = "RESNAPSHOT", Invalid;
     /// The batch exceeds `max_rejects` or `max_reject_fraction`.
     TooManyRejects = "TOO_MANY_REJECTS", Invalid;
@@ -93,6 +93,9 @@ codes! {
     ExpectationFailed = "EXPECTATION_FAILED", Invalid;
     /// `verify --against` or `pipeline verify` found missing, extra or different rows.
     TableDiffers = "TABLE_DIFFERS", Invalid;
+    /// The batch would make the table differ from its source, so nothing was committed. Follow the hint, or accept the
+    /// cause with `table acknowledge --code`.
+    TableWouldDiffer = "TABLE_WOULD_DIFFER", Invalid;
     /// A read of the change feed has no start (R-F1). Pass `--from`, `--from-timestamp` or `--stream`.
     NoStart = "NO_START", Invalid;
     /// The range ends before it starts (R-F2).

@@ -66,7 +66,9 @@ pub use shared_map::SharedMap;
 pub use snapshot::Snapshot;
 pub use source::SourceBatch;
 pub use spec::TableSpec;
-pub use warning::{LastingWarning, LastingWarnings, Warning, WarningCode, Warnings};
+pub use warning::{
+    AcceptedCauses, LastingWarning, LastingWarnings, Warning, WarningCode, Warnings,
+};
 
 /// Prefix of every hidden physical column and of every reserved name (R-CL2).
 pub const HIDDEN_PREFIX: &str = "__tidegate_";

@@ -48,6 +48,10 @@ pub struct DecodePlan {
     pub(crate) notes_field_order: bool,
     /// Whether the table has hidden columns, and its source identifies them only by name.
     pub(crate) samples_forms: bool,
+    /// Whether every row is examined for a new list of fields, instead of only the first of each chunk.
+    pub(crate) lists_all_fields: bool,
+    /// Whether the cluster's protocol has the rules that keep events and files from giving wrong rows.
+    pub(crate) has_safe_defaults: bool,
 }
 
 /// How the format wraps rows.
@@ -143,6 +147,8 @@ impl DecodePlan {
         Ok(Self {
             keys: keys.collect(),
             digest_key: None,
+            lists_all_fields: false,
+            has_safe_defaults: true,
             samples_forms: table.hides_columns()
                 && !matches!(source.format, SourceFormat::Postgres | SourceFormat::Delta),
             notes_field_order: table.hides_columns()
@@ -173,6 +179,29 @@ impl DecodePlan {
     pub fn with_order(mut self, rules: OrderRules) -> Self {
         self.change.rules = rules;
         self
+    }
+
+    /// Makes decoding find every change in the rows' lists of fields. That is worth its cost once a batch changes columns.
+    #[must_use]
+    pub fn listing_all_fields(mut self, is_wanted: bool) -> Self {
+        self.lists_all_fields = is_wanted;
+        self
+    }
+
+    /// Turns off the safe defaults for a cluster whose protocol lacks them, so that all its nodes decode alike.
+    #[must_use]
+    pub fn with_safe_defaults(mut self, are_active: bool) -> Self {
+        self.has_safe_defaults = are_active;
+        if let Some(tabular) = &mut self.tabular {
+            tabular.flat.has_safe_defaults = are_active;
+        }
+        self
+    }
+
+    /// The key columns that come from the row.
+    pub(crate) fn row_keys(&self) -> impl Iterator<Item = usize> {
+        let is_in_row = |at: &usize| self.columns.get(*at).is_some_and(|own| own.metadata.is_none());
+        self.keys.iter().copied().filter(is_in_row)
     }
 
     /// The plan whose columns a CSV header is checked against.

@@ -46,7 +46,7 @@ pub(crate) fn compare(before: &Snapshot, after: &Snapshot) -> ColumnChanges {
             changes.has_narrowing |= types::is_narrowed(&from, &to);
         }
         if has_ids && !keeps_members(&field.data_type, &now.data_type, max_id) {
-            changes.diverged.push(now.name.clone());
+            changes.stale.push(now.name.clone());
         } else if !keeps_values(&field.data_type, &now.data_type) {
             changes.retyped.push(field.name.clone());
         }

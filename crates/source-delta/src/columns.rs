@@ -16,8 +16,10 @@ pub(crate) struct ColumnChanges {
     /// New names by old name.
     pub(crate) renamed: BTreeMap<String, String>,
     pub(crate) added: Vec<String>,
-    /// Columns whose values changed in a way that no alter reproduces.
+    /// Columns whose values were converted, which no alter reproduces.
     pub(crate) diverged: Vec<String>,
+    /// Columns in which a nested field was renamed or dropped, or that exchanged their names.
+    pub(crate) stale: Vec<String>,
     /// Columns that have their earlier values again, which the feed may not show.
     pub(crate) restored: Vec<String>,
     /// Columns with a wider type, by their new name.
@@ -41,14 +43,14 @@ impl ColumnChanges {
         self.is_empty()
     }
 
-    /// The renames, each after the one that frees its new name. Columns that exchange names have diverged.
-    fn ordered_renames(&mut self) -> Vec<(String, String)> {
+    /// The renames, each after the one that frees its new name. Columns that exchange names become stale.
+    pub(crate) fn ordered_renames(&mut self) -> Vec<(String, String)> {
         let (mut open, mut ordered) = (self.renamed.clone(), Vec::new());
         while let Some((from, _)) = open.iter().find(|(_, to)| !open.contains_key(*to)) {
             let from = from.clone();
             ordered.extend(open.remove_entry(&from));
         }
-        self.diverged.extend(open.into_keys());
+        self.stale.extend(open.into_keys());
         ordered
     }
 }
@@ -58,6 +60,7 @@ pub(crate) async fn follow(
     session: &mut Session,
     table: &str,
     mut changes: ColumnChanges,
+    renames: &[(String, String)],
     schema: &Schema,
 ) -> Result<()> {
     let mut widened = std::mem::take(&mut changes.widened);
@@ -68,7 +71,7 @@ pub(crate) async fn follow(
             .filter_map(|name| changes.renamed.get(name).cloned()),
     );
     column_types::warn_of_void(session, table, schema, Some(&changes.added)).await?;
-    follow_names(session, table, changes, schema).await?;
+    follow_names(session, table, changes, renames, schema).await?;
     for field in schema.fields() {
         if widened.contains(field.name()) {
             Box::pin(column_types::follow_widening(session, table, field)).await?;
@@ -81,12 +84,12 @@ async fn follow_names(
     session: &mut Session,
     table: &str,
     mut changes: ColumnChanges,
+    renames: &[(String, String)],
     schema: &Schema,
 ) -> Result<()> {
-    let renames = changes.ordered_renames();
     for column in &changes.diverged {
-        let message = "the source changed this column without feed rows (a nested field was renamed or dropped, or a \
-                       version was restored), so stored values may differ; drop the table to reload it";
+        let message = "the source changed this column without feed rows by converting its values, so stored values \
+                       may differ; drop the table to reload it";
         let warning = Warning::new(WarningCode::SourceColumnDiverged, message).in_column(column);
         session.warn(Some(table), warning).await?;
     }
@@ -99,7 +102,7 @@ async fn follow_names(
     }
     let is_frozen = session.transform_of(table).is_some()
         || stored.spec.schema_evolution == SchemaEvolution::None;
-    check_hidden(&stored, &changes, if is_frozen { &[] } else { &renames })?;
+    check_hidden(&stored, &changes, if is_frozen { &[] } else { renames })?;
     if is_frozen {
         let drops = changes.dropped.iter().map(|name| (name, None));
         for (name, to) in drops.chain(renames.iter().map(|(from, to)| (from, Some(to)))) {
@@ -111,10 +114,10 @@ async fn follow_names(
         return Ok(());
     }
     for name in &changes.dropped {
-        sink.alter(table, &|stored| Ok(dropping(stored, name, &renames)))
+        sink.alter(table, &|stored| Ok(dropping(stored, name, renames)))
             .await?;
     }
-    for (from, to) in &renames {
+    for (from, to) in renames {
         sink.alter(table, &|stored| Ok(renaming(stored, from, to)))
             .await?;
     }

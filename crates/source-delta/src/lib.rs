@@ -446,7 +446,7 @@ async fn read_versions(
     ))
     .await?;
     for warning in origin.take_warnings() {
-        session.warn(Some(table), warning).await?;
+        session.stop_or_warn(table, warning).await?;
     }
     let position = format!("{NEXT_VERSION}{}", origin.id_at(last).await?);
     let positions = BTreeMap::from([(position, next.cast_signed())]);
@@ -480,22 +480,21 @@ async fn open_range(
     session.ensure_table(table, &origin.keys).await?;
     let schema = Arc::clone(rows.schema());
     let mut changes = ColumnChanges::default();
-    let mut is_reread = false;
+    let (mut is_reread, mut renames) = (false, Vec::new());
     if let Some(first) = first.filter(|_| last_position(session, table).is_some()) {
         changes = Box::pin(origin.column_changes(first)).await?;
-        is_reread = !changes.restored.is_empty() && restore::can_reread(session, table).await?;
+        renames = changes.ordered_renames();
+        is_reread = Box::pin(restore::needs_reread(session, table, &changes)).await?;
         if is_reread {
             rows = Box::pin(restore::reread(origin, first)).await?;
             last = first;
-        } else {
-            changes.diverged.append(&mut changes.restored);
         }
     } else {
         column_types::warn_of_void(session, table, &schema, None).await?;
     }
     let is_altered = !changes.is_empty();
     if is_altered {
-        Box::pin(columns::follow(session, table, changes, &schema)).await?;
+        Box::pin(columns::follow(session, table, changes, &renames, &schema)).await?;
     }
     Ok(Range {
         rows,

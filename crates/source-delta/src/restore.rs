@@ -1,4 +1,7 @@
-//! Follows a restore that brings columns back. Their values return with files that the version's feed does not mention.
+//! Follows a version that changes values without feed rows, by reading all rows again.
+//!
+//! A restore brings columns back with files that its feed does not mention. Renaming or dropping a nested field changes
+//! only the schema.
 
 use std::sync::Arc;
 
@@ -8,19 +11,60 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use futures::TryStreamExt;
 use tidegate_apply::erasure::Erasures;
-use tidegate_change::Result;
-use tidegate_change::spec::{ScdType, SourceFormat, TableMode};
+use tidegate_change::spec::{ScdType, SchemaEvolution, SourceFormat, TableMode};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_query::Rows;
 use tidegate_stream::session::Session;
 use tidegate_stream::staging::failed;
 
+use crate::columns::ColumnChanges;
 use crate::events::{REMOVALS, has_type};
 use crate::origin::{KeyScan, Origin};
+
+/// Whether a table must read all rows again for these changes. If it cannot, it stops.
+pub(crate) async fn needs_reread(
+    session: &mut Session,
+    table: &str,
+    changes: &ColumnChanges,
+) -> Result<bool> {
+    if changes.restored.is_empty() && changes.stale.is_empty() {
+        return Ok(false);
+    }
+    let (_, spec) = session.host.sink.latest(table).await?;
+    let has_transform = session.transform_of(table).is_some();
+    let is_stored = |name: &&String| {
+        has_transform || !spec.omits_column(spec.source.columns.get(*name).unwrap_or(name))
+    };
+    // A renamed nested field needs a new one in the table.
+    let is_frozen = spec.schema_evolution == SchemaEvolution::None
+        && changes.stale.iter().any(|name| is_stored(&name));
+    if !is_frozen && can_reread(session, table).await? {
+        return Ok(true);
+    }
+    // An append table is a record of past events, which keep their values.
+    let code = match spec.mode {
+        TableMode::Append => WarningCode::SourceColumnDiverged,
+        _ => WarningCode::StaleValues,
+    };
+    let message = "the source renamed or dropped a nested field, exchanged names or restored a version, which changes \
+                   values without feed rows; drop the table to reload it";
+    for name in changes
+        .restored
+        .iter()
+        .chain(&changes.stale)
+        .filter(is_stored)
+    {
+        session
+            .stop_or_warn(table, Warning::new(code, message).in_column(name))
+            .await?;
+    }
+    Ok(false)
+}
 
 /// Whether all rows of the source can be applied to a table again, as updates.
 ///
 /// They would also add the rows that the pipeline has skipped, and those of erased keys.
-pub(crate) async fn can_reread(session: &mut Session, table: &str) -> Result<bool> {
+async fn can_reread(session: &mut Session, table: &str) -> Result<bool> {
     let (snapshot, spec) = session.host.sink.latest(table).await?;
     let reading = &session.spec.reading;
     Ok(spec.mode == TableMode::Cdc

@@ -4,11 +4,13 @@
 //! source in full only now and then, and `watch` finds its new files in between.
 
 mod batch;
+mod completeness;
 mod dms_layout;
 mod ending;
 mod exports;
 mod ledger;
 mod listing;
+mod moves;
 mod progress;
 mod source;
 mod split;
@@ -34,6 +36,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use source::FileSource;
 
+use completeness::ExportEvidence;
 use dms_layout::is_mixed;
 use ending::Ending;
 use ledger::{Ledger, Segment};
@@ -42,7 +45,7 @@ use watch::Watch;
 
 /// The position that holds the head of a table's ledger.
 const LEDGER: &str = "files";
-/// After this long without a change, a truncated file is treated as corrupt instead of in progress.
+/// After this long without a change, a truncated file or an incomplete export is no longer taken to be in progress.
 const ABANDONED: Duration = Duration::from_secs(600);
 
 /// A file that some table may still need.
@@ -77,6 +80,12 @@ struct FileReader<'a> {
     pending: Vec<Pending>,
     /// The markers of the last full listing whose directories have no data.
     lone_markers: Vec<Landed>,
+    /// What else that listing shows about exports.
+    evidence: ExportEvidence,
+    /// The last notice of why a table's next export waits.
+    export_notices: BTreeMap<String, String>,
+    /// By name: the empty load files that stop a table.
+    emptied_loads: BTreeMap<String, Landed>,
     /// Tables whose files are applied as exports.
     snapshot_tables: BTreeSet<String>,
     /// Those of all pending files.
@@ -195,6 +204,9 @@ impl<'a> FileReader<'a> {
             applied: Vec::new(),
             pending: Vec::new(),
             lone_markers: Vec::new(),
+            evidence: ExportEvidence::default(),
+            export_notices: BTreeMap::new(),
+            emptied_loads: BTreeMap::new(),
             snapshot_tables: BTreeSet::new(),
             waiting_topics: BTreeSet::new(),
             watch: None,
@@ -321,8 +333,7 @@ impl<'a> FileReader<'a> {
         let suspects: Vec<_> = suspects.collect();
         ending::inspect(&self.session.host, suspects).await;
         for (pending, age) in files.iter_mut().zip(ages) {
-            let is_truncated = matches!(pending.ending, Some(Ending::Truncated));
-            if age >= settle && !(is_suspect(age) && is_truncated) {
+            if age >= settle && !(is_suspect(age) && self.looks_cut(pending)) {
                 pending.is_settled = true;
                 ready.insert(pending.file.id());
             } else if (once || age >= settle) && !std::mem::replace(&mut pending.is_reported, true)
@@ -336,6 +347,21 @@ impl<'a> FileReader<'a> {
         }
         self.pending = files;
         ready
+    }
+
+    /// Whether a file ends inside a record, or without the line break that one of its tables expects.
+    fn looks_cut(&mut self, pending: &Pending) -> bool {
+        match pending.ending {
+            Some(Ending::Truncated) => true,
+            Some(Ending::OpenLine(_)) if ending::may_be_csv(&pending.file.name) => {
+                let needs = self.needs(pending);
+                let mut ledgers = needs
+                    .iter()
+                    .filter_map(|(table, _)| self.ledgers.get(table));
+                ledgers.any(ending::expects_line_break)
+            }
+            _ => false,
+        }
     }
 
     /// The tables that lack a part of the file, each with the part's source table.
@@ -367,12 +393,15 @@ impl<'a> FileReader<'a> {
 
     /// A ledger entry: one version of a file and, if the file is mixed, one of its source tables.
     fn entry(&self, pending: &Pending, source: &str, version: &str) -> String {
-        let source = if is_mixed(&self.session.spec, &pending.file.name) {
-            source
-        } else {
-            ""
-        };
+        let source = self.entry_source(pending, source);
         format!("{}\t{source}\t{version}", pending.file.name)
+    }
+
+    fn entry_source<'s>(&self, pending: &Pending, source: &'s str) -> &'s str {
+        match is_mixed(&self.session.spec, &pending.file.name) {
+            true => source,
+            false => "",
+        }
     }
 
     /// The entries that record a file as applied.

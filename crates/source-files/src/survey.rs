@@ -9,10 +9,11 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_decode::is_load_file;
 use tidegate_delta::DeltaLog;
 
+use crate::completeness::ExportEvidence;
 use crate::ledger::name_hash;
 use crate::listing::{self, Landed, Listing};
 use crate::watch::Watch;
-use crate::{FileReader, suspicions};
+use crate::{FileReader, moves, suspicions};
 
 /// With more unsettled files than this, a full listing is cheaper than asking for each.
 const UNSETTLED_MAX: usize = 1000;
@@ -27,11 +28,17 @@ impl FileReader<'_> {
     pub(crate) async fn survey(&mut self, paths: &[String]) -> Result<()> {
         if let Some(files) = self.list_recent().await? {
             self.observe(files);
+            let emptied = self.emptied_loads.values().cloned().collect();
+            self.suspect_reloads(emptied).await;
             return self.save_progress().await;
         }
         let (host, spec) = (&self.session.host, &self.session.spec);
         let started_ms = host.now_ms();
-        let Listing { files, markers } = listing::list(host, spec, paths).await?;
+        let Listing {
+            files,
+            markers,
+            unfinished,
+        } = listing::list(host, spec, paths).await?;
         // Other sources on the command line say nothing about the files that they leave out.
         let whole = spec
             .reading
@@ -45,14 +52,22 @@ impl FileReader<'_> {
         let listed = files.iter().chain(&markers);
         let names: Option<HashSet<_>> =
             whole.map(|_| listed.map(|file| name_hash(&file.name)).collect());
-        self.lone_markers = suspicions::lone_markers(markers, &files);
+        self.lone_markers = suspicions::lone_markers(markers.clone(), &files);
+        self.evidence = ExportEvidence::new(markers, unfinished);
         let is_dms = spec.format == SourceFormat::Dms;
         let is_emptied = |file: &&Landed| is_dms && file.bytes == 0 && is_load_file(&file.name);
         let emptied = files.iter().filter(is_emptied).cloned().collect();
         self.observe_all(files).await;
         self.save_progress().await?;
-        self.suspect_reloads(emptied).await?;
-        if let Some(names) = names {
+        self.suspect_reloads(emptied).await;
+        if let Some(mut names) = names {
+            // The earlier name of a moved file is needed until the move has been recognized.
+            for pending in &self.pending {
+                let identities = moves::former_identities(&pending.file.name);
+                for ledger in self.ledgers.values() {
+                    names.extend(ledger.names_with(&identities).into_iter().map(name_hash));
+                }
+            }
             for ledger in self.ledgers.values_mut().chain([&mut self.scanned]) {
                 ledger.note_listed(&names);
             }

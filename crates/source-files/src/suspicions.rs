@@ -1,11 +1,12 @@
 //! Warns where the names of files suggest that they mean something else than what is applied.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::{Warning, WarningCode};
+use tidegate_decode::part_series;
 
+use crate::FileReader;
 use crate::listing::Landed;
-use crate::{FileReader, Pending};
 
 /// A warning if the parts of one export have different times of day after their date, which has eight digits.
 pub(crate) fn of_times(version: &str, parts: &[&str]) -> Option<Warning> {
@@ -17,7 +18,7 @@ pub(crate) fn of_times(version: &str, parts: &[&str]) -> Option<Warning> {
     let times: BTreeSet<_> = parts
         .iter()
         // `part-10-of-12` is not a time.
-        .map(|name| series_of(name).map_or(*name, |(prefix, _)| prefix))
+        .map(|name| part_series(name).map_or(*name, |(prefix, _)| prefix))
         .filter_map(|name| time_after(name, &date))
         .collect();
     // Part numbers start with zeros.
@@ -45,41 +46,6 @@ fn time_after(name: &str, date: &str) -> Option<String> {
         _ => return None,
     };
     (&time[..2] < "24" && &time[2..4] < "60").then_some(time)
-}
-
-/// A warning if names such as `orders-00001-of-00003.csv` count more parts than an export has. A gap in plain part
-/// numbers shows nothing, because Spark writes no file for an empty partition.
-pub(crate) fn of_missing_parts(parts: &[&str]) -> Option<Warning> {
-    let mut counts = BTreeMap::<_, usize>::new();
-    for series in parts.iter().filter_map(|name| series_of(name)) {
-        *counts.entry(series).or_default() += 1;
-    }
-    let ((prefix, total), found) = counts
-        .into_iter()
-        .find(|((_, total), found)| found < total)?;
-    let message = "an export has fewer parts than their names specify, so the rows of the others count as deleted \
-                   until they arrive; raise source.settle, or export it again";
-    Some(
-        Warning::new(WarningCode::AmbiguousExport, message)
-            .at(format!("{found} of {total} files {prefix}*")),
-    )
-}
-
-/// For a file that is named `PREFIX1-of-3`, its path before the part number, and the number of parts.
-fn series_of(name: &str) -> Option<(&str, usize)> {
-    let (before, after) = name
-        .rsplit_once("-of-")
-        .or_else(|| name.rsplit_once("_of_"))?;
-    let prefix = before.trim_end_matches(|c: char| c.is_ascii_digit());
-    let number = &before[prefix.len()..];
-    let total = after.split(['.', '-', '_']).next()?;
-    if after.contains('/') {
-        return None;
-    }
-    // Neither holds for `week-07-of-2026`.
-    let is_padded = number.len() == total.len() && total.starts_with('0');
-    let is_part = is_padded || prefix.trim_end_matches(['-', '_']).ends_with("part");
-    Some((prefix, total.parse().ok().filter(|_| is_part)?))
 }
 
 /// A warning if an export without a scope lacks a partition directory of the previous one.
@@ -119,41 +85,30 @@ pub(crate) fn lone_markers(mut markers: Vec<Landed>, files: &[Landed]) -> Vec<La
 }
 
 impl FileReader<'_> {
-    /// A warning if the table has applied the same file one directory higher, as before it was archived.
-    pub(crate) fn suspect_move(&self, table: &str, pending: &Pending) -> Option<Warning> {
-        let (ledger, digest) = (self.ledgers.get(table)?, pending.digest.as_ref()?);
-        let parts: Vec<_> = pending.file.name.split('/').collect();
-        let is_origin = |at: usize| {
-            let name = [&parts[..at], &parts[at + 1..]].concat().join("/");
-            !parts[at].contains('=') && ledger.has_version(&format!("{name}\t\t"), digest, None)
-        };
-        let message = "a file was moved into a subdirectory of the source and applied again, which duplicates the \
-                       rows of an append table; archive outside source.path, or in a directory that starts with `_`";
-        let warning = || Warning::new(WarningCode::FileMoved, message).at(&*pending.file.name);
-        (0..parts.len() - 1).any(is_origin).then(warning)
-    }
-
-    /// Warns of empty DMS load files that had rows when they were applied.
-    pub(crate) async fn suspect_reloads(&mut self, emptied: Vec<Landed>) -> Result<()> {
+    /// Stops the tables of empty DMS load files that had rows when they were applied. Every survey stops them again.
+    pub(crate) async fn suspect_reloads(&mut self, emptied: Vec<Landed>) {
+        self.emptied_loads.clear();
         for file in emptied {
             let (prefix, entry) = (
                 format!("{}\t\t", file.name),
                 format!("{}\temptied\t{}", file.name, file.stamp),
             );
             for target in self.session.spec.targets(&file.directory()) {
-                let ledger = self.ledgers.get_mut(&target.name);
-                let Some(ledger) = ledger
-                    .filter(|own| own.last_with_prefix(&prefix).is_some() && !own.contains(&entry))
-                else {
+                let ledger = self.ledgers.get(&target.name);
+                if !ledger.is_some_and(|own| own.last_with_prefix(&prefix).is_some() && !own.contains(&entry)) {
                     continue;
-                };
-                ledger.defer(vec![entry.clone()]);
+                }
                 let message = "an applied full load was replaced by an empty one, which deletes no rows; resync \
                                the table with --snapshot-position";
-                let warning = Warning::new(WarningCode::Resnapshot, message).at(&*file.name);
-                self.session.warn(Some(&target.name), warning).await?;
+                let warning = Warning::new(WarningCode::SecondSnapshot, message).at(&*file.name);
+                if let Err(error) = self.session.stop_or_warn(&target.name, warning).await {
+                    self.session.fail(&target.name, &error);
+                    self.emptied_loads.insert(file.name.clone(), file.clone());
+                } else if let Some(ledger) = self.ledgers.get_mut(&target.name) {
+                    ledger.defer(vec![entry.clone()]);
+                    self.session.succeed(&target.name);
+                }
             }
         }
-        Ok(())
     }
 }

@@ -64,12 +64,12 @@ def test_dms_without_headers_and_with_a_late_full_load(cli):
 
 
 @pytest.mark.parametrize("position", [dict(commit_time="2026-05-02T08:00:00Z"), dict(change_seq="20260502080000")])
-def test_a_second_dms_full_load_warns_and_can_resync(cli, position):
+def test_a_second_dms_full_load_stops_and_can_resync(cli, position):
     create(cli, "dms", dict(commit_time_column="at", change_seq_column="seq" if "change_seq" in position else None))
     cli.apply("t", cli.write("LOAD00000001.csv", "at,id,v\n2026-05-01 08:00:00,1,x\n"))
     cli.apply("t", cli.write("changes.csv", f"Op,at,id,v,seq\nI,2026-05-01 09:00:00,2,z,{'2026050109':0<35}\n"))
     reload = cli.write("LOAD00000001.csv", "at,id,v\n2026-05-02 08:00:00,2,a\n")
-    assert "RESNAPSHOT" in warnings(cli.apply("t", reload))
+    assert "error[RESNAPSHOT]" in cli.fails("apply", "t", reload)
     cli.apply("t", reload, "--snapshot", "--snapshot-position", json.dumps(position))
     assert values(cli) == {2: "a"}
 
@@ -99,11 +99,11 @@ def test_flattened_events_in_parquet(cli):
     assert cli.rows("t") == [dict(id=1, v="a")]
 
 
-@pytest.mark.parametrize("by, rows, codes", [(None, {1: "a"}, ["TOMBSTONE_SKIPPED"]), ("_source_offset", {}, [])])
-def test_a_flattened_tombstone_deletes_or_warns(cli, by, rows, codes):
+@pytest.mark.parametrize("by", [None, "_source_offset", "v"])
+def test_a_flattened_tombstone_deletes(cli, by):
     create(cli, "debezium-flat", sequence_by=by)
     batch = [record | dict(key=dict(id=1)) for record in records([dict(id=1, v="a", __op="c", __lsn=1), None])]
-    assert (warnings(cli.apply("t", batch)), values(cli)) == (codes, rows)
+    assert (warnings(cli.apply("t", batch)), values(cli)) == ([], {})
 
 
 def test_an_envelope_with_other_names_and_equal_timestamps(cli):

@@ -1,7 +1,7 @@
 """Schema change records have their own topic, so they can arrive before rows that predate them."""
 
 import pytest
-from test_column_changes import DEBEZIUM, change, ddl, statement
+from test_column_changes import DEBEZIUM, change, ddl, statement, stopped
 
 
 def row(pos, **values):
@@ -33,12 +33,20 @@ def test_a_default_survives_a_rename(cli, batches):
     assert lasting(cli) == set()
 
 
-@pytest.mark.parametrize(
-    ("batches", "codes"), [("1 2", set()), ("12", set()), ("1 02", {"SOURCE_DDL"}), ("12 0", {"SOURCE_DDL"})]
-)
-def test_a_truncate_before_the_first_rows_warns_once_an_older_row_arrives(cli, batches, codes):
+@pytest.mark.parametrize("batches", ["1 2", "12", "1 02", "12 0", "1 2 0", "0 2 1"])
+def test_a_truncate_removes_older_rows_whenever_they_arrive(cli, batches):
     apply_all(cli, [row(1, id=1), statement(2, "TRUNCATE TABLE t"), row(3, id=2)], batches)
-    assert lasting(cli) == codes
+    assert (cli.rows("t"), lasting(cli) - {"ALL_FILTERED"}) == ([dict(id=2)], set())
+
+
+@pytest.mark.parametrize("batches", ["01234", "0 1 2 3 4", "12 3 04", "0 3 1 2 4"])
+@pytest.mark.parametrize("end", ["DROP TABLE t", "RENAME TABLE t TO u"])
+def test_a_table_that_is_created_again_starts_empty(cli, batches, end):
+    created = "CREATE TABLE IF NOT EXISTS t (id int)"
+    apply_all(
+        cli, [row(1, id=1), statement(2, end), statement(3, created), row(4, id=2), statement(5, created)], batches
+    )
+    assert cli.rows("t") == [dict(id=2)]
 
 
 @pytest.mark.parametrize(
@@ -46,8 +54,6 @@ def test_a_truncate_before_the_first_rows_warns_once_an_older_row_arrives(cli, b
     [
         ("01 2 3 4", set()),
         ("0 2 3 4 1", {"DDL_NOT_APPLIED"}),
-        ("23 014", {"DDL_NOT_APPLIED"}),
-        ("2 3 014", {"DDL_NOT_APPLIED"}),
     ],
 )
 def test_events_from_before_a_drop_do_not_silently_fill_the_new_column(cli, batches, codes):
@@ -61,3 +67,12 @@ def test_events_from_before_a_drop_do_not_silently_fill_the_new_column(cli, batc
     apply_all(cli, events, batches)
     assert lasting(cli) - {"STREAMS_INTERRUPTED"} == codes
     assert codes or [own["c"] for own in cli.rows("t")] == [None, None, "new"]
+
+
+@pytest.mark.parametrize("is_ddl_first", [False, True])
+def test_a_name_that_is_reused_within_a_batch_stops_the_table(cli, is_ddl_first):
+    old, statements = [row(1, id=1, c="old")], [ddl(3, "DROP c"), ddl(4, "ADD c text")]
+    first, second = (statements, old) if is_ddl_first else (old, statements)
+    cli.create(DEBEZIUM)
+    cli.apply("t", first)
+    stopped(cli, [*second, row(5, id=3, c="new")], "COLUMN_REUSED")

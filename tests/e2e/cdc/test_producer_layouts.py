@@ -27,16 +27,18 @@ def test_a_parallel_load_belongs_to_the_table_above_its_partitions(cli, director
 @pytest.mark.parametrize("segment", ["{}/", "SEGMENT{}_"])
 def test_only_a_repeated_segment_is_a_second_full_load(cli, segment):
     create(cli, "dms", dict(table="shop.t", commit_time_column="at"))
-    for hour, (name, codes) in enumerate([("a", []), ("b", []), ("a", ["RESNAPSHOT"])]):
+    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT")
+    for hour, (name, codes) in enumerate([("a", []), ("b", []), ("a", ["SECOND_SNAPSHOT"])]):
         cli.write(f"{hour}/shop/t/{segment.format(name)}LOAD00000001.csv", f"2026-05-01 0{hour}:00:00,{hour},a\n")
         assert warnings(cli.apply("t", str(hour))) == codes
 
 
 def test_a_full_load_without_times_is_a_second_one_if_its_rows_differ(cli):
     create(cli, "dms")
+    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT")
     for rows, is_second in [("1,a\n2,b\n", False), ("1,a\n2,b\n", False), ("1,a\n", True)]:
         result = cli.apply("t", cli.write("LOAD00000001.csv", rows), "--force")
-        assert ("RESNAPSHOT" in warnings(result)) == is_second
+        assert ("SECOND_SNAPSHOT" in warnings(result)) == is_second
 
 
 def test_a_schema_named_like_the_table_is_skipped_with_a_warning(cli):
@@ -166,11 +168,13 @@ def test_dms_messages_in_kafka_records_truncate_and_use_before_image_columns(cli
     assert values(cli) == {2: "a"}
 
 
-@pytest.mark.parametrize("operation, code", [("create-table", "RESNAPSHOT"), ("rename-column", "SOURCE_DDL")])
-def test_dms_control_messages_warn(cli, operation, code):
+@pytest.mark.parametrize("operation, codes", [("create-table", []), ("rename-column", ["SOURCE_DDL"])])
+def test_dms_control_messages_stop_only_with_the_rows_of_a_second_load(cli, operation, codes):
     create(cli, "dms")
     assert warnings(cli.apply("t", [message("create-table", 0), message("load", 1, dict(id=1, v="a"))])) == []
-    assert warnings(cli.apply("t", [message(operation, 9), message("insert", 10, dict(id=2, v="b"))])) == [code]
+    assert warnings(cli.apply("t", [message(operation, 9), message("insert", 10, dict(id=2, v="b"))])) == codes
+    cli.apply("t", [message("create-table", 20)])
+    assert "error[RESNAPSHOT]" in cli.fails("apply", "t", cli.write("load.jsonl", [message("load", 21, dict(id=1))]))
 
 
 def maxwell(kind, ts, data=None, **more):
@@ -194,11 +198,12 @@ def test_a_bootstrap_ranks_at_its_start(cli, cuts):
     assert values(cli) == {1: "a", 2: "b"}
 
 
-def test_a_bootstrap_without_its_start_ranks_below_changes_and_a_second_one_warns(cli):
+def test_a_bootstrap_without_its_start_ranks_below_changes_and_a_second_one_is_reported(cli):
     create(cli, "maxwell")
     cli.apply("t", [maxwell("delete", 110, dict(id=1)), maxwell("bootstrap-insert", 130, dict(id=1, v="z"))])
     assert values(cli) == {}
-    for start, codes in [(200, []), (300, ["RESNAPSHOT"])]:
+    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT")
+    for start, codes in [(200, []), (300, ["SECOND_SNAPSHOT"])]:
         batch = [maxwell("bootstrap-start", start), maxwell("bootstrap-insert", start, dict(id=2, v=str(start)))]
         assert (warnings(cli.apply("t", batch)), values(cli)) == (codes, {2: str(start)})
 
@@ -239,11 +244,13 @@ def test_a_change_table_spells_binary_values_like_its_lsns(cli, lsn, value, is_c
 
 
 @pytest.mark.parametrize("is_csv", [True, False])
-def test_a_flattened_snapshot_without_a_sequence_warns(cli, is_csv):
+def test_a_change_below_a_flattened_snapshot_wins_if_it_arrives_later(cli, is_csv):
     create(cli, "debezium-flat")
     row = {"id": 1, "v": "a", "__op": "r", "__lsn": 7}
     batch = cli.write("rows.csv", "id,v,__op,__lsn\n1,a,r,7\n") if is_csv else [row]
-    assert warnings(cli.apply("t", batch)) == ["SNAPSHOT_ORDER"]
+    assert warnings(cli.apply("t", batch)) == []
+    cli.apply("t", [row | {"v": "b", "__op": "u", "__lsn": 5}])
+    assert values(cli) == {1: "b"}
 
 
 @pytest.mark.parametrize("name, prefix", [("flat", ""), ("dms", "I,")])

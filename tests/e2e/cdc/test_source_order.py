@@ -1,232 +1,115 @@
-"""Order where a position is not enough: open transactions, shared positions, restarts and second snapshots."""
+"""The source's order breaks ties (R-T7 to R-T10), and corrects the dates of changes that waited for a lock."""
 
 import json
-import re
-import tarfile
-from pathlib import Path
+import random
 
 import pytest
-from change_events import DAY, event, mysql, pg, records, snapshot, spec, values, warnings
+from change_events import mysql, pg, records, spec, values, warnings
 
-OPEN = {
-    "initial": (snapshot({1: "old", 2: "old"}, 500), None),
-    "incremental": ([pg("r", key, "old", 500, 500, snapshot="incremental") for key in (1, 2)], 500),
-    "blocking": ([pg("r", key, "old", 390, 500) for key in (1, 2)], 390),
-}
-
-
-@pytest.mark.parametrize("kind", OPEN)
-@pytest.mark.parametrize("order", ["together", "snapshot first", "changes first"])
-def test_a_transaction_open_during_a_snapshot_wins(cli, kind, order):
-    rows, commit = OPEN[kind]
-    changes = [pg("u", 1, "z", commit, 400), pg("u", 1, "new", commit, 410), pg("d", 2, None, commit, 420)]
-    batches = {"together": [changes + rows], "snapshot first": [rows, changes], "changes first": [changes, rows]}
-    cli.create(spec())
-    for batch in batches[order]:
-        cli.apply("t", batch)
-    assert values(cli) == {1: "new"}
-    assert cli.apply("t", rows + changes)["updated"] == 0
-
-
-@pytest.mark.core
-def test_a_snapshot_row_beats_changes_committed_before_it(cli):
-    cli.create(spec())
-    cli.apply("t", [pg("r", 1, "a", 500, 500, snapshot="incremental")])
-    assert cli.apply("t", [pg("u", 1, "z", 300, 400)])["watermark"] == dict(lsn=500, rank=0)
-    assert values(cli) == {1: "a"}
-
-
-def transaction(**source):
-    steps = [("c", 1, "z", None), ("u", 1, "a", "z"), ("u", 1, "z", "a"), ("u", 1, "a", "z")]
-    return [event(op, key, v, old=old, **source) for op, key, v, old in steps + [(op, 2, "x", None) for op in "cd"]]
-
-
-MYSQL = dict(connector="mysql", file="bin.000001", pos=4, row=0)
-ORACLE = dict(connector="oracle", scn="5", commit_scn="6")
-SQLSERVER = dict(connector="sqlserver", commit_lsn="00000001:00000002:0003", change_lsn="00000001:00000002:0001")
-
-
-@pytest.mark.parametrize("source", [MYSQL, ORACLE, SQLSERVER], ids=lambda source: source["connector"])
-def test_the_last_change_at_one_position_wins_and_a_redelivery_changes_nothing(cli, source):
-    cli.create(spec())
-    events = transaction(**source)
-    cli.apply("t", records(events)[::-1])
-    for offset, again in [(100, events), (200, events[:1])]:
-        result = cli.apply("t", records(again, offset))
-        assert (result["inserted"], result["updated"], values(cli)) == (0, 0, {1: "a"})
-
-
-@pytest.mark.parametrize("name", ["part-{}.jsonl", "same-name.jsonl"])
-def test_a_transaction_spans_batches(cli, name):
-    cli.create(spec())
-    for number, change in enumerate(transaction(**MYSQL), 7):
-        cli.apply("t", cli.write(name.format(number), [change]), "--force")
-    assert values(cli) == {1: "a"}
-
-
-def test_offsets_order_a_transaction_across_reversed_batches(cli):
-    cli.create(spec())
-    for record in records(transaction(**MYSQL)[:2])[::-1]:
-        cli.apply("t", [record])
-    assert values(cli) == {1: "a"}
-
-
-def test_row_numbers_restart_after_a_large_statement(cli):
-    cli.create(spec())
-    cli.apply("t", [mysql("u", key, "z", 4, row=key) for key in range(400)])
-    cli.apply("t", [mysql("u", 100, "a", 4)])
-    assert values(cli)[100] == "a"
-
-
-def test_distinct_positions_do_not_depend_on_the_stream(cli):
-    cli.create(spec())
-    events = [mysql("u", 0, "a", 4, row=1), mysql("u", 0, "z", 4)] + [mysql("c", n, "x", 9 + n) for n in range(1, 400)]
-    cli.apply("t", events)
-    assert cli.apply("t", records(events[2:]))["duplicates"] == 399
-    assert values(cli)[0] == "a"
-
-
-def test_oracle_orders_by_rs_id_then_ssn(cli):
-    cli.create(spec())
-    steps = [("a", 2, 1), ("y", 2, 0), ("z", 1, 9)]
-    cli.apply("t", [event("u", 1, v, rs_id=f"0x00001f.0000000{n}.0010", ssn=ssn, **ORACLE) for v, n, ssn in steps])
-    assert values(cli) == {1: "a"}
-
-
-CHANGE_AT = {
-    "postgresql": lambda key, v, n, at: pg("u", key, v, n * 100, n * 100 + 8, at=at),
-    "mysql": lambda key, v, n, at: mysql("u", key, v, 4, file=n, at=at),
-    "oracle": lambda key, v, n, at: event("u", key, v, at, connector="oracle", scn=str(n)),
-    "sqlserver": lambda key, v, n, at: event(
-        "u", key, v, at, connector="sqlserver", commit_lsn=f"{n:08x}:00000001:0001"
-    ),
-}
-
-
-@pytest.mark.parametrize("connector", CHANGE_AT)
-def test_a_restarted_log_fails_until_a_new_epoch(cli, connector):
-    change = CHANGE_AT[connector]
-    cli.create(spec())
-    old = [change(1, "z", 80, 0), change(2, "z", 90, 60)]
-    cli.apply("t", old)
-    batch = cli.write("failover.jsonl", [change(1, "tail", 95, 90), change(1, "new", 2, DAY)])
-    error = cli.fails("apply", "t", batch)
-    assert "error[SOURCE_RESET]" in error and values(cli) == {1: "z", 2: "z"}
-    cli.run(*re.search("`tidegate (.*?)`", error)[1].split())
-    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(spec()))
-    assert cli.apply("t", batch)["watermark"]["epoch"] == 1
-    cli.apply("t", [*old, change(1, "delayed", 99, 120), change(2, "new", 3, DAY + 1)])
-    assert values(cli) == {1: "new", 2: "new"}
-
-
-def test_a_new_server_with_a_snapshot(any_cli):
-    any_cli.create(spec(source=dict(on_resnapshot="sync")))
-    old = snapshot({1: "z", 2: "z"}, 9000)
-    any_cli.apply("t", old)
-    batch = any_cli.write("new.jsonl", snapshot({1: "a"}, 100, at=5))
-    assert "SOURCE_RESET" in any_cli.fails("apply", "t", batch)
-    any_cli.run("table", "new-epoch", "t")
-    any_cli.apply("t", batch)
-    any_cli.apply("t", old, "--force")
-    assert values(any_cli) == {1: "a"}
-
-
-@pytest.mark.parametrize(
-    "first, second",
-    [
-        (pg("u", 1, "a", 800, 900), pg("u", 2, "b", 800, 100, at=DAY)),
-        (
-            event("u", 1, "a", connector="postgresql", lsn=900),
-            event("u", 2, "b", 3600, connector="postgresql", lsn=100),
-        ),
-        (mysql("u", 1, "a", 100, at=DAY), mysql("u", 2, "b", 900)),
-    ],
+COLUMNS = dict(id="long", at="long", op="string", v="string")
+FLAT = dict(
+    name="t",
+    schema=[dict(name=name, type=kind) for name, kind in COLUMNS.items()],
+    keys=["id"],
+    sequence_by="at",
+    apply_as_deletes="op = 'D'",
 )
-def test_a_long_transaction_is_not_a_restart(cli, first, second):
-    cli.create(spec())
-    for batch in [first], [second], [first, second]:
-        cli.apply("t", batch)
-    assert values(cli) == {1: "a", 2: "b"}
+KINDS = [{}, dict(delete_mode="soft"), dict(stored_as_scd_type=2)]
 
 
-FIRST = [*snapshot({1: "a", 2: "b"}, 100), pg("c", 3, "z", None, 150, at=1)]
-SECOND = snapshot({1: "a", 3: "c"}, 500, at=60)
+def row(key, op, v, at=5):
+    return dict(id=key, at=at, op=op, v=v)
 
 
-def test_a_second_snapshot_needs_a_policy(cli):
-    cli.create(spec())
-    cli.apply("t", FIRST)
-    assert re.search(r"RESNAPSHOT.*\n.*sync.*upsert", cli.fails("apply", "t", cli.write("second.jsonl", SECOND)))
-    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(spec(source=dict(on_resnapshot="upsert"))))
-    cli.apply("t", SECOND + FIRST)
-    assert values(cli) == {1: "a", 2: "b", 3: "c"}
+def current(cli, table="t"):
+    rows = cli.rows(table)
+    return {own["id"]: own["v"] for own in rows if not own.get("is_deleted") and own.get("__END_AT") is None}
+
+
+def with_time(event, at):
+    return event | {image: event[image] | dict(at=at) for image in ("before", "after") if event[image]}
+
+
+def of_topic(events, first=0):
+    """Whole records of one partition. An integer is a tombstone of that key."""
+    keys = [own if isinstance(own, int) else (own["before"] or own["after"])["id"] for own in events]
+    found = records([None if isinstance(own, int) else own for own in events], first)
+    return [own | dict(key=dict(id=key)) for own, key in zip(found, keys, strict=True)]
 
 
 @pytest.mark.core
-def test_sync_deletes_once_the_snapshot_is_complete(cli):
-    cli.create(spec(source=dict(on_resnapshot="sync"), on_truncate="ignore"))
-    cli.apply("t", FIRST)
-    assert warnings(cli.apply("t", SECOND[:1])) == ["RESNAPSHOT"]
-    assert cli.apply("t", SECOND[1:])["deleted"] == 1
-    cli.apply("t", [pg("c", 4, "open", None, 490, at=61), *FIRST])
-    assert values(cli) == {1: "a", 3: "c", 4: "open"}
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_split_gives_the_last_state_of_the_source(cli, kind):
+    histories = ["Upaid Uclosed", "Ua Da", "Ua D", "Unew Dold", "Ua Da Ub", "Da Ua", "Ua Ub Da", "Ua Ub Ua"]
+    steps = [[(event[0], event[1:] or None) for event in history.split()] for history in histories]
+    parts = [[row(key, *own[step]) for key, own in enumerate(steps) if step < len(own)] for step in range(3)]
+    for table, batches in dict(whole=[sum(parts, [])], split=parts).items():
+        cli.create(FLAT | kind | dict(name=table))
+        codes = {code for batch in batches for code in warnings(cli.apply(table, batch))}
+        assert (current(cli, table), codes) == ({0: "closed", 3: "new", 4: "b", 5: "a", 6: "b", 7: "a"}, {"TIES"})
+    assert cli.rows("whole") == cli.rows("split")
 
 
-def test_sync_does_not_depend_on_the_order_of_snapshots(cli):
-    cli.create(spec(source=dict(on_resnapshot="sync")))
-    cli.apply("t", SECOND)
-    cli.apply("t", FIRST)
-    assert values(cli) == {1: "a", 3: "c"}
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_key_that_exceeds_memory_keeps_its_order(cli, kind):
+    pick = random.Random(1)
+    events = [row(1, pick.choice("UUUD"), pick.choice("ab") * 2000) for _ in range(6000)]
+    events += [row(1, "U", "kept"), row(1, "D", "old image")]
+    cli.create(FLAT | kind)
+    cli.apply("t", events, env=dict(TIDEGATE_MEMORY="16MiB"))
+    assert current(cli) == {1: "kept"}
+    cli.apply("t", [*events, row(1, "D", "kept")], env=dict(TIDEGATE_MEMORY="16MiB"))
+    assert current(cli) == {}
 
 
-def test_sync_does_not_double_an_append_table(cli):
-    cli.create(spec(source=dict(on_resnapshot="sync"), mode="append"))
-    for batch in FIRST, SECOND, FIRST, SECOND:
-        cli.apply("t", cli.write("events.jsonl", batch), "--force")
-    assert sorted(row["v"] for row in cli.rows("t")) == ["a", "c"]
+def test_a_default_or_a_directory_does_not_make_a_delete_an_old_image(cli):
+    schema = [*FLAT["schema"][:-1], dict(name="v", type="string", default="new"), dict(name="day", type="long")]
+    cli.create(FLAT | dict(schema=schema))
+    cli.write("in/day=7/a.jsonl", [row(1, "U", "paid"), row(2, "U", "paid")])
+    cli.write("in/day=8/a.jsonl", [dict(id=1, at=5, op="D")])
+    assert (warnings(cli.json("apply", "t", "in")), current(cli)) == ([], {2: "paid"})
 
 
-def test_sync_closes_only_changed_versions(cli):
-    cli.create(spec(source=dict(on_resnapshot="sync"), stored_as_scd_type=2))
-    for batch in FIRST, SECOND[:1], SECOND[1:]:
-        cli.apply("t", batch)
-    versions = [(row["v"], row["__END_AT"] and row["__END_AT"]["lsn"]) for row in cli.rows("t")]
-    assert versions == [("a", None), ("b", 500), ("z", 500), ("c", None)]
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_replayed_reject_loses_its_ties(cli, kind):
+    table = FLAT | kind | dict(on_invalid="quarantine")
+    cli.create(table | dict(expectations=[dict(name="known", expect="v <> 'bad'", on_violation="quarantine")]))
+    cli.apply("t", [row(key, "U", "bad") for key in (1, 2, 3)] + [row(1, "U", "good"), row(2, "D", None)])
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(table))
+    assert (cli.json("rejects", "replay", "t")["ties"], current(cli)) == (2, {1: "good", 3: "bad"})
 
 
-def test_a_second_mysql_snapshot_warns(cli):
-    cli.create(spec())
-    assert warnings(cli.apply("t", [mysql("r", 1, "z", 4), mysql("r", 2, "z", 4)])) == []
-    assert warnings(cli.apply("t", [mysql("r", 1, "a", 90, at=60, snapshot="last")])) == ["RESNAPSHOT"]
-    assert values(cli) == {1: "a", 2: "z"}
+def test_log_positions_and_offsets_precede_the_order_of_records(cli):
+    cli.create(spec(columns=dict(id="long", at="long", v="string"), sequence_by="at"))
+    cli.apply("t", [with_time(mysql("u", 1, v, pos), 5) for v, pos in (("later", 20), ("z", 10))])
+    cli.apply("t", of_topic([with_time(mysql("u", 2, v, 30), 5) for v in ("z", "later")])[::-1])
+    assert values(cli) == {1: "later", 2: "later"}
 
 
-@pytest.fixture
-def released(cli):
-    """Adopts a table that make_released_tables.py wrote."""
-    with tarfile.open(Path(__file__).with_name("released-tables.tar.xz")) as archive:
-        archive.extractall(cli.cwd / "data")
-    return lambda table: cli.run("table", "adopt", cli.cwd / "data/lake" / table)
+def test_a_filler_sequence_deletes_in_a_partition_and_is_invalid_in_a_file(cli):
+    cli.create(spec(columns=dict(id="long", at="long", v="string"), sequence_by="at"))
+    inserts = [with_time(pg("c", key, "a", 10, 20 + key), 5) for key in (1, 2, 3, 4)]
+    cli.apply("t", of_topic(inserts))
+    delete = with_time(pg("d", 1, "", 30, 40), 0)
+    assert "REPLICA IDENTITY FULL" in cli.fails("apply", "t", cli.write("delete.jsonl", [delete]))
+    # Compaction has left only the tombstone of key 2.
+    cli.apply("t", of_topic([delete, 1, 2, with_time(pg("d", 3, "other", 40, 50), 5)], first=4))
+    assert values(cli) == {4: "a"}
 
 
-@pytest.mark.parametrize("table", ["hard", "soft"])
-def test_a_released_postgres_table_gets_the_corrected_order(cli, released, other_readers, table):
-    released(table)
-    cli.apply(table, [pg("u", 1, "open", None, 400), pg("u", 2, "open", 510, 410), pg("u", 3, "late", 520, 530)])
-    for rows in cli.rows(table), *other_readers(cli.location(table)).values():
-        assert {row["id"]: row["v"] for row in rows if not row.get("is_deleted")} == {1: "open", 2: "open"}
-    assert "RESNAPSHOT" in cli.fails("apply", table, cli.write("second.jsonl", snapshot({1: "a"}, 900, at=60)))
-    assert cli.json("changes", table, "--from", 0)
-    cli.run("optimize", table, "--full")
-    cli.run("verify", table, "--index")
+@pytest.mark.parametrize("name", ["maxwell", "canal"])
+@pytest.mark.parametrize("cut", [1, 2, 3, 4, 7])
+def test_a_partition_orders_a_change_that_waited_for_a_lock(cli, name, cut):
+    def change(time, v):
+        if name == "canal":
+            return dict(table="t", type="INSERT", es=time, id=1, data=[dict(id=1, v=v)])
+        return dict(database="d", table="t", type="insert", ts=time, xid=time, commit=True, data=dict(id=1, v=v))
 
-
-def test_a_released_append_table_keeps_its_row_identities(cli, released):
-    released("appended")
-    assert cli.apply("appended", [pg("c", 1, "a", 500, 400), pg("c", 2, "b", 500, 410)])["inserted"] == 1
-
-
-def test_a_released_mysql_table_gets_the_corrected_order(cli, released):
-    released("binlog")
-    cli.apply("binlog", transaction(**MYSQL)[1:])
-    assert values(cli, "binlog") == {1: "a"}
+    cli.create(spec(source=dict(format=name)))
+    changes = [change(1, "a"), change(3, "b"), change(2, "c")]
+    # The producer then restarts and resends everything.
+    stream = records([*changes, *changes, change(4, "d")])
+    for batch in filter(None, [stream[:cut], stream[cut:6]]):
+        assert "MISORDERED" not in warnings(cli.apply("t", batch))
+        if (last := batch[-1]["offset"]) in (2, 5, 6):
+            assert values(cli) == {1: "d" if last == 6 else "c"}

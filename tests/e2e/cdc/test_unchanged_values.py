@@ -81,8 +81,9 @@ def test_an_unchanged_value_survives_a_rename_without_schemas(cli, options):
     cli.apply("t", [debezium(100, {"id": 1, "note": "a", "doc": "large"})])
     update = debezium(200, {"id": 1, "note": "b"})
     update["after"]["body"] = update["after"].pop("doc")
-    assert "POSSIBLE_RENAME" in [warning["code"] for warning in cli.apply("t", [update])["warnings"]]
+    assert "--rename-column doc body" in cli.fails("apply", "t", cli.write("update.jsonl", [update]))
     cli.run("table", "alter", "t", "--rename-column", "doc", "body")
+    cli.apply("t", [update])
     assert {row["body"] for row in cli.rows("t")} == {"large"}
 
 
@@ -97,7 +98,11 @@ def test_a_default_fills_only_what_absent_fields_cannot_keep(cli, options):
     assert docs == ["set", "none", None, "late", "none"]
 
 
-def test_avro_wrappers_in_plain_rows_warn(cli):
-    cli.create({"name": "t", "keys": ["id"], "sequence_by": "id", "schema": SCHEMA})
-    cli.apply("t", [{"id": 1, "note": {"string": "a"}}])
-    assert lasting(cli) == ["WRONG_FORMAT"]
+def test_every_plain_row_with_avro_wrappers_is_invalid(cli):
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "id", "on_invalid": "quarantine"})
+    rows = [{"id": key, "note": "a", "at": {"lat": 1, "long": 2}} for key in range(70)]
+    cli.apply("t", rows)
+    result = cli.apply("t", [*rows, {"id": 70, "note": {"string": "a"}}, {"id": 71, "at": {"long": 2}}])
+    assert (result["quarantined"], cli.rows("t")[-1]["id"]) == (1, 71)
+    cli.create({"name": "u", "keys": ["id"], "sequence_by": "id"})
+    assert "Avro's JSON" in cli.fails("apply", "u", cli.write("wrapped.jsonl", [{"id": 1, "n": {"long": 5}}]))

@@ -98,7 +98,8 @@ def test_widening_stored_rows_reports_the_affected_readers(cli):
 
 def test_a_field_with_almost_the_declared_name_is_reported_and_can_be_mapped(cli):
     cli.create(spec({"full_name": "string"}))
-    assert codes(cli.apply("t", [{"id": 1, "seq": 1, "Full Name": "a"}])) == ["SIMILAR_COLUMN"]
+    error = cli.fails("apply", "t", cli.write("first.jsonl", [{"id": 1, "seq": 1, "Full Name": "a"}]))
+    assert '`source.columns: {"Full Name": "full_name"}`' in error
     mapped = spec({"full_name": "string"}, source={"columns": {"Full Name": "full_name"}})
     cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(mapped))
     cli.apply("t", [{"id": 1, "seq": 2, "Full Name": "b"}])

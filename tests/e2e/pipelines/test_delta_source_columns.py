@@ -174,14 +174,27 @@ def test_columns_exchange_names_and_a_rename_is_undone(cli, mapped):
     assert [(row["city"], row["zip"]) for row in cli.rows("copy")] == [("Oslo", "0150"), ("Lima", "15001")]
 
 
-def test_a_restored_column_and_a_renamed_nested_field_raise_warnings(cli, mapped):
+@pytest.mark.parametrize("members, expected", [({"z": 5, "y": 6}, "1"), ({"y": 6}, None)])
+def test_a_renamed_or_dropped_nested_field_reads_all_rows_again(cli, members, expected):
+    source = Source(cli, "columnMapping")
+    source.alter(id=1, s=(4, source.struct(x=5, y=6)))
+    source.insert(c1=["a"], c4=[{"c5": "1", "c6": "2"}])
+    once(cli, mirror(cli))
+    source.alter(id=1, s=(4, source.struct(**members)))
+    once(cli, mirror(cli))
+    (row,) = cli.rows("copy")
+    assert (row["s"]["x"], row["s"]["y"], row["s"].get("z"), warnings(cli)) == (None, "2", expected, [])
+
+
+def test_a_table_that_cannot_read_all_rows_again_stops(cli, mapped):
     file = mirror(cli, mode="insert_only")
     once(cli, file)
     mapped.alter(id=1, city=2, s=(4, mapped.struct(x=5)))
     mapped.alter(id=1, city=2, zip=3, s=(4, mapped.struct(y=5)))
+    assert once(cli, file, code=1)["copy"]["error"]["code"] == "TABLE_WOULD_DIFFER"
+    cli.run("table", "acknowledge", "copy", "--code", "STALE_VALUES")
     once(cli, file)
-    diverged = [column for code, column in warnings(cli) if code == "SOURCE_COLUMN_DIVERGED"]
-    assert sorted(diverged) == ["s", "zip"]
+    assert sorted(column for code, column in warnings(cli) if code == "STALE_VALUES") == ["s", "zip"]
 
 
 @pytest.mark.parametrize("has_feed", [False, True])
@@ -340,8 +353,14 @@ def test_the_legacy_calendar_of_spark_is_converted(cli):
         for key in part:
             footer = {f"org.apache.spark.{name}": value for name, value in footers[key][0].items()}
             source.insert(footer, id=[key], days=pyarrow.ListArray.from_arrays([0, 1], day), at=time)
+        files = [source.path / f"{key + 1}.parquet" for key in part]
+        if expected:
+            assert once(cli, mirror(cli), code=1)["copy"]["error"]["code"] == "TABLE_WOULD_DIFFER"
+            assert "legacy calendar" in cli.fails("apply", "plain", *files)
+            for table in ["copy", "plain"]:
+                cli.run("table", "acknowledge", table, "--code", "LEGACY_CALENDAR")
         once(cli, mirror(cli))
-        cli.run("apply", "plain", *(source.path / f"{key + 1}.parquet" for key in part))
+        cli.run("apply", "plain", *files)
         for table in ["copy", "plain"]:
             assert [own["code"] for own in cli.json("table", "describe", table)["warnings"]] == expected
     for table in ["copy", "plain"]:

@@ -66,10 +66,10 @@ def test_the_order_is_the_connectors_whatever_the_clock_of_the_primary(cli, feed
     assert (stored(cli), codes(cli)) == ([{"_id": 1}], [])
 
 
-def test_a_connector_whose_clock_went_back_is_reported(cli, feed):
+def test_the_partition_orders_changes_after_the_connectors_clock_went_back(cli, feed):
     earlier = event("u", 1, {"_id": 1})
     feed(event("c", 1, ANN), earlier)
-    assert codes(cli) == ["MISORDERED"]
+    assert (stored(cli), codes(cli)) == ([{"_id": 1}], [])
 
 
 def test_a_lone_tombstone_deletes_its_document(cli, feed):
@@ -84,11 +84,11 @@ def test_an_update_without_its_document_names_the_setting(cli, feed):
     assert stored(cli) == [ANN]
 
 
-def test_a_second_snapshot_warns(cli, feed):
+def test_a_second_snapshot_needs_a_policy(cli, feed):
     feed(event("r", 1, ANN, snapshot="true"), event("u", 1, ANN))
-    assert codes(cli) == []
-    feed(event("r", 1, {"_id": 1}, snapshot="true"))
-    assert (stored(cli), codes(cli)) == ([{"_id": 1}], ["RESNAPSHOT"])
+    assert feed(event("r", 1, {"_id": 1}, snapshot="true"), code=1)["error"]["code"] == "RESNAPSHOT"
+    feed(source={"on_resnapshot": "upsert"})
+    assert (stored(cli), codes(cli)) == ([{"_id": 1}], [])
 
 
 def test_a_shard_key_tells_equal_ids_apart(cli, feed):
@@ -99,6 +99,41 @@ def test_a_shard_key_tells_equal_ids_apart(cli, feed):
     feed(event("u", 1, moved, us), event("d", 1, None, eu), ({"id": "1"}, None), source=source)
     assert (stored(cli), codes(cli)) == ([moved], [])
     assert "with_pre_image" in feed(event("d", 1), source=source, code=1)["error"]["message"]
+
+
+def in_transaction(number, *changes):
+    return [event(op, 1, after, lsid='{"id": 7}', txnNumber=number) for op, after in changes]
+
+
+@pytest.mark.parametrize("first_batch", [1, 2, 4])
+def test_a_move_to_another_shard_stops_the_table_if_its_delete_comes_last(cli, feed, first_batch):
+    east, west = ({"_id": 1, "depot": depot} for depot in ("east", "west"))
+    records = [event("c", 1, east), *in_transaction(1, ("c", west), ("u", east), ("d", None))]
+    for batch in filter(None, [records[:first_batch], records[first_batch:]]):
+        error = feed(*batch, code=int(records[-1] in batch))["error"]
+    assert error["code"] == "TABLE_WOULD_DIFFER" and "source.shard_key" in error["hint"]
+    assert len(stored(cli)) == (first_batch < 4)
+    cli.run("table", "acknowledge", "a", "--code", "DOCUMENT_MOVED")
+    feed()
+    assert stored(cli) == [] and "DOCUMENT_MOVED" in codes(cli)
+
+
+@pytest.mark.parametrize("scd_type", [1, 2])
+def test_other_transactions_and_their_resends_apply(cli, feed, scd_type):
+    def current():
+        return [json.loads(row["doc"]) for row in cli.rows("a") if row.get("__END_AT") is None]
+
+    one, two = ({"_id": 1, "n": n} for n in (1, 2))
+    for number, changes, expected in [
+        (1, [("c", one), ("d", None)], []),
+        (2, [("c", one)], [one]),
+        (2, [("c", one)], [one]),
+        (3, [("d", None), ("c", two)], [two]),
+        (3, [("d", None), ("c", two)], [two]),
+        (4, [("d", None)], []),
+    ]:
+        feed(*in_transaction(number, *changes), stored_as_scd_type=scd_type)
+        assert (current(), codes(cli)) == (expected, [])
 
 
 def test_an_id_that_is_inserted_twice_is_reported(cli, feed):

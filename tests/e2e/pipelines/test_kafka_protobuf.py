@@ -54,6 +54,18 @@ def test_a_capture_of_debezium_gives_the_rows_of_its_database(cli, kafka, regist
     assert cli.rows("items") == capture["rows"]
 
 
+def test_a_debezium_schema_without_nulls_stops_its_table(cli, kafka, registry):
+    capture = json.loads(Path(__file__).with_name("captures").joinpath("debezium-protobuf.json").read_text())
+    for number, schema in capture["schemas"].items():
+        registry.schemas[f"/schemas/ids/{number}"] = schema | {"schema": schema["schema"].replace("optional ", "")}
+    kafka.send("shop.items", [[part and base64.b64decode(part) for part in record] for record in capture["records"]])
+    file = pipeline(cli, kafka.source(schema_registry=registry.url))
+    assert "optional.for.nullables=true" in cli.fails("pipeline", "run", "-f", file, "--once")
+    cli.run("table", "acknowledge", "items", "--code", "NULLS_LOST")
+    once(cli, file)
+    assert len(cli.rows("items")) == len(capture["rows"])
+
+
 @pytest.mark.parametrize("schema", [TEXT, base64.b64encode(DESCRIPTOR.SerializeToString()).decode()])
 def test_an_absent_field_is_null_or_its_default(cli, kafka, registry, schema):
     registry.schemas["/schemas/ids/1"]["schema"] = schema

@@ -72,11 +72,26 @@ def test_an_unreadable_value_is_an_invalid_event_of_its_topic(cli, kafka, db, re
     assert cause in reject["detail"]
 
 
-def test_an_unreadable_flat_value_and_a_flat_tombstone_are_reported(cli, kafka):
+def test_an_unreadable_flat_value_is_reported(cli, kafka):
     kafka.send("shop.a", [({"id": 1}, {"id": 1}), (None, prefix(7) + b"\x02"), ({"id": 1}, None)], 0)
     once(cli, pipeline(cli, kafka.source("flat"), [{"sequence_by": "_source_offset", "on_invalid": "quarantine"}]))
     assert "schema_registry" in cli.json("rejects", "a")[0]["detail"]
-    assert "TOMBSTONE_SKIPPED" in [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
+    assert cli.rows("a") == []
+
+
+@pytest.mark.parametrize("by", ["at", ["at", "_source_offset"]])
+def test_a_flat_tombstone_deletes_its_key_at_its_latest_sequence(cli, kafka, by):
+    def send(*changes):
+        kafka.send("shop.a", [({"id": key}, at and {"id": key, "at": at}) for key, at in changes], 0)
+        once(cli, pipeline(cli, kafka.source("flat"), [{"sequence_by": by}]))
+        return {row["id"]: row["at"] for row in cli.rows("a")}
+
+    assert send((1, 5), (2, 5), (3, 5), (3, None), (4, None)) == {1: 5, 2: 5}
+    assert send((1, None), (2, 9), (2, None), (2, 9), (3, 4), (4, 1)) == {2: 9, 4: 1}
+    assert send((2, None)) == {4: 1}
+    kafka.send("shop.a", [(b"4", None)], 0)
+    error = once(cli, pipeline(cli, kafka.source("flat"), [{"sequence_by": by}]), code=1)["a"]["error"]
+    assert error["code"] == "TABLE_WOULD_DIFFER" and "tombstone's key" in error["message"]
 
 
 def test_a_registry_outage_is_retried(cli, kafka, db, registry, background, eventually):
@@ -97,7 +112,7 @@ def test_binary_integer_keys_name_no_schema(cli, kafka, db, registry, first):
     kafka.send("shop.a", [(key["id"].to_bytes(8, "big"), framed((key, value))[1]) for key, value in changes], 0)
     once(cli, pipeline(cli, kafka.source(schema_registry=registry.url), KEYED))
     assert cli.rows("a") == db.rows("a")
-    assert len(registry.requests) <= 3
+    assert len({path.partition("?")[0] for path in registry.requests}) <= 3
 
 
 def test_an_avro_key_of_eight_bytes_is_a_key(cli, kafka, db, registry):
@@ -149,6 +164,10 @@ def test_a_table_that_catches_up_applies_its_tombstones(cli, kafka, db):
 def test_a_tombstone_in_a_shared_topic_needs_the_name_of_its_table(cli, kafka, db, is_named):
     key = {"id": 1} | ({"__dbz__physicalTableIdentifier": "shop.public.a"} if is_named else {})
     kafka.send("shop.all", [db.change("a", 1, 1), db.change("b", 1, 1), db.change("b", 2, 1), (key, None)], 0)
+    if not is_named:
+        assert once(cli, pipeline(cli, kafka.source()), code=1)["a"]["error"]["code"] == "TABLE_WOULD_DIFFER"
+        for table in "ab":
+            cli.run("table", "acknowledge", table, "--code", "TOMBSTONE_SKIPPED")
     once(cli, pipeline(cli, kafka.source()))
     codes = [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
     assert (len(cli.rows("a")), "TOMBSTONE_SKIPPED" in codes) == ((0, False) if is_named else (1, True))
@@ -189,15 +208,29 @@ def feed(request, cli, kafka):
     """Sends records to partition 0 of a topic, or lands them as its dump, and runs the pipeline."""
     offsets = itertools.count()
 
-    def send(topic, *records):
+    def send(topic, *records, code=0):
         if request.param == "kafka":
             kafka.send(topic, records, 0)
-            return once(cli, pipeline(cli, kafka.source()))
+            return once(cli, pipeline(cli, kafka.source()), code=code)
         lines = [dict(topic=topic, partition=0, offset=next(offsets), key=k, value=v) for k, v in records]
         cli.write(f"landing/{lines[0]['offset']:03}.jsonl", lines)
-        return once(cli, pipeline(cli, {"format": "debezium", "path": "landing", "settle": "0s"}))
+        return once(cli, pipeline(cli, {"format": "debezium", "path": "landing", "settle": "0s"}), code=code)
 
     return send
+
+
+def test_a_stopped_table_loses_nothing_and_the_others_continue(cli, db, feed):
+    feed("shop.all", db.change("a", 1, 1), db.change("b", 1, 1))
+    cli.run("sql", "ALTER TABLE a SET TBLPROPERTIES (tidegate.on_invalid = quarantine)")
+    for key in 2, 3:
+        renamed = db.change("a", key, key)
+        renamed[1]["after"]["w"] = renamed[1]["after"].pop("v")
+        report = feed("shop.all", renamed, db.change("b", key, key), code=1)
+        assert report["a"]["error"]["code"] == "TABLE_WOULD_DIFFER"
+    assert (cli.rows("a"), cli.rows("b")) == ([{"id": 1, "v": 1}], db.rows("b"))
+    cli.run("table", "alter", "a", "--rename-column", "v", "w")
+    feed("shop.all", db.change("b", 4, 4))
+    assert cli.rows("a") == [{"id": key, "w": key} for key in (1, 2, 3)]
 
 
 def test_a_tombstone_waits_for_the_table_of_its_topic(cli, db, feed):
@@ -212,10 +245,12 @@ def test_a_tombstone_waits_for_the_table_of_its_topic(cli, db, feed):
     assert (cli.rows("a"), codes(cli, "a")) == (db.rows("a"), [])
 
 
-@pytest.mark.parametrize("named", [{}, {"__dbz__physicalTableIdentifier": "shop.public.unseen"}])
-def test_the_tombstone_of_an_unseen_table_deletes_nothing(cli, db, feed, named):
-    feed("shop.all", db.change("a", 1, 1), ({"id": 1} | named, None))
-    assert (cli.rows("a"), codes(cli, "a")) == (db.rows("a"), ["TOMBSTONE_SKIPPED"])
+def test_a_tombstone_that_may_be_of_an_unseen_table_stops_unless_it_names_that_table(cli, db, feed):
+    named = {"id": 1, "__dbz__physicalTableIdentifier": "shop.public.unseen"}
+    feed("shop.all", db.change("a", 1, 1), (named, None))
+    assert (cli.rows("a"), codes(cli, "a")) == (db.rows("a"), [])
+    assert feed("shop.all", ({"id": 1}, None), code=1)["a"]["error"]["code"] == "TABLE_WOULD_DIFFER"
+    assert cli.rows("a") == db.rows("a")
 
 
 def test_every_statement_reaches_each_table_that_it_names(cli, db, feed):
@@ -241,4 +276,5 @@ def test_schema_changes_wait_for_the_first_rows_of_their_table(cli, db, feed):
     for table, record in zip("abc", [*old_rows, db.change("c", 1, 7)], strict=True):
         feed(f"shop.{table}", record)
     assert cli.rows("a") == [{"id": 1, "v": 7, "n": 5}]
-    assert [codes(cli, table) for table in "abc"] == [[], ["SOURCE_DDL"], []]
+    assert [cli.rows(table) for table in "bc"] == [[], [{"id": 1, "v": 7}]]
+    assert [codes(cli, table) for table in "abc"] == [[], [], []]

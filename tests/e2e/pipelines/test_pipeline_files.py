@@ -4,6 +4,7 @@ import gzip
 import json
 import os
 import shutil
+import time
 
 import pytest
 from pipeline_events import by_table, dump, events_applied, once, pipeline, rows, status
@@ -156,19 +157,36 @@ def test_objects_that_are_being_written_wait(cli, s3, background, eventually):
 
 
 @pytest.mark.parametrize("path", ["in", "s3://landing/in"])
-def test_a_csv_file_that_continues_its_applied_last_line_raises_a_warning(cli, s3, path):
+def test_a_csv_file_that_continues_its_applied_last_line_stops_its_table(cli, s3, path):
     file = pipeline(cli, {"path": path, "settle": "0s"}, defaults=KEYED)
-    for content, count in [
-        ("v,id\n1,7", 0),
-        ("v,id\n2,7\n1,9", 0),
-        ("v,id\n2,7\n1,9\n1,12", 0),
-        ("v,id\n2,7\n1,9\n1,1234\n", 1),
-        ("v,id\n2,7\n1,9\n1,1234\n1,5\n", 1),
-    ]:
+
+    def land(content, **options):
         s3.put_object(Key="in/a/1.csv", Body=cli.write("in/a/1.csv", content).read_bytes())
+        return once(cli, file, **options)["a"]
+
+    for content in ["v,id\n1,7", "v,id\n2,7\n1,9", "v,id\n2,7\n1,9\n1,12"]:
+        land(content)
+    error = land("v,id\n2,7\n1,9\n1,1234\n", code=1)["error"]
+    assert (error["code"], "a/1.csv byte 17" in error["message"]) == ("TABLE_WOULD_DIFFER", True)
+    cli.run("restore", "a", "--version", 2)
+    once(cli, file)
+    assert [row["id"] for row in cli.rows("a")] == [7, 9, 1234]
+
+
+def test_a_csv_file_waits_for_the_line_break_that_its_table_expects(cli):
+    file = pipeline(cli, {"path": "in", "settle": "1s"}, defaults={"mode": "append"})
+
+    def land(name, rest, age=5):
+        for table in ["closed", "open"]:
+            end = "\n" if (table, name) == ("closed", "a") else ""
+            os.utime(cli.write(f"in/{table}/{name}.csv", f"v\n{rest}{end}"), (time.time() - age,) * 2)
         once(cli, file)
-        warnings = cli.json("table", "describe", "a")["warnings"]
-        assert sum(own["count"] for own in warnings if own["code"] == "PARTIAL_RECORD") == count
+        return [sorted(row["v"] for row in cli.rows(table)) for table in ["closed", "open"]]
+
+    land("a", "1")
+    assert land("b", "2") == [[1], [1, 2]]
+    assert land("b", "2", age=601) == [[1, 2], [1, 2]]
+    assert land("c", "3") == [[1, 2, 3], [1, 2, 3]]
 
 
 def test_an_edited_file_may_still_declare_a_renamed_column(cli):
@@ -195,7 +213,7 @@ def test_the_record_of_applied_files_shrinks_when_they_are_archived(cli):
     head = max((cli.cwd / cli.location("a")).rglob("*.files"), key=lambda path: int(path.stem))
     segment = json.loads(head.read_text())
     names = {own.split("\t")[0] for own in segment["entries"]}
-    assert (segment["previous"], names) == (None, {"a/0.csv", "a/new.csv"})
+    assert (segment["previous"], names) == (None, {"", "a/0.csv", "a/new.csv"})
 
 
 def test_a_large_source_finds_new_and_rewritten_files(cli, background, eventually):
@@ -211,17 +229,54 @@ def test_a_large_source_finds_new_and_rewritten_files(cli, background, eventuall
     assert events_applied(cli, "a") == 3
 
 
-@pytest.mark.parametrize("format, code", [("flat", "FILE_MOVED"), ("dms", "RESNAPSHOT")])
-def test_an_applied_file_that_is_moved_or_emptied_warns(cli, format, code):
-    entry = {"match": "a"} | ({"mode": "append"} if format == "flat" else {"keys": ["id"]})
-    file = pipeline(cli, LANDING | {"format": format}, [entry])
+def test_an_applied_load_file_that_is_emptied_stops_its_table(cli):
+    file = pipeline(cli, LANDING | {"format": "dms"}, [{"match": "a", "keys": ["id"]}])
     path = cli.write("in/a/LOAD00000001.csv", "id,v\n1,1\n")
     once(cli, file)
-    if format == "flat":
-        cli.write(f"in/a/archive/{path.name}", path.read_text())
     path.write_text("")
+    cli.write("in/a/20260102-000000000.csv", "Op,id,v\nI,2,2\n")
+    for _ in range(2):
+        assert once(cli, file, code=1)["a"]["error"]["code"] == "RESNAPSHOT"
+    assert len(cli.rows("a")) == 1
+    cli.run("table", "acknowledge", "a", "--code", "SECOND_SNAPSHOT")
     once(cli, file)
-    assert code in [own["code"] for own in cli.json("table", "describe", "a")["warnings"]]
+    assert len(cli.rows("a")) == 2
+
+
+@pytest.mark.parametrize("path", ["in", "s3://landing/in"])
+def test_only_a_proven_move_is_skipped(cli, s3, path):
+    file = pipeline(cli, {"path": path, "settle": "0s"}, [{"match": "*", "name": "t", "mode": "append"}])
+
+    def land(name):
+        content = gzip.compress(b"v\n1\n") if name.endswith(".gz") else b"v\n1\n"
+        s3.put_object(Key=f"in/{name}", Body=cli.write(f"in/{name}", content).read_bytes())
+
+    for name in ["t/a.csv", "t/b.csv", "t/c.csv", "t/d.csv", "t/1/e.csv"]:
+        land(name)
+    assert once(cli, file)["t"]["events"] == 5
+    for gone, name, events in [
+        ("t/a.csv", "t/2026/03/a.csv", 0),
+        ("t/b.csv", "t/done/b.csv.gz", 0),
+        (None, "t/c.csv.gz", 0),
+        (None, "t/2026/d.csv", 1),
+        ("t/1/e.csv", "t/2/e.csv", 1),
+    ]:
+        if gone:
+            (cli.cwd / "in" / gone).unlink()
+            s3.Object(f"in/{gone}").delete()
+        land(name)
+        assert once(cli, file)["t"]["events"] == events, name
+    assert len(cli.rows("t")) == 7
+
+
+def test_many_moved_files_are_not_forgotten_before_they_are_recognized(cli):
+    file = pipeline(cli, LANDING, defaults={"mode": "append"}, trigger={"max_files": 60})
+    paths = [cli.write(f"in/a/{n}.csv", f"v\n{n}\n") for n in range(100)]
+    once(cli, file)
+    for path in paths:
+        os.renames(path, path.parent / "2026" / path.name)
+    cli.write("in/a/0new.csv", "v\n100\n")
+    assert [once(cli, file)["a"]["events"] for _ in range(2)] == [1, 0]
 
 
 @pytest.mark.parametrize("odd", ["in/users//2.csv", "in/./users/2.csv"])

@@ -9,13 +9,13 @@ def deliver(request, cli, kafka):
     """Sends records, and runs a pipeline with one entry."""
     source = kafka.source() if request.param == "kafka" else {"format": "debezium", "path": "in", "settle": "0s"}
 
-    def run(records, entry):
+    def run(records, entry, code=0):
         if request.param == "kafka":
             kafka.send("shop.all", records, 0)
         else:
             cli.files += 1
             cli.write(f"in/{cli.files}.jsonl", dump(records))
-        once(cli, pipeline(cli, source, [entry]))
+        return once(cli, pipeline(cli, source, [entry]), code=code)
 
     return run
 
@@ -52,13 +52,18 @@ def test_equal_keys_deletes_and_truncates_stay_with_their_tenant(cli, db, delive
     deliver([truncate(db, "t_2"), db.change("a", 5, 2, "t_2")], entry)
     deliver([late, early], entry)
     assert tenants(cli) == [("t_1", 1, 1), ("t_1", 2, 1), ("t_1", 4, 1), ("t_2", 5, 2)]
-    assert "SHARED_KEY" not in warnings(cli)
+    assert "SECOND_SOURCE" not in warnings(cli)
     cli.run("verify", "a")
 
 
-def test_a_table_without_the_source_in_its_key_keeps_it_and_warns(cli, db, deliver):
+@pytest.mark.parametrize("is_accepted", [False, True])
+def test_a_second_source_stops_a_table_without_the_source_in_its_key(cli, db, deliver, is_accepted):
     deliver([db.change("a", 1, 1, "east")], {"name": "a"})
-    assert "SHARED_KEY" not in warnings(cli)
-    deliver([db.change("a", 1, 2, "west")], {"name": "a"})
-    assert cli.rows("a") == [{"id": 1, "v": 2}]
-    assert "SHARED_KEY" in warnings(cli)
+    for records in [db.change("a", 1, 2, "west")], [db.change("a", 2, 3, "east")]:
+        assert deliver(records, {"name": "a"}, code=1)["a"]["error"]["code"] == "TABLE_WOULD_DIFFER"
+    assert cli.rows("a") == [{"id": 1, "v": 1}]
+    if is_accepted:
+        cli.run("table", "acknowledge", "a", "--code", "SECOND_SOURCE")
+    deliver([db.change("a", 3, 4, "west")], {"name": "a"} | ({} if is_accepted else {"merge": False}))
+    assert [row["v"] for row in cli.rows("a")] == [2, 3, 4]
+    assert ("SECOND_SOURCE" in warnings(cli)) == is_accepted

@@ -159,6 +159,9 @@ def test_debezium(cli, serve, broker, registry, stack, free_port, eventually, nu
     file = pipeline(cli, broker.source(topic, schema_registry=registry), [{}] if nulls == "plain" else tables)
     node.run("pipeline", "create", "-f", file)
     sql(CHANGES)
+    if nulls == "plain":
+        eventually(lambda: "--code NULLS_LOST" in node.run("pipeline", "status", "p", "-o", "json", code=None).stdout)
+        node.run("table", "acknowledge", "items", "--code", "NULLS_LOST")
     eventually(lambda: (rows(node, "items") or [{}])[-1].get("stock") == 0)
 
     warnings = [warning["code"] for warning in node.json("table", "describe", "items")["warnings"]]

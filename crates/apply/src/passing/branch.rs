@@ -179,6 +179,7 @@ impl Branch {
                 Action::Domain(domain) => {
                     domain.domain == progress::INDEX
                         || domain.domain == Domain::Ranges
+                        || domain.domain == Domain::SourceDdl
                         || Domain::Rejects.includes(&domain.domain)
                 }
                 _ => false,

@@ -6,6 +6,7 @@
 //! so that all its events are read by one schema (R-E1). A round that turns out to be such a first look
 //! keeps no events.
 
+mod blank_snapshot;
 pub(crate) mod chunks;
 pub(crate) mod classify;
 pub(crate) mod constraints;
@@ -21,9 +22,11 @@ pub(crate) mod privacy;
 pub(crate) mod scope;
 pub(crate) mod settle;
 pub(crate) mod snapshot;
+mod source_changes;
 pub(crate) mod spec;
 pub(crate) mod summary;
 mod text_sequence;
+pub(crate) mod tie_plan;
 
 use std::sync::Arc;
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Result, TableSpec};
 use tidegate_decode::{Advance, Observed, OrderRules, SourceState};
 use tidegate_delta::TableSnapshot;
@@ -15,6 +16,9 @@ pub struct ReadOrder {
     /// The sequence of the table's latest truncate or resync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     truncate: Option<Value>,
+    /// Whether the table has nothing that a second snapshot would have to delete or replace.
+    #[serde(default)]
+    is_empty: bool,
     pub(crate) rules: OrderRules,
 }
 
@@ -24,8 +28,14 @@ impl ReadOrder {
         // A corrupt domain or file tag fails the batch when the table is opened for the merge.
         let progress: Progress = snapshot.domain(PROGRESS).unwrap_or_default();
         let truncate = progress.truncates.last().cloned();
+        // The rows of a full load also lose to deletes, unlike those of Debezium's snapshots.
+        let is_debezium = matches!(
+            spec.source.format,
+            SourceFormat::Debezium | SourceFormat::DebeziumFlat
+        );
+        let is_empty = snapshot.files.is_empty() && (is_debezium || progress.watermark.is_null());
         if !progress.source.is_empty() || spec.sequence_by.is_some() {
-            return Self::of(progress.source, truncate);
+            return Self::of(progress.source, truncate, is_empty);
         }
         let lowest = snapshot
             .files
@@ -34,14 +44,16 @@ impl ReadOrder {
         Self::of(
             SourceState::inherit(spec, &progress.watermark, lowest),
             truncate,
+            is_empty,
         )
     }
 
-    fn of(before: SourceState, truncate: Option<Value>) -> Self {
+    fn of(before: SourceState, truncate: Option<Value>, is_empty: bool) -> Self {
         Self {
             rules: before.rules.clone(),
             before,
             truncate,
+            is_empty,
         }
     }
 
@@ -53,15 +65,19 @@ impl ReadOrder {
     /// The order that the batch needs, and its outcome. The outcome is final only if the order equals this one.
     pub(super) fn settle(&self, spec: &TableSpec, observed: &Observed) -> Result<(Self, Advance)> {
         if let Some(state) = self.before.begin_epoch(spec, observed) {
-            return Ok((Self::of(state, self.truncate.clone()), Advance::default()));
+            return Ok((
+                Self::of(state, self.truncate.clone(), self.is_empty),
+                Advance::default(),
+            ));
         }
         let advance = self
             .before
-            .advance(spec, observed, self.truncate.as_ref())?;
+            .advance(spec, observed, self.truncate.as_ref(), self.is_empty)?;
         Ok((
             Self {
                 before: self.before.clone(),
                 truncate: self.truncate.clone(),
+                is_empty: self.is_empty,
                 rules: advance.rules.clone(),
             },
             advance,

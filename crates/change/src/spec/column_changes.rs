@@ -313,10 +313,14 @@ impl ResolvedSpec {
     /// # Errors
     /// `UNKNOWN_COLUMN`, or `INVALID_ALTER` as from [`Self::change_column`].
     pub fn changing(&self, name: &str, to: Option<&str>) -> Result<TableSpec> {
-        let name = &self.require_column(name)?.name;
+        // The first batch may already have both names.
+        let name = match self.columns.is_empty() && to.is_some() {
+            true => name,
+            false => self.require_column(name)?.name.as_str(),
+        };
         let existing = to.and_then(|to| self.find_column(to));
         let existing = existing.map(|own| own.column.name.as_str());
-        let to = existing.filter(|own| own != name).or(to);
+        let to = existing.filter(|own| *own != name).or(to);
         let mut changed = self.clone();
         changed.request(name, to)?;
         if changed == *self {

@@ -1,7 +1,8 @@
-//! Conditions that do not fail a batch, but that its submitter should know about.
+//! Conditions that the submitter of a batch should know about. Most do not fail it; `stop` lists those that do.
 
 mod code;
 mod lasting;
+mod stop;
 
 use std::fmt;
 
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use code::WarningCode;
 pub use lasting::{LastingWarning, LastingWarnings};
+pub use stop::AcceptedCauses;
 
 /// Most warnings kept for one code. Results are stored in the Delta log, so they must stay small.
 const PER_CODE_MAX: usize = 20;
@@ -139,7 +141,18 @@ impl Warnings {
         }
     }
 
+    /// Keeps only the warnings for which a condition holds.
+    pub fn retain(&mut self, holds: impl FnMut(&Warning) -> bool) {
+        self.0.retain(holds);
+    }
+
     /// The warnings, ordered by code and column.
+    #[must_use]
+    pub fn as_slice(&self) -> &[Warning] {
+        &self.0
+    }
+
+    /// As [`Self::as_slice`].
     #[must_use]
     pub fn into_vec(self) -> Vec<Warning> {
         self.0

@@ -342,7 +342,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         }
         Noun::Acknowledge { table, codes } => {
             let removed = backend.acknowledge(&table, &codes.codes).await?;
-            return warnings::acknowledged(context, &removed);
+            return warnings::accepted(context, &codes, &removed);
         }
         Noun::Sources(NameArguments { table }) => {
             return sources::print(context, backend.sources(&table).await?);

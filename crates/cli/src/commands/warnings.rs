@@ -12,7 +12,7 @@ use crate::render;
 /// Selects warnings.
 #[derive(Debug, Args)]
 pub(crate) struct Codes {
-    /// Acknowledge only the warnings with this code. Can be repeated.
+    /// Acknowledge only the warnings with this code. For a table, that cause then no longer stops it. Can be repeated.
     #[arg(long = "code", value_name = "CODE")]
     pub(crate) codes: Vec<String>,
 }
@@ -36,6 +36,21 @@ pub(crate) fn acknowledged(context: &Context, warnings: &[LastingWarning]) -> Re
         context.say("no warnings to acknowledge");
     }
     print(context, "acknowledged ", warnings)
+}
+
+/// As [`acknowledged`] for a table, which also accepts the causes that would stop it.
+pub(crate) fn accepted(context: &Context, codes: &Codes, removed: &[LastingWarning]) -> Result<()> {
+    let known = codes.codes.iter();
+    let known = known.filter_map(|name| WarningCode::from_name(&name.to_ascii_uppercase()));
+    let stopping = Vec::from_iter(known.filter(|code| code.stops_table()));
+    let is_text = context.format == OutputFormat::Table;
+    for code in stopping.iter().filter(|_| is_text) {
+        context.say(&format!("{} no longer stops this table", code.as_str()));
+    }
+    match is_text && removed.is_empty() && !stopping.is_empty() {
+        true => Ok(()),
+        false => acknowledged(context, removed),
+    }
 }
 
 /// Before a change of the spec: whether [`report_replaced_iceberg`] may have something to report, such as a failure to

@@ -7,7 +7,7 @@ use arrow::datatypes::DataType;
 use tidegate_change::text::binary::write_base64;
 
 use super::record::Record;
-use crate::plan::DecodePlan;
+use crate::plan::{DecodePlan, PlanColumn};
 use crate::scan::{Kind, Malformed, Raw, Scanned};
 
 const TYPES: [&str; 9] = [
@@ -52,19 +52,32 @@ impl Record<'_> {
     }
 }
 
-/// Whether a plain row has a wrapper around a value whose column is not declared to hold such an object.
-pub(crate) fn has_wrapped_field(plan: &DecodePlan, row: Raw<'_>) -> bool {
-    let mut is_wrapped = false;
-    let scanned = row.members(|name, value| {
-        if branch(value).is_some_and(|(kind, _)| TYPES.contains(&kind)) {
-            let column = plan.names.get(&name.decode()?);
-            let column = column.and_then(|column| plan.columns.get(*column));
-            is_wrapped |=
-                column.is_some_and(|own| own.rules.is_inferred || !own.data_type.is_nested());
-        }
-        Ok(())
-    });
-    scanned.is_ok() && is_wrapped
+/// The first column of a plain row whose value has a wrapper, and that is not meant to hold such an object.
+pub(crate) fn wrapped_column<'p>(
+    plan: &'p DecodePlan,
+    slots: &[Option<Raw<'_>>],
+) -> Option<&'p str> {
+    let is_wrapped = |column: &PlanColumn, value: Raw<'_>| {
+        let first_name = value
+            .0
+            .strip_prefix('{')
+            .and_then(|own| own.split('"').nth(1));
+        first_name.is_some_and(|name| TYPES.contains(&name))
+            && branch(value).is_some()
+            && match &column.data_type {
+                // `{"long": 5}` may be a position that lacks `lat`.
+                DataType::Struct(fields) => {
+                    column.rules.is_inferred
+                        && fields
+                            .iter()
+                            .all(|own| TYPES.contains(&own.name().as_str()))
+                }
+                other => !other.is_nested(),
+            }
+    };
+    let mut values = plan.columns.iter().zip(slots);
+    let found = values.find(|(column, slot)| slot.is_some_and(|value| is_wrapped(column, value)));
+    found.map(|(column, _)| column.name.as_str())
 }
 
 /// Whether a flattened row has wrappers around the fields that the transformation added.

@@ -12,6 +12,7 @@ use super::folding::Shapes;
 use super::image::is_document;
 use super::key_change::FirstHalf;
 use super::mongodb::Inserts;
+use super::outline::LastOutline;
 use super::record::{Known, Record};
 use super::schema::{Described, Schemas};
 use super::source_block::{SourceBlock, plain, whole};
@@ -59,6 +60,7 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         tracker: Tracker::new(&plan.change.rules, &file),
         rewrites_deletes: false,
         has_checked_key: false,
+        outline: LastOutline::default(),
         inserts: Inserts::default(),
     };
     let has_wrappers = format == SourceFormat::DebeziumFlat
@@ -137,6 +139,7 @@ pub(crate) struct Decoder<'p> {
     /// Whether flattened rows have `__deleted`, so that tombstones are redundant.
     pub(crate) rewrites_deletes: bool,
     pub(super) has_checked_key: bool,
+    pub(super) outline: LastOutline,
     pub(super) inserts: Inserts,
 }
 

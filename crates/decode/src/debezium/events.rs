@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use tidegate_change::source::{Place, SourceOperation};
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Error, Result, WarningCode};
+use tidegate_change::{Error, Result, Warning, WarningCode};
 
 use super::decoder::Decoder;
 use super::envelope::{envelope_value, source_table};
@@ -22,6 +22,10 @@ use crate::scan::{Malformed, Raw, Scanned};
 const NULLS_LOST: &str = "the Protobuf schema has neither optional fields nor wrappers, so NULL arrives as 0, false or \
     an empty string; set optional.for.nullables=true on the connector's converters, and snapshot the table again";
 
+const NULLS_REPLACED: &str = "the connector sends a column's default in place of NULL, so rows that are NULL in the source \
+    have the default here; set replace.null.with.default=false on JsonConverter, or ignore.default.for.nullables=true on \
+    Confluent's converters, and snapshot the table again";
+
 /// What is common to the events of a record.
 struct Context<'r, 'a> {
     record: &'r Record<'a>,
@@ -34,12 +38,13 @@ struct Context<'r, 'a> {
 }
 
 impl<'r, 'a> Context<'r, 'a> {
-    fn event(&self, operation: SourceOperation) -> Event<'r> {
+    fn event(&self, plan: &DecodePlan, operation: SourceOperation) -> Event<'r> {
         Event {
             place: self.place,
             operation,
             position: self.position,
             topic: plain(self.record.topic),
+            transaction: self.record.transaction_place(plan),
         }
     }
 
@@ -77,6 +82,7 @@ impl Decoder<'_> {
                 .refuse_field(place, Some("schema"), "failed to parse the row's schema");
             return Ok(());
         };
+        self.observe_outline(record, binding.as_deref());
         if self.plan.notes_field_order
             && let Some(row) = &record.after
         {
@@ -89,7 +95,9 @@ impl Decoder<'_> {
         // By reference from here on: both are large.
         let position = entry.as_mut().map(|entry| {
             entry.set_operation(operation);
-            self.tracker.position(entry, &place, digests)
+            let topic = || plain(record.topic).filter(|_| self.plan.has_safe_defaults);
+            let topic = entry.kind.is_dated().then(topic).flatten();
+            self.tracker.position(entry, (&place, topic), digests)
         });
         let Ok(position) = position.as_ref().map(|own| own.as_ref()).transpose() else {
             self.rows.other.count("superseded");
@@ -157,6 +165,16 @@ impl Decoder<'_> {
             RowSchema::Unreadable => return Err(Malformed),
             RowSchema::Typed(binding) => Arc::clone(binding),
         };
+        // Debezium leaves `snapshot` NULL in a streamed event, so "false" is the field's default.
+        let is_replaced = |_: &mut String| {
+            let source = record.source.as_ref();
+            source.is_some_and(|source| plain(source.snapshot) == Some("false"))
+        };
+        if let Some(field) = schema.nullable_with_default.take_if(is_replaced) {
+            let warning = Warning::new(WarningCode::NullsReplaced, NULLS_REPLACED);
+            let at = format!("{} {place}", self.rows.source().file);
+            self.rows.warnings.push(warning.in_column(&field).at(at));
+        }
         if !schema.reported {
             schema.reported = true;
             let lacks_nulls = schema.lacks_nulls();
@@ -261,7 +279,8 @@ impl Decoder<'_> {
             text.get(start..start.wrapping_add(value.len()))
         });
         let metadata = |column: usize| context.metadata(plan, column).unwrap_or(Cell::Null);
-        self.rows.stage(&context.event(operation), values, metadata)
+        self.rows
+            .stage(&context.event(plan, operation), values, metadata)
     }
 
     /// The number of leading columns that a placeholder of a row may stand for. A renamed field gets a column after the
@@ -437,7 +456,7 @@ impl Decoder<'_> {
         };
         let unnamed = unnamed_old_key(record, context.source);
         self.rows.push(
-            &context.event(operation),
+            &context.event(plan, operation),
             cell,
             old_cells.as_deref().or(unnamed),
         )

@@ -6,6 +6,7 @@
 //!   `image`: rows and keys by column.
 //! - `envelope`: metadata columns; `tombstone`: records without a value; `avro_json`: Avro printed as JSON.
 //! - `tables`: `source.table`; `identity`: keys that deletes lack; `placeholder`: unavailable values (R-K6).
+//! - `outline`: the fields of rows and keys, which show changes of the source.
 //! - `mongodb`: the events of MongoDB's connector, which hold documents as text.
 
 mod avro_json;
@@ -17,6 +18,7 @@ mod identity;
 mod image;
 mod key_change;
 mod mongodb;
+mod outline;
 mod placeholder;
 mod record;
 mod schema;
@@ -27,7 +29,7 @@ mod tombstone;
 mod typed;
 mod types;
 
-pub(crate) use avro_json::has_wrapped_field;
+pub(crate) use avro_json::wrapped_column;
 pub(crate) use decoder::{Decoder, decode_lines};
 pub(crate) use envelope::{envelope_value, source_table};
 pub(crate) use image::unwrapped;
@@ -36,6 +38,6 @@ pub(crate) use record::{Record, RowFields};
 pub(crate) use shape::OF_DUMPS;
 pub(crate) use source_block::{SourceBlock, plain, text, whole};
 pub(crate) use tables::Tables;
-pub(crate) use tombstone::FLAT_TOMBSTONE;
+pub(crate) use tombstone::{flat_obstacle, is_flat_tombstone};
 pub(crate) use typed::append_typed;
 pub(crate) use types::SourceType;

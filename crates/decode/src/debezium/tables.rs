@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use tidegate_change::Result;
+use tidegate_change::spec::SourceFormat;
 
 use super::source_block::{SourceBlock, text};
 use crate::Findings;
@@ -31,8 +32,8 @@ pub(crate) struct Tables<'p> {
     known: HashMap<String, Selection>,
     last: (String, Selection),
     scratch: String,
-    /// Tables that were taken without a filter, of which there must be only one.
-    unfiltered: BTreeSet<String>,
+    /// The tables that were taken. Without a filter, there must be only one.
+    taken: BTreeSet<String>,
     has_exact_name: bool,
 }
 
@@ -43,7 +44,7 @@ impl<'p> Tables<'p> {
             known: HashMap::new(),
             last: (String::new(), Selection::Taken),
             scratch: String::new(),
-            unfiltered: BTreeSet::new(),
+            taken: BTreeSet::new(),
             has_exact_name: false,
         }
     }
@@ -81,25 +82,30 @@ impl<'p> Tables<'p> {
         else {
             return Selection::Taken;
         };
-        let Some(filter) = &self.format.filter else {
-            let name: Vec<&str> = db.into_iter().chain(schema).chain([table]).collect();
-            self.unfiltered.insert(name.join("."));
-            return Selection::Taken;
-        };
-        if filter.is_exactly(db, schema, table) {
-            self.has_exact_name = true;
-        } else if !filter.matches(db, schema, table) {
-            return Selection::Skipped;
-        } else if filter.single().is_some()
-            && self.format.rules.exact_table == self.format.source.table
-        {
-            return Selection::OtherCase;
+        match &self.format.filter {
+            Some(filter) if filter.is_exactly(db, schema, table) => self.has_exact_name = true,
+            Some(filter) if !filter.matches(db, schema, table) => return Selection::Skipped,
+            Some(filter)
+                if filter.single().is_some()
+                    && self.format.rules.exact_table == self.format.source.table =>
+            {
+                return Selection::OtherCase;
+            }
+            _ => {}
         }
+        let name: Vec<&str> = db.into_iter().chain(schema).chain([table]).collect();
+        self.taken.insert(name.join("."));
         Selection::Taken
     }
 
     pub(crate) fn finish(self, findings: &mut Findings) -> Result<()> {
-        findings.tables = self.unfiltered;
+        if self.format.filter.is_none() {
+            findings.tables.clone_from(&self.taken);
+        }
+        // The directories of DMS's files may be named after anything, such as a partition.
+        if self.format.source.format != SourceFormat::Dms {
+            findings.shape.tables = self.taken;
+        }
         findings.order.has_exact_table = self.has_exact_name;
         findings.check_tables()
     }

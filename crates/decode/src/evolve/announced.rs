@@ -5,13 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::ddl_tokens::Dialect;
+use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::ColumnChange;
 
 use super::definition::{Fill, Retyped};
 use super::statement::{self, Effects, TableChange};
+use crate::debezium::{Record, SourceBlock};
 use crate::findings::FoundAt;
 use crate::names::same_name;
+use crate::order::{LogEntry, PositionKind, binlog_number};
 use crate::plan::DecodePlan;
+use crate::scan::Raw;
 
 /// What some schema change records announce.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -26,12 +30,21 @@ pub(crate) struct Announcements {
     /// Whether more changes wait for the table's first rows than it remembers.
     #[serde(skip)]
     pub(super) has_overflowed: bool,
+    /// Whether earlier batches had events.
+    #[serde(skip)]
+    pub(super) follows_rows: bool,
 }
 
 /// A change to a table as a whole that the source announced.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct AnnouncedTable {
     pub change: TableChange,
+    /// The qualified name of the source table, or `database.*`. Empty in what earlier releases stored.
+    #[serde(default)]
+    pub name: String,
+    /// The sequence that a row event at the statement's log position would have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<Value>,
     pub origin: Origin,
     pub time_ms: Option<i64>,
     pub at: FoundAt,
@@ -83,29 +96,39 @@ impl Announcements {
         };
         let effects = record.effects();
         let (is_snapshot, time_ms) = (record.is_snapshot(), record.time().and_then(Value::as_i64));
-        let table_change = |change, origin| AnnouncedTable {
+        let table_change = |change, name: &[&str], origin| AnnouncedTable {
             change,
+            name: record.qualified(name),
+            sequence: record.sequence(plan),
             origin,
             time_ms,
             at: at.clone(),
         };
         let column = |name: &String| plan.names.get(name).copied();
         let key: BTreeSet<_> = effects.key.iter().map(column).collect();
-        let keeps_key =
-            plan.keys.is_empty() || key == plan.keys.iter().copied().map(Some).collect();
-        let matters = |change| !is_snapshot && (change != TableChange::Key || !keeps_key);
-        for (change, name) in effects.tables.iter().filter(|own| matters(own.0)) {
+        let keys: BTreeSet<_> = plan.row_keys().map(Some).collect();
+        for (change, name) in effects.tables.iter().filter(|_| !is_snapshot) {
+            let change = match *change {
+                TableChange::Key if keys.is_empty() || key == keys => continue,
+                TableChange::Created if !plan.has_safe_defaults => continue,
+                TableChange::RenamedTo if !plan.has_safe_defaults => TableChange::Renamed,
+                TableChange::Key if plan.has_safe_defaults && key.is_superset(&keys) => {
+                    TableChange::KeyExtended
+                }
+                other => other,
+            };
             let name: Vec<&str> = name.iter().map(String::as_str).collect();
             let origin = record.origin(plan, &name);
             self.tables
-                .extend(origin.map(|own| table_change(*change, own)));
+                .extend(origin.map(|own| table_change(change, &name, own)));
         }
         // After a rename, Debezium lists both names.
         let mut names = record
             .text("table")
             .into_iter()
             .flat_map(|own| own.split(','));
-        let Some(origin) = names.find_map(|name| record.origin(plan, &[name])) else {
+        let Some((name, origin)) = names.find_map(|own| Some((own, record.origin(plan, &[own])?)))
+        else {
             return;
         };
         let converts = |(name, retyped): &(String, Retyped)| {
@@ -113,8 +136,11 @@ impl Announcements {
             stored.is_some_and(|own| retyped.may_convert(&own.data_type))
         };
         if effects.retyped.iter().any(converts) {
-            self.tables
-                .push(table_change(TableChange::Converted, origin.clone()));
+            self.tables.push(table_change(
+                TableChange::Converted,
+                &[name],
+                origin.clone(),
+            ));
         }
         let statement = Some(record.digest());
         let columns = effects.columns.into_iter();
@@ -132,20 +158,27 @@ impl Announcements {
 }
 
 /// A schema change record without its wrappers and table definitions; None unless it changes columns or rows.
-/// If it defines a hidden column, its defaults are withheld.
+/// If it may define a hidden column, its defaults are withheld. `CREATE TABLE` matters only if it `follows_others`.
 #[must_use]
-pub fn compact_ddl(line: &str, is_hidden: impl Fn(&str) -> bool) -> Option<String> {
+pub fn compact_ddl(
+    line: &str,
+    follows_others: bool,
+    is_hidden: impl Fn(&str) -> bool,
+) -> Option<String> {
     let levels = levels(line);
     let record = DdlRecord::find(&levels).filter(|own| !own.is_snapshot())?;
     let effects = record.effects();
-    if effects.columns.is_empty() && effects.tables.is_empty() && effects.retyped.is_empty() {
+    let mut tables = effects.tables.iter().map(|(change, _)| *change);
+    let creates = tables.clone().any(|own| own == TableChange::Created);
+    let changes_table = tables.any(|own| follows_others || own != TableChange::Created);
+    if effects.columns.is_empty() && !changes_table && effects.retyped.is_empty() {
         return None;
     }
     let mut members = record.message.as_object()?.clone();
     members.retain(|name, _| !["tableChanges", "def", "old"].contains(&name.as_str()));
     let changed = effects.columns.iter().map(|(change, _)| &change.name);
     let retyped = effects.retyped.iter().map(|(name, _)| name);
-    if changed.chain(retyped).any(|name| is_hidden(name)) {
+    if creates || changed.chain(retyped).any(|name| is_hidden(name)) {
         for statement in members
             .values_mut()
             .filter(|value| value.as_str() == Some(record.sql))
@@ -225,16 +258,60 @@ impl<'a> DdlRecord<'a> {
         format!("{:016x}", xxhash_rust::xxh3::xxh3_64(identity.as_bytes()))
     }
 
+    /// None unless the log position orders the statement against every row event. Times are too coarse for that.
+    fn sequence(&self, plan: &DecodePlan) -> Option<Value> {
+        if !plan.has_safe_defaults || !plan.change.sequence_by.is_empty() {
+            return None;
+        }
+        let source = self.source.to_string();
+        let mut entry = match self.text("position").and_then(|own| own.rsplit_once(':')) {
+            Some((file, pos)) => {
+                let members = [Some(binlog_number(file)?), Some(pos.parse().ok()?)];
+                LogEntry::new(PositionKind::Maxwell, &members.map(Into::into))
+            }
+            None => {
+                let record = Record {
+                    source: SourceBlock::parse(Raw(&source)).ok(),
+                    ..Record::default()
+                };
+                record.entry(SourceOperation::Truncate)?
+            }
+        };
+        entry.commit_micros = self.time().and_then(|own| own.as_i64()?.checked_mul(1000));
+        plan.change.rules.statement_sequence(&entry)
+    }
+
+    /// The database, schema and table of a name in the statement. Where the record has them too, its spelling is used,
+    /// because that is the spelling of the row events.
+    fn parts<'n>(&self, name: &[&'n str]) -> Option<(Option<&'n str>, Option<&'n str>, &'n str)>
+    where
+        'a: 'n,
+    {
+        let spelled = |word: &'n str, own: Option<&'a str>| -> &'n str {
+            let mut known = own.into_iter().flat_map(|own| own.split(','));
+            known.find(|own| same_name(own, word)).unwrap_or(word)
+        };
+        let (table, qualifiers) = name.split_last()?;
+        let qualifier = |own| qualifiers.last().map(|word| spelled(word, own)).or(own);
+        let db = self.text("db").or_else(|| self.text("database"));
+        let table = spelled(table, self.text("table"));
+        Some(match self.text("schema") {
+            Some(schema) => (db, qualifier(Some(schema)), table),
+            None => (qualifier(db), None, table),
+        })
+    }
+
+    fn qualified(&self, name: &[&str]) -> String {
+        let parts = self.parts(name).into_iter();
+        let parts = parts.flat_map(|(db, schema, table)| [db, schema, Some(table)]);
+        Vec::from_iter(parts.flatten()).join(".")
+    }
+
     /// How a table that the record names relates to this one; None if it is another.
     fn origin(&self, plan: &DecodePlan, name: &[&str]) -> Option<Origin> {
-        let (table, qualifiers) = name.split_last()?;
-        let qualifier = qualifiers.last().copied();
-        let db = self.text("db").or_else(|| self.text("database"));
-        let (db, schema) = match self.text("schema") {
-            Some(schema) => (db, qualifier.or(Some(schema))),
-            None => (qualifier.or(db), None),
-        };
-        let is_database = *table == "*";
+        let (db, schema, table) = self.parts(name)?;
+        let qualifier = schema.or(db);
+        let is_database = table == "*";
         let is_routed = |routed: &str| {
             let own = routed.rsplit('.').next().unwrap_or_default();
             own.is_empty() || is_database || same_name(own, table)
@@ -251,10 +328,7 @@ impl<'a> DdlRecord<'a> {
             (Some(filter), _) if filter.single().is_some() => Some(Origin::Only),
             (Some(_), _) => Some(Origin::OneOfSeveral),
             (None, Some(routed)) => is_routed(routed).then_some(Origin::Only),
-            (None, None) => {
-                let parts: Vec<&str> = db.into_iter().chain(schema).chain([*table]).collect();
-                Some(Origin::Named(parts.join(".")))
-            }
+            (None, None) => Some(Origin::Named(self.qualified(name))),
         }
     }
 }

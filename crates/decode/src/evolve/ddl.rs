@@ -4,7 +4,6 @@ use tidegate_change::Warning;
 use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, TableMode};
 
 use super::announced::{Announced, Origin};
-use super::statement::TableChange;
 use super::{is_reserved, warnings};
 use crate::findings::Findings;
 use crate::names::same_name;
@@ -54,14 +53,6 @@ impl Findings {
         self.tables.is_empty() || self.tables.iter().any(matches)
     }
 
-    /// The warnings about changes to the source table as a whole.
-    pub(super) fn table_warnings(&self) -> impl Iterator<Item = Warning> {
-        let is_applied = |change| change == TableChange::Truncated && self.ddl.has_truncates;
-        let all = self.ddl.tables.iter();
-        all.filter(move |own| self.may_own(&own.origin) && !is_applied(own.change))
-            .map(|own| warnings::table_changed(own.change).at(own.at.to_string()))
-    }
-
     /// Applies what can be followed safely, and warns of the rest.
     pub(super) fn walk_ddl(
         &self,
@@ -87,7 +78,11 @@ impl Findings {
                 is_concurrent && introduces(&other.change, name)
             });
             let warning = if is_reused && change.kind != ChangeKind::Added {
-                Some(warnings::name_reused())
+                let is_predated = self
+                    .order
+                    .earliest_ms
+                    .is_some_and(|row| own.time_ms.is_none_or(|ddl| row <= ddl));
+                Some(warnings::name_reused(self.ddl.follows_rows || is_predated))
             } else if let Some(reason) = self.obstacle(&next, own, &change, latest_ms) {
                 Some(warnings::not_applied(&next, &change, reason))
             } else {

@@ -9,6 +9,7 @@ use tidegate_change::Warning;
 use tidegate_change::spec::{ChangeKind, ResolvedSpec};
 
 use super::announced::{Announced, AnnouncedTable};
+use super::shape::KnownShape;
 use super::statement::TableChange;
 use super::warnings;
 use crate::findings::Findings;
@@ -27,6 +28,12 @@ pub struct DdlMemory {
     tables: Vec<AnnouncedTable>,
     /// By folded name: when the source last dropped or renamed a column, in milliseconds.
     removed: BTreeMap<String, i64>,
+    /// The drops and renames after which no table has taken the name yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    vacated: Vec<AnnouncedTable>,
+    /// What the events showed instead of DDL.
+    #[serde(flatten)]
+    pub(super) shape: KnownShape,
 }
 
 /// How a batch relates to its table's rows.
@@ -43,8 +50,14 @@ impl Findings {
     pub fn recall_ddl(&mut self, stored: &DdlMemory, rows: BatchRows) -> DdlMemory {
         let mut next = DdlMemory {
             removed: stored.removed.clone(),
+            vacated: stored.vacated.clone(),
+            shape: stored.shape.clone(),
             ..DdlMemory::default()
         };
+        self.ddl.follows_rows = !rows.is_table_unwritten;
+        self.follow_names(&mut next.vacated);
+        next.vacated
+            .drain(..next.vacated.len().saturating_sub(WAITING_MAX));
         self.ddl.columns.retain(|own| !stored.columns.contains(own));
         self.ddl.columns.splice(..0, stored.columns.iter().cloned());
         self.ddl.removed.clone_from(&stored.removed);
@@ -66,7 +79,10 @@ impl Findings {
         let precedes_rows = |own: &AnnouncedTable| {
             let only_affects_older_rows = matches!(
                 own.change,
-                TableChange::Dropped | TableChange::Truncated | TableChange::Converted
+                TableChange::Dropped
+                    | TableChange::Truncated
+                    | TableChange::Partitions
+                    | TableChange::Converted
             );
             only_affects_older_rows
                 && own.time_ms.is_some_and(|time_ms| match earliest_ms {

@@ -28,13 +28,19 @@ const NOT_COLUMNS: [&str; 15] = [
 /// A change to a table as a whole, for which the source sends no row events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum TableChange {
+    Created,
     Dropped,
+    /// It gave up its name.
     Renamed,
+    /// Another table took its name.
+    RenamedTo,
     Truncated,
     /// Partitions were truncated, dropped or exchanged.
     Partitions,
     /// The primary key was dropped or replaced.
     Key,
+    /// The new primary key has all of the table's keys, and more.
+    KeyExtended,
     /// A column got a type that may have changed its values.
     Converted,
 }
@@ -75,8 +81,17 @@ impl Effects {
             self.add_table(TableChange::Dropped, &[tokens.name_or_number()?, "*"]);
             return Some(());
         }
-        let drops = ["drop table", "drop tables", "create or replace table"];
-        let change = if drops.iter().any(|words| tokens.take_phrase(words)) {
+        let replaces = tokens.take_phrase("create or replace table");
+        if replaces || tokens.take_phrase("create table") {
+            tokens.take_phrase("if not exists");
+            let name = tokens.qualified_name()?;
+            if replaces {
+                self.add_table(TableChange::Dropped, &name);
+            }
+            self.add_table(TableChange::Created, &name);
+            return Some(());
+        }
+        let change = if tokens.take_phrase("drop table") || tokens.take_phrase("drop tables") {
             TableChange::Dropped
         } else if tokens.take("rename") {
             TableChange::Renamed
@@ -89,7 +104,7 @@ impl Effects {
         for mut item in tokens.list() {
             self.add_table(change, &item.qualified_name()?);
             if change == TableChange::Renamed && item.skip_past("to") {
-                self.add_table(change, &item.qualified_name()?);
+                self.add_table(TableChange::RenamedTo, &item.qualified_name()?);
             }
         }
         Some(())
@@ -116,7 +131,11 @@ impl Effects {
                 continue;
             };
             self.add_table(change, &table);
-            other.iter().for_each(|name| self.add_table(change, name));
+            match (change, other) {
+                (TableChange::Renamed, Some(name)) => self.add_table(TableChange::RenamedTo, &name),
+                (_, Some(name)) => self.add_table(change, &name),
+                (_, None) => {}
+            }
         }
         Some(())
     }
@@ -253,10 +272,13 @@ mod tests {
                 "Dropped:d.t Dropped:u",
             ),
             ("DROP DATABASE d", "Dropped:d.*"),
-            ("RENAME TABLE t TO d.u", "Renamed:t Renamed:d.u"),
+            ("RENAME TABLE t TO d.u", "Renamed:t RenamedTo:d.u"),
+            ("CREATE TABLE IF NOT EXISTS d.t(a int)", "Created:d.t"),
+            ("CREATE OR REPLACE TABLE t LIKE u", "Dropped:t Created:t"),
+            ("CREATE TEMPORARY TABLE t (a int)", ""),
             (
                 "ALTER TABLE t DROP a, RENAME TO u",
-                "-a Renamed:t Renamed:u",
+                "-a Renamed:t RenamedTo:u",
             ),
             ("TRUNCATE t", "Truncated:t"),
             ("ALTER TABLE t DROP PRIMARY KEY", "Key:t"),

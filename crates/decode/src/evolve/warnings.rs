@@ -24,7 +24,7 @@ impl Findings {
             true => Vec::new(),
             false => self.walk_ddl(after, latest_ms).1,
         };
-        warnings.extend(self.table_warnings().chain(self.fill_warnings(after)));
+        warnings.extend(self.fill_warnings(after));
         warnings.extend(self.memory_warnings(after));
         let Some(before) = before else {
             warnings.extend(self.renames_within(after));
@@ -224,22 +224,26 @@ pub(super) fn not_filled(spec: &ResolvedSpec, name: &str) -> Warning {
     Warning::new(WarningCode::DdlNotApplied, message).in_column(name)
 }
 
-pub(super) fn table_changed(change: TableChange) -> Warning {
+/// `is_damage` says that the change is certain to concern the table's rows.
+pub(super) fn table_changed(change: TableChange, is_damage: bool) -> Option<Warning> {
     let message = match change {
+        TableChange::Created => return None,
+        TableChange::KeyExtended if is_damage => return Some(key_extended()),
         TableChange::Dropped => {
-            "the source table was dropped, and its rows remain here; drop this table, or resync it with a snapshot"
+            "the source table was dropped, and its rows remain here until the source creates it again; otherwise drop \
+             this table"
         }
-        TableChange::Renamed => {
+        TableChange::Renamed | TableChange::RenamedTo => {
             "the source table was renamed or replaced; add its new name to source.table or to the pipeline's `match`, \
              and resync with a snapshot if another table took its name"
         }
         TableChange::Truncated => {
-            "the source table was truncated, and its rows remain here unless the connector sends truncate events; set \
-             skipped.operations=none, and resync with a snapshot"
+            "a source table was truncated or created again, and this table cannot tell which of its rows are gone; \
+             resync it with a snapshot afterwards, or set on_truncate: ignore to keep them"
         }
-        TableChange::Key => {
-            "the source table's primary key changed, so rows that share this table's `keys` replace each other; create \
-             a table with the new key, and snapshot the source again"
+        TableChange::Key | TableChange::KeyExtended => {
+            "the source table's primary key changed; if this table's `keys` are no longer unique, create a table with \
+             the new key, and snapshot the source again"
         }
         TableChange::Converted => {
             "the source changed a column's type, which sends no row events; if that rounded or converted values, \
@@ -247,10 +251,66 @@ pub(super) fn table_changed(change: TableChange) -> Warning {
         }
         TableChange::Partitions => {
             "partitions of the source table were truncated, dropped or exchanged, which sends no row events; resync \
-             with a snapshot"
+             the table with a snapshot afterwards, or set on_truncate: ignore to keep their rows"
         }
     };
-    Warning::new(WarningCode::SourceDdl, message)
+    let code = match change {
+        TableChange::Truncated | TableChange::Partitions if is_damage => WarningCode::RowsRemain,
+        _ => WarningCode::SourceDdl,
+    };
+    Some(Warning::new(code, message))
+}
+
+pub(super) fn key_extended() -> Warning {
+    let message = "the source's primary key gained a column, so rows that share this table's `keys` replace each \
+                   other; create a table with the new key, and snapshot the source again";
+    Warning::new(WarningCode::KeyExtended, message)
+}
+
+pub(super) fn second_source(first: &str, second: &str) -> Warning {
+    let message = format!(
+        "events of {second} follow those of {first}, and replace its rows if they have equal keys; set source.table to \
+         one of them, or list both if they are one table"
+    );
+    Warning::new(WarningCode::SecondSource, message)
+}
+
+/// The command that adds a field as a column, with its inferred type if it has had a value.
+fn adding(spec: &ResolvedSpec, name: &str) -> String {
+    let type_name = spec
+        .column(name)
+        .map_or("TYPE", |own| &own.column.type_name);
+    command(spec, "add-column", &[name, type_name])
+}
+
+/// `old` are the table's columns before the batch. A table without any can rename a column, but cannot add one.
+pub(super) fn column_replaced(spec: &ResolvedSpec, from: &str, to: &str, old: &[&str]) -> Warning {
+    let mut commands = command(spec, "rename-column", &[from, to]);
+    if !old.is_empty() {
+        if !old.contains(&from) {
+            commands = format!("{} and {commands}", adding(spec, from));
+        }
+        commands = format!(
+            "{commands}; if {to} is another column, run {}",
+            adding(spec, to)
+        );
+    }
+    let message = format!(
+        "the new field {to} has taken its position; if the source renamed it, run {commands}"
+    );
+    Warning::new(WarningCode::ColumnSplit, message).in_column(from)
+}
+
+pub(super) fn column_respelled(spec: &ResolvedSpec, from: &str, to: &str) -> Warning {
+    let remedy = match spec.spec.declares(from) {
+        true => format!("set `source.columns: {{{to:?}: {from:?}}}`"),
+        false => format!("run {}", command(spec, "rename-column", &[from, to])),
+    };
+    let message = format!(
+        "missing from the source, which has the new field {to}; if they are the same, {remedy}; otherwise run {}",
+        adding(spec, to)
+    );
+    Warning::new(WarningCode::ColumnSplit, message).in_column(from)
 }
 
 pub(super) fn refused(change: &ColumnChange, error: &Error) -> Warning {
@@ -273,8 +333,12 @@ pub(super) fn too_many_waiting() -> Warning {
     Warning::new(WarningCode::DdlNotApplied, message)
 }
 
-pub(super) fn name_reused() -> Warning {
-    let message = "the source gave this name to another column within one batch, so rows keep the earlier \
-                   column's values under it; take a new snapshot";
-    Warning::new(WarningCode::DdlNotApplied, message)
+/// `has_earlier_rows` says that some rows are known to be older than the change.
+pub(super) fn name_reused(has_earlier_rows: bool) -> Warning {
+    let message = "the source gave this name to another column within one batch, so earlier rows keep the first \
+                   column's values under it; take a new snapshot afterwards";
+    match has_earlier_rows {
+        true => Warning::new(WarningCode::ColumnReused, message),
+        false => Warning::new(WarningCode::DdlNotApplied, message),
+    }
 }

@@ -1,11 +1,13 @@
 //! JSON lines: one object a row.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use tidegate_change::source::Place;
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::Result;
+use tidegate_change::source::{Place, SourceOperation};
 
 use crate::chunk::{Chunk, Content};
-use crate::debezium::{FLAT_TOMBSTONE, has_wrapped_field};
+use crate::debezium::{flat_obstacle, is_flat_tombstone, unwrapped, wrapped_column};
 use crate::findings::{FieldOrder, Findings, Infer};
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
@@ -13,10 +15,8 @@ use crate::rows::{BATCH_EVENTS, Cell, Event, Rows, Syntax};
 use crate::scan::{Malformed, Raw, Scanner};
 use crate::syntax::frames::line_ranges;
 
-/// One row in this many is checked for the wrappers of Avro's JSON encoding, as are the first ones.
-const WRAPPER_SAMPLE: u64 = 64;
-const WRAPPERS: &str = "values are wrapped as in Avro's JSON encoding, such as {\"string\": \"a\"}, and were not \
-    unwrapped; apply the Avro file itself or read the topic with a pipeline, or declare the column as a struct";
+const WRAPPERS: &str = "the value is wrapped as in Avro's JSON encoding, such as {\"string\": \"a\"}; apply the Avro \
+    file itself or read the topic with a pipeline, or declare the column as a struct";
 
 /// The text of one row, and where it came from.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +25,8 @@ pub(super) struct RowText<'a> {
     pub(super) line: u64,
     /// The row; None for a record without value.
     pub(super) bytes: Option<&'a [u8]>,
+    /// The key of a record without value.
+    pub(super) key: Option<Raw<'a>>,
     pub(super) topic: Option<&'a str>,
     pub(super) partition: Option<i64>,
     pub(super) offset: Option<i64>,
@@ -47,6 +49,7 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
     let rows = lines(chunk, bytes).map(|(line, bytes)| RowText {
         line,
         bytes: Some(bytes),
+        key: None,
         topic: None,
         partition: None,
         offset: None,
@@ -73,11 +76,6 @@ pub(super) fn decode_rows<'a>(
     let mut has_known = false;
     for (row, text) in (chunk.first_row..).zip(texts) {
         fields.at(text.line);
-        if text.bytes.is_none() && !plan.keys.is_empty() {
-            let at = format!("{} line {}", chunk.name, text.line);
-            rows.warnings
-                .push(Warning::new(WarningCode::TombstoneSkipped, FLAT_TOMBSTONE).at(at));
-        }
         add_row(&mut rows, &mut fields, &mut slots, row, &text)?;
         has_known = has_known || slots.iter().any(Option::is_some);
         if rows.len() >= BATCH_EVENTS {
@@ -102,15 +100,18 @@ fn add_row<'a>(
     row: u64,
     text: &RowText<'a>,
 ) -> Result<()> {
-    let Some(bytes) = text.bytes.filter(|bytes| bytes.trim_ascii() != b"null") else {
-        rows.other.count("null");
-        return Ok(());
-    };
     let place = Place {
         row,
         line: Some(text.line),
         partition: text.partition,
         offset: text.offset,
+    };
+    if text.bytes.is_none() && is_flat_tombstone(fields.plan(), place) {
+        return add_tombstone(rows, fields.plan(), text, place);
+    }
+    let Some(bytes) = text.bytes.filter(|bytes| bytes.trim_ascii() != b"null") else {
+        rows.other.count("null");
+        return Ok(());
     };
     let topic = text.topic;
     let Ok(text) = std::str::from_utf8(bytes) else {
@@ -131,11 +132,13 @@ fn add_row<'a>(
     if let Some(sampler) = &mut fields.sampler {
         sampler.add_json(slots);
     }
-    let is_sampled = row < WRAPPER_SAMPLE || row.is_multiple_of(WRAPPER_SAMPLE);
-    if is_sampled && has_wrapped_field(fields.plan(), Raw(text.trim())) {
-        let at = format!("{} {place}", rows.source().file);
-        rows.warnings
-            .push(Warning::new(WarningCode::WrongFormat, WRAPPERS).at(at));
+    let has_objects = memchr::memrchr(b'{', bytes).is_some_and(|at| at > 0);
+    if has_objects
+        && fields.plan().has_safe_defaults
+        && let Some(column) = wrapped_column(fields.plan(), slots)
+    {
+        rows.refuse_field(place, Some(column), WRAPPERS);
+        return Ok(());
     }
     let event = Event {
         topic,
@@ -143,4 +146,46 @@ fn add_row<'a>(
     };
     let values = slots.iter().map(|slot| slot.map(|raw| raw.0));
     rows.stage(&event, values, |_| Cell::Absent)
+}
+
+/// Adds a record without a value as a delete of its key.
+fn add_tombstone(
+    rows: &mut Rows<'_>,
+    plan: &DecodePlan,
+    text: &RowText<'_>,
+    place: Place,
+) -> Result<()> {
+    let key = text.key.map(unwrapped).unwrap_or_default();
+    let (mut values, mut payload) = (BTreeMap::new(), None);
+    let mut scan = |object| {
+        let scanned = Raw(object).members(|name, value| {
+            let name = name.decode()?;
+            match plan.names.get(&name).filter(|own| plan.keys.contains(own)) {
+                Some(column) if !value.is_null() => values.extend([(*column, value)]),
+                None if name == "payload" => payload = Some(value.0),
+                _ => {}
+            }
+            Ok(())
+        });
+        scanned.map(|()| payload.take())
+    };
+    // Kafka Connect may wrap a key with its schema.
+    let scanned = scan(&key).and_then(|payload| payload.map_or(Ok(None), scan));
+    let has_key = scanned.is_ok() && values.len() == plan.keys.len();
+    if let Some(warning) = flat_obstacle(plan, has_key) {
+        rows.skip_tombstone(Some(warning), place);
+        return Ok(());
+    }
+    let event = Event {
+        topic: text.topic,
+        operation: SourceOperation::Delete,
+        ..Event::flat(place)
+    };
+    let cell = |column: usize| {
+        values
+            .get(&column)
+            .copied()
+            .map_or(Cell::NotAuthored, Cell::Json)
+    };
+    rows.push(&event, cell, None)
 }

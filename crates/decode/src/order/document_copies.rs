@@ -34,10 +34,10 @@ impl DocumentCopies {
     pub(super) fn advance(&mut self, batch: &Self) -> Option<Warning> {
         let is_new = batch.last_copy_ms > self.last_copy_ms;
         self.extend(batch);
-        let message = "a second snapshot of the collection was upserted; if the connector lost its position, documents \
-            that were deleted meanwhile remain; to remove them, drop the table and load it from that snapshot on; to \
-            accept them, set source.on_resnapshot: upsert";
+        let message = "a second snapshot of the collection does not report the documents that were deleted since the \
+            first; to remove them, drop the table and load it from that snapshot on; to keep them, set \
+            source.on_resnapshot: upsert";
         (is_new && self.last_copy_ms? > self.first_change_ms?)
-            .then(|| Warning::new(WarningCode::Resnapshot, message))
+            .then(|| Warning::new(WarningCode::SecondSnapshot, message))
     }
 }

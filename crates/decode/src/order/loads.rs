@@ -37,6 +37,11 @@ impl Loads {
         repeats
     }
 
+    /// When the latest load started.
+    pub(super) fn last_start(&self) -> Option<i64> {
+        self.0.last().map(|(start, _)| *start)
+    }
+
     /// The start of the load that sent a row at this time.
     pub(super) fn start(&self, source: &SourceBlock<'_>, sent: i64) -> Option<i64> {
         let name = name_of(source);

@@ -7,15 +7,17 @@ use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 
 use super::deliveries::{Continuation, Recent};
 use super::document_copies::DocumentCopies;
-use super::entry::{Offset, stored_offset};
+use super::entry::{LogEntry, Offset, stored_offset};
 use super::epochs::{Boundary, Epoch, Point, Span, is_large_fall};
 use super::loads::Loads;
-use super::overtaking::{Dated, MISORDERED};
+use super::overtaking::{DateFloors, Dated, MISORDERED};
 use super::partitions::Partitions;
+use super::position::Position;
 use super::snapshots::{EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
 use super::tombstones::{PriorRows, Tombstones};
 use super::tracker::Observed;
 use crate::debezium::SourceBlock;
+use crate::evolve::shape::selects_several;
 use crate::findings::FoundAt;
 
 /// Everything besides an event itself that its sequence depends on.
@@ -30,6 +32,8 @@ pub struct OrderRules {
     pub(crate) exact_table: Option<OneOrMany>,
     #[serde(skip_serializing_if = "is_default")]
     loads: Loads,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) date_floors: DateFloors,
     /// Valid for one batch.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) continuation: Continuation,
@@ -56,6 +60,22 @@ impl OrderRules {
     /// When the full load started that sent a row at this time, in epoch seconds.
     pub(crate) fn load_start(&self, source: &SourceBlock<'_>, sent: i64) -> Option<i64> {
         self.loads.start(source, sent)
+    }
+
+    /// The sequence of a DDL statement. It is not tracked, because it travels apart from the rows.
+    pub(crate) fn statement_sequence(&self, entry: &LogEntry<'_>) -> Option<Value> {
+        let epoch = self.epochs.iter().rfind(|epoch| epoch.includes(entry));
+        let position = Position {
+            kind: entry.kind,
+            epoch: epoch.map_or(0, |epoch| epoch.number),
+            log: entry.log,
+            stream: None,
+            row: entry.row,
+            rank: 1,
+            record_lsn: None,
+            commit_micros: entry.commit_micros,
+        };
+        position.is_known().then(|| position.to_json())
     }
 
     fn current_snapshots(&self) -> impl Iterator<Item = &Snapshot> + Clone {
@@ -95,6 +115,9 @@ pub struct SourceState {
     full_load_ms: Option<i64>,
     #[serde(skip_serializing_if = "is_default")]
     segments: Loads,
+    /// The start of a repeated load that has sent no row yet, in epoch seconds. DMS also announces a table without loading it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reload: Option<i64>,
     #[serde(skip_serializing_if = "is_default")]
     copies: DocumentCopies,
 }
@@ -201,7 +224,8 @@ impl SourceState {
         })
     }
 
-    /// Applies what a batch shows. `truncate` is the sequence of the table's latest truncate or resync.
+    /// Applies what a batch shows. `truncate` is the sequence of the table's latest truncate or resync. A table that
+    /// `is_empty` has nothing that a snapshot would have to delete or replace.
     ///
     /// # Errors
     /// `SOURCE_RESET` if positions restarted; `RESNAPSHOT` for a second initial snapshot without a policy.
@@ -210,6 +234,7 @@ impl SourceState {
         spec: &TableSpec,
         batch: &Observed,
         truncate: Option<&Value>,
+        is_empty: bool,
     ) -> Result<Advance> {
         let is_derived = spec.sequence_by.is_none();
         if is_derived
@@ -224,35 +249,29 @@ impl SourceState {
         if batch.has_exact_table {
             state.rules.exact_table.clone_from(&spec.source.table);
         }
-        let mut warnings = Vec::from_iter(state.add_loads(batch));
+        let mut warnings = Vec::from_iter(state.add_loads(spec, batch, is_empty));
         let is_accepted = spec.source.on_resnapshot == Some(OnResnapshot::Upsert);
         warnings.extend(state.copies.advance(&batch.copies).filter(|_| !is_accepted));
         for rows in &batch.snapshots {
             if state.rules.snapshot(rows.snapshot.offset).is_none() {
-                warnings.extend(state.add_snapshot(spec, rows, &self.early)?);
+                let is_harmless = is_empty && !batch.has_rows_before(&rows.snapshot);
+                warnings.extend(state.add_snapshot(spec, rows, &self.early, is_harmless)?);
             }
         }
         if spec.source.on_resnapshot == Some(OnResnapshot::Sync) {
             warnings.extend(state.sync(batch));
         }
-        let early = if batch.snapshots.is_empty() {
-            &batch.early
-        } else {
-            &state.early
-        };
-        let snapshots = state.rules.current_snapshots().filter(|_| is_derived);
-        warnings.extend(snapshots.filter_map(|known| known.check_hidden(early)));
-        let mut continuation = Continuation::default();
+        let (mut continuation, mut date_floors) = (Continuation::default(), DateFloors::default());
         if is_derived && spec.mode != TableMode::Append {
             state.rules.shares_positions |= spec.source.shared_positions == Some(true)
                 || batch.deliveries.are_shared
                 || self.recent.collides_with(&batch.deliveries);
-            let overtaken = state.dated.advance(&batch.dated);
-            let overtaken = overtaken.or(batch.overtaken.as_ref());
-            warnings
-                .extend(overtaken.map(|at| {
-                    Warning::new(WarningCode::Misordered, MISORDERED).at(at.to_string())
-                }));
+            let mut found = state.dated.advance(&batch.dated);
+            found.extend(batch.misorders.clone());
+            let warning =
+                |at: FoundAt| Warning::new(WarningCode::Misordered, MISORDERED).at(at.to_string());
+            warnings.extend(found.first_lost.map(warning));
+            date_floors = state.rules.date_floors.advance(found.floors);
             continuation = state
                 .recent
                 .advance(&batch.deliveries, state.rules.shares_positions);
@@ -265,6 +284,7 @@ impl SourceState {
         Ok(Advance {
             rules: OrderRules {
                 continuation,
+                date_floors,
                 tombstones: partitions.advance(spec, &batch.partitions, &prior, &mut warnings),
                 ..state.rules.clone()
             },
@@ -278,19 +298,28 @@ impl SourceState {
         })
     }
 
-    /// Notes the full loads of DMS and Maxwell; warns of a second one.
-    fn add_loads(&mut self, batch: &Observed) -> Option<Warning> {
-        let repeats = [
-            self.full_load_ms.is_some() && batch.full_load_ms > self.full_load_ms,
-            self.segments.extend(&batch.segments),
-            self.rules.loads.extend(&batch.loads),
-        ];
+    /// Notes the full loads of DMS and Maxwell, and reports a second one.
+    fn add_loads(&mut self, spec: &TableSpec, batch: &Observed, is_empty: bool) -> Option<Warning> {
+        let has_later_file = self.full_load_ms.is_some() && batch.full_load_ms > self.full_load_ms;
         self.full_load_ms = self.full_load_ms.max(batch.full_load_ms);
+        let repeats_file = self.segments.extend(&batch.segments) || has_later_file;
+        if self.rules.loads.extend(&batch.loads) {
+            self.reload = batch.loads.last_start();
+        }
+        let is_since =
+            |time_ms: Option<i64>, start: i64| time_ms >= Some(start.saturating_mul(1000));
+        let reload = self
+            .reload
+            .take_if(|start| is_since(batch.last_copy_ms, *start));
+        let code = match reload {
+            Some(start) if !(is_empty && is_since(batch.earliest_ms, start)) => {
+                WarningCode::SecondSnapshot
+            }
+            _ => repeats_file.then(|| snapshot_code(spec))?,
+        };
         let message = "a second full load deletes no rows, and may not replace earlier changes; apply it with \
             --snapshot and --snapshot-position to resync the table";
-        repeats
-            .contains(&true)
-            .then(|| Warning::new(WarningCode::Resnapshot, message))
+        Some(Warning::new(code, message))
     }
 
     fn span_with(&self, batch: &Observed) -> Option<Span> {
@@ -357,6 +386,7 @@ impl SourceState {
         spec: &TableSpec,
         rows: &SnapshotRows,
         stored: &EarlyChanges,
+        is_harmless: bool,
     ) -> Result<Option<Warning>> {
         let mut snapshot = rows.snapshot.clone();
         let is_replay = self
@@ -366,12 +396,16 @@ impl SourceState {
         let follows_changes = self
             .early
             .iter()
-            .any(|change| change.offset < snapshot.offset && !snapshot.lacks(&change));
+            .any(|change| change.offset < snapshot.offset && !snapshot.lacks(&change))
+            || stored
+                .iter()
+                .any(|change| snapshot.follows_undated(&change));
         let follows_epoch = self.rules.epoch() > 0;
         snapshot.is_repeat = !is_replay && (is_second || follows_changes || follows_epoch);
         stored.iter().for_each(|change| snapshot.yield_to(&change));
 
-        let is_undecided = snapshot.is_repeat && spec.source.on_resnapshot.is_none();
+        let is_undecided =
+            snapshot.is_repeat && !is_harmless && spec.source.on_resnapshot.is_none();
         let doubles = follows_epoch && spec.mode == TableMode::Append;
         if is_undecided && rows.is_certain && (is_second || doubles) {
             return Err(resnapshot(&spec.name, &rows.at));
@@ -382,10 +416,12 @@ impl SourceState {
         }
         snapshots.push(snapshot);
         snapshots.sort_by_key(|known| (known.epoch, known.offset));
-        let message = "a new snapshot was upserted over older events; if the connector lost its offsets, rows deleted \
-            meanwhile remain and an append table has duplicates; set source.on_resnapshot to sync or upsert";
-        Ok(is_undecided
-            .then(|| Warning::new(WarningCode::Resnapshot, message).at(rows.at.to_string())))
+        let message = "a new snapshot follows older events, so rows that were deleted meanwhile remain, and an append \
+            table has duplicates; set `source.on_resnapshot: sync` to delete the rows that it lacks, or `upsert` to keep them";
+        Ok(
+            is_undecided
+                .then(|| Warning::new(snapshot_code(spec), message).at(rows.at.to_string())),
+        )
     }
 
     /// Notes complete snapshots; warns if the batch ends inside one.
@@ -409,6 +445,14 @@ impl SourceState {
         }
         let message = "a new snapshot is incomplete; rows that it lacks are deleted when its last row arrives";
         pending.map(|at| Warning::new(WarningCode::Resnapshot, message).at(at.to_string()))
+    }
+}
+
+/// Among several source tables, a later snapshot may be the first of one of them.
+fn snapshot_code(spec: &TableSpec) -> WarningCode {
+    match selects_several(spec) {
+        true => WarningCode::Resnapshot,
+        false => WarningCode::SecondSnapshot,
     }
 }
 

@@ -11,7 +11,7 @@ use super::document_copies::DocumentCopies;
 use super::entry::{LastCommit, LogEntry, Offset, Role};
 use super::epochs::{Point, Span};
 use super::loads::{Loads, name_of};
-use super::overtaking::{Dated, DatedChange, Overtaking};
+use super::overtaking::{Dated, DatedChange, Misorders, Overtaking};
 use super::partitions::Partitions;
 use super::position::{Member, Position, PositionKind};
 use super::snapshots::{Change, EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
@@ -39,9 +39,9 @@ pub struct Observed {
     /// The segments of DMS loads, each with its time or, without one, a digest of its first rows.
     #[serde(default)]
     pub(super) segments: Loads,
-    /// The first change that arrived after a later-dated one of its key.
+    /// The changes that arrived after a later-dated one.
     #[serde(default)]
-    pub(super) overtaken: Option<FoundAt>,
+    pub(super) misorders: Misorders,
     #[serde(default)]
     pub(super) dated: Dated,
     /// The earliest commit time of any event.
@@ -49,6 +49,9 @@ pub struct Observed {
     pub(crate) earliest_ms: Option<i64>,
     #[serde(default)]
     pub(super) copies: DocumentCopies,
+    /// The latest time of a row of a snapshot or full load.
+    #[serde(default)]
+    pub(super) last_copy_ms: Option<i64>,
 }
 
 impl Observed {
@@ -63,15 +66,23 @@ impl Observed {
         self.full_load_ms = self.full_load_ms.max(next.full_load_ms);
         self.loads.extend(&next.loads);
         self.copies.extend(&next.copies);
+        self.last_copy_ms = self.last_copy_ms.max(next.last_copy_ms);
         self.segments.extend(&next.segments);
-        let between = self.dated.extend(next.dated);
-        self.overtaken = self.overtaken.take().or(between).or(next.overtaken);
+        self.misorders.extend(self.dated.extend(next.dated));
+        self.misorders.extend(next.misorders);
         self.early.merge(&next.early);
         for rows in next.snapshots {
             self.add_snapshot(rows.snapshot.offset, rows.has_last, || rows);
         }
         self.deliveries.extend(next.deliveries);
         self.partitions.extend(next.partitions);
+    }
+
+    /// Whether there are changes or other snapshots that precede this one.
+    pub(super) fn has_rows_before(&self, snapshot: &Snapshot) -> bool {
+        let snapshots = self.snapshots.iter().map(|rows| rows.snapshot.offset);
+        let mut offsets = snapshots.chain(self.early.iter().map(|change| change.offset));
+        offsets.any(|offset| offset < snapshot.offset)
     }
 
     fn add_time(&mut self, time_ms: Option<i64>) {
@@ -172,36 +183,42 @@ impl<'p> Tracker<'p> {
         self.observed.segments.insert(segment, digest.cast_signed());
     }
 
-    /// The sequence of the next event.
+    /// The sequence of the next event. With its topic, the order of its partition can correct its date.
     pub(crate) fn position<'a>(
         &mut self,
         entry: &LogEntry<'a>,
-        place: &Place,
+        (place, topic): (&Place, Option<&str>),
         digests: impl FnOnce() -> Digests,
     ) -> Result<Position<'a>, Superseded>
     where
         'p: 'a,
     {
         self.observed.add_time(entry.time_ms());
+        if entry.role != Role::Change {
+            self.observed.last_copy_ms = self.observed.last_copy_ms.max(entry.time_ms());
+        }
         if entry.is_clock {
             self.observed.copies.extend(&DocumentCopies::of(entry));
         }
         let mut position = self.log_position(entry, place);
         if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
             let delivery = self.delivery(entry, place, digests());
-            if let Some(change) = DatedChange::of(entry, &delivery) {
+            let dated = DatedChange::of(entry, &delivery, (place, topic));
+            if let Some(change) = dated {
                 let at = || FoundAt {
                     file: Arc::clone(&self.file.name),
                     line: place.line.unwrap_or(place.row + 1),
                 };
-                if self.overtaking.is_overtaken(&change) {
-                    self.observed.overtaken.get_or_insert_with(at);
-                }
+                self.overtaking
+                    .add(&change, at, &mut self.observed.misorders);
                 self.observed.dated.push(change, at);
             }
             let stream = self.stream_members(entry, &delivery);
             self.observe_delivery(entry, delivery);
             position.stream = stream?;
+            if let Some(change) = dated {
+                self.rules.date_floors.raise(&change, &mut position);
+            }
         }
         Ok(position)
     }

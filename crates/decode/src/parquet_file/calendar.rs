@@ -87,7 +87,7 @@ impl LegacyCalendar {
             *column = convert(column, &mut leaves, &mut has_early_time)?;
         }
         let message = "Spark wrote timestamps before 1900 in its legacy calendar, in a time zone that is not known \
-            to be UTC; they were converted as UTC, and may be off by minutes or a day; rewrite the files with Spark's \
+            to be UTC, so they may be off by minutes or a day; rewrite the files with Spark's \
             datetimeRebaseModeInWrite and int96RebaseModeInWrite set to CORRECTED";
         let warning = (has_early_time && !self.is_utc)
             .then(|| Warning::new(WarningCode::LegacyCalendar, message));

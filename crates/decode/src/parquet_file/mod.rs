@@ -61,6 +61,11 @@ pub(crate) fn decode(
         let mut fields = FieldOrder::new(plan, &chunk.name);
         fields.at(chunk.first_row + 1);
         let (wanted, warnings) = select(plan, chunk, file.metadata.schema().fields(), &mut fields)?;
+        // Spark appends frames with any columns, as Delta allows.
+        if !plan.keys.is_empty() {
+            let all = file.metadata.schema().fields().iter();
+            fields.observe_fields(&Vec::from_iter(all.map(|field| field.name())));
+        }
         let mask = ProjectionMask::roots(file.metadata.parquet_schema(), wanted);
         let calendar = LegacyCalendar::of(file.metadata.metadata().file_metadata(), &mask);
         let metadata = file.metadata.clone();
@@ -151,7 +156,7 @@ fn select(
             (None, None) => {
                 let warning = Warning::new(
                     WarningCode::ColumnSkipped,
-                    "its Parquet type has no Delta equivalent, so it was not added",
+                    "its Parquet type has no Delta equivalent, so it is left out; list it in except_column_list",
                 );
                 warnings.push(warning.in_column(field.name()).at(&*chunk.name));
             }

@@ -66,33 +66,3 @@ impl Tally {
         }
     }
 }
-
-/// Warns of declared columns that records lack while they have a near match, such as `Full Name` for `full_name`.
-pub(super) fn report_similar_names(
-    plan: &DecodePlan,
-    lacking: &[bool],
-    file: &str,
-    warnings: &mut Warnings,
-) {
-    if !lacking.contains(&true) {
-        return;
-    }
-    let letters = |name: &str| name.to_lowercase().replace([' ', '_', '-', '.'], "");
-    let columns = || plan.columns.iter().zip(lacking);
-    let inferred: BTreeMap<String, &String> = columns()
-        .filter(|(column, lacks)| column.rules.is_inferred && !**lacks)
-        .map(|(column, _)| (letters(&column.name), &column.name))
-        .collect();
-    for (column, _) in columns().filter(|(column, lacks)| !column.rules.is_inferred && **lacks) {
-        if let Some(other) = inferred.get(&letters(&column.name)) {
-            let message = format!(
-                "missing from the source, which has the field {other}; if they are the same, map it with source.columns"
-            );
-            warnings.push(
-                Warning::new(WarningCode::SimilarColumn, message)
-                    .in_column(&column.name)
-                    .at(file),
-            );
-        }
-    }
-}

@@ -39,13 +39,11 @@ impl Session {
             }
         }
         let is_hidden = |name: &str| hidden.iter().any(|columns| columns.get(name).is_some());
-        let records = Vec::from_iter(
-            String::from_utf8_lossy(lines)
-                .lines()
-                .filter_map(|line| compact_ddl(line, is_hidden)),
-        );
-        for record in records {
+        for line in String::from_utf8_lossy(lines).lines() {
             let held = &mut self.checkpoint.early_ddl;
+            let Some(record) = compact_ddl(line, held.contains_key(table), is_hidden) else {
+                continue;
+            };
             if held.get(table).is_some_and(|own| own.contains(&record)) {
                 continue;
             }

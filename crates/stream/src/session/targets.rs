@@ -285,7 +285,7 @@ impl Session {
         keys
     }
 
-    /// Warns once if a table has several sources, and a key that does not tell them apart.
+    /// Stops a table that has several sources, and a key that does not tell them apart. Once it has passed, they stay.
     async fn check_sources(&mut self, table: &str) -> Result<()> {
         let is_wanted = names_its_table(self.spec.format)
             && self
@@ -304,7 +304,7 @@ impl Session {
                  removes the rows of both; to keep them apart, set `merge: true` and load the table again under a new name; \
                  if their keys never collide, set `merge: false`"
             );
-            self.warn(Some(table), Warning::new(WarningCode::SharedKey, message))
+            self.stop_or_warn(table, Warning::new(WarningCode::SecondSource, message))
                 .await?;
             self.reread(table).await?;
         }

@@ -1,12 +1,20 @@
 //! Lasting warnings that a pipeline raises outside a batch.
 
-use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 
-use tidegate_change::{Result, Warning, WarningCode, spelling};
+use std::collections::BTreeSet;
+use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_decode::FileFormat;
+
+use tidegate_change::{AcceptedCauses, Result, Warning, WarningCode, spelling};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::TableStatus;
+use tidegate_delta::Domain;
 
 use super::Session;
 use crate::checkpoint::TableProgress;
+use crate::host::blocking;
 use crate::run::Event;
 
 impl Session {
@@ -27,6 +35,61 @@ impl Session {
         let mut checkpoint = self.saved.clone();
         checkpoint.warnings = self.checkpoint.warnings.clone();
         self.store(checkpoint).await
+    }
+
+    /// Whether the cluster's protocol has the rules that keep events and files from giving wrong rows.
+    pub fn has_safe_defaults(&self) -> bool {
+        Feature::SAFE_DEFAULTS.is_in(self.host.sink.local_state().protocol)
+    }
+
+    /// Fails with `TABLE_WOULD_DIFFER` if the warning stops the table. It stores nothing.
+    pub async fn check_stop(&self, table: &str, warning: &Warning) -> Result<()> {
+        if !self.has_safe_defaults() {
+            return Ok(());
+        }
+        let mut accepted = AcceptedCauses::default();
+        if self.stored(table).is_some() {
+            let (snapshot, _) = self.host.sink.latest(table).await?;
+            accepted = snapshot.domain(Domain::AcceptedCauses)?;
+        }
+        accepted.check(table, [warning])
+    }
+
+    /// As [`Self::check_stop`], and keeps the warning with the table if it continues.
+    pub async fn stop_or_warn(&mut self, table: &str, warning: Warning) -> Result<()> {
+        self.check_stop(table, &warning).await?;
+        self.warn(Some(table), warning).await
+    }
+
+    /// Stops a table whose transform would drop a tombstone that must delete one of its rows.
+    pub(super) async fn check_tombstones(
+        &mut self,
+        table: &str,
+        delivery: &mut super::commit::Delivery,
+    ) -> Result<()> {
+        if self.transform_of(table).is_none() {
+            return Ok(());
+        }
+        let mut of_topics = delivery.files.clone();
+        of_topics.retain(|own| own.format == Some(FileFormat::Records));
+        // Such records skip the transform, which may change their keys.
+        for source in delivery.files.iter_mut().filter(|_| delivery.is_all_null) {
+            source.input = SourceInput::Bytes(Default::default());
+        }
+        for source in of_topics {
+            let name = source.name.clone();
+            if !blocking(move || has_tombstone(&source)).await? {
+                continue;
+            }
+            if !self.host.sink.latest(table).await?.1.follows_changes() {
+                break;
+            }
+            let message = "a transform cannot apply a tombstone, so its row would remain; remove the transform, or send \
+                deletes as rows that `apply_as_deletes` selects";
+            let warning = Warning::new(WarningCode::TombstoneSkipped, message).at(name);
+            return self.stop_or_warn(table, warning).await;
+        }
+        Ok(())
     }
 
     /// Warns the existing tables that a topic's name suggests, while its tombstones wait for its first change.
@@ -115,4 +178,20 @@ fn unmatched(pattern: &str) -> Warning {
         "`match: {pattern}` selects none of the source's tables; `tidegate pipeline discover` lists them"
     );
     Warning::new(WarningCode::UnmatchedRule, message)
+}
+
+/// Whether the lines of a partition's records have one without a value.
+fn has_tombstone(source: &SourceFile) -> Result<bool> {
+    let failed = |e| tidegate_change::Error::io(&source.name, e);
+    let lines: Box<dyn BufRead> = match &source.input {
+        SourceInput::Bytes(bytes) => Box::new(&bytes[..]),
+        SourceInput::Path(path) => Box::new(BufReader::new(File::open(path).map_err(failed)?)),
+        SourceInput::Shared(_) | SourceInput::Rows(_) | SourceInput::Object(_) => return Ok(false),
+    };
+    for line in lines.split(b'\n') {
+        if line.map_err(failed)?.ends_with(b",\"value\":null}") {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -38,8 +38,9 @@ use crate::table::{TableView, state_files};
 use crate::work::{Manifest, Work};
 
 /// The warnings that compare a batch's columns with the table's. Only the run before the rewrite can do that.
-const RAISED_ONCE: [WarningCode; 4] = [
+const RAISED_ONCE: [WarningCode; 5] = [
     WarningCode::ColumnChanged,
+    WarningCode::ColumnSplit,
     WarningCode::NewColumn,
     WarningCode::PossibleDrop,
     WarningCode::PossibleRename,

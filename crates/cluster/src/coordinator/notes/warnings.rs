@@ -3,7 +3,8 @@
 use futures::future::BoxFuture;
 use tidegate_change::view::Obstacles;
 use tidegate_change::{
-    Error, LastingWarning, LastingWarnings, Result, TableSpec, TableVersion, Warning,
+    AcceptedCauses, Error, LastingWarning, LastingWarnings, Result, TableSpec, TableVersion,
+    Warning,
 };
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
@@ -96,7 +97,8 @@ impl TableNotes {
         })
     }
 
-    /// Removes and returns the warnings with one of the codes, or all if no code is given.
+    /// Removes and returns the warnings with one of the codes, or all if no code is given. A code that is given no
+    /// longer stops the table.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
@@ -106,11 +108,14 @@ impl TableNotes {
         codes: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
         Box::pin(async move {
-            let remove = |stored: &mut LastingWarnings| stored.acknowledge(codes);
-            Ok(self
-                .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
-                .await?
-                .1)
+            let remove = |snapshot: &TableSnapshot, stored: &mut LastingWarnings| {
+                let mut accepted: AcceptedCauses = snapshot.domain(Domain::AcceptedCauses)?;
+                let is_new = accepted.accept(codes);
+                let action = Action::Domain(DomainMetadata::of(Domain::AcceptedCauses, &accepted)?);
+                Ok((is_new.then_some(action), stored.acknowledge(codes)))
+            };
+            let edited = self.edit_notes(name, "ACKNOWLEDGE WARNINGS", remove);
+            Ok(edited.await?.1)
         })
     }
 

@@ -1,0 +1,61 @@
+//! What a batch must do about the changes of its source that are no row events: truncate, warn or stop.
+
+use tidegate_change::spec::SchemaEvolution;
+use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_decode::{DdlMemory, Findings};
+
+use super::spec::ReadSpec;
+use super::summary::ReadSummary;
+
+/// Adds the truncates and warnings of the source's changes to the last round's summary, and the batch to `memory`.
+///
+/// # Errors
+/// `TRUNCATE_REFUSED`.
+pub(super) fn follow(
+    spec: &ReadSpec,
+    findings: &Findings,
+    memory: &mut DdlMemory,
+    all: &mut ReadSummary,
+) -> Result<()> {
+    let (stored, resolved) = (spec.stored.as_deref(), &spec.resolved);
+    let shape = findings.shape_warnings(stored, resolved, spec.snapshot.is_some(), memory);
+    let is_split = |own: &Warning| {
+        let mut splits = shape
+            .iter()
+            .filter(|other| other.is(WarningCode::ColumnSplit));
+        splits.any(|other| other.column == own.column)
+    };
+    let is_unwanted = |name: &str| {
+        resolved.spec.omits_column(name)
+            || resolved.is_dropped(name)
+            || (resolved.spec.schema_evolution == SchemaEvolution::None && !spec.first)
+    };
+    all.warnings
+        .retain(|own| match WarningCode::from_name(&own.code) {
+            Some(WarningCode::PossibleRename) => !is_split(own),
+            Some(WarningCode::ColumnSkipped) => !own.column.as_deref().is_some_and(is_unwanted),
+            _ => true,
+        });
+    let effects = findings.table_effects(resolved, memory)?;
+    for warning in shape.into_iter().chain(effects.warnings) {
+        all.warnings.push(warning);
+    }
+    for (source, sequence) in effects.truncates {
+        match source {
+            Some(source) => all.source_truncates.insert((source, sequence.to_string())),
+            None => all.truncates.insert(sequence.to_string()),
+        };
+    }
+    Ok(())
+}
+
+/// Fails if a warning of the batch stops the table.
+///
+/// # Errors
+/// As [`tidegate_change::AcceptedCauses::check`].
+pub(super) fn check_stops(spec: &ReadSpec, all: &ReadSummary) -> Result<()> {
+    match &spec.accepted {
+        Some(accepted) => accepted.check(&spec.resolved.spec.name, all.warnings.as_slice()),
+        None => Ok(()),
+    }
+}
