@@ -202,6 +202,7 @@ impl Case {
                 | "source" => (name.as_str(), asked.clone()),
                 "scd" => ("stored_as_scd_type", asked.clone()),
                 "columns" => ("column_list", asked.clone()),
+                "ties" => ("ties", asked.clone()),
                 "except" => ("except_column_list", asked.clone()),
                 "delete_when" => ("apply_as_deletes", json!(condition(asked)?)),
                 "truncate_when" => ("apply_as_truncates", json!(condition(asked)?)),
@@ -488,7 +489,11 @@ fn apply(
     events: &[Value],
     version: Option<&Value>,
 ) -> Answer<Value> {
-    let lines: Vec<String> = events.iter().map(Value::to_string).collect();
+    let mut lines: Vec<String> = events.iter().map(Value::to_string).collect();
+    // A snapshot of zero bytes would be rejected as a failed export.
+    if lines.is_empty() && version.is_some() {
+        lines.push("[]".to_owned());
+    }
     let file = EventFile::json_lines("events.jsonl", lines.iter().map(String::as_str));
     let snapshot = version.map(|version| Snapshot {
         version: (!version.is_null()).then(|| version.to_string()),

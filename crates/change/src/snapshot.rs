@@ -27,6 +27,9 @@ pub struct Snapshot {
     /// The dialect of `scope`, which the coordinator sets. Without it, the scope is in the legacy dialect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scope_dialect: Option<Dialect>,
+    /// Whether it replaces an earlier snapshot of its version and scope, as a pipeline's corrected export does (R-P9).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_correction: bool,
 }
 
 impl Snapshot {

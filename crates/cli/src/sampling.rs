@@ -6,7 +6,7 @@ use std::path::Path;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_decode::{Input, Sampled};
-use tidegate_server::{LocalFile, LocalInput, SourceArgument, local_files};
+use tidegate_server::{FileSelection, LocalFile, LocalInput, SourceArgument, local_files};
 
 /// Most files that are sampled.
 const FILES_MAX: usize = 16;
@@ -17,7 +17,7 @@ pub(crate) fn files(sources: &[String]) -> Result<Vec<LocalFile>> {
         .iter()
         .map(|text| SourceArgument::parse(text))
         .collect();
-    let mut files = local_files(&sources)?;
+    let mut files = local_files(&sources, FileSelection::Finished)?;
     let last = files.pop();
     let step = files.len() / FILES_MAX + 1;
     Ok(files.into_iter().step_by(step).chain(last).collect())

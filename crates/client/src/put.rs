@@ -355,7 +355,7 @@ fn read_file(
     }
 }
 
-/// The `column=value` directories directly above a file's name. The rest of its path is not sent.
+/// The `column=value` directories above a file's name. The rest of its path is not sent.
 fn partitions_of(file: &SentFile) -> String {
     let path = match &file.input {
         SentInput::Path(path) if path.ends_with(&file.name) => path,
@@ -363,7 +363,8 @@ fn partitions_of(file: &SentFile) -> String {
     };
     let above = path.iter().rev().skip(file.name.split('/').count());
     let mut directories: Vec<&str> = above
-        .map_while(|part| part.to_str().filter(|name| name.contains('=')))
+        .take_while(|part| *part != "..")
+        .filter_map(|part| part.to_str().filter(|name| name.contains('=')))
         .collect();
     directories.reverse();
     directories.join("/")

@@ -15,6 +15,9 @@ use tidegate_change::{Code, Error, Result};
 use crate::encoding::{self, Transcoder};
 use crate::parquet_file::ReadAt;
 
+/// How compressed files start.
+const GZIP: &[u8] = &[0x1f, 0x8b];
+const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 /// Bytes that are looked at to tell what a file is.
 const SNIFF_BYTES: usize = 512;
 /// Decompressed bytes that are taken whatever the ratio.
@@ -97,6 +100,23 @@ impl std::fmt::Debug for Input {
 }
 
 impl Input {
+    /// The bytes, without their compression if they have one.
+    ///
+    /// # Errors
+    /// A failure to read.
+    pub fn decompressed(self) -> io::Result<Box<dyn Read + Send>> {
+        let (start, input) = peek(self)?;
+        let taken = Arc::new(AtomicU64::new(0));
+        let reader = Box::new(Counted {
+            reader: raw_reader(input),
+            taken: Arc::clone(&taken),
+        });
+        match start.starts_with(GZIP) || start.starts_with(ZSTD) {
+            true => decompress(reader, &taken, start.starts_with(GZIP)),
+            false => Ok(reader),
+        }
+    }
+
     /// Another handle on the same bytes; None for a stream.
     pub(crate) fn share(&self) -> io::Result<Option<Self>> {
         Ok(match self {
@@ -174,8 +194,7 @@ pub(crate) fn identify(
             Input::File(_) | Input::Bytes(_) => input,
         }));
     }
-    let gzip = start.starts_with(&[0x1f, 0x8b]);
-    let zstd = start.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]);
+    let (gzip, zstd) = (start.starts_with(GZIP), start.starts_with(ZSTD));
     let taken = Arc::new(AtomicU64::new(0));
     let reader: Box<dyn Read + Send> = Box::new(Counted {
         reader: raw_reader(input),
@@ -324,10 +343,7 @@ fn by_text(name: &str, start: &[u8]) -> Result<FileFormat> {
 /// The end of a name below a compression's suffix, in lower case.
 fn end_of(name: &str) -> Option<String> {
     let name = name.to_ascii_lowercase();
-    let bare = [".gz", ".gzip", ".zst", ".zstd"]
-        .iter()
-        .find_map(|end| name.strip_suffix(end));
-    let base = bare.unwrap_or(&name).rsplit('/').next()?;
+    let base = crate::uncompressed_name(&name).rsplit('/').next()?;
     base.rsplit_once('.').map(|(_, end)| end.to_owned())
 }
 

@@ -1,11 +1,28 @@
-//! What a file's path means: marker files, and Hive partition directories such as `day=2026-05-01/`.
+//! What a file's path means: markers, unfinished files, numbered parts, and Hive partition directories such as `day=2026-05-01/`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
 const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
+/// The file with which Spark and Hadoop end a directory.
+pub const SUCCESS_MARKER: &str = "_SUCCESS";
+/// The directory in which they write its files.
+pub const STAGING_DIRECTORY: &str = "_temporary";
+/// Suffixes that uploaders give to files in progress.
+const TEMPORARY: [&str; 8] = [
+    ".tmp",
+    ".temp",
+    ".part",
+    ".partial",
+    ".filepart",
+    ".inprogress",
+    ".crdownload",
+    "._copying_",
+];
+const COMPRESSED: [&str; 4] = [".gz", ".gzip", ".zst", ".zstd"];
 
 /// Whether a file below a source directory or prefix holds data; `path` is relative to that source.
 ///
@@ -21,6 +38,80 @@ pub fn is_data_file(path: &str) -> bool {
             || part.ends_with("._COPYING_")
             || is_sink_sidecar(part)
     })
+}
+
+/// Whether a file below a source is still being written, by its own name or that of a directory.
+#[must_use]
+pub fn is_unfinished(path: &str) -> bool {
+    let (directories, name) = path.rsplit_once('/').unwrap_or(("", path));
+    for directory in directories.split('/').filter(|part| !part.is_empty()) {
+        // `tpch.part` is a table, and `host=a.tmp` is a partition.
+        let is_name = directory.contains('=') || directory.ends_with(".part");
+        if directory == STAGING_DIRECTORY || (!is_name && finished_name(directory) != directory) {
+            return true;
+        }
+        if !is_data_file(directory) {
+            return false;
+        }
+    }
+    finished_name(name) != name
+}
+
+/// The name that a file will probably have once it is written.
+#[must_use]
+pub fn finished_name(name: &str) -> &str {
+    without_suffix(name, &TEMPORARY)
+}
+
+/// A name without the suffix of its compression.
+#[must_use]
+pub fn uncompressed_name(name: &str) -> &str {
+    without_suffix(name, &COMPRESSED)
+}
+
+/// Whether a file's size shows that it is empty, or allows for that if it is compressed.
+#[must_use]
+pub fn looks_empty(name: &str, bytes: u64) -> bool {
+    bytes == 0 || (bytes <= 64 && uncompressed_name(name) != name)
+}
+
+fn without_suffix<'a>(name: &'a str, suffixes: &[&str]) -> &'a str {
+    let strip = |suffix: &&str| {
+        let (start, end) = name.split_at_checked(name.len().checked_sub(suffix.len())?)?;
+        end.eq_ignore_ascii_case(suffix).then_some(start)
+    };
+    suffixes.iter().find_map(strip).unwrap_or(name)
+}
+
+/// Describes the first series such as `orders-00001-of-00003.csv` that has fewer files than its names specify. A gap in
+/// plain part numbers shows nothing, because Spark writes no file for an empty partition.
+pub fn missing_parts<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for series in names.into_iter().filter_map(part_series) {
+        *counts.entry(series).or_default() += 1;
+    }
+    let ((prefix, total), found) = counts
+        .into_iter()
+        .find(|((_, total), found)| found < total)?;
+    Some(format!("only {found} of the {total} parts {prefix}*"))
+}
+
+/// For a file that is named `PREFIX1-of-3`, its path before the part number, and the number of parts.
+#[must_use]
+pub fn part_series(name: &str) -> Option<(&str, usize)> {
+    let (before, after) = name
+        .rsplit_once("-of-")
+        .or_else(|| name.rsplit_once("_of_"))?;
+    let prefix = before.trim_end_matches(|c: char| c.is_ascii_digit());
+    let number = &before[prefix.len()..];
+    let total = after.split(['.', '-', '_']).next()?;
+    if after.contains('/') {
+        return None;
+    }
+    // Neither holds for `week-07-of-2026`.
+    let is_padded = number.len() == total.len() && total.starts_with('0');
+    let is_part = is_padded || prefix.trim_end_matches(['-', '_']).ends_with("part");
+    Some((prefix, total.parse().ok().filter(|_| is_part)?))
 }
 
 /// Whether a file holds the keys or headers that Kafka's S3 sink stores beside a file of values, such as
@@ -45,7 +136,7 @@ pub(crate) fn is_sink_sidecar(name: &str) -> bool {
 
 /// Markers have no extension, or `.json`.
 fn has_data_extension(name: &str) -> bool {
-    let name = name.trim_end_matches(".gz").trim_end_matches(".zst");
+    let name = uncompressed_name(name);
     [".csv", ".tsv", ".jsonl", ".ndjson", ".parquet", ".avro"]
         .iter()
         .any(|extension| name.ends_with(extension))
@@ -89,7 +180,8 @@ pub(crate) fn path_values(name: &str, path: Option<&Path>) -> Vec<PathValue> {
         .flat_map(|path| path.iter().rev());
     let above = parts
         .skip(name.split('/').count())
-        .map_while(|part| parse(part.to_str()?, false));
+        .take_while(|part| *part != "..")
+        .filter_map(|part| parse(part.to_str()?, false));
     below.chain(above).collect()
 }
 

@@ -49,6 +49,7 @@ pub use embedded::upkeep::VerifyOptions;
 pub use embedded::upkeep::optimize::Optimized;
 pub use embedded::{Embedded, OpenOptions, statements};
 pub use export::{Exported, export};
+pub use input::FileSelection;
 pub use input::source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};
 pub use lake::Lake;
 pub use monitoring::redacted_message;

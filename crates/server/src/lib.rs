@@ -33,9 +33,9 @@ pub use tidegate_engine::export::export;
 pub use tidegate_engine::privacy::require_reached;
 pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogStatus, ConflictCounts,
-    Embedded, ErasureSearch, FileFormat, HistoryLine, IcebergStatus, KeyRangeInfo, Lake, Limits,
-    LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader, RecoveredTable,
-    RefreshMetrics, RemoteStores, Restored, SourceArgument, StorageMeter, TableCheck,
-    TableCondition, TableDescription, TableListing, VacuumReport, VerifyOptions, iceberg_name,
-    lineage, local_files, memory, open_ticket, stores, with_column_change,
+    Embedded, ErasureSearch, FileFormat, FileSelection, HistoryLine, IcebergStatus, KeyRangeInfo,
+    Lake, Limits, LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader,
+    RecoveredTable, RefreshMetrics, RemoteStores, Restored, SourceArgument, StorageMeter,
+    TableCheck, TableCondition, TableDescription, TableListing, VacuumReport, VerifyOptions,
+    iceberg_name, lineage, local_files, memory, open_ticket, stores, with_column_change,
 };

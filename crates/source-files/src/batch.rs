@@ -13,7 +13,7 @@ use tidegate_stream::session::Delivery;
 use crate::dms_layout::{is_mixed, qualify};
 use crate::progress;
 use crate::split::{Part, split};
-use crate::{FileReader, LEDGER, Pending, ending};
+use crate::{FileReader, LEDGER, Pending, ending, moves};
 
 /// A batch takes no further file once it has this many bytes.
 const BATCH_BYTES: u64 = 1 << 30;
@@ -137,7 +137,17 @@ impl FileReader<'_> {
                 let part = parts
                     .get(&source)
                     .ok_or_else(|| Error::internal("a file lost one of its parts"))?;
-                let noted = self.note_ending(&table, pending).await?;
+                let noted = match self.admit(&table, &source, pending).await {
+                    Ok(Some(noted)) => noted,
+                    Ok(None) => continue,
+                    Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+                        return Err(error);
+                    }
+                    Err(error) => {
+                        self.session.fail(&table, &error);
+                        continue;
+                    }
+                };
                 let (delivery, entries) = planned.entry(table).or_default();
                 delivery.files.push(part.file.clone());
                 if delivery.keys.is_empty() {
@@ -203,22 +213,26 @@ impl FileReader<'_> {
         self.commit(deliveries).await
     }
 
-    /// Warns if a file repeats or continues one that the table has applied. Returns the ledger entries for its ending.
-    async fn note_ending(&mut self, table: &str, pending: &Pending) -> Result<Vec<String>> {
-        if let Some(warning) = self.suspect_move(table, pending) {
-            self.session.warn(Some(table), warning).await?;
-        }
+    /// Returns the ledger entries for a file's ending, or None if the table has the file under another name.
+    ///
+    /// Fails if the file continues a line that the table has applied.
+    async fn admit(
+        &mut self,
+        table: &str,
+        source: &str,
+        pending: &Pending,
+    ) -> Result<Option<Vec<String>>> {
         let (host, ledger) = (&self.session.host, self.ledgers.get(table));
-        match ending::compare(host, ledger, pending).await {
-            Ok((entries, warning)) => {
-                if let Some(warning) = warning {
-                    self.session.warn(Some(table), warning).await?;
-                }
-                return Ok(entries);
-            }
-            Err(error) => self.session.fail(table, &error),
+        let part = self.entry_source(pending, source);
+        if moves::origin(host, ledger, pending, part).await?.is_some() {
+            self.skip(table, self.entries(pending, source));
+            return Ok(None);
         }
-        Ok(Vec::new())
+        let (entries, warning) = ending::compare(host, ledger, pending).await?;
+        if let Some(warning) = warning {
+            self.session.stop_or_warn(table, warning).await?;
+        }
+        Ok(Some(entries))
     }
 
     /// Commits deliveries, and adds their segments to the ledgers.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use futures::{StreamExt, stream};
 use serde::de::IgnoredAny;
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_decode::uncompressed_name;
 use tidegate_engine::input::ledgers::OPEN_LINE;
 use tidegate_stream::host::Host;
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,10 +20,10 @@ const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 10);
 /// Bytes by which a later version of a file is recognized as a continuation.
 const SEAM_BYTES: u64 = 64;
 const CONCURRENT_READS: usize = 16;
-/// Formats in which a partial record fails to decode.
-const SELF_DELIMITING: [&str; 7] = [
-    ".parquet", ".avro", ".gz", ".zst", ".json", ".jsonl", ".ndjson",
-];
+/// Formats in which a partial record fails to decode, as it does in a compressed file.
+const SELF_DELIMITING: [&str; 5] = [".parquet", ".avro", ".json", ".jsonl", ".ndjson"];
+/// Begins the ledger entries that record how a table's CSV files end. The one with the greatest number counts.
+const HABIT: &str = "\tline breaks\t";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ending {
@@ -46,7 +47,33 @@ pub(crate) async fn inspect(host: &Host, files: Vec<&mut Pending>) {
 /// Whether a cut through a file of this name could go unnoticed.
 pub(crate) fn may_be_csv(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    !SELF_DELIMITING.iter().any(|suffix| name.ends_with(suffix))
+    uncompressed_name(&name) == name && !SELF_DELIMITING.iter().any(|suffix| name.ends_with(suffix))
+}
+
+/// The number of times that the table's habit has changed, and whether its latest CSV file ended with a line break.
+fn habit(ledger: &Ledger) -> Option<(u64, bool)> {
+    let (number, has_break) = ledger.last_with_prefix(HABIT)?.split_once('\t')?;
+    Some((number.parse().ok()?, has_break.parse().ok()?))
+}
+
+/// Whether a CSV file without a final line break is unusual for a table, and therefore probably unfinished.
+pub(crate) fn expects_line_break(ledger: &Ledger) -> bool {
+    matches!(habit(ledger), Some((_, true)))
+}
+
+/// The ledger entry for a file that changes the table's habit.
+pub(crate) fn habit_entry(ledger: Option<&Ledger>, pending: &Pending) -> Option<String> {
+    let file = &pending.file;
+    let ending = pending
+        .ending
+        .filter(|_| file.bytes > 0 && may_be_csv(&file.name))?;
+    let has_break = matches!(ending, Ending::Complete);
+    let number = match ledger.and_then(habit) {
+        Some((_, usual)) if usual == has_break => return None,
+        Some((number, _)) => number + 1,
+        None => 0,
+    };
+    Some(format!("{HABIT}{number:010}\t{has_break}"))
 }
 
 async fn read(host: &Host, file: &Landed) -> Result<Ending> {
@@ -96,7 +123,7 @@ pub(crate) async fn compare(
     pending: &Pending,
 ) -> Result<(Vec<String>, Option<Warning>)> {
     let (file, prefix) = (&pending.file, prefix(&pending.file));
-    let (mut entries, mut warning) = (Vec::new(), None);
+    let (mut entries, mut warning) = (Vec::from_iter(habit_entry(ledger, pending)), None);
     if let Some(Ending::OpenLine(hash)) = pending.ending {
         let hash = versions::marked(&hash.to_string(), file);
         entries.push(format!("{prefix}{:020}\t{hash}", file.bytes));
@@ -117,7 +144,7 @@ pub(crate) async fn compare(
             && !is_line_break(next)
         {
             let message = "a file grew after its partial last line was applied, which may have left a row with a \
-                           cut key or value; correct that row, and raise source.settle or rename files when complete";
+                           cut key or value; restore the table to the version before that file, which is then applied whole";
             let position = format!("{} byte {bytes}", file.name);
             warning = Some(Warning::new(WarningCode::PartialRecord, message).at(position));
             entries.push(format!("{prefix}{entry}\treported"));

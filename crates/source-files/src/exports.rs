@@ -1,32 +1,41 @@
 //! Applies the files of tables in `mode: snapshot`: each full export is one batch, in version order.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 use arrow::datatypes::DataType;
+use bytes::Bytes;
+use tidegate_apply::SourceInput;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Code, Digest, Error, Result, Snapshot, Warning, WarningCode};
-use tidegate_decode::FileFormat;
+use tidegate_change::{Code, Error, Result, Snapshot, Warning, WarningCode};
 use tidegate_decode::routing::names_its_table;
+use tidegate_decode::{FileFormat, SUCCESS_MARKER, looks_empty, part_series, uncompressed_name};
 use tidegate_stream::host::blocking;
+use tidegate_stream::run::Event;
 use tidegate_stream::session::Delivery;
 use tidegate_stream::spec::{Export, ExportNames, Target};
+use tidegate_stream::staging::source_file;
 
+use crate::completeness::{ExportFlaw, ExportParts, prefix_of};
 use crate::listing::Landed;
-use crate::{FileReader, LEDGER, Pending, suspicions};
+use crate::{ABANDONED, FileReader, LEDGER, Pending, ending, moves, suspicions};
 
 /// The position that holds the rank of a table's latest export.
 const LATEST: &str = "export";
 
 /// How a table's files are grouped into exports.
-struct Grouping {
+pub(crate) struct Grouping {
     names: ExportNames,
     version_type: DataType,
 }
 
 impl Grouping {
-    fn export(&self, file: &Landed) -> Result<Export> {
-        self.names.export(&file.name, &self.version_type)
+    pub(crate) fn export(&self, file: &Landed) -> Result<Export> {
+        self.export_named(&file.name)
+    }
+
+    pub(crate) fn export_named(&self, name: &str) -> Result<Export> {
+        self.names.export(name, &self.version_type)
     }
 }
 
@@ -66,8 +75,9 @@ impl FileReader<'_> {
     /// Removes the empty files, except those that belong to a full export.
     pub(crate) async fn without_empty(&mut self, mut files: Vec<Landed>) -> Vec<Landed> {
         let mut groupings = BTreeMap::new();
-        let is_part =
-            |file: &Landed| file.bytes == 0 && FileFormat::from_name(&file.name).is_some();
+        let is_part = |Landed { bytes, name, .. }: &Landed| {
+            *bytes == 0 && (FileFormat::from_name(name).is_some() || part_series(name).is_some())
+        };
         for file in files.iter().filter(|file| is_part(file)) {
             if let Entry::Vacant(entry) = groupings.entry(file.directory()) {
                 let found = self.groupings(entry.key()).await;
@@ -115,7 +125,7 @@ impl FileReader<'_> {
                 });
                 if is_new {
                     let message = "an export has only a _SUCCESS file, so the table kept its rows; if the source is \
-                                   empty, add an empty JSON file or a CSV header to it";
+                                   empty, add a file with a CSV header or `[]` to it";
                     let warning =
                         Warning::new(WarningCode::AmbiguousExport, message).at(&*marker.name);
                     self.session.warn(Some(&table), warning).await?;
@@ -187,57 +197,136 @@ impl FileReader<'_> {
         let Some((export, parts)) = first.filter(|(_, parts)| parts.iter().all(is_ready)) else {
             return Ok(Next::Wait);
         };
-        let (mut new, mut entries) = (Vec::new(), Vec::new());
-        for pending in parts {
-            if pending.digest.is_none() {
-                let landed = pending.file.clone();
-                pending.digest = Some(blocking(move || landed.digest()).await?);
-            }
-            // The digest reveals a file that was only touched.
-            if self.is_needed(table, pending) {
-                entries.extend(self.entries(pending, ""));
-                new.push(pending.file.clone());
-            }
-        }
+        let (new, entries) = self.new_parts(table, grouping, parts).await?;
         if new.is_empty() {
-            return Ok(Next::Skip);
+            return Ok(self.skip(table, entries));
         }
         let new_ids: HashSet<_> = new.iter().map(Landed::id).collect();
         let listed = self.applied.iter().chain(files.iter().map(|own| &own.file));
         let mut earlier: Vec<_> = listed
             .filter(|file| grouping.export(file).is_ok_and(|own| own == export))
-            .filter(|file| file.bytes > 0 && !new_ids.contains(&file.id()))
+            .filter(|file| !new_ids.contains(&file.id()))
             .cloned()
             .collect();
         earlier.retain(|file| {
             let tables = self.session.route(&file.directory());
             tables.iter().any(|own| own == table)
         });
-        let warnings = self.suspect_export(table, grouping, &export, [&earlier, &new]);
-        let next = self
-            .plan_export(table, export, [earlier, new], entries)
-            .await?;
-        for warning in warnings
-            .into_iter()
-            .filter(|_| matches!(next, Next::Apply(_)))
-        {
+        let parts = ExportParts {
+            export,
+            earlier,
+            new,
+        };
+        let ledger = self.ledgers.get(table);
+        let has_rows =
+            parts.recorded(ledger).is_some() || parts.earlier.iter().any(|file| file.bytes > 0);
+        if has_rows && parts.new.iter().all(|file| file.bytes == 0) && parts.is_intact(ledger) {
+            return Ok(self.skip(table, entries));
+        }
+        if Some(parts.export.rank) < self.session.position(table, LATEST) {
+            let cause = "arrived or changed after a later one was applied";
+            return self.skip_late(table, &parts, cause, entries).await;
+        }
+        if let Some(flaw) = self.flaw_of(table, grouping, &parts) {
+            let idle_ms = self.session.host.now_ms() - flaw.changed_ms;
+            if u128::try_from(idle_ms).unwrap_or(0) < ABANDONED.as_millis() {
+                return Ok(self.wait_for_parts(table, &parts.export, &flaw));
+            }
+            let needed = files.iter().filter(|own| self.is_needed(table, own));
+            let needed = needed.map(|own| own.file.clone()).collect();
+            if self.is_superseded(table, grouping, &parts.export, needed) {
+                let cause = "was still incomplete when a later one arrived";
+                return self.skip_late(table, &parts, cause, entries).await;
+            }
+            let message = format!(
+                "the export {}; complete it, or remove its files",
+                flaw.cause
+            );
+            let warning = Warning::new(WarningCode::IncompleteExport, message);
+            let warning = warning.at(format!("version {}", parts.export.version));
+            self.session.stop_or_warn(table, warning).await?;
+            if flaw.has_lost_parts {
+                return Ok(self.skip(table, entries));
+            }
+        }
+        let warnings = self.suspect_export(table, grouping, &parts);
+        let delivery = self.plan_export(table, parts, entries).await?;
+        for warning in warnings {
             self.session.warn(Some(table), warning).await?;
         }
-        Ok(next)
+        Ok(Next::Apply(Box::new(delivery)))
+    }
+
+    /// The parts of an export that the table lacks, with their ledger entries. If all were only moved, it lacks none.
+    async fn new_parts(
+        &mut self,
+        table: &str,
+        grouping: &Grouping,
+        mut parts: Vec<&mut Pending>,
+    ) -> Result<(Vec<Landed>, Vec<String>)> {
+        let texts = parts.iter_mut().map(|own| &mut **own);
+        let texts = texts.filter(|own| own.file.bytes > 0 && ending::may_be_csv(&own.file.name));
+        ending::inspect(&self.session.host, texts.collect()).await;
+        let (mut new, mut entries, mut are_moved) = (Vec::new(), Vec::new(), true);
+        for pending in parts {
+            if pending.digest.is_none() {
+                let landed = pending.file.clone();
+                pending.digest = Some(blocking(move || landed.digest()).await?);
+            }
+            // The digest reveals a file that was only touched.
+            if !self.is_needed(table, pending) {
+                continue;
+            }
+            let ledger = self.ledgers.get(table);
+            if are_moved {
+                let origin = moves::origin(&self.session.host, ledger, pending, "").await?;
+                let former = origin.and_then(|name| grouping.export_named(&name).ok());
+                are_moved = former == Some(grouping.export(&pending.file)?);
+            }
+            entries.extend(self.entries(pending, ""));
+            entries.extend(ending::habit_entry(ledger, pending));
+            new.push(pending.file.clone());
+        }
+        new.retain(|_| !are_moved);
+        Ok((new, entries))
+    }
+
+    fn wait_for_parts(&mut self, table: &str, export: &Export, flaw: &ExportFlaw) -> Next {
+        let text = format!(
+            "table {table}: export {} {}; it will be read when it is complete",
+            export.version, flaw.cause
+        );
+        if self.export_notices.get(table) != Some(&text) {
+            self.session.notify(Event::Notice(&text));
+            self.export_notices.insert(table.to_owned(), text);
+        }
+        Next::Wait
+    }
+
+    async fn skip_late(
+        &mut self,
+        table: &str,
+        parts: &ExportParts,
+        cause: &str,
+        entries: Vec<String>,
+    ) -> Result<Next> {
+        let message = format!(
+            "an export {cause}, and was skipped; to apply it, give all its files a later version"
+        );
+        let example = parts.new.first().map_or("", |file| &file.name);
+        let warning = Warning::new(WarningCode::LateExport, message).at(example);
+        self.session.warn(Some(table), warning).await?;
+        Ok(self.skip(table, entries))
     }
 
     fn suspect_export(
         &self,
         table: &str,
         grouping: &Grouping,
-        export: &Export,
-        parts: [&[Landed]; 2],
+        parts: &ExportParts,
     ) -> Vec<Warning> {
-        let parts: Vec<_> = parts
-            .into_iter()
-            .flatten()
-            .map(|file| file.name.as_str())
-            .collect();
+        let export = &parts.export;
+        let parts: Vec<_> = parts.all().map(|file| file.name.as_str()).collect();
         let latest = self.session.position(table, LATEST);
         let is_previous = |file: &&Landed| {
             let is_own = |target: &Target| target.name == table;
@@ -261,67 +350,61 @@ impl FileReader<'_> {
         times
             .into_iter()
             .chain(suspicions::of_partitions(&previous, &parts))
-            .chain(suspicions::of_missing_parts(&parts))
             .collect()
     }
 
-    /// An export is applied again with its late parts, if it is the latest and its earlier parts are still there.
+    /// The latest export is applied again as a whole if it gets a late part or a correction.
     async fn plan_export(
         &mut self,
         table: &str,
-        export: Export,
-        [earlier, mut new]: [Vec<Landed>; 2],
+        parts: ExportParts,
         mut entries: Vec<String>,
-    ) -> Result<Next> {
-        let prefix = prefix_of(&export);
+    ) -> Result<Delivery> {
         let ledger = self.ledgers.get(table);
-        let recorded = ledger.and_then(|ledger| ledger.last_with_prefix(&prefix));
-        let is_intact = recorded.is_none_or(|parts| parts == parts_of(earlier.iter()));
-        let latest = self.session.position(table, LATEST);
-        let is_empty = new.iter().all(|file| file.bytes == 0);
-        if is_empty && is_intact && (recorded.is_some() || !earlier.is_empty()) {
-            return Ok(self.skip(table, entries));
+        let is_repeated = parts.recorded(ledger).is_some();
+        entries.extend(parts.entries(ledger, &self.evidence));
+        let (host, reading) = (&self.session.host, &self.session.spec.reading);
+        let is_empty = parts.all().all(|file| file.bytes == 0);
+        if is_empty {
+            self.check_empty(&parts.new)?;
         }
-        if Some(export.rank) < latest || !is_intact {
-            let message = "an export arrived or changed after its version or a later one was applied, and was \
-                           skipped; to apply it, give all its files a later version";
-            let example = new.first().map_or("", |file| &file.name);
-            let warning = Warning::new(WarningCode::LateExport, message).at(example);
-            self.session.warn(Some(table), warning).await?;
-            return Ok(self.skip(table, entries));
-        }
-        match is_empty {
-            true => self.check_empty(&new)?,
-            false => new.retain(|file| file.bytes > 0),
-        }
-        // Only a snapshot with a scope may repeat a version.
-        let whole = recorded.map(|_| "TRUE".to_owned());
-        let parts = earlier.iter().chain(&new);
-        // An empty file may still be written, and is then a late part.
-        let written = parts.clone().filter(|file| file.bytes > 0);
-        entries.push(format!("{prefix}{}", parts_of(written)));
-        let (host, format) = (&self.session.host, self.session.spec.reading.file_format);
-        let files = parts
-            .map(|file| file.open(host, format))
+        let mut files: Vec<_> = parts
+            .all()
+            .filter(|file| is_empty || file.bytes > 0)
+            .map(|file| file.open(host, reading.file_format))
             .collect::<Result<_>>()?;
+        // The batch rejects blank files unless the marker is among them.
+        let may_be_blank = |file: &Landed| looks_empty(&file.name, file.bytes);
+        if parts.all().all(may_be_blank) && self.evidence.confirms(&parts.new, reading.settle) {
+            files.push(source_file(
+                SUCCESS_MARKER,
+                SourceInput::Bytes(Bytes::new()),
+                None,
+            ));
+        }
         let head = self.record(table, &[], entries).await?;
+        let export = parts.export;
         let positions = [(LEDGER.to_owned(), head), (LATEST.to_owned(), export.rank)];
-        Ok(Next::Apply(Box::new(Delivery {
+        Ok(Delivery {
             files,
             positions: positions.into(),
             snapshot: Some(Snapshot {
                 version: Some(export.version),
                 position: None,
-                scope: export.scope.or(whole),
+                // Only a snapshot with a scope may repeat a version.
+                scope: export
+                    .scope
+                    .or_else(|| is_repeated.then(|| "TRUE".to_owned())),
                 // The ledger identifies an export by this text, which is written for the legacy dialect.
                 scope_dialect: None,
+                is_correction: is_repeated && self.session.has_safe_defaults(),
             }),
             ..Delivery::default()
-        })))
+        })
     }
 
     /// Records files that change nothing.
-    fn skip(&mut self, table: &str, entries: Vec<String>) -> Next {
+    pub(crate) fn skip(&mut self, table: &str, entries: Vec<String>) -> Next {
         let Some(ledger) = self.ledgers.get_mut(table) else {
             return Next::Wait;
         };
@@ -329,7 +412,7 @@ impl FileReader<'_> {
         Next::Skip
     }
 
-    /// Even without rows, a Parquet or compressed file has bytes. The batch rejects CSV that lacks its header.
+    /// Even without rows, a Parquet or compressed file has bytes.
     fn check_empty(&self, files: &[Landed]) -> Result<()> {
         let is_cut = |file: &&Landed| {
             let format = self
@@ -339,9 +422,7 @@ impl FileReader<'_> {
                 .file_format
                 .or_else(|| FileFormat::from_name(&file.name));
             !matches!(format, Some(FileFormat::Csv | FileFormat::JsonLines))
-                || [".gz", ".zst"]
-                    .iter()
-                    .any(|suffix| file.name.ends_with(suffix))
+                || uncompressed_name(&file.name) != file.name
         };
         let Some(file) = files.iter().find(is_cut) else {
             return Ok(());
@@ -356,21 +437,8 @@ impl FileReader<'_> {
 }
 
 /// What becomes of a table's earliest pending export.
-enum Next {
+pub(crate) enum Next {
     Wait,
     Skip,
     Apply(Box<Delivery>),
-}
-
-/// Begins the ledger entries that record an applied export.
-fn prefix_of(export: &Export) -> String {
-    let scope = export.scope.as_deref().unwrap_or_default();
-    format!("\texport\t{}\t{scope}\t", export.rank)
-}
-
-/// Identifies a set of files by their names. A larger set sorts later.
-fn parts_of<'a>(files: impl Iterator<Item = &'a Landed>) -> String {
-    let names: BTreeSet<_> = files.map(|file| &file.name).collect();
-    let digest = Digest::of(serde_json::json!(names).to_string().as_bytes());
-    format!("{:010}\t{}", names.len(), serde_json::json!(digest))
 }

@@ -18,7 +18,7 @@ use tidegate_engine::input::DigestKeys;
 use tidegate_engine::input::ledgers::{OPEN_LINE, key_segment, keyed_later};
 
 use crate::listing::Landed;
-use crate::versions;
+use crate::{moves, versions};
 
 /// Segment numbers rise by a random step below this, so that competing owners choose different ones.
 const STEP_MAX: u64 = 1 << 24;
@@ -29,8 +29,11 @@ const HEADS_KEPT: usize = 8;
 
 /// Identifies a file by its name, which starts its entries.
 pub(crate) fn name_hash(text: &str) -> u64 {
-    let name = text.split('\t').next().unwrap_or(text);
-    xxhash_rust::xxh3::xxh3_64(name.as_bytes())
+    xxhash_rust::xxh3::xxh3_64(name_of(text).as_bytes())
+}
+
+fn name_of(entry: &str) -> &str {
+    entry.split('\t').next().unwrap_or(entry)
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +50,8 @@ pub(crate) struct Ledger {
     /// Oldest first.
     chain: Vec<Segment>,
     entries: BTreeSet<Arc<str>>,
+    /// The entries of files, by the [`moves::identity`] of their names.
+    identities: BTreeSet<(u64, Arc<str>)>,
     /// Entries that count already, and are stored with the next segment.
     deferred: Vec<Arc<str>>,
     /// Entries that still count, and that the next segment leaves out.
@@ -66,6 +71,7 @@ impl Ledger {
             directory,
             chain: Vec::new(),
             entries: BTreeSet::new(),
+            identities: BTreeSet::new(),
             deferred: Vec::new(),
             archived: HashSet::new(),
             keys: DigestKeys::default(),
@@ -74,7 +80,7 @@ impl Ledger {
         while let Some(number) = next {
             let segment = ledger.read(number).await?;
             next = segment.previous;
-            ledger.entries.extend(segment.entries.iter().cloned());
+            ledger.add(&segment.entries);
             ledger.chain.insert(0, segment);
         }
         Ok(ledger)
@@ -95,6 +101,22 @@ impl Ledger {
             return Err(corrupt());
         }
         Ok(segment)
+    }
+
+    fn add(&mut self, entries: &[Arc<str>]) {
+        self.entries.extend(entries.iter().cloned());
+        let files = entries.iter().filter(|entry| !entry.starts_with('\t'));
+        self.identities
+            .extend(files.map(|entry| (moves::identity(name_of(entry)), Arc::clone(entry))));
+    }
+
+    /// The names of the applied files that have one of these identities.
+    pub(crate) fn names_with(&self, identities: &BTreeSet<u64>) -> BTreeSet<&str> {
+        let entries = identities.iter().flat_map(|identity| {
+            let later = self.identities.range((*identity, Arc::from(""))..);
+            later.take_while(move |(own, _)| own == identity)
+        });
+        entries.map(|(_, entry)| name_of(entry)).collect()
     }
 
     fn path(&self, number: i64) -> String {
@@ -138,10 +160,9 @@ impl Ledger {
 
     /// Adds the entries of files that were skipped without a commit.
     pub(crate) fn defer(&mut self, added: Vec<String>) {
-        for entry in self.stored(added) {
-            self.entries.insert(Arc::clone(&entry));
-            self.deferred.push(entry);
-        }
+        let added = self.stored(added);
+        self.add(&added);
+        self.deferred.extend(added);
     }
 
     /// Notes which files the whole source has now, by their [`name_hash`].
@@ -229,6 +250,8 @@ impl Ledger {
     /// Writes the segment that adds these entries.
     pub(crate) async fn stage(&self, added: Vec<String>, random: u64) -> Result<Segment> {
         let mut entries = self.stored(added);
+        entries.sort_unstable();
+        entries.dedup();
         entries.extend(self.deferred.iter().cloned());
         let mut chain = self.chain.iter().rev().peekable();
         let is_rewritten = !self.archived.is_empty();
@@ -264,10 +287,12 @@ impl Ledger {
         self.chain
             .retain(|kept| Some(kept.number) <= segment.previous);
         if segment.previous.is_none() {
-            self.entries = self.deferred.iter().cloned().collect();
+            self.entries.clear();
+            self.identities.clear();
+            self.add(&self.deferred.clone());
             self.archived = HashSet::new();
         }
-        self.entries.extend(segment.entries.iter().cloned());
+        self.add(&segment.entries);
         if !self.deferred.is_empty() {
             let stored: HashSet<_> = segment.entries.iter().collect();
             self.deferred.retain(|entry| !stored.contains(entry));

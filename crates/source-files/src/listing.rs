@@ -1,35 +1,25 @@
 //! Lists a landing zone, and opens its files.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use md5::{Digest as _, Md5};
 use object_store::path::Path as StorePath;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
-use tidegate_decode::{FileFormat, is_data_file};
+use tidegate_decode::{FileFormat, Input, SUCCESS_MARKER, is_data_file, is_unfinished};
 use tidegate_delta::error::storage;
 use tidegate_engine::stores::{Address, ListedObject, intended_name, path_of_key};
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::spec::{StreamSpec, local_path};
 use tidegate_stream::staging::source_file;
 
-/// Suffixes that uploaders give to files in progress.
-const TEMPORARY: [&str; 8] = [
-    ".tmp",
-    ".temp",
-    ".part",
-    ".partial",
-    ".filepart",
-    ".inprogress",
-    ".crdownload",
-    "._copying_",
-];
 pub(crate) const DEPTH_MAX: usize = 32;
 
 /// One version of a file.
@@ -55,29 +45,31 @@ pub(crate) struct Listing {
     pub(crate) files: Vec<Landed>,
     /// The `_SUCCESS` files with which Spark and Hadoop end a directory.
     pub(crate) markers: Vec<Landed>,
+    /// The files that are still being written, by their names.
+    pub(crate) unfinished: Vec<Landed>,
 }
 
 pub(crate) async fn list(host: &Host, spec: &StreamSpec, sources: &[String]) -> Result<Listing> {
-    let mut files = Vec::new();
+    let (mut files, mut named) = (Vec::new(), Vec::new());
     for source in sources {
         if Address::is_one(source) {
             let objects = host
                 .sink
                 .options()
                 .stores
-                .list_with(&host.sink.source_address(source)?, is_marker)
+                .list_with(&host.sink.source_address(source)?, is_evidence)
                 .await?;
-            files.extend(
-                objects
-                    .into_iter()
-                    .filter(|object| !is_temporary(&object.name))
-                    .map(Landed::object),
-            );
+            files.extend(objects.into_iter().map(Landed::object));
         } else {
             let root = host.sink.source_path(local_path(source))?;
+            named.push(root.clone());
             files.extend(blocking(move || list_local(&root)).await?);
         }
     }
+    // A file that is named directly is read whatever its suffix.
+    let is_named = |file: &Landed| named.iter().any(|root| root == file.path());
+    let mut unfinished =
+        Vec::from_iter(files.extract_if(.., |file| is_unfinished(&file.name) && !is_named(file)));
     // A file below the pipeline's own path has one name, however the command line refers to it.
     if let Some(base) = spec
         .reading
@@ -89,7 +81,7 @@ pub(crate) async fn list(host: &Host, spec: &StreamSpec, sources: &[String]) -> 
             Address::parse(base).ok(),
             local_path(base).canonicalize().ok(),
         );
-        for file in &mut files {
+        for file in files.iter_mut().chain(&mut unfinished) {
             if let Some(name) = file.name_below(address.as_ref(), directory.as_deref()) {
                 file.name = name;
             }
@@ -97,17 +89,22 @@ pub(crate) async fn list(host: &Host, spec: &StreamSpec, sources: &[String]) -> 
     }
     let markers = files.extract_if(.., |file| is_marker(&file.name)).collect();
     super::dms_layout::flatten_partitions(spec, &mut files);
-    Ok(Listing { files, markers })
+    Ok(Listing {
+        files,
+        markers,
+        unfinished,
+    })
 }
 
 fn is_marker(name: &str) -> bool {
-    let directory = name.strip_suffix("/_SUCCESS");
-    directory.is_some_and(|directory| is_data_file(&format!("{directory}/file")))
+    name.rsplit_once('/').is_some_and(|(directory, name)| {
+        name == SUCCESS_MARKER && is_data_file(&format!("{directory}/file"))
+    })
 }
 
-pub(crate) fn is_temporary(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    TEMPORARY.iter().any(|suffix| name.ends_with(suffix))
+/// Whether a file shows how complete the others are.
+fn is_evidence(name: &str) -> bool {
+    is_marker(name) || is_unfinished(name)
 }
 
 fn list_local(root: &Path) -> Result<Vec<Landed>> {
@@ -126,7 +123,7 @@ fn list_local(root: &Path) -> Result<Vec<Landed>> {
             return Err(Error::new(Code::InvalidArgument, message)
                 .with_hint("check for a symbolic link loop"));
         }
-        match visit(&path, name, &mut open, is_marker) {
+        match visit(&path, name, &mut open, is_evidence) {
             Ok(file) => files.extend(file),
             // Renamed or archived since its directory was read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -158,7 +155,7 @@ pub(crate) fn visit(
         } else {
             child.clone()
         };
-        if (is_data_file(&probe) && !is_temporary(&child)) || is_wanted(&probe) {
+        if (is_data_file(&probe) && !is_unfinished(&probe)) || is_wanted(&probe) {
             open.push((entry.path(), child));
         }
     }
@@ -172,6 +169,21 @@ fn locate(host: &Host, version: &ObjectVersion) -> Result<(Arc<dyn ObjectStore>,
         .stores
         .open(&Address::parse(&version.source)?)?;
     Ok((store, path_of_key(&version.key)?))
+}
+
+fn content_digest(content: impl io::Read) -> io::Result<String> {
+    let hash = blake3::Hasher::new().update_reader(content)?.finalize();
+    Ok(hash.to_hex()[..32].to_owned())
+}
+
+fn entity_tag(content: impl io::Read) -> io::Result<String> {
+    let (mut content, mut sum) = (BufReader::new(content), Md5::new());
+    while let count @ 1.. = content.fill_buf()?.len() {
+        sum.update(content.buffer());
+        content.consume(count);
+    }
+    let sum = u128::from_be_bytes(sum.finalize().into());
+    Ok(format!("\"{sum:032x}\""))
 }
 
 /// The directories of a file's path, without date and Hive partitions.
@@ -246,6 +258,21 @@ impl Landed {
                 }
             }
         }
+    }
+
+    /// The file of the same source that has another name, if there is one.
+    pub(crate) async fn neighbor(&self, host: &Host, name: &str) -> Result<Option<Self>> {
+        let path = self.path().to_string_lossy();
+        let path = format!("{}{name}", path.strip_suffix(&self.name).unwrap_or(&path));
+        let mut other = Self {
+            name: name.to_owned(),
+            ..self.clone()
+        };
+        match &mut other.location {
+            Location::Local(own, _) => *own = path.into(),
+            Location::Object(version) => version.key = path,
+        }
+        other.current(host).await
     }
 
     /// Identifies this version of the file.
@@ -335,9 +362,26 @@ impl Landed {
         let Location::Local(path, _) = &self.location else {
             return Ok(self.stamp.clone());
         };
-        let hashed = File::open(path)
-            .and_then(|file| Ok(blake3::Hasher::new().update_reader(file)?.finalize()));
-        Ok(hashed.map_err(|e| Error::io(&self.name, e))?.to_hex()[..32].to_owned())
+        File::open(path)
+            .and_then(content_digest)
+            .map_err(|e| Error::io(&self.name, e))
+    }
+
+    /// The digest that the file had before it was compressed. That of an object is its entity tag, which is the MD5 sum
+    /// of most objects in S3 and Cloud Storage.
+    pub(crate) async fn uncompressed_digest(&self, host: &Host) -> Result<String> {
+        let (name, input) = (self.name.clone(), self.open(host, None)?.input);
+        blocking(move || {
+            let failed = |e| Error::io(&name, e);
+            let open = |path: &Path| Input::File(File::open(path)?).decompressed();
+            match &input {
+                SourceInput::Shared(path) => open(path).and_then(content_digest),
+                SourceInput::Object(object) => open(&object.fetch()?).and_then(entity_tag),
+                _ => return Err(Error::internal("a listed file has no location")),
+            }
+            .map_err(failed)
+        })
+        .await
     }
 
     /// The file as input to a batch. Reading fails if it has changed since it was listed.

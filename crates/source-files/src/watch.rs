@@ -10,13 +10,14 @@ use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use object_store::path::Path as StorePath;
 use tidegate_change::{Error, Result};
+use tidegate_decode::is_unfinished;
 use tidegate_delta::error::storage;
 use tidegate_engine::stores::{Address, ListedObject, path_of_key};
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::spec::local_path;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::listing::{DEPTH_MAX, Landed, is_temporary, visit};
+use crate::listing::{DEPTH_MAX, Landed, visit};
 
 /// Objects in one response of a listing.
 const PAGE_FILES: usize = 1000;
@@ -159,7 +160,7 @@ async fn list_tail(
     let mut files = Vec::new();
     while let Some(meta) = listing.try_next().await.map_err(|e| storage(address, e))? {
         let object = ListedObject::new(address, meta);
-        if object.is_data_file() && !is_temporary(&object.name) {
+        if object.is_data_file() && !is_unfinished(&object.name) {
             let own = (object.modified_ms, object.version.key.clone());
             if own > *latest && object.version.bytes > 0 && path_of_key(&own.1).is_ok() {
                 *latest = own;

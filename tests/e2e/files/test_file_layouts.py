@@ -130,9 +130,30 @@ def test_partition_directories_above_a_pattern_fill_columns(any_cli):
     any_cli.create(SPEC)
     any_cli.write("out/day=1/v=a/part-0.csv", "id,seq\n1,1\n")
     any_cli.write("out/day=1/v=b%2Fc/part-0.csv", "id,seq\n2,1\n")
-    any_cli.write("out/v=unrelated/plain/part-0.csv", "id,seq\n3,1\n")
+    any_cli.write("out/v=d/plain/part-0.csv", "id,seq\n3,1\n")
     any_cli.apply("t", "out/**/*.csv")
-    assert any_cli.rows("t") == [{"id": key, "seq": 1, "v": v} for key, v in [(1, "a"), (2, "b/c"), (3, None)]]
+    assert any_cli.rows("t") == [{"id": key, "seq": 1, "v": v} for key, v in [(1, "a"), (2, "b/c"), (3, "d")]]
+
+
+def test_the_whole_path_fills_known_columns(any_cli):
+    any_cli.create({"name": "t", "schema": SCHEMA, "mode": "append"})
+    for key, source in enumerate(["v=a/other=1/eu", "v=b/../plain"]):
+        any_cli.write(f"{source}/part-{key}.csv", f"id,seq\n{key},1\n")
+        (any_cli.cwd / "v=b").mkdir(exist_ok=True)
+        any_cli.apply("t", source)
+    assert any_cli.rows("t") == [{"id": 0, "seq": 1, "v": "a"}, {"id": 1, "seq": 1, "v": None}]
+
+
+def test_unfinished_files_are_skipped_unless_they_are_named(any_cli):
+    any_cli.create(SPEC)
+    for key, name in enumerate(["a.jsonl", "tpch.part/b.jsonl", "c.jsonl.tmp", "d.jsonl.PART", "e.tmp/a.jsonl"]):
+        any_cli.write(f"out/{name}", [{"id": key, "seq": 1}])
+    any_cli.apply("t", "out")
+    any_cli.apply("t", "out/*")
+    assert [row["id"] for row in any_cli.rows("t")] == [0, 1]
+    any_cli.apply("t", "out/c.jsonl.tmp")
+    any_cli.apply("t", "out/*.PART")
+    assert [row["id"] for row in any_cli.rows("t")] == [0, 1, 2, 3]
 
 
 def test_partition_directories_above_a_prefix_fill_columns(cli, s3):
@@ -153,7 +174,7 @@ def test_an_object_in_a_partition_is_applied_after_an_equal_one_outside(cli, s3)
 
 def test_a_file_in_a_partition_is_applied_after_an_equal_one_outside(any_cli):
     any_cli.create({"name": "t", "schema": SCHEMA, "mode": "append"})
-    for name in ["a.csv", "day=7/a.csv", "day=7/a.csv"]:
+    for name in ["a.csv", "v=a/a.csv", "v=a/a.csv"]:
         any_cli.apply("t", any_cli.write(name, "id,seq\n1,1\n"))
     assert len(any_cli.rows("t")) == 2
 

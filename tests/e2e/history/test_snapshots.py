@@ -1,5 +1,7 @@
 """Snapshots as input, and resyncs of streamed tables."""
 
+import gzip
+
 import pyarrow
 import pyarrow.parquet
 import pytest
@@ -89,12 +91,59 @@ def test_rows_recognized_by_digest_still_count_as_duplicates_and_survive_a_new_c
     assert counts(cli.apply("t", content[1:], *small, 3)) == (0, 1, 1, 4998)
 
 
-def test_an_empty_snapshot_warns_and_a_zero_byte_csv_fails(cli):
+def test_a_blank_snapshot_fails_unless_something_confirms_it(any_cli):
+    cli = any_cli
     cli.create(spec())
     cli.apply("t", rows("ab"), "--snapshot-version", 1)
-    assert "expected a CSV header" in cli.fails("apply", "t", cli.write("failed.csv", ""), "--snapshot-version", 2)
-    result = cli.apply("t", cli.write("empty.csv", "id,v\n"), "--snapshot-version", 2)
-    assert (result["deleted"], [own["code"] for own in result["warnings"]]) == (2, ["EMPTY_SNAPSHOT"])
+    for name, content in {"a.csv": "", "a.jsonl": "", "b.jsonl": "\n", "a.jsonl.gz": gzip.compress(b"")}.items():
+        assert "found an empty file" in cli.fails("apply", "t", cli.write(name, content), "--snapshot-version", 2)
+    cli.write("marked/a.jsonl", ""), cli.write("marked/_SUCCESS", "")
+    for version, source in enumerate([cli.write("header.csv", "id,v\n"), cli.write("list.json", "[]"), "marked"], 1):
+        result = cli.apply("t", source, "--snapshot-version", 2 * version)
+        assert (result["deleted"], result["warnings"]) == (2, [])
+        cli.apply("t", rows("ab"), "--snapshot-version", 2 * version + 1)
+    cli.create(spec(name="free", max_delete_fraction=1))
+    cli.apply("free", rows("ab"), "--snapshot-version", 1)
+    assert cli.apply("free", "a.jsonl", "--snapshot-version", 2)["deleted"] == 2
+
+
+def test_a_snapshot_with_an_unfinished_or_missing_part_fails(any_cli):
+    cli = any_cli
+    cli.create(spec())
+    cli.write("out/x-00000-of-00002.jsonl", rows("a"))
+    assert "only 1 of the 2 parts" in cli.fails("apply", "t", "out", "--snapshot-version", 1)
+    last = cli.write("out/x-00001-of-00002.jsonl.tmp", rows("-b"))
+    for source in ["out", "out/*.jsonl"]:
+        assert f"{last.name} is still being written" in cli.fails("apply", "t", source, "--snapshot-version", 1)
+    last.rename(last.with_suffix(""))
+    cli.write("out/_temporary/0/x.jsonl", rows("--c"))
+    assert "_temporary/0/x.jsonl" in cli.fails("apply", "t", "out", "--snapshot-version", 1)
+    cli.write("out/_SUCCESS", "")
+    cli.apply("t", "out", "--snapshot-version", 1)
+    assert cli.rows("t") == rows("ab")
+
+
+def test_a_prefix_is_checked_like_a_directory(cli, s3):
+    cli.create(spec())
+    cli.apply("t", rows("ab"), "--snapshot-version", 1)
+    command = ("t", "s3://landing/out/", "--snapshot-version", 2)
+    s3.put_object(Key="out/a.jsonl.gz", Body=gzip.compress(b""))
+    assert "found an empty file" in cli.fails("apply", *command)
+    s3.put_object(Key="out/_SUCCESS", Body=b"")
+    s3.put_object(Key="out/b.jsonl.tmp", Body=b"")
+    assert "still being written" in cli.fails("apply", *command)
+    s3.Object("out/b.jsonl.tmp").delete()
+    assert cli.apply(*command)["deleted"] == 2
+
+
+def test_a_second_resync_needs_a_greater_position(cli):
+    cli.create(spec(("seq", "long"), mode="cdc", sequence_by="seq", except_column_list=["seq"]))
+    cli.apply("t", rows("ab"), "--snapshot-position", 5)
+    corrected = cli.write("corrected.jsonl", rows("x-c"))
+    assert "already resynced" in cli.fails("apply", "t", corrected, "--snapshot-position", 5)
+    assert cli.rows("t") == rows("ab")
+    cli.apply("t", corrected, "--snapshot-position", 6)
+    assert cli.rows("t") == rows("x-c")
 
 
 def test_an_scd_2_table_is_resynced_over_workers(start_cluster):

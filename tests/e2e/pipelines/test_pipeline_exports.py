@@ -1,6 +1,8 @@
 """Landing zones of full exports."""
 
+import gzip
 import os
+import time
 
 import pytest
 from pipeline_events import once, pipeline
@@ -13,6 +15,11 @@ def exports(cli, **fields):
 
 def history(cli):
     return [(row["id"], row["v"], row["__START_AT"], row["__END_AT"]) for row in cli.rows("t")]
+
+
+def abandon(*paths):
+    for path in paths:
+        os.utime(path, (time.time() - 601,) * 2)
 
 
 def late(cli):
@@ -61,14 +68,78 @@ def test_a_late_part_completes_the_latest_export(cli):
     cli.run("verify", "t", "--index")
 
 
-@pytest.mark.parametrize("fault", ["older", "rewritten", "archived"])
-def test_an_export_that_cannot_be_applied_any_more_is_skipped_with_a_warning(cli, fault):
-    file, applied = exports(cli), cli.write("in/2026-03-02/a.csv", "id,v\n1,a\n")
+@pytest.mark.parametrize("fields", [{}, {"stored_as_scd_type": 2}, {"delete_mode": "soft"}, {"ties": "greatest_value"}])
+def test_a_correction_replaces_the_latest_export(cli, fields):
+    file = exports(cli, version_pattern="{version}/*", **fields)
+    cli.write("in/1/a.csv", "id,v\n1,a\n2,b\n3,c\n")
+    for content in ["1,z\n2,z\n4,z\n5,z", "1,a\n2,y\n3,c\n5,z", "1,a\n3,c\n4,d\n5,z"]:
+        cli.write("in/2/a.csv", f"id,v\n{content}\n")
+        once(cli, file)
+        current = [row for row in cli.rows("t") if row.get("__END_AT") is None and not row.get("is_deleted")]
+        assert [f"{row['id']},{row['v']}" for row in current] == content.split()
+    if "stored_as_scd_type" in fields:
+        assert history(cli) == [
+            (1, "a", 1, None),
+            (2, "b", 1, 2),
+            (3, "c", 1, None),
+            (4, "d", 2, None),
+            (5, "z", 2, None),
+        ]
+    assert cli.json("table", "describe", "t")["warnings"] == []
+    cli.run("verify", "t", "--index")
+
+
+def test_an_export_with_other_parts_needs_a_new_marker(cli):
+    file = exports(cli)
+    parts = [cli.write(f"in/20260302/{key}.csv", f"id,v\n{key},a\n") for key in (1, 2)]
     once(cli, file)
-    if fault == "archived":
-        applied.unlink()
-    name = {"older": "2026-03-01/a", "rewritten": "2026-03-02/a", "archived": "2026-03-02/b"}[fault]
-    cli.write(f"in/{name}.csv", "id,v\n2,late\n")
+    for path in parts:
+        path.unlink()
+    path = cli.write("in/20260302/other.csv", "id,v\n2,b\n")
+    assert once(cli, file)["t"]["batches"] == 0
+    cli.write("in/20260302/_SUCCESS", "")
+    once(cli, file)
+    assert cli.rows("t") == [{"id": 2, "v": "b"}]
+    cli.write("in/20260302/other.csv.gz", gzip.compress(path.read_bytes()))
+    path.unlink()
+    assert (once(cli, file)["t"]["batches"], late(cli)) == (0, [])
+
+
+@pytest.mark.parametrize("sign", ["marker", "b.csv.tmp", "_temporary/0/b.csv"])
+def test_an_incomplete_export_waits_and_then_stops_until_a_later_one_is_complete(cli, sign):
+    def land(day, *names):
+        return [cli.write(f"in/t/2026-03-0{day}/{name}", f"id,v\n{day},a\n") for name in names]
+
+    file = exports(cli)
+    land(1, "a.csv", *["_SUCCESS"] * (sign == "marker"))
+    once(cli, file)
+    paths = land(2, "a.csv", *[sign] * (sign != "marker"))
+    assert "when it is complete" in cli.run("pipeline", "run", "-f", file, "--once").stderr
+    abandon(*paths)
+    error = once(cli, file, code=1)["t"]["error"]
+    assert (error["code"], sign.replace("marker", "_SUCCESS") in error["message"]) == ("TABLE_WOULD_DIFFER", True)
+    assert cli.rows("t") == [{"id": 1, "v": "a"}]
+    land(3, "a.csv", "_SUCCESS")
+    assert once(cli, file)["t"]["batches"] == 1
+    assert (cli.rows("t"), late(cli)) == ([{"id": 3, "v": "a"}], [1])
+
+
+def test_a_writer_may_give_up_its_marker(cli):
+    file = exports(cli)
+    cli.write("in/20260301/a.csv", "id,v\n1,a\n"), cli.write("in/20260301/_SUCCESS", "")
+    once(cli, file)
+    abandon(cli.write("in/20260302/a.csv", "id,v\n2,a\n"))
+    cli.write("in/20260303/a.csv", "id,v\n3,a\n")
+    once(cli, file, code=1)
+    cli.run("table", "acknowledge", "t", "--code", "INCOMPLETE_EXPORT")
+    assert (once(cli, file)["t"]["batches"], cli.rows("t")) == (2, [{"id": 3, "v": "a"}])
+
+
+def test_an_older_export_is_skipped_with_a_warning(cli):
+    file = exports(cli)
+    cli.write("in/2026-03-02/a.csv", "id,v\n1,a\n")
+    once(cli, file)
+    cli.write("in/2026-03-01/a.csv", "id,v\n2,late\n")
     once(cli, file)
     assert (cli.rows("t"), late(cli)) == ([{"id": 1, "v": "a"}], [1])
     cli.write("in/2026-03-03/a.csv", "id,v\n3,c\n")
@@ -97,18 +168,25 @@ def test_each_partition_directory_replaces_only_its_own_rows(cli):
     assert [tuple(row.values()) for row in cli.rows("t")] == [(1, "x", "eu"), (3, "c", "o'hare"), (4, "d", None)]
 
 
-def test_an_export_of_zero_bytes_is_empty_until_it_is_written(cli):
+def test_an_export_of_zero_bytes_needs_its_marker(cli):
     file = exports(cli)
     for name in ["2026-03-01/b.jsonl", "2026-03-02/done", "undated.jsonl"]:
         cli.write(f"in/{name}", "")
     cli.write("in/2026-03-01/a.jsonl", [{"id": 1, "v": "a"}])
     assert (once(cli, file)["t"]["batches"], cli.rows("t")) == (1, [{"id": 1, "v": "a"}])
     cli.write("in/2026-03-02/a.jsonl", "")
+    assert once(cli, file, code=1)["t"]["error"]["code"] == "INVALID_RECORD"
+    cli.write("in/2026-03-02/_SUCCESS", "")
     once(cli, file)
     assert cli.rows("t") == []
-    assert [own["code"] for own in cli.json("table", "describe", "t")["warnings"]] == ["EMPTY_SNAPSHOT"]
     cli.write("in/2026-03-02/a.jsonl", [{"id": 2, "v": "b"}])
     once(cli, file)
+    # A file that is truncated to be written again is newer than its marker.
+    cli.write("in/2026-03-02/a.jsonl", "")
+    assert once(cli, file)["t"]["batches"] == 0
+    cli.write("in/2026-03-02/a.jsonl", [{"id": 2, "v": "b"}])
+    cli.write("in/2026-03-03/_SUCCESS", "")
+    os.utime(cli.cwd / "in/2026-03-03/_SUCCESS", (1, 1))
     for name in ["a.csv", "a.parquet"]:
         cut = cli.write(f"in/2026-03-03/{name}", "")
         error = once(cli, file, code=1)["t"]["error"]
@@ -122,33 +200,33 @@ def test_an_export_of_zero_bytes_is_empty_until_it_is_written(cli):
     [
         ("x_20260301_0900", "x_20260301_1700", "AMBIGUOUS_EXPORT"),
         ("region=us/20260301", "region=eu/20260302", "AMBIGUOUS_EXPORT"),
-        ("20260301", "20260301", "LATE_EXPORT"),
     ],
 )
 def test_an_export_that_may_mean_something_else_warns(cli, first, second, code):
     cli.write(f"in/{first}.jsonl", [{"id": 1, "v": "a"}])
     once(cli, exports(cli))
-    cli.write(f"in/{second}.jsonl", "" if first == second else [{"id": 2, "v": "b"}])
+    cli.write(f"in/{second}.jsonl", [{"id": 2, "v": "b"}])
     once(cli, exports(cli))
     assert code in [own["code"] for own in cli.json("table", "describe", "t")["warnings"]]
 
 
 @pytest.mark.parametrize(
-    ("names", "codes"),
+    ("names", "is_complete"),
     [
-        (["x-00000-of-00003", "x-00002-of-00003"], ["AMBIGUOUS_EXPORT"]),
-        (["part_1_of_2_cafe"], ["AMBIGUOUS_EXPORT"]),
-        (["x-00000-of-00002", "x-00001-of-00002"], []),
-        ([f"part-{number}-of-12" for number in range(1, 13)], []),
-        (["part-00000", "part-00002", "week-07-of-2026"], []),
+        (["x-00000-of-00003", "x-00002-of-00003"], False),
+        (["part_1_of_2_cafe"], False),
+        (["x-00000-of-00002", "x-00001-of-00002"], True),
+        ([f"part-{number}-of-12" for number in range(1, 13)], True),
+        (["part-00000", "part-00002", "week-07-of-2026"], True),
     ],
 )
-def test_an_export_warns_if_its_names_show_a_missing_part(cli, names, codes):
+def test_an_export_waits_if_its_names_show_a_missing_part(cli, names, is_complete):
     cli.write("in/20260301/all.jsonl", [{"id": 1, "v": "a"}])
     for key, name in enumerate(names):
-        cli.write(f"in/20260302/{name}.jsonl", [{"id": key, "v": "b"}])
-    once(cli, exports(cli))
-    assert [warning["code"] for warning in cli.json("table", "describe", "t")["warnings"]] == codes
+        # An empty part counts too.
+        cli.write(f"in/20260302/{name}.jsonl", [{"id": key, "v": "b"}] * (key != 1))
+    assert once(cli, exports(cli))["t"]["batches"] == 1 + is_complete
+    assert cli.json("table", "describe", "t")["warnings"] == []
 
 
 def test_an_export_with_only_a_marker_warns_until_it_gets_a_file(cli):
@@ -163,8 +241,7 @@ def test_an_export_with_only_a_marker_warns_until_it_gets_a_file(cli):
     cli.write("in/2026-03-02/a.csv", "id,v\n")
     (cli.cwd / "in/2026-03-01/a.csv").unlink()
     once(cli, file)
-    assert [own["code"] for own in cli.json("table", "describe", "t")["warnings"]] == ["EMPTY_SNAPSHOT"]
-    assert cli.rows("t") == []
+    assert (cli.rows("t"), cli.json("table", "describe", "t")["warnings"]) == ([], [])
 
 
 @pytest.mark.parametrize("directory", ["t/2026-03-02/", "./t/2026-03-02", "t/2026-03-02/tmp/..", "t/2026-03-02\t"])

@@ -87,6 +87,19 @@ def test_a_directory_is_the_same_batch_as_on_the_command_line(lake, node, cli):
     assert rows(lake) == ROWS
 
 
+def test_an_unfinished_file_is_skipped_but_fails_a_snapshot(lake, cli):
+    source = cli.write("city=Oslo/eu/a.jsonl", [{"id": 1, "seq": 1}]).parent
+    unfinished = cli.write("city=Oslo/eu/b.jsonl.tmp", [{"id": 2, "seq": 1}])
+    lake.apply("t", source)
+    assert [(row["id"], row["city"]) for row in rows(lake)] == [(1, "Oslo")]
+    for path in [source, source / "*.jsonl"]:
+        with pytest.raises(tidegate.TidegateError, match="still being written"):
+            lake.apply("t", path, snapshot_position=5)
+    unfinished.rename(source / "_SUCCESS").write_text("")
+    (source / "a.jsonl").write_text("")
+    assert lake.apply("t", source, snapshot_position=5).deleted == 1
+
+
 def test_data_larger_than_a_message_is_split(lake, cli):
     events = [{"id": n, "seq": 1, "city": f"{n:04}" * 5000} for n in range(1000)]
     frame = polars.DataFrame(events)
@@ -183,10 +196,11 @@ def test_submitted_batches_report_their_outcome(lake, eventually):
 
 
 def test_warnings_are_raised_and_returned(lake):
+    lake.create_table(SPEC | {"name": "u", "ties": "greatest_value"})
     with pytest.warns(tidegate.TidegateWarning, match="TIES"):
-        result = lake.apply("t", [{"id": 1, "seq": 1, "city": city} for city in "ab"], batch_id="tie")
+        result = lake.apply("u", [{"id": 1, "seq": 1, "city": city} for city in "ab"], batch_id="tie")
     assert [(warning.code, warning.count) for warning in result.warnings] == [("TIES", 1)]
-    assert lake.batch("t", "tie").result.warnings == result.warnings
+    assert lake.batch("u", "tie").result.warnings == result.warnings
 
 
 def test_errors_have_their_codes(lake, cli):

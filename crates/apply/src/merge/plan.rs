@@ -17,6 +17,7 @@ use tidegate_merge::{MergeContext, MergeMode, MergeRules, SourceTruncates};
 use tidegate_privacy::masks::Masks;
 
 use crate::read::settle::{Settled, known_or_empty};
+use crate::read::tie_plan::TiePlan;
 use crate::table::TableView;
 use crate::table::context::JobTable;
 use crate::table::progress::{SOURCE_TRUNCATES, sequence_from_json, sequence_to_json};
@@ -108,10 +109,14 @@ pub(crate) struct Numbers {
     pub max_truncate: Option<SequenceBytes>,
     /// Commit times of truncates in microseconds, for SCD 2 tables with timestamp bounds.
     pub truncate_times: BTreeMap<SequenceBytes, i64>,
+    /// How ties are broken.
+    pub ties: TiePlan,
     /// The source times after the batch.
     pub times: SourceTimes,
     /// The sequence of the batch's rows if it is a snapshot.
     pub snapshot: Option<SequenceBytes>,
+    /// Whether that snapshot replaces an earlier one of its version (R-P9).
+    pub is_correction: bool,
 }
 
 impl Numbers {
@@ -130,8 +135,10 @@ impl Numbers {
         Ok(Self {
             horizon: sequence_from_json(encoder, &plan.horizon)?,
             truncate_times,
+            ties: plan.settled.ties.clone(),
             times,
             snapshot: sequence_from_json(encoder, &plan.settled.snapshot)?,
+            is_correction: plan.settled.is_correction,
             max_truncate: of_sources.chain(own.last()).max().cloned(),
             source_truncates,
             new_truncates: own
@@ -179,6 +186,8 @@ impl Numbers {
             source_truncates: self.source_truncates.clone(),
             horizon: self.horizon.clone(),
             now_ms: table.now_ms,
+            input_order: self.ties.order,
+            event_columns: self.ties.event_columns.clone(),
         }
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::{AbsentFields, ResolvedSpec, SourceFormat, TableLayout, TableMode};
 use tidegate_change::{Code, Error, Result, Snapshot, Warning, WarningCode, json};
-use tidegate_decode::{Chunks, DecodePlan, FileFormat};
+use tidegate_decode::{Chunks, DecodePlan};
 
 use super::settle::{Settled, known_or_empty};
 use super::spec::ReadSpec;
@@ -15,7 +15,7 @@ use crate::events::event_part::EventPart;
 use crate::read::known_rows::KnownRows;
 use crate::read::scope::Scope;
 use crate::table::progress::{self, Progress, sequence_from_json};
-use crate::work::{SourceFile, Work};
+use crate::work::Work;
 
 /// A snapshot that is being read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -72,9 +72,6 @@ impl ReadSpec {
     pub fn for_batch(mut self, work: &Work) -> Result<Self> {
         let (spec, snapshot) = (&work.resolved.spec, work.source_snapshot.as_ref());
         Snapshot::check(snapshot, spec)?;
-        if snapshot.is_some() {
-            require_content(work)?;
-        }
         let progress: Progress = work.snapshot.domain(progress::PROGRESS)?;
         self.latest_time = progress.times.latest;
         if let Some(snapshot) = snapshot.filter(|_| spec.mode == TableMode::Snapshot) {
@@ -102,37 +99,6 @@ impl ReadSpec {
             time: progress.times.snapshot_time(work.now_ms),
         });
         Ok(self)
-    }
-}
-
-/// Rejects what a failed export leaves behind: CSV files without even a header.
-fn require_content(work: &Work) -> Result<()> {
-    let spec = &work.resolved.spec;
-    let lacks_header = |source: &SourceFile| {
-        let by_name = || {
-            source
-                .name
-                .to_lowercase()
-                .split('.')
-                .skip(1)
-                .any(|end| end == "csv" || end == "tsv")
-        };
-        source
-            .format
-            .map_or_else(by_name, |format| format == FileFormat::Csv)
-            && spec.source.header != Some(false)
-            && source.input.bytes() == Some(0)
-    };
-    match work.sources.first() {
-        Some(first) if work.sources.iter().all(lacks_header) => {
-            let message = format!(
-                "table {}: {}: expected a CSV header, found an empty file",
-                spec.name, first.name
-            );
-            Err(Error::new(Code::InvalidRecord, message)
-                .with_hint("check the export; an empty snapshot needs its header line"))
-        }
-        _ => Ok(()),
     }
 }
 
@@ -211,19 +177,6 @@ impl Settled {
             );
             return Err(Error::new(Code::InvalidRecord, message).with_hint("check `source.table`"));
         }
-        if self.counts.events == 0 {
-            let message = match snapshot.given.scope {
-                None => {
-                    "the snapshot has no rows, so all older rows are deleted; `max_delete_fraction` prevents this"
-                }
-                Some(_) => {
-                    "the snapshot has no rows, so all rows of its scope are deleted; `max_delete_fraction` prevents this"
-                }
-            };
-            self.counts
-                .warnings
-                .push(Warning::new(WarningCode::EmptySnapshot, message));
-        }
         let layout = match table.mode {
             TableMode::Snapshot => known_or_empty(&self.resolved, self.resolved.layout())?,
             _ => self.resolved.layout()?,
@@ -256,6 +209,7 @@ impl Settled {
         self.snapshot = sequence;
         self.snapshot_scope.clone_from(&snapshot.given.scope);
         self.scope_dialect = snapshot.given.scope_dialect;
+        self.is_correction = snapshot.given.is_correction;
         Ok(self)
     }
 }

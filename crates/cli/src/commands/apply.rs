@@ -69,7 +69,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         version: arguments.snapshot_version.clone(),
         position: arguments.snapshot_position.clone(),
         scope: arguments.snapshot_scope.clone(),
-        scope_dialect: None,
+        ..Snapshot::default()
     };
     let request = ApplyRequest {
         snapshot: (arguments.snapshot || snapshot != Snapshot::default()).then_some(snapshot),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_apply::BatchObserver;
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::Dialect;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion, Warning};
 use tidegate_cluster::coordinator::ViewCounts;
@@ -18,6 +19,7 @@ use crate::embedded::Embedded;
 use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::retry::lost_key_warning;
 use crate::input::DigestKeys;
+use crate::input::completeness::{FileSelection, require_parts};
 use crate::input::source::{SourceArgument, SourceSet};
 
 /// How to apply a batch.
@@ -40,6 +42,8 @@ pub struct ApplyOptions {
     pub force: bool,
     /// Execute and count, but commit nothing.
     pub dry_run: bool,
+    /// What the order of the events means.
+    pub input_order: InputOrder,
     /// What the expectations of views found in the sources.
     pub view_counts: ViewCounts,
     /// Who sees how far the batch is.
@@ -67,6 +71,15 @@ impl ApplyOptions {
             .or_else(|| self.sequence.as_ref().map(numbered))
             .map(BatchId)
     }
+}
+
+/// Whether a file has the name that the Spark connector gives to the rows of a task: `spark-`, a UUID and the batch id.
+fn is_staged_by_spark(file: &tidegate_apply::SourceFile) -> bool {
+    let name = file.name.rsplit('/').next().unwrap_or_default();
+    let id = name
+        .strip_prefix("spark-")
+        .and_then(|rest| rest.split_once('.'));
+    id.is_some_and(|(id, _)| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// A batch whose files and content are known.
@@ -125,8 +138,9 @@ impl Embedded {
             // A table that is not there is told before its sources are read.
             self.cluster().known_table_named(table).await?;
             let stores = &self.options.stores;
-            let set = match SourceSet::collect(sources, options.format, &self.sources, stores).await
-            {
+            let selection = FileSelection::of(options.snapshot.is_some());
+            let set = SourceSet::collect(sources, selection, options.format, &self.sources, stores);
+            let set = match set.await {
                 Ok(set) => set,
                 Err(error) => {
                     return self
@@ -161,6 +175,12 @@ impl Embedded {
     pub fn identify(&self, mut submission: Submission) -> BoxFuture<'_, Result<IdentifiedBatch>> {
         Box::pin(async move {
             check_options(&submission.options, &submission.offsets)?;
+            // With a scope, each part can be a snapshot of its own.
+            let snapshot = submission.options.snapshot.as_ref();
+            if snapshot.is_some_and(|own| own.scope.is_none()) {
+                let names = submission.sources.files.iter().map(|own| own.name.as_str());
+                require_parts(&submission.table, names)?;
+            }
             // What anybody was told before this call counts for the batch: from here on this member knows it.
             let (table_id, state) = self.cluster().table_named(&submission.table).await?;
             let keys = if submission.sources.files.is_empty() {
@@ -190,6 +210,8 @@ impl Embedded {
             if let Some(snapshot) = &mut submission.options.snapshot {
                 let has_dialects = Feature::SPARK_CONDITIONS.is_in(self.member().protocol());
                 snapshot.scope_dialect = has_dialects.then_some(submission.options.scope_dialect);
+                // Only a pipeline knows which export it corrects.
+                snapshot.is_correction = false;
             }
             let request = BatchRequest {
                 keying: is_plain.then_some(keying),
@@ -201,6 +223,10 @@ impl Embedded {
                 },
                 table: submission.table,
                 table_id: Some(table_id.clone()),
+                input_order: match submission.sources.files.iter().any(is_staged_by_spark) {
+                    true => InputOrder::Unordered,
+                    false => submission.options.input_order,
+                },
                 sources: submission.sources.files.clone(),
                 snapshot: submission.options.snapshot,
                 offsets: submission.offsets,

@@ -13,6 +13,7 @@ use tidegate_cluster::metadata::Passage;
 use crate::embedded::apply::{ApplyOptions, IdentifiedBatch, Submission};
 use crate::embedded::host_node::HostNode;
 use crate::embedded::{Embedded, check_conditions};
+use crate::input::FileSelection;
 use crate::input::addresses::Places;
 use crate::input::source::{SourceArgument, SourceSet};
 use crate::spool::Spool;
@@ -178,7 +179,14 @@ impl QueryFiles {
             let source = [SourceArgument::Path(
                 path.strip_prefix("file://").unwrap_or(path).to_owned(),
             )];
-            let set = Box::pin(SourceSet::collect(&source, None, &spool, stores)).await?;
+            let set = Box::pin(SourceSet::collect(
+                &source,
+                FileSelection::Finished,
+                None,
+                &spool,
+                stores,
+            ))
+            .await?;
             Ok(Self {
                 set,
                 _downloads: Some(downloads),
@@ -205,7 +213,8 @@ impl QueryFiles {
                 stores: &node.embedded().options.stores,
                 spool: node.spool(),
             };
-            let set = SourceSet::of_addresses(&[(url, None)], &places).await?;
+            let set =
+                SourceSet::of_addresses(&[(url, None)], FileSelection::Finished, &places).await?;
             Ok(Self {
                 set,
                 _downloads: None,

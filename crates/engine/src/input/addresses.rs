@@ -11,6 +11,7 @@ use tidegate_cluster::worker::{ObjectGate, SourceGate};
 use tidegate_decode::FileFormat;
 
 use crate::config::Sources;
+use crate::input::FileSelection;
 use crate::input::source::{SourceSet, expand, object_files};
 use crate::spool::Spool;
 use crate::spool::staging::{STAGED_SOURCE, StagedFiles};
@@ -101,12 +102,13 @@ impl SourceSet {
     /// `PERMISSION_DENIED` for a place outside the directories, `NOT_FOUND`.
     pub fn of_addresses<'a>(
         addresses: &'a [Source],
+        selection: FileSelection,
         places: &'a Places<'a>,
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             let mut set = Self::default();
             for group in addresses.chunks(CONCURRENT_LOOKUPS) {
-                set.add(group, places).await?;
+                set.add(group, selection, places).await?;
                 // Local files are looked up on this thread.
                 tokio::task::yield_now().await;
             }
@@ -118,17 +120,22 @@ impl SourceSet {
         })
     }
 
-    async fn add(&mut self, addresses: &[Source], places: &Places<'_>) -> Result<()> {
+    async fn add(
+        &mut self,
+        addresses: &[Source],
+        selection: FileSelection,
+        places: &Places<'_>,
+    ) -> Result<()> {
         let mut lookups: Vec<BoxFuture<'_, Result<Vec<SourceFile>>>> = Vec::new();
         for (url, format) in addresses {
             if Address::is_one(url) {
                 let directory = self.download_directory(places.spool)?;
                 lookups.push(Box::pin(async move {
                     let address = places.sources.confined(url)?;
-                    object_files(&address, *format, places.stores, &directory).await
+                    object_files(&address, selection, *format, places.stores, &directory).await
                 }));
             } else {
-                let files = shared_files(url, *format, &places.sources.directories);
+                let files = shared_files(url, selection, *format, &places.sources.directories);
                 lookups.push(Box::pin(std::future::ready(files)));
             }
         }
@@ -142,12 +149,13 @@ impl SourceSet {
 /// The files of a `file://` URL.
 fn shared_files(
     url: &str,
+    selection: FileSelection,
     format: Option<FileFormat>,
     directories: &[PathBuf],
 ) -> Result<Vec<SourceFile>> {
     let path = confined(url, &path_of(url)?, directories)?;
     let mut files = Vec::new();
-    for (name, path) in expand(&path.to_string_lossy())? {
+    for (name, path) in expand(&path.to_string_lossy(), selection)? {
         // A link below the directory may lead elsewhere.
         let path = confined(url, &path, directories)?;
         files.push(SourceFile {
@@ -250,7 +258,11 @@ mod tests {
             spool: &Spool::new(directory.join(".spool"), 1 << 20),
         };
         let asked = [(url.to_owned(), None)];
-        let set = futures::executor::block_on(SourceSet::of_addresses(&asked, &places))?;
+        let set = futures::executor::block_on(SourceSet::of_addresses(
+            &asked,
+            FileSelection::Finished,
+            &places,
+        ))?;
         Ok(set.files.iter().map(|file| file.name.clone()).collect())
     }
 

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use globset::Glob;
 use tidegate_change::{Code, Error, Result};
-use tidegate_decode::is_data_file;
+use tidegate_decode::{finished_name, is_data_file};
 
 /// Whether the text is a pattern.
 pub(crate) fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '[', '{'])
 }
 
-/// The files that a pattern names, sorted.
+/// The files that a pattern names, or will name once they are written, sorted.
 pub(crate) fn expand(pattern: &str) -> Result<Vec<PathBuf>> {
     let start = if pattern.starts_with('/') {
         PathBuf::from("/")
@@ -59,7 +59,8 @@ fn walk(directory: &Path, parts: &[&str], found: &mut Vec<PathBuf>) -> Result<()
             .and_then(|name| name.to_str())
             .unwrap_or_default();
         let is_wanted = is_data_file(name) || part.starts_with('_');
-        if !is_wanted || !matcher.is_match(name) {
+        let will_match = rest.is_empty() && !path.is_dir() && matcher.is_match(finished_name(name));
+        if !is_wanted || !(matcher.is_match(name) || will_match) {
             continue;
         }
         if path.is_dir() {

@@ -9,6 +9,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_rpc::v1;
 
+use super::FileSelection;
 use super::addresses::{Places, Source};
 use super::source::SourceSet;
 
@@ -31,6 +32,7 @@ impl SourceSet {
     /// As [`Self::of_addresses`].
     pub fn of_request<'a>(
         sources: &'a [v1::Source],
+        selection: FileSelection,
         places: &'a Places<'a>,
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
@@ -38,7 +40,7 @@ impl SourceSet {
                 [source] if source.format == FORMAT => listed_in(&source.url, places).await?,
                 _ => sources.iter().map(address_of).collect::<Result<_>>()?,
             };
-            Self::of_addresses(&addresses, places).await
+            Self::of_addresses(&addresses, selection, places).await
         })
     }
 }
@@ -58,7 +60,8 @@ fn format_of(word: &str) -> Result<Option<FileFormat>> {
 }
 
 async fn listed_in(url: &str, places: &Places<'_>) -> Result<Vec<Source>> {
-    let set = SourceSet::of_addresses(&[(url.to_owned(), None)], places).await?;
+    let set =
+        SourceSet::of_addresses(&[(url.to_owned(), None)], FileSelection::Finished, places).await?;
     let listed = tokio::task::spawn_blocking(move || match set.files.as_slice() {
         [file] => read(file),
         files => Err(invalid(format!("expected one file, found {}", files.len()))),

@@ -1,6 +1,7 @@
 //! The files of a batch: local paths, patterns, streams and objects, within the locations that a node allows.
 
 pub(crate) mod addresses;
+pub(crate) mod completeness;
 mod digest_keys;
 mod glob;
 pub mod ledgers;
@@ -8,5 +9,6 @@ mod manifest;
 pub(crate) mod source;
 
 pub use addresses::{Places, gate_of, object_gate_of};
+pub use completeness::FileSelection;
 pub use digest_keys::DigestKeys;
 pub use source::{InputDigest, SourceSet};

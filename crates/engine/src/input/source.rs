@@ -9,9 +9,10 @@ use tidegate_apply::job::{self, Activity, HashInput};
 use tidegate_apply::work::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
-use tidegate_decode::FileFormat;
+use tidegate_decode::{FileFormat, is_data_file, is_unfinished};
 use tokio::sync::oneshot;
 
+use crate::input::completeness::{FileSelection, is_evidence};
 use crate::input::glob;
 use crate::spool::upload::Upload;
 use crate::spool::{Spool, SpoolDirectory};
@@ -102,7 +103,10 @@ impl LocalInput {
 ///
 /// # Errors
 /// `NOT_FOUND` for a source that names no file, `UNSUPPORTED` for an address, or what the disk says.
-pub fn local_files(arguments: &[SourceArgument]) -> Result<Vec<LocalFile>> {
+pub fn local_files(
+    arguments: &[SourceArgument],
+    selection: FileSelection,
+) -> Result<Vec<LocalFile>> {
     let mut files = Vec::new();
     for argument in arguments {
         match argument {
@@ -111,10 +115,14 @@ pub fn local_files(arguments: &[SourceArgument]) -> Result<Vec<LocalFile>> {
                 input: LocalInput::Once(LocalStream::Stdin),
             }),
             SourceArgument::Path(text) => {
-                files.extend(expand(text)?.into_iter().map(|(name, path)| LocalFile {
-                    name,
-                    input: LocalInput::of(path),
-                }));
+                files.extend(
+                    expand(text, selection)?
+                        .into_iter()
+                        .map(|(name, path)| LocalFile {
+                            name,
+                            input: LocalInput::of(path),
+                        }),
+                );
             }
         }
     }
@@ -169,6 +177,7 @@ impl SourceSet {
     /// The files that the arguments name, in their order; directories and prefixes in name order.
     pub(crate) async fn collect(
         arguments: &[SourceArgument],
+        selection: FileSelection,
         format: Option<FileFormat>,
         spool: &Spool,
         stores: &RemoteStores,
@@ -179,10 +188,11 @@ impl SourceSet {
                 SourceArgument::Path(text) if Address::is_one(text) => {
                     let address = Address::parse(text)?;
                     let directory = set.download_directory(spool)?;
-                    let files = object_files(&address, format, stores, &directory).await?;
+                    let files =
+                        object_files(&address, selection, format, stores, &directory).await?;
                     set.files.extend(files);
                 }
-                local => set.collect_local(local, format, spool)?,
+                local => set.collect_local(local, selection, format, spool)?,
             }
         }
         if set.files.is_empty() {
@@ -194,10 +204,11 @@ impl SourceSet {
     fn collect_local(
         &mut self,
         argument: &SourceArgument,
+        selection: FileSelection,
         format: Option<FileFormat>,
         spool: &Spool,
     ) -> Result<()> {
-        for LocalFile { name, input } in local_files(std::slice::from_ref(argument))? {
+        for LocalFile { name, input } in local_files(std::slice::from_ref(argument), selection)? {
             let path = match input {
                 LocalInput::File(path) => path,
                 // It is read twice: for the digest, then for its events.
@@ -327,11 +338,12 @@ impl SourceSet {
 /// The objects of an address. One that this node reads is downloaded to `directory`.
 pub(super) async fn object_files(
     address: &Address,
+    selection: FileSelection,
     format: Option<FileFormat>,
     stores: &RemoteStores,
     directory: &Path,
 ) -> Result<Vec<SourceFile>> {
-    let objects = stores::objects_at(stores, address, directory).await?;
+    let objects = stores::objects_at(stores, address, selection, directory).await?;
     let files = objects.into_iter().map(|(name, object)| SourceFile {
         name,
         input: SourceInput::Object(object),
@@ -443,7 +455,7 @@ impl InputDigest {
 }
 
 /// The files of one argument, with the names that errors and `_source_file` show.
-pub(crate) fn expand(text: &str) -> Result<Vec<(String, PathBuf)>> {
+pub(crate) fn expand(text: &str, selection: FileSelection) -> Result<Vec<(String, PathBuf)>> {
     if let Some((scheme, _)) = text.split_once("://") {
         let message = format!("source {text}: store {scheme} is not supported here");
         return Err(Error::new(Code::Unsupported, message));
@@ -453,17 +465,23 @@ pub(crate) fn expand(text: &str) -> Result<Vec<(String, PathBuf)>> {
         let name = path.file_name().unwrap_or(path.as_os_str());
         name.to_string_lossy().into_owned()
     };
+    let bytes = |path: &PathBuf| Some(fs::metadata(path).ok()?.len());
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(_) if glob::is_pattern(text) => {
-            let files = glob::expand(text)?;
+            let files = glob::expand(text)?.into_iter();
+            let mut files = Vec::from_iter(files.map(|path| (base(&path), path)));
+            // A pattern such as `*.tmp` or `_*` asks for the files that others skip.
+            if !base(path).starts_with('_') && !is_unfinished(&base(path)) {
+                files = selection.select(text, files, bytes)?;
+            }
             if files.is_empty() {
                 return Err(Error::new(
                     Code::NotFound,
                     format!("source {text}: no files match"),
                 ));
             }
-            return Ok(files.into_iter().map(|path| (base(&path), path)).collect());
+            return Ok(files);
         }
         Err(e) => return Err(Error::io(format!("source {text}"), e)),
     };
@@ -473,6 +491,7 @@ pub(crate) fn expand(text: &str) -> Result<Vec<(String, PathBuf)>> {
     let mut files = Vec::new();
     files_below(path, "", &mut files)?;
     files.sort();
+    let files = selection.select(text, files, bytes)?;
     if files.is_empty() {
         return Err(Error::new(
             Code::NotFound,
@@ -486,14 +505,19 @@ fn files_below(directory: &Path, prefix: &str, files: &mut Vec<(String, PathBuf)
     for entry in fs::read_dir(directory).map_err(|e| Error::io(directory.display(), e))? {
         let entry = entry.map_err(|e| Error::io(directory.display(), e))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !tidegate_decode::is_data_file(&name) {
+        let (name, path) = (format!("{prefix}{name}"), entry.path());
+        let is_directory = path.is_dir();
+        let probe = match is_directory {
+            true => format!("{name}/file"),
+            false => name.clone(),
+        };
+        if !is_data_file(&probe) && !is_evidence(&probe) {
             continue;
         }
-        let path = entry.path();
-        if path.is_dir() {
-            files_below(&path, &format!("{prefix}{name}/"), files)?;
+        if is_directory {
+            files_below(&path, &format!("{name}/"), files)?;
         } else {
-            files.push((format!("{prefix}{name}"), path));
+            files.push((name, path));
         }
     }
     Ok(())
@@ -551,7 +575,8 @@ mod tests {
             Spool::new(dir.path().join(".spool"), 1 << 20),
             RemoteStores::default(),
         );
-        let set = SourceSet::collect(&[argument], None, &spool, &stores).await;
+        let set =
+            SourceSet::collect(&[argument], FileSelection::Finished, None, &spool, &stores).await;
         let set = set.unwrap();
         let names: Vec<_> = set.files.iter().map(|file| file.name.as_str()).collect();
         assert_eq!(names, ["a.jsonl", "b/x.jsonl", "z.jsonl"]);
@@ -578,7 +603,8 @@ mod tests {
             Spool::new(dir.path().join(".spool"), 1 << 20),
             RemoteStores::default(),
         );
-        let set = SourceSet::collect(&[argument], None, &spool, &stores).await;
+        let set =
+            SourceSet::collect(&[argument], FileSelection::Finished, None, &spool, &stores).await;
         let set = set.unwrap();
         writer.join().unwrap().unwrap();
         let [file] = set.files.as_slice() else {

@@ -7,11 +7,12 @@ use futures::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tidegate_apply::{ObjectVersion, RemoteObject};
 use tidegate_change::{Code, Error, Result};
-use tidegate_decode::is_data_file;
+use tidegate_decode::{is_data_file, part_series};
 use tidegate_delta::error::storage;
 
 use super::keys::{intended_name, key_of};
 use super::{Address, RemoteStores};
+use crate::input::completeness::{FileSelection, is_evidence};
 
 /// Names the connections whose listings include keys that cannot be addressed.
 pub(super) const LISTING_POOL: &str = "source listings";
@@ -62,15 +63,7 @@ impl RemoteStores {
         self.open_pool(address, LISTING_POOL)
     }
 
-    /// The object at an address, or the data files below it in name order.
-    ///
-    /// # Errors
-    /// A storage error.
-    pub async fn list(&self, address: &Address) -> Result<Vec<ListedObject>> {
-        self.list_with(address, |_| false).await
-    }
-
-    /// As [`Self::list`], with the other objects whose names `is_wanted` accepts.
+    /// The object at an address, or else the data files below it and the objects that `is_wanted` accepts, in name order.
     ///
     /// # Errors
     /// A storage error.
@@ -98,7 +91,8 @@ impl RemoteStores {
             let object = ListedObject::new(address, object);
             // A folder object is empty, and is listed without its trailing slash.
             let is_folder = object.version.bytes == 0
-                && tidegate_decode::FileFormat::from_name(&object.name).is_none();
+                && tidegate_decode::FileFormat::from_name(&object.name).is_none()
+                && part_series(&object.name).is_none();
             if (!is_folder && object.is_data_file()) || is_wanted(&object.name) {
                 objects.push(object);
             }
@@ -115,15 +109,21 @@ impl RemoteStores {
 pub(crate) async fn objects_at(
     stores: &RemoteStores,
     address: &Address,
+    selection: FileSelection,
     directory: &Path,
 ) -> Result<Vec<(String, Arc<dyn RemoteObject>)>> {
-    let listed = stores.list(address).await?;
+    let listed = stores.list_with(address, is_evidence).await?;
+    let is_named = matches!(&listed[..], [own] if own.version.key == address.path().as_ref());
+    let mut listed = Vec::from_iter(listed.into_iter().map(|own| (own.name, own.version)));
+    if !is_named {
+        listed = selection.select(&address.to_string(), listed, |own| Some(own.bytes))?;
+    }
     if listed.is_empty() {
         return Err(Error::new(
             Code::NotFound,
             format!("source {address}: no objects found"),
         ));
     }
-    let open = |own: ListedObject| Ok((own.name, stores.object(own.version, directory)?));
+    let open = |(name, version)| Ok((name, stores.object(version, directory)?));
     listed.into_iter().map(open).collect()
 }

@@ -17,7 +17,7 @@ use tidegate_cluster::metadata::{
 use tidegate_engine::ApplyOptions;
 use tidegate_engine::batches::{BatchStatus, Run, Runner, require_room};
 use tidegate_engine::embedded::{Submission, check_options};
-use tidegate_engine::input::{DigestKeys, Places, SourceSet};
+use tidegate_engine::input::{DigestKeys, FileSelection, Places, SourceSet};
 use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 
@@ -38,7 +38,8 @@ impl Listed {
             stores: &serving.embedded.options.stores,
             spool: &serving.spool,
         };
-        let sources = SourceSet::of_request(&asked.sources, &places).await?;
+        let selection = FileSelection::of(asked.snapshot.is_some());
+        let sources = SourceSet::of_request(&asked.sources, selection, &places).await?;
         let has_objects = sources
             .files
             .iter()
@@ -133,7 +134,7 @@ fn options_of(asked: &v1::SubmitBatchRequest) -> ApplyOptions {
         version: own.version,
         position: own.position,
         scope: own.scope,
-        scope_dialect: None,
+        ..tidegate_change::Snapshot::default()
     };
     ApplyOptions {
         batch_id: Some(asked.batch_id.clone()).filter(|id| !id.is_empty()),

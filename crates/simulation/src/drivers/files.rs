@@ -24,6 +24,8 @@ pub fn write_batch(directory: &Path, spec: &ScenarioSpec, batch: &Batch) -> Resu
     for part in 0..files {
         let events: Vec<&JsonRow> = batch.events.iter().skip(part).step_by(files).collect();
         let bytes = match batch.format {
+            // A snapshot of zero bytes would be rejected as a failed export.
+            FileFormat::Jsonl if batch.version.is_some() && batch.events.is_empty() => b"[]".into(),
             FileFormat::Jsonl => jsonl(&events),
             FileFormat::Csv => csv(spec, &columns(spec, batch), &events),
             FileFormat::Parquet => parquet(spec, &columns(spec, batch), &events)?,

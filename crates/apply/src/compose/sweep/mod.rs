@@ -95,12 +95,11 @@ impl Composer {
         let table = &self.means.table;
         let settled = &mut self.plan.settled;
         missing::check_rejects(table, &self.merged.rejects, settled.counts.events)?;
-        if self
-            .numbers
-            .truncates
-            .iter()
-            .any(|truncate| truncate >= sequence)
-        {
+        let latest = self.numbers.truncates.iter().max();
+        if latest == Some(sequence) && !table.snapshot.files.is_empty() {
+            return Err(snapshot::repeated_position(&table.resolved.spec.name));
+        }
+        if latest > Some(sequence) {
             settled.counts.warnings.push(snapshot::stale_position());
         }
         let has_scope = Missing::new(&self.means, settled)?.has_scope();

@@ -42,7 +42,7 @@ use tidegate_change::source::InvalidEvent;
 use tidegate_merge::history::HistoryRules;
 use tidegate_merge::{MergeRules, Merged, Revisions};
 
-pub(crate) use self::merge::{merge_slice, merge_whole, places_of};
+pub(crate) use self::merge::{merge_slice, merge_whole};
 pub(crate) use self::output::{write, write_together};
 pub(crate) use self::report::{accepted_max, rejects_of, tie_example};
 use crate::events::partition::Slice;
@@ -67,6 +67,8 @@ pub(crate) struct SliceMeans {
     pub history: Option<Arc<HistoryRules>>,
     /// The sequence of the snapshot's rows, if the batch is a snapshot.
     pub snapshot: Option<SequenceBytes>,
+    /// Whether that snapshot replaces an earlier one of its version (R-P9).
+    pub is_correction: bool,
     /// The stored rows that matched rows of a snapshot, which were therefore dropped while the snapshot was read.
     pub matches: Arc<Matches>,
     /// The limits of memory and temporary space.
@@ -89,6 +91,7 @@ impl SliceMeans {
             matches: Arc::default(),
             history,
             snapshot: numbers.snapshot.clone(),
+            is_correction: numbers.is_correction,
             limits: limits.clone(),
         })
     }

@@ -71,7 +71,7 @@ pub(super) async fn changed(
             let own = &matches[done..done + batch.positions.len()];
             let differs = !&unchanged(&means.rules, events, own, &batch.rows)?;
             let replaced = &differs & &present(&table.layout, &batch.rows)?;
-            check_unwritten(table, version, &batch.rows, &replaced)?;
+            check_unwritten(means, version, &batch.rows, &replaced)?;
             changed.extend(differs.set_indices().map(|row| own[row]));
             done += own.len();
         }

@@ -164,8 +164,9 @@ impl<'a> Missing<'a> {
                     let is_seen = seen.contains(u64::from(batch.positions[row]));
                     if inside.value(row) {
                         tally.rows += 1;
-                        tally.missing +=
-                            u64::from(!is_seen && *sequences.row(row).data() < *self.sequence.0);
+                        let is_replaced = self.means.is_correction
+                            || *sequences.row(row).data() < *self.sequence.0;
+                        tally.missing += u64::from(!is_seen && is_replaced);
                     } else {
                         tally.moved += u64::from(is_seen);
                     }
@@ -190,7 +191,7 @@ impl<'a> Missing<'a> {
         let mut unseen = UnseenKeys::new(means, files, self.columns());
         while let Some(rows) = unseen.next(seen).await? {
             let missing = self.candidates(&rows)?;
-            check_unwritten(table, version, &rows, &missing)?;
+            check_unwritten(means, version, &rows, &missing)?;
             let rows = filter_record_batch(&rows, &BooleanArray::new(missing, None))
                 .map_err(|e| Error::internal("failed to filter rows").with_source(e))?;
             let (keys, count) = (table.keys_of(&rows)?, rows.num_rows());
@@ -207,6 +208,7 @@ impl<'a> Missing<'a> {
             let places = Places {
                 sources: Sources::Each(Vec::new()),
                 rows: Vec::new(),
+                ranks: Vec::new(),
             };
             let deletes = Slice {
                 events: Some(events),

@@ -1,4 +1,4 @@
-//! Batches that are a complete snapshot of the source (R-P1 to R-P8).
+//! Batches that are a complete snapshot of the source (R-P1 to R-P10).
 //!
 //! The rows of a snapshot are read as upserts at one sequence and shuffled like any events.
 //!
@@ -24,7 +24,7 @@ use tidegate_merge::{Grouped, group};
 use crate::events::event_part::Places;
 use crate::events::partition::Slice;
 use crate::merge::history;
-use crate::merge::slice::{self, SliceMeans, SliceOutput};
+use crate::merge::slice::{SliceMeans, SliceOutput};
 use crate::table::TableView;
 
 /// Positions of the stored rows whose keys are in the snapshot, by file.
@@ -50,7 +50,7 @@ pub(crate) async fn merge(
     };
     let unchanged = grouped.len() - kept.len();
     drop(grouped);
-    let places = slice::places_of(&slice.places, &kept)?;
+    let places = slice.places.take(&kept)?;
     let changes = Slice {
         events: Some(events),
         places,
@@ -58,7 +58,7 @@ pub(crate) async fn merge(
     let mut result = history::merge_whole(means, changes).await?;
     result.output.counters.unchanged += unchanged as u64;
     if means.table.resolved.spec.mode == TableMode::Snapshot {
-        // Only a key that another scope of this version has deleted can tie, and it has moved (R-P8).
+        // A key ties only if it has moved between the scopes of this version (R-P8), or is corrected (R-P9).
         (result.output.counters.ties, result.tie_example) = (0, None);
     }
     for (path, rows) in seen {
@@ -102,11 +102,15 @@ pub(crate) fn duplicate_key(table: &TableView, records: impl Iterator<Item = (u3
 
 /// Rejects a change to the stored rows that an earlier snapshot of the same version wrote: the two would tie (R-P8).
 fn check_unwritten(
-    table: &TableView,
+    means: &SliceMeans,
     version: &SequenceBytes,
     rows: &RecordBatch,
     changing: &BooleanBuffer,
 ) -> Result<()> {
+    if means.is_correction {
+        return Ok(());
+    }
+    let table = &means.table;
     let sequences = rows.column_by_name(hidden::SEQUENCE);
     let sequences = sequences.ok_or_else(|| Error::internal("rows lack their sequence"))?;
     let sequences = table.encoder.encode(sequences)?;
@@ -123,11 +127,18 @@ fn check_unwritten(
     ))
 }
 
+/// The error for a second resync at one position. It would add new keys, but neither change nor delete any row.
+pub(crate) fn repeated_position(table: &str) -> Error {
+    let message = format!("table {table}: it was already resynced or truncated at this position");
+    Error::new(Code::OutOfOrderSnapshotVersion, message)
+        .with_hint("use a greater position, or restore the table to the version before that resync")
+}
+
 /// The warning for a resync that an earlier resync or truncate outranks.
 pub(crate) fn stale_position() -> Warning {
     Warning::new(
         WarningCode::StaleSnapshotPosition,
-        "the table was already resynced or truncated at or after this position, so its current rows were kept; \
+        "the table was already resynced or truncated after this position, so its current rows were kept; \
          use a greater position to replace them",
     )
 }

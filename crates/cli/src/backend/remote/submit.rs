@@ -2,7 +2,7 @@
 
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_client::{Client, SentFile, SentInput, SubmitOptions, result_from, v1};
-use tidegate_server::{FileFormat, LocalInput, SourceArgument, local_files};
+use tidegate_server::{FileFormat, FileSelection, LocalInput, SourceArgument, local_files};
 
 use crate::backend::{ApplyRequest, BatchStatus};
 use crate::context::Context;
@@ -145,7 +145,8 @@ async fn take(client: &Client, request: &ApplyRequest, options: &SubmitOptions) 
         .iter()
         .map(|text| SourceArgument::parse(text))
         .collect();
-    let files = local_files(&sources)?.into_iter().map(|file| {
+    let selection = FileSelection::of(request.snapshot.is_some());
+    let files = local_files(&sources, selection)?.into_iter().map(|file| {
         let input = match file.input {
             LocalInput::File(path) => SentInput::Path(path),
             LocalInput::Once(stream) => SentInput::Stream(stream.open()?),

@@ -297,7 +297,7 @@ class Client:
             if paths is None:
                 return self._send_rows(table, _upload.of_rows(data, scratch), batch_id, scratch, send)
             try:
-                return send(_upload.of_files(paths, scratch))
+                return send(_upload.of_files(paths, scratch, "snapshot" in options))
             except FileNotFoundError:
                 # The files of a committed batch may have been archived before this retry.
                 earlier = self.batch(table, batch_id) if batch_id else None

@@ -36,6 +36,8 @@ Rows: TypeAlias = ArrowStream | LazyFrame | Iterable[ArrowStream] | Sequence[Map
 Data: TypeAlias = StrPath | Sequence[StrPath] | Rows
 
 _MESSAGE_BYTES = 1 << 20
+_TEMPORARY = re.compile(r"\.(tmp|temp|part|partial|filepart|inprogress|crdownload|_copying_)$", re.IGNORECASE)
+_COMPRESSED = (".gz", ".gzip", ".zst", ".zstd")
 _FILE_SCHEMA = pa.schema(
     [("file", pa.string()), ("chunk", pa.binary()), ("file_number", pa.int64()), ("partitions", pa.string())]
 )
@@ -71,9 +73,9 @@ def paths_of(data: Any) -> list[str] | None:
     return None
 
 
-def of_files(paths: Sequence[str], scratch: Path) -> Upload:
+def of_files(paths: Sequence[str], scratch: Path, is_snapshot: bool) -> Upload:
     files: list[tuple[str, Path, os.stat_result]] = []
-    for name, path in chain.from_iterable(map(_expand, paths)):
+    for name, path in chain.from_iterable(_expand(source, is_snapshot) for source in paths):
         if not path.is_file():
             # A pipe can be read only once.
             with path.open("rb") as pipe, (path := scratch / f"pipe-{len(files)}").open("wb") as copy:
@@ -97,33 +99,63 @@ def of_files(paths: Sequence[str], scratch: Path) -> Upload:
 
 
 def _partitions_above(name: str, path: Path) -> str:
-    """The `column=value` directories directly above a file's name. The rest of its path is not sent."""
+    """The `column=value` directories above a file's name. The rest of its path is not sent."""
     above = reversed(path.parts[: -len(name.split("/"))])
-    directories = list(takewhile(lambda part: "=" in part, above))
+    directories = [part for part in takewhile(lambda part: part != "..", above) if "=" in part]
     return "/".join(reversed(directories))
 
 
-def _expand(source: str) -> list[tuple[str, Path]]:
+def _expand(source: str, is_snapshot: bool) -> list[tuple[str, Path]]:
     """Lists a source's files under the names that `tidegate apply` gives them."""
     path = Path(source)
     if not source:
         files = []
     elif path.is_dir():
         files = sorted((file.relative_to(path).as_posix(), file) for file in _files_below(path))
+        files = _finished(source, files, is_snapshot)
+        marker = path / "_SUCCESS"
+        # The marker confirms a snapshot whose files are empty.
+        if is_snapshot and files and marker.is_file() and all(map(_looks_empty, [marker, *dict(files).values()])):
+            files.append((marker.name, marker))
     elif path.exists():
         files = [(path.name, path)]
     else:
-        matches = map(Path, sorted(glob.glob(source, recursive=True)))
+        # A file that is still being written has a further suffix.
+        names = {name for name in glob.glob(f"{source}.*", recursive=True) if _TEMPORARY.search(name)}
+        matches = map(Path, sorted({*glob.glob(source, recursive=True), *names}))
         wanted = (file for file in matches if not any(_is_marker(part) for part in set(file.parts) - set(path.parts)))
         files = [(file.name, file) for file in wanted if file.is_file()]
+        if not _TEMPORARY.search(source):
+            files = _finished(source, files, is_snapshot)
     if not files:
         raise FileNotFoundError(errno.ENOENT, "No data files found", source)
     return files
 
 
+def _finished(source: str, files: list[tuple[str, Path]], is_snapshot: bool) -> list[tuple[str, Path]]:
+    """Removes the files that are still being written. A snapshot without them would delete their rows."""
+    unfinished = {name for name, _ in files if _is_unfinished(name)}
+    if unfinished and is_snapshot:
+        message = f"source {source}: {min(unfinished)} is still being written"
+        raise TidegateError("INVALID_RECORD", message, "wait until it is renamed, or remove it")
+    return [file for file in files if file[0] not in unfinished]
+
+
+def _is_unfinished(path: str) -> bool:
+    *directories, name = path.split("/")
+    # `tpch.part` is a table, and `host=a.tmp` is a partition.
+    plain = [part for part in directories if "=" not in part and not part.endswith(".part")]
+    return "_temporary" in directories or any(map(_TEMPORARY.search, [*plain, name]))
+
+
+def _looks_empty(file: Path) -> bool:
+    return file.stat().st_size <= (64 if file.name.endswith(_COMPRESSED) else 0)
+
+
 def _files_below(directory: Path) -> Iterator[Path]:
     for path in directory.iterdir():
-        if not _is_marker(path.name):
+        is_running = path.name == "_temporary" and path.is_dir() and not (directory / "_SUCCESS").exists()
+        if is_running or _TEMPORARY.search(path.name) or not _is_marker(path.name):
             yield from _files_below(path) if path.is_dir() else [path]
 
 
@@ -162,7 +194,7 @@ def as_parquet(upload: Upload, batch_id: str | None, scratch: Path) -> Upload:
         with path.open("rb") as file:
             while chunk := file.read(_MESSAGE_BYTES):
                 digest.update(chunk)
-    return of_files([str(path.rename(scratch / f"rows-{digest.hexdigest()[:32]}.parquet"))], scratch)
+    return of_files([str(path.rename(scratch / f"rows-{digest.hexdigest()[:32]}.parquet"))], scratch, is_snapshot=False)
 
 
 def _to_arrow(data: Any) -> pa.Table | pa.RecordBatchReader:
