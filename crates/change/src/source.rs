@@ -14,6 +14,9 @@ use crate::{Code, Warnings};
 /// Field metadata that marks a column in which some event has an unavailable value (R-K6).
 pub const HAS_UNAVAILABLE: &str = "tidegate.has_unavailable";
 
+/// Field metadata that marks a column which a partition directory fills.
+pub const FROM_PATH: &str = "tidegate.from_path";
+
 /// What the envelope of a format says of an event; flat sources say nothing and are all `Unspecified`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SourceOperation {
@@ -31,6 +34,19 @@ pub enum SourceOperation {
     Truncate,
 }
 
+/// What the arrival of a batch's events says about their order in the source, which breaks ties (R-T7).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InputOrder {
+    /// The events follow those of earlier batches, and each other.
+    #[default]
+    Ordered,
+    /// The events follow those of earlier batches, but have no order among themselves, like the rows of a query.
+    Unordered,
+    /// The events follow each other, but may precede any event that the table has, like replayed rejects.
+    Overtaken,
+}
+
 /// The records of a source as they came, for errors and rejects only.
 pub trait RawRecords: fmt::Debug + Send + Sync {
     /// Physical line of a record, from 1; `row` is its number in the file, from 0. None where it is not there.
@@ -38,6 +54,15 @@ pub trait RawRecords: fmt::Debug + Send + Sync {
 
     /// The record as JSON text; None where it is not there.
     fn json(&self, row: u64) -> Option<String>;
+}
+
+/// Where an event stands in its source transaction, if its table needs to know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TransactionPlace {
+    /// A digest of the id of a MongoDB transaction.
+    pub id: Option<i64>,
+    /// The number of the event in its transaction, for an append table (R-K7).
+    pub number: Option<i64>,
 }
 
 /// Where an event came from, for pseudo-columns (R-T5) and for rejects.
@@ -53,6 +78,8 @@ pub struct Origin {
     pub partitions: Option<Vec<Option<i64>>>,
     /// Topic offset by event, where a record carries one.
     pub offsets: Option<Vec<Option<i64>>>,
+    /// Source transaction by event, where a record names one.
+    pub transactions: Option<Vec<Option<TransactionPlace>>>,
     /// The records themselves, where the source can still tell them.
     pub records: Option<Arc<dyn RawRecords>>,
 }
@@ -70,6 +97,12 @@ impl Origin {
             partition: of(&self.partitions),
             offset: of(&self.offsets),
         }
+    }
+
+    /// Where an event stands in its source transaction.
+    #[must_use]
+    pub fn transaction(&self, event: usize) -> Option<TransactionPlace> {
+        *self.transactions.as_ref()?.get(event)?
     }
 
     /// The record of an event as JSON text, where the source can still tell it.

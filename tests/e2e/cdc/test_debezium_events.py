@@ -84,3 +84,14 @@ def test_source_table(cli, table, expected):
     names = ["sales_1", "sales_2", "other", "twin", "Twin"]
     cli.apply("t", [pg("c", key, name, 1, 2 + key, table=name) for key, name in enumerate(names)])
     assert list(values(cli).values()) == expected
+
+
+def test_transaction_metadata_keeps_identical_rows_of_one_position(cli):
+    def copied(number, v):
+        return pg("c", 1, v, 90, 100) | dict(transaction=dict(id="7:100", total_order=number))
+
+    cli.create(spec(mode="append"))
+    rows = [copied(1, "tea"), copied(2, "jam"), copied(3, "tea")]
+    assert warnings(cli.apply("t", records(rows))) == []
+    cli.apply("t", records(rows * 2, first=3))
+    assert sorted(row["v"] for row in cli.rows("t")) == ["jam", "tea", "tea"]

@@ -88,7 +88,7 @@ def test_a_flat_tombstone_deletes_its_key_at_its_latest_sequence(cli, kafka, by)
 
     assert send((1, 5), (2, 5), (3, 5), (3, None), (4, None)) == {1: 5, 2: 5}
     assert send((1, None), (2, 9), (2, None), (2, 9), (3, 4), (4, 1)) == {2: 9, 4: 1}
-    assert send((2, None)) == {4: 1}
+    assert send((2, None), (2, 9), (2, None)) == {4: 1}
     kafka.send("shop.a", [(b"4", None)], 0)
     error = once(cli, pipeline(cli, kafka.source("flat"), [{"sequence_by": by}]), code=1)["a"]["error"]
     assert error["code"] == "TABLE_WOULD_DIFFER" and "tombstone's key" in error["message"]

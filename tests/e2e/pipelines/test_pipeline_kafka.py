@@ -178,7 +178,7 @@ def registry():
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
-            schema = schemas.get(self.path.removeprefix("/base/schemas/ids/"))
+            schema = schemas.get(self.path.removeprefix("/base/schemas/ids/").partition("?")[0])
             allowed = self.headers["Authorization"] == "Bearer sesame"
             self.send_response(401 if not allowed else 200 if schema else 404)
             self.end_headers()
@@ -246,5 +246,7 @@ def test_a_transform_filters_and_computes_columns(cli, kafka):
     file = pipeline(cli, kafka.source("flat"), [table])
     once(cli, file)
     kafka.send("shop.a", [({"id": 1}, None)], 0)
+    assert "cannot apply a tombstone" in once(cli, file, code=1)["a"]["error"]["message"]
+    cli.run("table", "acknowledge", "a", "--code", "TOMBSTONE_SKIPPED")
     assert once(cli, file)["a"]["offsets"] == {"shop.a/0": 4}
     assert cli.rows("a") == [{"id": 1, "v": 10}, {"id": 2, "v": 20}]

@@ -60,7 +60,8 @@ impl EventPart {
         Ok(self)
     }
 
-    /// When the source committed an event, in microseconds. The events of a transaction share it.
+    /// When the source committed an event, in microseconds. The events of a transaction share it. MongoDB's do not, so
+    /// they have the id of their transaction instead.
     pub(crate) fn commit_time(&self, event: usize) -> Option<i64> {
         let times = self.clue(0, event)?.as_primitive::<Int64Type>();
         Some(times.value(event))
@@ -99,6 +100,7 @@ fn commit_times(batch: &SourceBatch, event_records: &[u64]) -> Int64Array {
     if let Some(times) =
         times.and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>())
         && times.null_count() == 0
+        && batch.origin.transactions.is_none()
         && batch.origin.rows == event_records
     {
         return times.reinterpret_cast();
@@ -107,7 +109,9 @@ fn commit_times(batch: &SourceBatch, event_records: &[u64]) -> Int64Array {
     let mut records = batch.origin.rows.iter().enumerate().peekable();
     let times = event_records.iter().map(|record| {
         while records.next_if(|(_, own)| *own < record).is_some() {}
-        commit_time(batch, records.peek()?.0)
+        let event = records.peek()?.0;
+        let transaction = batch.origin.transaction(event).and_then(|place| place.id);
+        transaction.or_else(|| commit_time(batch, event))
     });
     times.collect()
 }

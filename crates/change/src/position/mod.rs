@@ -18,9 +18,13 @@
 //! has sent, under new offsets. Rows of an initial copy share one log position and take their place in the
 //! topic, else in the file. The digest stands in every key because no place is one record's for ever: a
 //! file name or a topic comes again, and PostgreSQL logs many rows of one `COPY` at one position.
+//!
+//! If such rows are also equal, each after the first has its number in the transaction before the digest. Other rows do
+//! not, because a connector that resumes within a transaction numbers its events anew.
 
 mod content;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder, StructArray};
@@ -57,6 +61,7 @@ pub fn position_keys(batch: &SourceBatch, is_content: impl Fn(&str) -> bool) -> 
     let logged = batch.position.as_ref().map(LogPositions::new).transpose()?;
     let mut keys = BinaryBuilder::new();
     let (mut key, mut scratch) = (Vec::new(), Vec::new());
+    let mut repeats = RepeatFinder::default();
     for (row, operation) in batch.operations.iter().enumerate() {
         key.clear();
         let logged = logged
@@ -70,6 +75,12 @@ pub fn position_keys(batch: &SourceBatch, is_content: impl Fn(&str) -> bool) -> 
         if is_on(Mutant::PlaceAlone) {
             digest = 0;
         }
+        if logged.is_some()
+            && let Some(number) = batch.origin.transaction(row).and_then(|place| place.number)
+            && repeats.is_repeat(&key, digest, number)
+        {
+            write_integer(number, &mut key);
+        }
         if is_on(Mutant::ValuesAlone) {
             key.clear();
         }
@@ -77,6 +88,25 @@ pub fn position_keys(batch: &SourceBatch, is_content: impl Fn(&str) -> bool) -> 
         keys.append_value(&key);
     }
     Ok(Arc::new(keys.finish()))
+}
+
+/// The rows at the current log position.
+#[derive(Default)]
+struct RepeatFinder {
+    position: Vec<u8>,
+    /// By digest: the number of the first such row in its transaction.
+    first_numbers: HashMap<u64, i64>,
+}
+
+impl RepeatFinder {
+    /// Whether an earlier row of the transaction has the same position and values. A resent row has no higher number.
+    fn is_repeat(&mut self, position: &[u8], digest: u64, number: i64) -> bool {
+        if self.position != position {
+            position.clone_into(&mut self.position);
+            self.first_numbers.clear();
+        }
+        *self.first_numbers.entry(digest).or_insert(number) < number
+    }
 }
 
 /// The digests that [`position_keys`] gives to events with these columns.

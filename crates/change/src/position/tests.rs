@@ -35,6 +35,7 @@ fn batch(columns: Vec<(&str, ArrayRef)>, file: &str, row: u64) -> SourceBatch {
             topics: None,
             partitions: None,
             offsets: None,
+            transactions: None,
             records: None,
         },
         invalid: Vec::new(),

@@ -154,7 +154,8 @@ pub struct SourceSpec {
     /// False to accept PostgreSQL deletes whose key looks like a filler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check_delete_keys: Option<bool>,
-    /// MongoDB: the fields of the collection's shard key, if an `_id` is unique only together with them.
+    /// MongoDB: the fields of the collection's shard key, if they can change, or if an `_id` is unique only together
+    /// with them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard_key: Option<Vec<String>>,
     /// DMS: the operation column, `Op` by default.

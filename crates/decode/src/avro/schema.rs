@@ -251,6 +251,9 @@ impl<'a> Parser<'a> {
             set(&mut own.connect, "field", name.into());
             if let Some(default) = connect_default(field, &own.connect) {
                 set(&mut own.connect, "default", default);
+                if matches!(own.encoding, Encoding::Union(_)) {
+                    set(&mut own.connect, "optional", true.into());
+                }
             }
             encodings.push((Value::from(name).to_string(), own.encoding));
             fields.push(own.connect);

@@ -12,7 +12,7 @@ use crate::rows::Cell;
 use crate::scan::{Kind, Raw};
 
 /// The header that names the old key on the upsert half.
-const OLD_KEY: &str = "__debezium.oldkey";
+pub(super) const OLD_KEY: &str = "__debezium.oldkey";
 
 /// A delete that may be the first half of a key change.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_change::source::SourceOperation;
+use tidegate_change::source::{SourceOperation, TransactionPlace};
 
 use super::folding::Shapes;
 use super::schema::Schemas;
@@ -129,6 +129,23 @@ impl<'a> Record<'a> {
             Ok(())
         });
         scanned.ok().and(found)
+    }
+
+    /// What the table needs to know about the event's transaction.
+    #[inline]
+    pub(super) fn transaction_place(&self, plan: &DecodePlan) -> Option<TransactionPlace> {
+        let source = self.source.as_ref().filter(|_| plan.has_safe_defaults)?;
+        let mut place = TransactionPlace::default();
+        if plan.keys.is_empty() {
+            place.number = whole(
+                source
+                    .ordinal
+                    .or_else(|| self.of_transaction("total_order")),
+            );
+        } else if plan.change.holds_documents && plan.change.source.shard_key.is_none() {
+            place.id = source.session_digest();
+        }
+        (place != TransactionPlace::default()).then_some(place)
     }
 
     /// The ordering fields of a Debezium event, if its connector is supported.

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use serde_json::Value;
 use tidegate_change::json;
 use tidegate_change::spec::SourceFormat;
@@ -70,6 +71,25 @@ impl Binding {
         }
     }
 
+    /// Reads a value as plain JSON if its column has the type of that JSON, because it was created without the schema.
+    fn keep_plain_columns(&mut self, plan: &DecodePlan) {
+        use SourceType::{
+            Bytes, Date, Double, Float, Integer, Span, Struct, Text, Timestamp,
+            VariableScaleDecimal,
+        };
+        for (source, column) in self.types.iter_mut().zip(&plan.columns) {
+            *source = Some(match (&*source, &column.data_type) {
+                (Some(Date | Timestamp(_) | Span(_)), DataType::Int64) => Integer(8),
+                (Some(Bytes), DataType::Utf8) => Text,
+                (Some(Float), DataType::Float64) => Double,
+                (Some(VariableScaleDecimal), DataType::Struct(_)) => {
+                    Struct(vec![("scale".into(), Integer(4)), ("value".into(), Text)])
+                }
+                _ => continue,
+            });
+        }
+    }
+
     /// Tells what the schema says beyond the plan.
     pub(crate) fn report(&self, fields: &mut FieldOrder<'_>) {
         for (name, member) in &self.unknown {
@@ -127,6 +147,8 @@ pub(crate) struct KnownSchema {
     pub(crate) row: RowSchema,
     /// Whether what it says beyond the plan was told.
     pub(crate) reported: bool,
+    /// A field whose NULL a converter can replace with its default, until that has been reported.
+    pub(super) nullable_with_default: Option<String>,
 }
 
 impl KnownSchema {
@@ -167,7 +189,10 @@ impl Schemas {
             }
             None => {
                 let text = scanner.value()?.0.to_owned();
-                let row = self.described.row(plan, &text);
+                let parsed = serde_json::from_str::<Value>(&text).ok();
+                let row = parsed.as_ref().map_or(RowSchema::Unreadable, |schema| {
+                    self.described.row(plan, schema, &text)
+                });
                 self.known.truncate(SCHEMAS_MAX - 1);
                 self.known.insert(
                     0,
@@ -175,6 +200,7 @@ impl Schemas {
                         text,
                         row,
                         reported: false,
+                        nullable_with_default: parsed.as_ref().and_then(nullable_with_default),
                     },
                 );
             }
@@ -190,28 +216,40 @@ impl Schemas {
 
 impl Described {
     /// What a schema says of the table's columns.
-    fn row(self, plan: &DecodePlan, text: &str) -> RowSchema {
-        let Ok(schema) = serde_json::from_str::<Value>(text) else {
-            return RowSchema::Unreadable;
-        };
+    fn row(self, plan: &DecodePlan, schema: &Value, text: &str) -> RowSchema {
         let row = match self {
-            Self::Key | Self::Row => Some(&schema),
+            Self::Key | Self::Row => Some(schema),
             // Parts of the envelope may be left out of its schema; the payload tells what it is.
             Self::Envelope => {
                 let (before, after) = plan.change.image_fields();
-                member(&schema, after).or_else(|| member(&schema, before))
+                member(schema, after).or_else(|| member(schema, before))
             }
         };
         match (row.map(|row| (SourceType::parse(row), row)), self) {
             (Some((Some(row), schema)), _) => {
                 let is_message = plan.change.source.format == SourceFormat::Flat
                     && text.starts_with(BinaryFormat::Protobuf.schema_start());
-                RowSchema::Typed(Arc::new(Binding::new(plan, row, schema, is_message)))
+                let mut binding = Binding::new(plan, row, schema, is_message);
+                if text.starts_with(BinaryFormat::JsonSchema.schema_start()) {
+                    binding.keep_plain_columns(plan);
+                }
+                RowSchema::Typed(Arc::new(binding))
             }
             (None, _) | (_, Self::Key) => RowSchema::Untyped,
             (Some((None, _)), Self::Envelope | Self::Row) => RowSchema::Unreadable,
         }
     }
+}
+
+/// The first optional field of an envelope's row that has a default. None unless `source.snapshot` has a default too, which
+/// shows whether the converter uses defaults.
+fn nullable_with_default(envelope: &Value) -> Option<String> {
+    let has_default = |field: &&Value| field.get("default").is_some_and(|value| !value.is_null());
+    member(member(envelope, "source")?, "snapshot").filter(has_default)?;
+    let fields = member(envelope, "after")?.get("fields")?.as_array()?;
+    let is_optional = |field: &&Value| field.get("optional") == Some(&Value::Bool(true));
+    let field = fields.iter().filter(has_default).find(is_optional)?;
+    Some(field.get("field")?.as_str()?.to_owned())
 }
 
 /// The schema of a field of a struct.

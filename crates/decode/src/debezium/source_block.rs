@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use tidegate_change::source::SourceOperation;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::avro_json::without_branch;
 use crate::order::{LastCommit, LogEntry, Member, PositionKind, Role, binlog_number};
@@ -35,6 +36,9 @@ pub(crate) struct SourceBlock<'a> {
     pub(crate) server_id: Option<Raw<'a>>,
     /// MongoDB: the number of the operation within its second.
     pub(crate) ord: Option<Raw<'a>>,
+    /// MongoDB: the session of a transaction, and its number in that session.
+    pub(crate) session: Option<Raw<'a>>,
+    pub(crate) session_transaction: Option<Raw<'a>>,
     /// Number of the change in its transaction.
     pub(crate) ordinal: Option<Raw<'a>>,
 }
@@ -96,6 +100,8 @@ impl<'a> SourceBlock<'a> {
             "commit_scn" => |block| &mut block.commit_scn,
             "scn" => |block| &mut block.scn,
             "ord" => |block| &mut block.ord,
+            "lsid" => |block| &mut block.session,
+            "txnNumber" => |block| &mut block.session_transaction,
             "ssn" => |block| &mut block.ssn,
             _ => return None,
         };
@@ -165,6 +171,14 @@ impl<'a> SourceBlock<'a> {
         entry.commit_micros = self.commit_micros();
         entry.server = whole(self.server_id);
         Some(entry)
+    }
+
+    /// A digest of the id of a MongoDB transaction. Protobuf without optional fields has an empty session for NULL.
+    #[inline]
+    pub(super) fn session_digest(&self) -> Option<i64> {
+        let session = plain(self.session)?;
+        let number = whole(self.session_transaction)?;
+        Some(xxh3_64_with_seed(session.as_bytes(), number.cast_unsigned()).cast_signed())
     }
 
     pub(super) fn commit_micros(&self) -> Option<i64> {

@@ -159,8 +159,9 @@ fn read_independent_rest(round: &mut Round<'_>) -> Result<bool> {
 /// Whether a slice has the same result under both.
 fn has_same_rules(expected: &Settled, found: &Settled) -> bool {
     let has_truncates = !found.truncates.is_empty() || !found.source_truncates.is_empty();
-    // These three are used only to compose the commit, except for the times of truncates.
+    // These four are used only to compose the commit, except for the times of truncates.
     let comparable = Settled {
+        accepted: expected.accepted.clone(),
         counts: expected.counts.clone(),
         domains: expected.domains.clone(),
         source: expected.source.clone(),

@@ -33,6 +33,7 @@ use crate::table::TableView;
 use chains::Chains;
 use journal::{Abandoned, Journal, JournalChanges};
 use links::Links;
+pub(super) use occupancy::heads::latest_sequences;
 use windows::Windows;
 
 /// Seed of the hashes that keys are matched by. Nothing stored depends on it.
@@ -53,6 +54,9 @@ pub struct KeyChanges {
     /// Updates with an unavailable value that no event can supply any more.
     #[serde(default)]
     pub(crate) incomplete: u64,
+    /// MongoDB documents that were deleted by their move to another shard.
+    #[serde(default)]
+    pub(crate) moved: u64,
 }
 
 impl KeyChanges {
@@ -62,6 +66,7 @@ impl KeyChanges {
         self.too_late += other.too_late;
         self.undetermined += other.undetermined;
         self.incomplete += other.incomplete;
+        self.moved += other.moved;
     }
 
     /// The warnings, given what left the journal.
@@ -90,6 +95,12 @@ impl KeyChanges {
                  replay, unchanged values of the new row may be stale, so snapshot the table again",
             )
             .times(self.too_late),
+            Warning::new(
+                WarningCode::DocumentMoved,
+                "a transaction inserted an _id that had a document and then deleted it, as when a document moves to \
+                 another shard, which loses the document; load a new table with source.shard_key",
+            )
+            .times(self.moved),
         ];
         all.into_iter().filter(|warning| warning.count > 0)
     }

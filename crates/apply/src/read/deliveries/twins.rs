@@ -25,7 +25,7 @@ pub(crate) fn warning(batch: &SourceBatch, part: &EventPart) -> Option<Warning> 
     });
     let (_, record) = twins.next()?;
     let message = "identical rows share a log position, as after COPY, and only one was appended; unless the connector \
-                   resent it, give the source table a unique column";
+                   resent it, give the source table a unique column, or set provide.transaction.metadata=true";
     let at = format!("{} record {}", batch.origin.file, record + 1);
     Some(
         Warning::new(WarningCode::Ties, message)

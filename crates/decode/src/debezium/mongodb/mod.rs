@@ -12,6 +12,12 @@
 //!
 //! So events are ordered by the envelope's `ts_ms`, when the connector sent them, and then by their offset. The offset
 //! alone would not do, because `1` and `1.0` are one id but two Kafka keys, which can be in two partitions.
+//!
+//! # Shards
+//!
+//! A document that moves to another shard is inserted there and deleted here, in one transaction but in any order. Only the
+//! table knows whether an inserted id already had a document. So a transaction's insert is marked as a key change to its own
+//! id, which makes the merge check that (R-K10).
 
 mod extended_json;
 mod id;
@@ -25,6 +31,7 @@ use tidegate_change::{Result, WarningCode};
 
 use super::decoder::Decoder;
 use super::image::unwrapped;
+use super::key_change::OLD_KEY;
 use super::record::{Record, RowFields};
 use super::source_block::{plain, whole};
 use crate::order::{LogEntry, Member, PositionKind, Role};
@@ -210,10 +217,10 @@ fn entry_of(record: &Record<'_>, operation: SourceOperation) -> LogEntry<'static
         .and_then(|own| own.commit_micros())
         .filter(|micros| *micros > 0);
     entry.commit_micros = commit_micros.or_else(|| sent_ms?.checked_mul(1000));
-    let is_incremental = matches!(
-        source.and_then(|own| plain(own.snapshot)),
-        Some("incremental" | "false")
-    );
+    // A converter that keeps NULL does not write the field's default, "false".
+    let is_incremental = source.and_then(|own| own.snapshot).is_some_and(|marker| {
+        marker.is_null() || matches!(plain(Some(marker)), Some("incremental" | "false"))
+    });
     if operation == SourceOperation::Copy && !is_incremental {
         entry.role = Role::Initial { is_last: false };
     }
@@ -262,6 +269,7 @@ impl Decoder<'_> {
         let scanned = self.values.scan(self.plan, &mut Scanner::new(schema));
         scanned
             .map_err(|Malformed| tidegate_change::Error::internal("invalid schema of documents"))?;
+        let old_key;
         let mut record = Record {
             key: Some(Raw(&rows.key)),
             before: rows
@@ -275,7 +283,23 @@ impl Decoder<'_> {
             has_schema: true,
             ..record
         };
+        if self.may_be_move(&record) {
+            old_key = format!("{{\"{OLD_KEY}\":{}}}", rows.key);
+            record.headers = Some(Raw(&old_key));
+        }
         self.add_change(&mut record, operation, Some(entry), place)
+    }
+
+    /// Whether an event is a transaction's insert. It must set every column, or it would wait for the old key's values.
+    fn may_be_move(&self, record: &Record<'_>) -> bool {
+        let sets_all = |row: &RowFields<'_>| {
+            let mut columns = self.plan.columns.iter().zip(&row.slots);
+            columns.all(|(column, slot)| slot.is_some() || column.metadata.is_some())
+        };
+        let place = record.transaction_place(self.plan);
+        plain(record.op) == Some("c")
+            && place.is_some_and(|place| place.id.is_some())
+            && record.after.as_ref().is_some_and(sets_all)
     }
 
     /// Adds a record without a value to a table of documents.

@@ -1,13 +1,15 @@
 //! Checks events against whether their key has a row: a key change expects none, and an incomplete update expects one.
 //!
 //! - `timeline`: the decision for one key;
+//! - `documents`: the decision for a MongoDB id;
 //! - `heads`: what the table has of the keys;
 //! - `watched`: the keys that wait for a later batch.
 //!
 //! A row that must outlive the delete of the row that it displaced (R-K10) gets a key change from its key to the same key,
 //! at the delete's sequence. That carries its values over the delete (R-K6), and a redelivered delete changes nothing.
 
-mod heads;
+mod documents;
+pub(super) mod heads;
 mod timeline;
 pub(super) mod watched;
 
@@ -72,6 +74,8 @@ pub(super) async fn check(
         backlog.visit(|part| collect_events(means, part, &mut subjects, may_overlap))?;
     }
     let keeps_rows = !replaces || means.history.is_some();
+    let spec = &table.resolved.spec;
+    let has_only_ids = spec.holds_documents() && spec.source.shard_key.is_none();
     let mut displacing = HashSet::new();
     for (
         key,
@@ -100,7 +104,12 @@ pub(super) async fn check(
         });
         let before = watched.get(&key).map(|own| own.watch(&table.encoder));
         let before = before.transpose()?;
-        let verdict = timeline::follow(head.as_ref(), before.clone(), &events, keeps_rows);
+        let verdict = if has_only_ids {
+            documents::follow(head.as_ref(), before.clone(), &events)
+        } else {
+            timeline::follow(head.as_ref(), before.clone(), &events, keeps_rows)
+        };
+        report.moved += u64::from(verdict.has_moved);
         report.undetermined += u64::from(verdict.is_undetermined);
         report.incomplete += u64::from(verdict.is_unresolved);
         displacing.extend(verdict.displacing.into_iter().map(|own| (key, own)));

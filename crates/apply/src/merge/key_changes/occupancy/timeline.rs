@@ -59,7 +59,8 @@ impl Head {
 pub(super) enum Reason {
     /// A row arrived while the key had one, whose delete is still to come.
     Doubled,
-    /// A row arrived and left in one transaction. Had the key a row before, it was that one which left.
+    /// A row arrived and left in one transaction. Had the key a row before, it was that one which left. For
+    /// MongoDB, an insert found a document, which is most often a resend. Neither is reported when it is forgotten.
     Vacated,
     /// An update lacks a value, and the table has no earlier row.
     Incomplete,
@@ -77,6 +78,8 @@ pub(super) struct Verdict {
     pub is_undetermined: bool,
     /// Whether an unavailable value stays unknown for good.
     pub is_unresolved: bool,
+    /// Whether a MongoDB document moved to another shard, and its delete came last.
+    pub has_moved: bool,
 }
 
 /// Follows a key through its sorted events. `keeps_rows` says that a later event does not replace an earlier one's row.
@@ -176,11 +179,11 @@ impl<'a> Walk<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     /// Events such as `a1 d1`: a step and a commit time in seconds, or `?`. Sequences start at `first`.
-    fn events(text: &str, first: u8) -> Vec<KeyEvent> {
+    pub(in super::super) fn events(text: &str, first: u8) -> Vec<KeyEvent> {
         let event = |(word, sequence): (&str, u8)| KeyEvent {
             sequence: SequenceBytes([sequence].into()),
             step: match &word[..1] {
