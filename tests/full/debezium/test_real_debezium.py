@@ -11,6 +11,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.guide_shop import SHOP_SCHEMA, connector_settings, rapid_changes, rows_query
 
 ROWS, WRITERS = 1200, 4
 SCHEMA = f"""
@@ -24,6 +25,11 @@ CREATE TABLE signals (id text PRIMARY KEY, type text, data text);
 CREATE PUBLICATION dbz_publication FOR ALL TABLES;
 """
 PLACEHOLDER = "hex:c0ffee00fe"
+SEATS_OPTIONS = {
+    "signal.data.collection": "public.signals",
+    "unavailable.value.placeholder": PLACEHOLDER,
+    "converter.schemas.enable": "false",
+}
 
 
 class Database:
@@ -78,9 +84,9 @@ class Capture:
         self.directory, self.eventually = directory, eventually
         self.outputs, self.process = [], None
 
-    def start(self, database, slot):
+    def start(self, database, slot, options=SEATS_OPTIONS):
         self.database = database
-        settings = {
+        settings = options | {
             "name": slot,
             "slot.name": slot,
             "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
@@ -92,9 +98,6 @@ class Capture:
             "database.dbname": "postgres",
             "offset.storage.file.filename": self.directory / f"{slot}.offsets",
             "offset.flush.interval.ms": 3000,
-            "signal.data.collection": "public.signals",
-            "unavailable.value.placeholder": PLACEHOLDER,
-            "converter.schemas.enable": "false",
         }
         properties = self.directory / "connector.properties"
         properties.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
@@ -213,3 +216,44 @@ def test_the_table_equals_the_database(cli, tmp_path, free_port, eventually):
         check()
         cli.apply("seats", old)
         assert cli.rows("seats") == capture.database.rows()
+
+
+@pytest.mark.timeout(1200)
+def test_files_ordered_by_whole_seconds_give_the_rows_of_the_database(cli, tmp_path, free_port, eventually):
+    capture, pick, applied = Capture(tmp_path, eventually), random.Random(1), 0
+    orders = dict(keys=["id"], sequence_by="updated_at", source=dict(format="debezium", table="public.orders"))
+    cli.create(orders | dict(name="orders"))
+
+    def assert_equal(table):
+        assert cli.rows(table, "--columns", "id,state,n") == json.loads(database.sql(rows_query("orders")))
+
+    def change_and_check(mark):
+        """Applies the new records in batches that end within a second."""
+        nonlocal applied
+        database.sql(rapid_changes(pick, mark))
+        capture.wait_for(f'"n":{mark},', 2)
+        records = capture.records()
+        while applied < len(records):
+            batch = records[applied : applied + pick.randint(1, 200)]
+            assert "NULLS_REPLACED" not in [warning["code"] for warning in cli.apply("orders", batch)["warnings"]]
+            applied += len(batch)
+        assert_equal("orders")
+
+    with contextlib.ExitStack() as stack:
+        database = Database(free_port(), stack)
+        database.sql(SHOP_SCHEMA)
+        stack.callback(capture.kill)
+        capture.start(database, "shop", connector_settings())
+        capture.wait_for('"snapshot":"last"')
+        change_and_check(101)
+
+        # The connector has not stored its latest position, so it sends some changes again.
+        database.sql(rapid_changes(pick, 102))
+        capture.wait_for('"n":102,', 2)
+        capture.kill()
+        capture.start(database, "shop", connector_settings())
+        change_and_check(103)
+
+        cli.create(orders | dict(name="at_once"))
+        cli.apply("at_once", capture.records())
+        assert_equal("at_once")

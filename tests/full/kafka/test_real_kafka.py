@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import random
 import subprocess
 import time
 
@@ -17,6 +18,7 @@ from confluent_kafka.admin import (
 )
 from kafka_servers import spawn, start_connector, start_postgres
 from pipeline_events import Database, events_applied, once, pipeline, rows, status
+from support.guide_shop import SHOP_SCHEMA, TABLES, connector_settings, rapid_changes, rows_query
 
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "1000", "min.cleanable.dirty.ratio": "0"}
 
@@ -102,7 +104,39 @@ def test_start_time_new_partition_retention_and_recreation(cli, serve, broker, e
     eventually(lambda: events_applied(node, "a") == 12)
 
 
-def test_a_table_that_was_behind_the_retention_of_deletes_is_warned(cli, broker, eventually):
+def stop_of(cli, file):
+    """The hint of the error with which table `a` stops."""
+    error = once(cli, file, code=1)["a"]["error"]
+    assert error["code"] == "TABLE_WOULD_DIFFER", error
+    return error["hint"]
+
+
+def test_an_empty_table_stops_if_the_beginning_of_its_topic_is_gone(cli, broker):
+    db = Database()
+    broker.send("expired", [db.change("a", key, 1) for key in (1, 2)])
+    for deletion in broker.admin.delete_records([TopicPartition("expired", 0, 1)]).values():
+        deletion.result()
+    assert "INCOMPLETE_HISTORY" in stop_of(cli, pipeline(cli, broker.source("expired")))
+    assert cli.rows("a") == []
+    once(cli, pipeline(cli, broker.source("expired", start="earliest")))
+    assert cli.rows("a") == db.rows("a")[1:]
+
+
+def test_added_partitions_stop_a_table_that_is_ordered_by_offset(cli, broker, eventually):
+    db, file = Database(), pipeline(cli, broker.source("grown"), [{"sequence_by": "_source_offset"}])
+    broker.send("grown", [db.change("a", 1, value) for value in (1, 2)])
+    once(cli, file)
+    broker.admin.create_partitions([NewPartitions("grown", 3)])["grown"].result()
+    eventually(lambda: len(broker.admin.list_topics().topics["grown"].partitions) == 3)
+    broker.send("grown", [db.change("a", 1, 3), db.change("a", 2, 1)], 2)
+    for _ in range(2):
+        assert "OFFSET_ORDER" in stop_of(cli, file)
+    cli.run("table", "acknowledge", "a", "--code", "OFFSET_ORDER")
+    once(cli, file)
+    assert [row["id"] for row in cli.rows("a")] == [1, 2]
+
+
+def test_a_table_that_was_behind_the_retention_of_deletes_stops_until_a_seek(cli, broker, eventually):
     config = COMPACTED | {"delete.retention.ms": "100"}
     broker.admin.create_topics([NewTopic("brief", 1, config=config)])["brief"].result()
     db, file = Database(), pipeline(cli, broker.source("brief"))
@@ -115,7 +149,12 @@ def test_a_table_that_was_behind_the_retention_of_deletes_is_warned(cli, broker,
         return broker.read("brief", 1)[0].offset() > 2
 
     eventually(is_compacted, 300)
+    for _ in range(2):
+        assert "COMPACTED_DELETES" in stop_of(cli, file)
+    assert cli.rows("a") == [{"id": 1, "v": 1}]
+    cli.run("pipeline", "seek", "-f", file, "--table", "a", "--to", "earliest")
     once(cli, file)
+    assert cli.rows("a")[-1] == {"id": 2, "v": 2}
     assert "COMPACTED_DELETES" in [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
 
 
@@ -283,3 +322,43 @@ def test_tables_equal_the_database_behind_compacted_topics(cli, serve, broker, s
         assert node.rows(table) == dump(table), status(node)
         node.run("verify", table, "--index")
     eventually(lambda: [(line["lag_events"], line["error"]) for line in status(node)["tables"]] == [(0, None)] * 3)
+
+
+def test_tables_ordered_by_whole_seconds_equal_the_database(cli, serve, broker, stack, free_port, eventually):
+    database_port, pick = free_port(), random.Random(1)
+    database = start_postgres(stack, database_port)
+    # Another test has the guide's prefix.
+    settings = " ".join(f"{name}={value}" for name, value in (connector_settings() | {"topic.prefix": "guide"}).items())
+
+    def sql(text):
+        return subprocess.check_output(["psql", "-XqAt", "-v", "ON_ERROR_STOP=1", database], input=text, text=True)
+
+    def stored(table):
+        return [{name: row[name] for name in ("id", "state", "n")} for row in rows(node, table) or []]
+
+    def assert_equal():
+        for table in TABLES:
+            expected = json.loads(sql(rows_query(table)))
+            with contextlib.suppress(AssertionError):
+                eventually(lambda table=table, expected=expected: stored(table) == expected, 120)
+            assert stored(table) == expected, status(node)
+
+    sql(SHOP_SCHEMA)
+    connector, node = start_connector(stack, broker, "guide", database_port, cli.cwd, settings), serve()
+    tables = [{"match": "public.*", "sequence_by": "updated_at"}]
+    node.run("pipeline", "create", "-f", pipeline(cli, broker.source("guide.public.*"), tables))
+    assert_equal()
+    sql(rapid_changes(pick, 101))
+    assert_equal()
+
+    # The connector has not stored its latest position, so it sends some changes again.
+    sql(rapid_changes(pick, 102))
+    connector.kill()
+    connector.wait()
+    start_connector(stack, broker, "guide", database_port, cli.cwd, settings)
+    sql(rapid_changes(pick, 103))
+    assert_equal()
+    for table in TABLES:
+        assert "NULLS_REPLACED" not in [
+            warning["code"] for warning in node.json("table", "describe", table)["warnings"]
+        ]
