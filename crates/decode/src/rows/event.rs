@@ -1,7 +1,7 @@
 //! What a decoder passes for one event.
 
 use arrow::array::ArrayRef;
-use tidegate_change::source::{Place, SourceOperation};
+use tidegate_change::source::{Place, SourceOperation, TransactionPlace};
 
 use crate::column::Scalar;
 use crate::debezium::SourceType;
@@ -46,6 +46,7 @@ pub(crate) struct Event<'a> {
     pub(crate) operation: SourceOperation,
     pub(crate) position: Option<&'a Position<'a>>,
     pub(crate) topic: Option<&'a str>,
+    pub(crate) transaction: Option<TransactionPlace>,
 }
 
 impl Event<'_> {
@@ -56,6 +57,7 @@ impl Event<'_> {
             operation: SourceOperation::Unspecified,
             position: None,
             topic: None,
+            transaction: None,
         }
     }
 }

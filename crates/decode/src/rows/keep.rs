@@ -55,6 +55,10 @@ pub(crate) fn keep(batch: SourceBatch, kept: BooleanBuffer) -> Result<SourceBatc
                 .origin
                 .offsets
                 .map(|values| keep_marked(values, &mask)),
+            transactions: batch
+                .origin
+                .transactions
+                .map(|values| keep_marked(values, &mask)),
             records: batch.origin.records,
         },
         invalid: batch.invalid,
