@@ -28,7 +28,7 @@ from harness.cluster.processes import wait_for
 from harness.cluster.stores import TESTS, SeaweedStore, find_weed, seaweedfs
 from harness.production.cluster import METADATA_NODES, WORKERS, Faults
 from harness.production.privacy import SECRET, Customers
-from harness.production.tables import LAYOUTS, EventTable, MirroredTable
+from harness.production.tables import LAYOUTS, TIE_WINNERS, EventTable, MirroredTable
 from harness.production.views import AccountViews, BrokenViews
 from harness.report import publish, table
 
@@ -86,8 +86,8 @@ class Load:
         self.rows = arguments.rows
         self.has_tiny_ranges = arguments.tiny_ranges
         self.layout = arguments.layout
-        self.latest = EventTable("latest", 1, self.rows, cluster.directory)
-        self.history = EventTable("history", 2, self.rows, cluster.directory)
+        self.latest = EventTable("latest", 1, self.rows, cluster.directory, arguments.ties)
+        self.history = EventTable("history", 2, self.rows, cluster.directory, arguments.ties)
         self.people = MirroredTable(postgres, self.rows)
         self.views = AccountViews(self.people.sql, cluster.call)
         self.broken_views = BrokenViews(self.people.sql, cluster.call, hook)
@@ -324,6 +324,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=100_000, help="the keys of each table")
     parser.add_argument("--tiny-ranges", action="store_true", help="divide the tables into key ranges with owners")
     parser.add_argument("--layout", choices=LAYOUTS, default="plain", help="of the event tables, by a column of days")
+    parser.add_argument("--ties", choices=TIE_WINNERS, default="later_batch", help="the event tables' rule for ties")
     arguments = parser.parse_args()
     sys.path[:0] = [str(TESTS / "e2e"), str(TESTS / "e2e/postgres")]
 

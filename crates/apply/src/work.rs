@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use serde_json::Value;
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::temp_rows::HeldRows;
 use tidegate_change::{AttemptId, Code, Counters, Digest, Error, Result, Warning};
@@ -176,6 +177,10 @@ pub struct Work {
     pub rebuild_index: bool,
     /// Whether it passes an earlier job.
     pub role: BatchRole,
+    /// What the order of its events means.
+    pub input_order: InputOrder,
+    /// Whether the cluster's protocol has the rules that keep events and files from giving wrong rows.
+    pub has_safe_defaults: bool,
     /// Memory and temporary space; a worker on another machine puts its own in their place.
     pub limits: Limits,
     /// Indexes that this node has open.
@@ -238,6 +243,8 @@ pub struct Manifest {
     pub must_wait: bool,
     /// A digest of the columns that the events set. Batches with the same one can be replayed together.
     pub shape: Option<u64>,
+    /// The order by which its ties were broken, if any.
+    pub input_order: Option<InputOrder>,
     /// The first file number of the coordinator that the attempt has not used.
     pub next_file: u32,
     /// The first writer number that the attempt's tasks have not used.

@@ -10,6 +10,8 @@
 //! The state of a key is a join-semilattice: the greatest upsert, the greatest delete (with soft delete the
 //! set of them) and per leaf a register with the greatest (sequence, value). Events and stored rows are
 //! elements, the result is their join, so that neither order nor batching nor duplication can matter.
+//! The exception is a tie under `ties: later_batch`: its events apply one by one, in the source's order, so that
+//! batching still cannot matter.
 //! Truncates and the purge horizon belong to the table and come with [`MergeRules`]; hidden columns hold
 //! what a key itself has seen and never repeat a truncate.
 //!
@@ -33,6 +35,7 @@ pub mod snapshot;
 mod stored;
 #[cfg(test)]
 mod table_test;
+mod tie_rules;
 mod truncate;
 mod values;
 
@@ -45,10 +48,11 @@ pub use events::{EventKind, Events, PayloadColumn};
 pub use feed::CHANGE_TYPE;
 pub use group::key_order::KeyOrder;
 pub use group::order::key_rows;
-pub use group::{Grouped, group};
+pub use group::{Grouped, group, group_by_arrival};
 pub use resolve::conflicts::first_conflict;
 pub use resolve::{Merged, resolve};
 pub use rules::{FileBounds, MergeContext, MergeMode, MergeRules, SourceTruncates};
 pub use stored::{RowHead, Spared, Stored, StoredRef};
 pub use tidegate_change::{Error, Result};
+pub use tie_rules::{ArrivalOf, EventArrival, arrival_by_row};
 pub use truncate::truncate;

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
 use tidegate_change::spec::{AbsentFields, FeedMode, LatePolicy, ScdType, TableLayout, TableMode};
 use tidegate_change::{Code, TableSpec, json};
 
 use crate::leaves::Leaves;
+use crate::tie_rules::TieRules;
 use crate::{Error, Result, Revisions};
 
 /// Which state a key has.
@@ -39,6 +41,10 @@ pub struct MergeContext {
     pub horizon: Option<SequenceBytes>,
     /// The batch's clock, ms since the epoch: the arrival of its deletes (R-G2).
     pub now_ms: i64,
+    /// Set if the source's order breaks the ties of this batch (R-T7).
+    pub input_order: Option<InputOrder>,
+    /// The columns that describe an event rather than its row, such as its operation (R-T8).
+    pub event_columns: Vec<String>,
 }
 
 /// The truncates of one source table, each list ascending.
@@ -68,8 +74,7 @@ pub struct MergeRules {
     pub(crate) mode: MergeMode,
     /// Whole payloads compete in a tie (R-T2) instead of leaves (R-T3).
     pub(crate) row_mode: bool,
-    /// An upsert beats the stored values at its sequence (R-T7).
-    pub(crate) later_wins: bool,
+    pub(crate) ties: TieRules,
     pub(crate) feed: bool,
     pub(crate) sequence_type: DataType,
     pub(crate) encoder: SequenceEncoder,
@@ -98,17 +103,16 @@ impl MergeRules {
         let encoder =
             SequenceEncoder::new(&sequence_type).map_err(|e| e.context(format!("table {name}")))?;
         let payload: Vec<TableColumn> = layout.payload_columns().cloned().collect();
+        let leaves = leaves(layout, spec, &payload)?;
         Ok(Self {
             layout: layout.clone(),
             mode,
             row_mode: spec.is_row_mode(),
-            later_wins: !spec.ties().is_by_value()
-                && spec.mode == TableMode::Cdc
-                && mode != MergeMode::First,
+            ties: TieRules::new(spec, &context, &leaves, |column| &payload[column].name),
             feed: spec.change_data_feed == FeedMode::True,
             sequence_type,
             encoder,
-            leaves: leaves(layout, spec, &payload)?,
+            leaves,
             payload,
             source_key: layout
                 .source_key()
@@ -130,6 +134,12 @@ impl MergeRules {
     #[must_use]
     pub fn mode(&self) -> MergeMode {
         self.mode
+    }
+
+    /// Whether the events of one key and sequence apply in the order of their arrival (R-T7).
+    #[must_use]
+    pub fn orders_ties(&self) -> bool {
+        self.ties.is_ordered()
     }
 
     /// Whether the commit materialises its change feed (R-C9).

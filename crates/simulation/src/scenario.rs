@@ -190,6 +190,9 @@ pub struct ScenarioSpec {
     /// Columns that are not stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub except: Option<Vec<String>>,
+    /// `greatest_value` or `later_batch` (without it).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ties: Option<String>,
     /// What makes an event a delete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delete_when: Option<Condition>,
@@ -261,6 +264,20 @@ impl ScenarioSpec {
         }
     }
 
+    /// Whether the source's order breaks ties (R-T7).
+    #[must_use]
+    pub fn orders_ties(&self) -> bool {
+        self.mode() == "cdc" && self.scd > 0 && self.ties.as_deref() != Some("greatest_value")
+    }
+
+    /// The columns that describe an event rather than its row (R-T8).
+    #[must_use]
+    pub fn event_columns(&self) -> Vec<String> {
+        let conditions = self.delete_when.iter().chain(&self.truncate_when);
+        let names = conditions.map(|when| &when.col);
+        names.chain(&self.columns_to_update).cloned().collect()
+    }
+
     /// The table's mode.
     #[must_use]
     pub fn mode(&self) -> &'static str {
@@ -324,6 +341,7 @@ impl Scenario {
             }
         };
         set("sequence_by", spec.sequence_by.as_ref().map(|by| json!(by)));
+        set("ties", spec.ties.as_ref().map(|ties| json!(ties)));
         set("column_list", spec.columns.as_ref().map(|list| json!(list)));
         set(
             "except_column_list",

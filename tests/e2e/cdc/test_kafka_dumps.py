@@ -93,17 +93,19 @@ def test_a_tombstone_of_another_topic_or_table_deletes_nothing(cli):
     assert (warnings(result), values(cli)) == ([], {1: "a"})
 
 
-@pytest.mark.parametrize("cause", ["key", "sequence", "shared", "untracked", "history"])
-def test_a_tombstone_that_cannot_be_applied_warns(cli, cause):
-    options = dict(sequence=dict(sequence_by="v"), history=dict(stored_as_scd_type=2)).get(cause, {})
+@pytest.mark.parametrize("cause", ["key", "sequence", "shared", "untracked"])
+def test_a_tombstone_that_cannot_be_applied_stops_the_table(cli, cause):
+    options = dict(sequence_by="v", ties="greatest_value") if cause == "sequence" else {}
     cli.create(spec(source=dict(table="public.t"), **options))
     insert = postgres("c", 1, "a", 1)
     first = [insert if cause == "untracked" else record(0, 1, insert)]
     if cause == "shared":
         first.append(record(1, 1, pg("c", 1, "x", 200, 250, table="other")))
     cli.apply("t", first)
-    result = cli.apply("t", [record(3, 1) | (dict(key=dict(code=1)) if cause == "key" else {})])
-    assert "TOMBSTONE_SKIPPED" in warnings(result)
+    file = cli.write("tombstone.jsonl", [record(3, 1) | (dict(key=dict(code=1)) if cause == "key" else {})])
+    assert "--code TOMBSTONE_SKIPPED" in cli.fails("apply", "t", file)
+    cli.run("table", "acknowledge", "t", "--code", "TOMBSTONE_SKIPPED")
+    assert "TOMBSTONE_SKIPPED" in warnings(cli.apply("t", file))
     assert values(cli) == {1: "a"}
 
 
@@ -120,12 +122,12 @@ def test_a_flattened_tombstone_deletes_if_its_rewritten_delete_is_gone(cli):
     assert (warnings(cli.apply("t", [*rows, record(5, 1)])), values(cli)) == ([], {2: "a"})
 
 
-@pytest.mark.parametrize("read_at, is_warned", [(5, True), (-5, False)])
-def test_a_change_without_sequence_that_a_snapshot_may_hide_warns(cli, read_at, is_warned):
+@pytest.mark.parametrize("read_at, value", [(5, "new"), (-5, "old")])
+def test_a_change_without_sequence_follows_the_snapshot_if_it_was_read_later(cli, read_at, value):
     cli.create(spec())
     cli.apply("t", [event("r", 1, "old", connector="postgresql", lsn=500)])
-    result = cli.apply("t", [event("u", 1, "new", at=read_at, connector="postgresql", lsn=400)])
-    assert ("SNAPSHOT_ORDER" in warnings(result)) == is_warned
+    cli.apply("t", [event("u", 1, "new", at=read_at, connector="postgresql", lsn=400)])
+    assert values(cli) == {1: value}
 
 
 def avro_record(name, **fields):
@@ -239,10 +241,10 @@ def test_a_tombstone_deletes_a_row_of_a_resync(cli):
     assert (warnings(cli.apply("t", [record(1, 2, partition=1)])), values(cli)) == ([], {3: "dump", 4: "b"})
 
 
-def test_a_tombstone_warns_if_the_table_has_only_a_resync(cli):
+def test_a_tombstone_stops_a_table_that_has_only_a_resync(cli):
     cli.create(spec(sequence_by="_source_offset"))
     cli.apply("t", [record(0, 1, postgres("r", 1, "a", 1))], "--snapshot-position", "1")
-    assert "TOMBSTONE_SKIPPED" in warnings(cli.apply("t", [record(3, 1)]))
+    assert "TOMBSTONE_SKIPPED" in cli.fails("apply", "t", cli.write("tombstone.jsonl", [record(3, 1)]))
 
 
 def test_a_late_dump_restores_a_key_after_its_tombstone(cli):
@@ -256,4 +258,4 @@ def test_a_tombstone_in_a_late_dump_warns(cli):
     cli.create(spec())
     cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1))])
     cli.apply("t", [record(5, 2, postgres("c", 2, "b", 9))])
-    assert "TOMBSTONE_SKIPPED" in warnings(cli.apply("t", [record(3, 1)]))
+    assert "MISORDERED" in warnings(cli.apply("t", [record(3, 1)]))

@@ -17,7 +17,7 @@ def codes(result):
 
 @pytest.mark.core
 def test_a_tie_warns_with_column_and_position_but_no_value(any_cli):
-    any_cli.create(SPEC)
+    any_cli.create(SPEC | {"ties": "greatest_value"})
     source = any_cli.write("a.jsonl", [{"id": 4711, "seq": 1, "v": v} for v in "ab"])
     for _ in ("first run", "retry"):
         done = any_cli.run("apply", "t", source, "-o", "json")

@@ -6,11 +6,11 @@ import shutil
 import pytest
 from operations_rig import Rig
 
-SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "on_invalid": "quarantine"}
+SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "ties": "greatest_value", "on_invalid": "quarantine"}
 LANDING = {
     "name": "p",
     "source": {"path": "in", "settle": "0s"},
-    "defaults": {"keys": ["id"], "sequence_by": "seq"},
+    "defaults": {"keys": ["id"], "sequence_by": "seq", "ties": "greatest_value"},
     "tables": [{"match": "orders"}, {"match": "custommers"}],
 }
 

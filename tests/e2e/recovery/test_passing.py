@@ -19,10 +19,10 @@ KEYS = 12
 # Makes a job long enough for a worker, and to release its table.
 PADDING = " " * 2**20
 TABLES = {
-    "latest": {},
-    "history": {"stored_as_scd_type": 2},
-    "later": {"ties": "later_batch"},
-    "later_history": {"ties": "later_batch", "stored_as_scd_type": 2},
+    "latest": {"ties": "greatest_value"},
+    "history": {"ties": "greatest_value", "stored_as_scd_type": 2},
+    "later": {},
+    "later_history": {"stored_as_scd_type": 2},
     "partial": {"ignore_null_updates": True, "tombstone_retention": "1d", "on_invalid": "quarantine"},
 }
 
@@ -96,8 +96,8 @@ def random_events(dice, count):
 
 
 def later_batch_wins(batches):
-    """R-T1 and R-T7: an upsert replaces what has its sequence, and a delete does not."""
-    events = sorted((event for batch in batches for event in batch), key=lambda event: (event["seq"], event["op"]))
+    """R-T7 and R-T8: a later event replaces what has its sequence. The deletes have no values."""
+    events = sorted((event for batch in batches for event in batch), key=lambda event: event["seq"])
     last = {event["id"]: event for event in events}
     return {key: event["v"] for key, event in last.items() if event["op"] == "U"}
 

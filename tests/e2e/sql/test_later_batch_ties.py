@@ -6,7 +6,7 @@ import pytest
 from tie_histories import RECORDED, batches, compare, recorded_histories, run_flows, states
 
 COLUMNS = {"id": "integer", "a": "string", "b": "string", "op": "string", "seq": "integer"}
-SPEC = {
+LATER = {
     "name": "t",
     "schema": [{"name": name, "type": kind} for name, kind in COLUMNS.items()],
     "keys": ["id"],
@@ -14,7 +14,7 @@ SPEC = {
     "apply_as_deletes": "op = 'D'",
     "except_column_list": ["op", "seq"],
 }
-LATER = SPEC | {"ties": "later_batch"}
+SPEC = LATER | {"ties": "greatest_value"}
 both_types = pytest.mark.parametrize("scd", [1, 2])
 
 
@@ -50,10 +50,10 @@ def test_a_repeated_batch_changes_nothing_but_its_events_win_in_a_new_one(cli, s
 
 
 @both_types
-def test_ties_within_a_batch_keep_the_fixed_winner(cli, scd):
+def test_the_last_record_of_a_batch_wins(cli, scd):
     cli.create(LATER | {"stored_as_scd_type": scd})
-    apply(cli, "1yp 1xq", "1xq 1yp", "1xp 1-", "1zz | 1yp 1xq", "1yp | 1yp 1xq", "1xq | 1yp 1xq")
-    assert shown(cli, 6) == current(scd, "yp", "yp", "xp", "yp", "yp", "yp")
+    apply(cli, "1yp 1xq", "1xq 1yp", "1xp 1-", "1zz | 1yp 1xq", "1yp | 1yp 1xq 1yp", "1xq | 1- 1_p")
+    assert shown(cli, 6) == current(scd, "xq", "yp", "", "xq", "yp", "_p")
 
 
 @both_types
@@ -88,7 +88,7 @@ def test_soft_deletes(cli):
     apply(cli, "1yq | 1xp", "1xp | 1-", "1yq 2- | 2xp", "1yq 2- | 1xp", "1xp 2- | 2-")
     assert shown(cli, 5) == ["xp"] * 5
     marks = [(row["is_deleted"], row["deleted_at"]) for row in cli.rows("t")]
-    assert marks == [(False, None)] * 3 + [(True, 2)] * 2
+    assert marks == [(False, None), (True, 1), (False, None), (True, 2), (True, 2)]
 
 
 @both_types
@@ -97,19 +97,25 @@ def test_the_change_feed_has_the_net_changes_of_ties(cli, scd, feed):
     cli.create(LATER | {"stored_as_scd_type": scd, "change_data_feed": feed})
     apply(cli, "1yq | 1xp", "1xp | 1xp", "1xp | 1-", "1- | 1xp")
     found = sorted((row["id"], row["_change_type"], row["a"]) for row in cli.json("changes", "t", "--from", 2))
-    deleted = [] if scd == 1 else [(2, "delete", "x")]
-    assert found == [(0, "update_postimage", "x"), (0, "update_preimage", "y"), *deleted, (3, "insert", "x")]
+    updated = [(0, "update_postimage", "x"), (0, "update_preimage", "y")]
+    assert found == [*updated, (2, "delete", "x"), (3, "insert", "x")]
 
 
 @both_types
-def test_a_tie_warns_unless_the_later_batch_wins(cli, scd):
+def test_a_tie_warns_unless_the_order_decides_it(cli, scd):
     def warning(history, key):
         result = apply(cli, *[""] * key, history)
         return "".join(warning["message"] for warning in result["warnings"] if warning["code"] == "TIES")
 
     cli.create(LATER | {"stored_as_scd_type": scd})
-    warns = {"1yq | 1xp": False, "1- | 1-": False, "1xp 1yq": True, "1xp | 1-": scd == 1, "1- | 1xp": False}
-    warns["1yq | 1yq 1xp"] = True
-    assert {history: "fixed rule" in warning(history, key) for key, history in enumerate(warns)} == warns
+    ordered = ["1yq | 1xp", "1- | 1-", "1xp 1yq", "1xp | 1-", "1- | 1xp", "1yq | 1yq 1xp"]
+    assert [warning(history, key) for key, history in enumerate(ordered)] == [""] * len(ordered)
     cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(SPEC | {"stored_as_scd_type": scd}))
-    assert "ties: later_batch" in warning("1yq | 1xp", len(warns))
+    assert "ties: later_batch" in warning("1yq | 1xp", len(ordered))
+
+
+def test_the_rows_of_a_flow_have_no_order(cli):
+    rows = "VALUES (0, 'y', 'p', 1), (0, 'x', 'q', 1) AS rows(id, a, b, seq)"
+    flow = f"CREATE FLOW f AS AUTO CDC ONCE INTO t FROM (SELECT * FROM {rows}) KEYS (id) SEQUENCE BY seq"
+    assert "warning[TIES]" in cli.run("sql", f"CREATE STREAMING TABLE t; {flow}").stderr
+    assert shown(cli) == ["yp1"]

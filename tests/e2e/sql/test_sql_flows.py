@@ -90,7 +90,7 @@ CLAUSES = {
     "track_history": lambda value: f"TRACK HISTORY ON {choice(value)}",
     "columns_to_update": lambda value: f"COLUMNS TO UPDATE {value}",
 }
-OTHER_FIELDS = {"source_columns", "types", "from_snapshot", "soft_delete", "on_invalid"}
+OTHER_FIELDS = {"source_columns", "types", "from_snapshot", "soft_delete", "on_invalid", "ties"}
 
 
 def is_expressible(case):

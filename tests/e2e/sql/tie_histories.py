@@ -91,8 +91,8 @@ def run_flows(cli, histories):
 def fold(history, flow, as_spark):
     """Yields the state after each batch according to R-T7, or to what Spark 4.3 does.
 
-    The two differ only in type 2. There, Spark keeps the first of two tied upserts, and an upsert replaces a stored
-    delete only if that ends a version.
+    In type 1, Spark ignores a delete that ties with a stored upsert. In type 2, it keeps the first of two tied upserts,
+    and an upsert replaces a stored delete only if that ends a version.
     """
     events = {}
     for batch in history.split("|"):
@@ -102,7 +102,7 @@ def fold(history, flow, as_spark):
             if sequence not in before:
                 wins = True
             elif flow == "type_1":
-                wins = values != "-"
+                wins = values != "-" or not as_spark
             elif values == "-":
                 wins = True
             elif as_spark:
@@ -144,5 +144,4 @@ def compare(histories, spark, tidegate):
             different[flow] += found != reference[flow]
     shortest = sorted(wrong, key=lambda case: len(case["history"]))[:10]
     assert not wrong, "\n".join([f"{len(wrong)} wrong results, such as:", *map(json.dumps, shortest)])
-    assert different["type_1"] == 0
     return different

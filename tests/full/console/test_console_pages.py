@@ -138,7 +138,9 @@ def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventuall
     cluster = {"brokers": [f"{broker.host}:{broker.port}"], "topics": ["orders", "customers"]}
     source = {"format": "flat", "kafka": cluster}
     start_pipeline(node, None, name="shop", source=source, tables=[{"match": "*", "name": "shop.{table}"}])
-    node.create(spec("shop.payments", expectations=[{"name": "positive_id", "expect": "id > 0"}]))
+    node.create(
+        spec("shop.payments", ties="greatest_value", expectations=[{"name": "positive_id", "expect": "id > 0"}])
+    )
     node.apply("shop.payments", [EVENT | {"id": key} for key in range(-2, 98)] + [EVENT | {"note": "tie"}])
     page.goto(node.http)
     sign_in(page, TOKENS["operator"])
@@ -184,7 +186,7 @@ def test_a_failed_view_leads_the_home_page_and_a_writer_refreshes_a_view(request
     rig = Rig(request)
     node = rig.node(auth=rig.auth)
     for table in ("shop.orders", "shop.items"):
-        node.create(spec(table))
+        node.create(spec(table, ties="greatest_value"))
         node.apply(table, [EVENT, EVENT | {"note": "tie"}])
     model = f"""CREATE MATERIALIZED VIEW shop.silver TRIGGER ON UPDATE AS SELECT id, note FROM shop.orders;
         CREATE MATERIALIZED VIEW shop.gold TRIGGER ON UPDATE AS SELECT count(*) AS n FROM shop.silver;

@@ -24,6 +24,10 @@ ORACLES = {
         "SELECT id, v, day, seq, lead(seq) OVER (PARTITION BY id ORDER BY seq) FROM events QUALIFY op <> 'D'",
     ),
 }
+# By rule for ties: the order whose first event wins among those with one key and sequence.
+TIE_WINNERS = {"later_batch": "line DESC", "greatest_value": "op = 'D', v DESC"}
+# The share of a file's events that repeat one of its keys.
+TIED_SHARE = 0.1
 # Each event has a random day, so most updates move their row to another one.
 DAYS = [f"2026-01-{day:02}" for day in range(1, 21)]
 LAYOUTS = {"plain": {}, "partitioned": {"partition_by": ["day"]}, "clustered": {"cluster_by": ["day"]}}
@@ -39,10 +43,11 @@ def count_differences(reader: duckdb.DuckDBPyConnection, expected: str, found: s
 
 
 class EventTable:
-    """A table of change events. Every file has a sequence of its own, and each key at most once, so no events tie."""
+    """A table of change events. Every file has a sequence of its own, so only events of one file tie."""
 
-    def __init__(self, name: str, scd_type: int, keys: int, directory: Path) -> None:
+    def __init__(self, name: str, scd_type: int, keys: int, directory: Path, ties: str) -> None:
         self.name = name
+        self.ties = ties
         self.scd_type = scd_type
         self.keys = keys
         self.directory = directory / name
@@ -52,7 +57,7 @@ class EventTable:
         self.erased: set[int] = set()
 
     def spec(self, layout: str) -> dict[str, object]:
-        columns = {"id": "long", "seq": "long", "op": "string", "v": "string", "day": "date"}
+        columns = {"id": "long", "seq": "long", "op": "string", "v": "string", "day": "date", "line": "long"}
         has_feed = layout != "plain" and self.scd_type == 1
         return {
             "name": self.name,
@@ -60,28 +65,37 @@ class EventTable:
             "keys": ["id"],
             "sequence_by": "seq",
             "apply_as_deletes": "op = 'D'",
-            "except_column_list": ["op"],
+            "except_column_list": ["op", "line"],
+            "ties": self.ties,
             "stored_as_scd_type": self.scd_type,
             "change_data_feed": has_feed or "inferred",
             **LAYOUTS[layout],
         }
 
     def write(self, dice: random.Random, count: int, delete_share: float) -> tuple[int, Path]:
-        """Writes events into a directory of their own, and returns their sequence and file. They must be applied."""
+        """Writes events into a directory of their own, and returns their sequence and file. They must be applied.
+
+        A file without deletes has no ties either, so that it can be a snapshot.
+        """
         seq = next(self.sequences)
         path = self.directory / f"{self.name}-{seq}" / "events.jsonl"
         path.parent.mkdir()
+        keys = dice.sample(range(self.keys), count)
+        if delete_share:
+            tied = int(count * TIED_SHARE)
+            keys[count - tied :] = dice.choices(keys[: max(1, tied)], k=tied)
         with path.open("w") as file:
-            for key in dice.sample(range(self.keys), count):
-                op = "D" if dice.random() < delete_share else "U"
-                event = {"id": key, "seq": seq, "op": op, "v": f"{dice.getrandbits(128):x}", "day": dice.choice(DAYS)}
-                print(json.dumps(event), file=file)
+            for line, key in enumerate(keys):
+                upsert = {"op": "U", "v": f"{dice.getrandbits(128):x}", "day": dice.choice(DAYS)}
+                event = {"op": "D", "v": None, "day": None} if dice.random() < delete_share else upsert
+                print(json.dumps({"id": key, "seq": seq, "line": line} | event), file=file)
         return seq, path
 
     def differences(self, reader: duckdb.DuckDBPyConnection, lake: str) -> tuple[int, int, int]:
         erased = ", ".join(map(str, [-1, *self.erased]))
         files = f"read_json('{self.directory}/*/events.jsonl')"
-        reader.execute(f"CREATE OR REPLACE TEMP VIEW events AS FROM {files} WHERE id NOT IN ({erased})")
+        wins = f"row_number() OVER (PARTITION BY id, seq ORDER BY {TIE_WINNERS[self.ties]}) = 1"
+        reader.execute(f"CREATE OR REPLACE TEMP VIEW events AS FROM {files} WHERE id NOT IN ({erased}) QUALIFY {wins}")
         columns, oracle = ORACLES[self.scd_type]
         found = f"SELECT {columns} FROM delta_scan('{lake}/{self.name}')"
         return count_differences(reader, oracle.format(snapshot=self.snapshot_position), found)

@@ -180,7 +180,7 @@ impl Composer {
             (&table.resolved.spec, &table.layout),
             &settled.counts,
             counters,
-            self.merged.tie_example,
+            (self.merged.tie_example, settled.ties.order),
         );
         let timing = &settled.counts.timing;
         timing.report(&table.resolved.spec, counters, &mut warnings);
@@ -208,6 +208,9 @@ impl Composer {
         let (table, rules) = (&self.table.view, &self.means.rules);
         let (action, abandoned) = Journal::advance(table, rules, changes, output).await?;
         for warning in report.warnings(abandoned) {
+            if let Some(accepted) = &self.plan.settled.accepted {
+                accepted.check(&table.resolved.spec.name, [&warning])?;
+            }
             self.plan.settled.counts.warnings.push(warning);
         }
         Ok(action)

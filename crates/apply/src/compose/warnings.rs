@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::TableLayout;
 use tidegate_change::spec::layout::SequenceSource;
 use tidegate_change::{Counters, Warning, WarningCode};
@@ -51,7 +52,7 @@ pub(super) fn of_batch(
     (spec, layout): (&tidegate_change::TableSpec, &TableLayout),
     read: &ReadCounts,
     counters: &Counters,
-    tie_position: Option<String>,
+    (tie_position, order): (Option<String>, Option<InputOrder>),
 ) -> Vec<Warning> {
     let mut warnings = read.warnings.clone();
     let column = match &layout.sequence_by {
@@ -60,14 +61,26 @@ pub(super) fn of_batch(
         SequenceSource::Position | SequenceSource::None => None,
     };
     if counters.ties > 0 {
-        let message = match spec.ties().is_by_value() {
-            true => {
+        let message = match order {
+            None if spec.ties == Some(tidegate_change::spec::Ties::GreatestValue) => {
                 "different events have the same key and sequence, so their values decided the winner; `sequence_by` \
-                should be unique within a key, or set `ties: later_batch` to let the later batch win"
+                should be unique within a key, or set `ties: later_batch` to let the later event win"
             }
-            false => {
-                "different events have the same key and sequence, and are in one batch or include a delete, so a \
-                fixed rule decided the winner; `sequence_by` should be unique within a key"
+            None => {
+                "different events have the same key and sequence, so a fixed rule decided the winner; `sequence_by` \
+                should be unique within a key"
+            }
+            Some(InputOrder::Ordered) => {
+                "a delete has the sequence of its row but other values, so it was taken for an update's old image and \
+                the row was kept; if such columns describe the event, add them to `except_column_list`"
+            }
+            Some(InputOrder::Unordered) => {
+                "different events have the same key and sequence, and are in one batch without an order or include a \
+                delete with other values, so a fixed rule decided the winner; `sequence_by` should be unique within a key"
+            }
+            Some(InputOrder::Overtaken) => {
+                "replayed events have the same key and sequence as stored ones, and lost to them; if they are newer, \
+                send them again from the source"
             }
         };
         warnings.push(Warning {

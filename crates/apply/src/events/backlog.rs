@@ -65,8 +65,11 @@ pub(crate) struct Backlog {
     has_key_changes: bool,
     deletes: u64,
     has_incomplete: bool,
+    has_undated: bool,
     /// Whether key changes that lack values were filled in elsewhere and those in files no longer count.
     are_lacking_void: bool,
+    /// The same for undated deletes.
+    are_undated_void: bool,
 }
 
 /// Events that are ready to be merged.
@@ -84,6 +87,7 @@ pub(crate) struct EventReader {
     schema: EventSchema,
     carried: Vec<bool>,
     are_lacking_void: bool,
+    are_undated_void: bool,
     /// Where events go that are regrouped.
     pub directory: Arc<SpillDirectory>,
 }
@@ -94,7 +98,10 @@ impl EventReader {
     /// # Errors
     /// What the disk says.
     pub(crate) fn load(&self, batch: &SpilledBatch) -> Result<EventPart> {
-        let part = self.schema.to_part(&batch.load()?, &self.carried)?;
+        let mut part = self.schema.to_part(&batch.load()?, &self.carried)?;
+        if self.are_undated_void {
+            part = select_undated(&part, false)?;
+        }
         if self.are_lacking_void {
             without_lacking(part)
         } else {
@@ -127,6 +134,12 @@ impl EventReader {
         batch.bytes += part.len() * EventPart::LIST_BYTES;
         Ok(batch)
     }
+}
+
+/// The undated deletes, or all other events.
+fn select_undated(part: &EventPart, is_undated: bool) -> Result<EventPart> {
+    let is_wanted = |event| part.places.is_undated(event) == is_undated;
+    part.clone().retain(is_wanted)
 }
 
 /// The events that are no key changes with open columns.
@@ -170,7 +183,9 @@ impl Backlog {
             has_key_changes: false,
             deletes: 0,
             has_incomplete: false,
+            has_undated: false,
             are_lacking_void: false,
+            are_undated_void: false,
         }
     }
 
@@ -253,6 +268,7 @@ impl Backlog {
             .filter(|kind| **kind == EventKind::Delete)
             .count() as u64;
         self.has_incomplete = self.has_incomplete || part.has_incomplete();
+        self.has_undated |= part.places.ranks.iter().any(|rank| rank.is_undated());
         self.parts.push(part);
         Ok(())
     }
@@ -428,6 +444,29 @@ impl Backlog {
         Ok(())
     }
 
+    /// Whether some delete has no sequence yet.
+    pub(crate) fn has_undated(&self) -> bool {
+        self.has_undated
+    }
+
+    /// Takes out those deletes; their dated copies come back by [`Self::take`].
+    ///
+    /// # Errors
+    /// Disk failures.
+    pub(crate) fn take_undated(&mut self) -> Result<Vec<EventPart>> {
+        let mut undated = Vec::new();
+        self.visit(|part| select_undated(part, true).map(|own| undated.push(own)))?;
+        undated.retain(|part| part.len() > 0);
+        let count: u64 = undated.iter().map(|part| part.len() as u64).sum();
+        (self.events, self.deletes) = (self.events - count, self.deletes - count);
+        (self.has_undated, self.are_undated_void) = (false, true);
+        for part in &mut self.parts {
+            *part = select_undated(part, false)?;
+        }
+        self.parts.retain(|part| part.len() > 0);
+        Ok(undated)
+    }
+
     /// Says which payload columns some source of the batch carries, on whatever node (R-N5).
     ///
     /// # Errors
@@ -478,6 +517,7 @@ impl Backlog {
             schema: EventSchema::new(&self.layout),
             carried: self.carried.clone(),
             are_lacking_void: self.are_lacking_void,
+            are_undated_void: self.are_undated_void,
             directory: Arc::clone(&self.directory),
         })
     }

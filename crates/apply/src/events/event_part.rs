@@ -1,8 +1,8 @@
 //! Classified events, as columns in memory and as a record batch for files and wires.
 //!
 //! The record batch has keys, `sequence`, `is_upsert`, `hash` (the key hash), `source` and `row` (where the event came
-//! from), `old_key` (R-K6), `clues`, then by payload column its `value` and whether it is `authored`. Old keys, clues and
-//! payload columns that no event has are left out.
+//! from), `old_key` (R-K6), `clues`, `rank`, then by payload column its `value` and whether it is `authored`. Old keys,
+//! clues, ranks and payload columns that no event has are left out.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,9 +16,10 @@ use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, UInt32Type, U
 use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, KeyHash, Result};
 use tidegate_merge::key_rows;
-use tidegate_merge::{EventKind, PayloadColumn};
+use tidegate_merge::{EventArrival, EventKind, PayloadColumn};
 
 use crate::events::clues;
+use crate::events::source_rank::SourceRank;
 use crate::resources::allocated::allocated_bytes;
 
 /// Events of a batch that were classified together or belong together. Every part has one entry per event.
@@ -49,6 +50,8 @@ pub(crate) struct Places {
     pub sources: Sources,
     /// Record numbers in the sources, from 0.
     pub rows: Vec<u64>,
+    /// Empty unless the table needs them to break ties, and some event has one.
+    pub ranks: Vec<SourceRank>,
 }
 
 /// Sources of events.
@@ -61,6 +64,36 @@ pub(crate) enum Sources {
 }
 
 impl Places {
+    /// Where an event stands in its batch (R-T7).
+    pub(crate) fn arrival(&self, event: u32) -> EventArrival {
+        let (source, row) = self.get(event as usize).unwrap_or_default();
+        let rank = self.ranks.get(event as usize);
+        (rank.map_or(0, |rank| rank.order()), source, row)
+    }
+
+    /// Whether an event is a delete that has yet to get the sequence of its key.
+    pub(crate) fn is_undated(&self, event: usize) -> bool {
+        self.ranks.get(event).is_some_and(|rank| rank.is_undated())
+    }
+
+    /// The places of some events.
+    ///
+    /// # Errors
+    /// `INTERNAL` for an event that is not there.
+    pub(crate) fn take(&self, events: &[u32]) -> Result<Self> {
+        Ok(Self {
+            sources: match &self.sources {
+                Sources::One(source) => Sources::One(*source),
+                Sources::Each(sources) => Sources::Each(picked(sources, events)?),
+            },
+            rows: picked(&self.rows, events)?,
+            ranks: match self.ranks.is_empty() {
+                true => Vec::new(),
+                false => picked(&self.ranks, events)?,
+            },
+        })
+    }
+
     /// The source and record of an event.
     pub(crate) fn get(&self, event: usize) -> Option<(u32, u64)> {
         let row = *self.rows.get(event)?;
@@ -86,7 +119,9 @@ impl EventPart {
         let payload = self.payload.iter().filter_map(|p| p.values.as_ref());
         let old = self.old_keys.iter().flat_map(|old| old.columns());
         let columns = self.keys.iter().chain([&self.sequence]).chain(&self.clues);
-        allocated_bytes(columns.chain(payload).chain(old)) + self.len() * Self::LIST_BYTES
+        allocated_bytes(columns.chain(payload).chain(old))
+            + self.len() * Self::LIST_BYTES
+            + size_of_val(self.places.ranks.as_slice())
     }
 
     /// Whether the event changes its key and leaves a column open that the old key may fill (R-K6).
@@ -135,6 +170,12 @@ impl EventPart {
                     Sources::One(source) => Sources::One(*source),
                     Sources::Each(sources) => Sources::Each(sources[events.clone()].to_vec()),
                 },
+                ranks: self
+                    .places
+                    .ranks
+                    .get(events.clone())
+                    .unwrap_or_default()
+                    .to_vec(),
                 rows: self.places.rows[events].to_vec(),
             },
         }
@@ -198,13 +239,7 @@ impl EventPart {
             payload: payload.collect::<Result<_>>()?,
             old_keys,
             clues: self.clues.as_ref().map(&gather).transpose()?,
-            places: Places {
-                sources: match &self.places.sources {
-                    Sources::One(source) => Sources::One(*source),
-                    Sources::Each(sources) => Sources::Each(picked(sources, events)?),
-                },
-                rows: picked(&self.places.rows, events)?,
-            },
+            places: self.places.take(events)?,
         })
     }
 }
@@ -231,7 +266,9 @@ pub(crate) struct EventSchema {
 }
 
 /// Columns between keys and payload.
-const FIXED: usize = 7;
+const FIXED: usize = 8;
+/// Those of them that every record batch has.
+const REQUIRED: usize = 5;
 
 impl EventSchema {
     /// The schema for a layout whose sequence type is known.
@@ -254,6 +291,7 @@ impl EventSchema {
             Field::new("row", DataType::UInt64, false),
             Field::new("old_key", DataType::Struct(old_key.clone()), true),
             Field::new("clues", clues::data_type(), true),
+            Field::new("rank", DataType::UInt64, false),
         ]);
         let mut payload = 0;
         for column in layout.payload_columns() {
@@ -298,8 +336,13 @@ impl EventSchema {
             columns.push(self.old_keys(old)?);
         }
         if let Some(clues) = &part.clues {
-            places.push(self.keys + FIXED - 1);
+            places.push(self.keys + REQUIRED + 1);
             columns.push(Arc::clone(clues));
+        }
+        if !part.places.ranks.is_empty() {
+            let ranks = part.places.ranks.iter().map(|rank| rank.0);
+            places.push(self.keys + REQUIRED + 2);
+            columns.push(Arc::new(UInt64Array::from_iter_values(ranks)));
         }
         for (at, column) in part.payload.iter().enumerate() {
             let Some(values) = &column.values else {
@@ -333,7 +376,7 @@ impl EventSchema {
             Some(column)
         });
         let columns: Vec<_> = columns.collect();
-        let required = columns.iter().take(self.keys + FIXED - 2);
+        let required = columns.iter().take(self.keys + REQUIRED);
         match next.is_none() && required.copied().all(|column| column.is_some()) {
             true => Ok(columns),
             false => Err(wrong_schema()),
@@ -362,6 +405,7 @@ impl EventSchema {
             true => EventKind::Upsert,
             false => EventKind::Delete,
         };
+        let ranks = known(self.keys + 7).map(|ranks| ranks.as_primitive::<UInt64Type>().values());
         let old = known(self.keys + 5).map(|old| old.as_struct());
         let payload = (0..self.payload).map(|column| {
             if !carried.get(column).copied().unwrap_or_default() {
@@ -392,6 +436,12 @@ impl EventSchema {
             places: Places {
                 sources: Sources::Each(fixed(3)?.as_primitive::<UInt32Type>().values().to_vec()),
                 rows: fixed(4)?.as_primitive::<UInt64Type>().values().to_vec(),
+                ranks: ranks
+                    .into_iter()
+                    .flatten()
+                    .copied()
+                    .map(SourceRank)
+                    .collect(),
             },
         })
     }

@@ -9,3 +9,4 @@ pub(crate) mod partition_spans;
 pub(crate) mod ranges;
 pub(crate) mod regrouping;
 pub(crate) mod reject;
+pub(crate) mod source_rank;

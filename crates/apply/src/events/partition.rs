@@ -16,6 +16,7 @@ use tidegate_merge::{EventKind, Events, PayloadColumn};
 
 use crate::events::clues;
 use crate::events::event_part::{EventPart, Places, Sources};
+use crate::events::source_rank::SourceRank;
 
 /// The events of one range of the key hash.
 #[derive(Debug)]
@@ -205,7 +206,15 @@ impl Regrouped<'_> {
             Sources::One(source) => Cow::Owned(vec![*source; part.len()]),
             Sources::Each(sources) => Cow::Borrowed(sources.as_slice()),
         })?;
+        let ranks = match self.parts.iter().all(|part| part.places.ranks.is_empty()) {
+            true => Vec::new(),
+            false => self.each(picked, |part| match part.places.ranks.as_slice() {
+                [] => Cow::Owned(vec![SourceRank::default(); part.len()]),
+                ranks => Cow::Borrowed(ranks),
+            })?,
+        };
         Ok(Places {
+            ranks,
             sources: Sources::Each(sources),
             rows: self.each(picked, |part| Cow::Borrowed(part.places.rows.as_slice()))?,
         })

@@ -52,6 +52,8 @@ impl Table {
     async fn apply(&self, index: u64, events: &[String], limits: Limits) -> (Self, Manifest) {
         let work = Work {
             role: Default::default(),
+            input_order: Default::default(),
+            has_safe_defaults: true,
             ancestors: Vec::new(),
             source_snapshot: None,
             root: self.root.clone(),

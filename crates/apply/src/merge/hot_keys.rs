@@ -1,15 +1,17 @@
 //! The events of one key that do not fit into memory, taken in pieces of whole instants.
 //!
 //! Each piece is counted against the stored state and condensed to the events that can still matter; what
-//! all pieces leave is merged as usual. Bounds: with soft deletes every delete of the key matters, and the
-//! events of one instant that do not fit are cut without regard to their contents, so that `duplicates`
-//! and `ties` of such an instant count by piece.
+//! all pieces leave is merged as usual. Bounds: with soft deletes every delete of the key matters, as does every
+//! tied delete of its last deleted instant. The events of one instant that do not fit are cut by arrival, without regard
+//! to their contents, so that `duplicates` and `ties` of such an instant count by piece.
 
 use std::sync::Arc;
 
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Counters, Result};
-use tidegate_merge::{Events, MergeRules, Stored, condense, group, resolve};
+use tidegate_merge::{
+    EventArrival, Events, MergeRules, Stored, condense, group_by_arrival, resolve,
+};
 
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
@@ -45,6 +47,7 @@ pub(crate) async fn run(
             table,
             reader: &reader,
             piece_bytes,
+            orders_ties: rules.orders_ties(),
         },
         uncut: vec![batches],
         ready: Vec::new(),
@@ -81,6 +84,7 @@ impl Pieces<'_> {
             table,
             reader,
             piece_bytes,
+            ..
         } = self.cutter;
         while self.ready.is_empty()
             && let Some(piece) = self.uncut.pop()
@@ -111,6 +115,8 @@ impl Pieces<'_> {
 #[derive(Default)]
 struct Condensing {
     survivors: Vec<Events>,
+    /// One for each survivor.
+    arrivals: Vec<EventArrival>,
     counters: Counters,
     rejects: Vec<tidegate_change::source::InvalidEvent>,
     max_sequence: Option<SequenceBytes>,
@@ -124,7 +130,9 @@ impl Condensing {
         rules: &MergeRules,
         mut slice: Slice,
     ) -> Result<()> {
-        let grouped = group(rules, slice.take_events()?)?;
+        let events = slice.take_events()?;
+        let arrival = |event| slice.places.arrival(event);
+        let grouped = group_by_arrival(rules, events, &arrival)?;
         let found = lookup::find(table, grouped.key_columns(), Need::All).await?;
         let stored = Stored {
             refs: &found.refs,
@@ -132,7 +140,7 @@ impl Condensing {
             tombstones: &found.tombstones,
         };
         check_key(table, rules, (&grouped, Some(&slice.places)), &stored)?;
-        let condensed = condense(rules, &grouped, &stored)?;
+        let condensed = condense(rules, (&grouped, &arrival), &stored)?;
         self.counters.add(&condensed.counters);
         let rejects = slice::rejects_of(table, &slice.places, &grouped, &condensed.rejects)?;
         self.rejects.extend(rejects);
@@ -144,6 +152,8 @@ impl Condensing {
         }
         let survivors = grouped.events().take(&condensed.survivors)?;
         self.survivors.push(survivors);
+        self.arrivals
+            .extend(condensed.survivors.into_iter().map(arrival));
         Ok(())
     }
 
@@ -154,7 +164,8 @@ impl Condensing {
             files,
             ..
         } = means;
-        let grouped = group(rules, Events::concat(&self.survivors)?)?;
+        let events = Events::concat(&self.survivors)?;
+        let grouped = group_by_arrival(rules, events, &|event| self.arrivals[event as usize])?;
         let found = lookup::find(table, grouped.key_columns(), Need::All).await?;
         let stored = Stored {
             refs: &found.refs,
@@ -180,70 +191,78 @@ impl Condensing {
     }
 }
 
-/// Cuts events into pieces by ranges of their sequence.
+/// Cuts events into pieces by ranges of their sequence, or of their arrival.
 struct Cutter<'a> {
     table: &'a TableView,
     reader: &'a EventReader,
     piece_bytes: usize,
+    orders_ties: bool,
 }
 
 impl Cutter<'_> {
-    /// Pieces of which none shares an instant with another; None where all events are of one instant.
+    /// Pieces in the order in which their events apply. None if the events have no order among them.
     fn cut(&self, batches: &[SpilledBatch]) -> Result<Option<Vec<Vec<SpilledBatch>>>> {
-        let bounds = self.bounds(batches)?;
+        let by_sequence = self.cut_by(batches, |part| {
+            let sequences = self.table.encoder.encode(&part.sequence)?;
+            Ok(sequences.iter().map(SequenceBytes::from_row).collect())
+        })?;
+        if by_sequence.is_some() || !self.orders_ties {
+            return Ok(by_sequence);
+        }
+        self.cut_by(batches, |part| {
+            let events = (0..).take(part.len());
+            Ok(events.map(|event| part.places.arrival(event)).collect())
+        })
+    }
+
+    /// Pieces by ascending value, of which none shares a value with another; None where all events have one.
+    fn cut_by<T: Ord + Clone>(
+        &self,
+        batches: &[SpilledBatch],
+        values_of: impl Fn(&EventPart) -> Result<Vec<T>>,
+    ) -> Result<Option<Vec<Vec<SpilledBatch>>>> {
+        let bounds = self.bounds(batches, &values_of)?;
         if bounds.is_empty() {
             return Ok(None);
         }
         let mut regrouping = Regrouping::new(self.reader, bounds.len() + 1)?;
         for batch in batches {
             let part = self.reader.load(batch)?;
-            let sequences = self.table.encoder.encode(&part.sequence)?;
-            let pieces = sequences
-                .iter()
-                .map(|row| bounds.partition_point(|bound| *bound.0 <= *row.data()));
+            let values = values_of(&part)?.into_iter();
+            let pieces = values.map(|value| bounds.partition_point(|bound| *bound <= value));
             regrouping.put(&part, (0u32..).zip(pieces))?;
         }
         let mut pieces = regrouping.finish();
         pieces.retain(|piece| !piece.is_empty());
-        // Sequences that were not sampled may still be told apart by another cut; one piece cannot.
+        // Values that were not sampled may still be told apart by another cut; one piece cannot.
         Ok((pieces.len() > 1).then_some(pieces))
     }
 
-    /// Sequences at which pieces begin, ascending and distinct; none where all events have one.
-    fn bounds(&self, batches: &[SpilledBatch]) -> Result<Vec<SequenceBytes>> {
+    /// Values at which pieces begin, ascending and distinct; none where all events have one.
+    fn bounds<T: Ord + Clone>(
+        &self,
+        batches: &[SpilledBatch],
+        values_of: impl Fn(&EventPart) -> Result<Vec<T>>,
+    ) -> Result<Vec<T>> {
         let events: usize = batches.iter().map(|batch| batch.rows).sum();
         let bytes: usize = batches.iter().map(|batch| batch.bytes).sum();
         let step = (events / SAMPLES).max(1);
-        let mut seen = Vec::new();
-        let mut extremes: Option<(SequenceBytes, SequenceBytes)> = None;
+        let (mut seen, mut least, mut greatest) = (Vec::new(), None, None);
         for batch in batches {
-            let part = self.reader.load(batch)?;
-            let sequences = self.table.encoder.encode(&part.sequence)?;
-            for (event, row) in sequences.iter().enumerate() {
-                let own = || SequenceBytes::from_row(row);
-                let (least, greatest) = extremes.get_or_insert_with(|| (own(), own()));
-                if *row.data() < *least.0 {
-                    *least = own();
-                } else if *row.data() > *greatest.0 {
-                    *greatest = own();
-                }
-                if event % step == 0 {
-                    seen.push(own());
-                }
-            }
+            let values = values_of(&self.reader.load(batch)?)?;
+            least = values.iter().chain(&least).min().cloned();
+            greatest = values.iter().chain(&greatest).max().cloned();
+            seen.extend(values.into_iter().step_by(step));
         }
-        let Some((least, greatest)) = extremes else {
-            return Ok(Vec::new());
-        };
-        // The greatest is a bound, so that two sequences are always told apart.
-        seen.push(greatest);
+        // The greatest is a bound, so that two values are always told apart.
+        seen.extend(greatest);
         seen.sort();
         let pieces = (2 * bytes / self.piece_bytes.max(1) + 1).clamp(2, PIECES);
         let every = (seen.len() / pieces).max(1);
-        let mut bounds: Vec<SequenceBytes> = seen.iter().rev().step_by(every).cloned().collect();
+        let mut bounds: Vec<T> = seen.into_iter().rev().step_by(every).collect();
         bounds.reverse();
         bounds.dedup();
-        bounds.retain(|bound| *bound > least);
+        bounds.retain(|bound| Some(bound) > least.as_ref());
         Ok(bounds)
     }
 }

@@ -16,7 +16,7 @@ use super::slice::SliceMeans;
 use super::slices::Merging;
 use super::writing::open_files::OpenFiles;
 use super::writing::slice_output::Output;
-use super::{key_changes, lanes};
+use super::{key_changes, lanes, undated};
 use crate::events::backlog::Backlog;
 use crate::read::matches::Matches;
 use crate::resources::observer::{Progressing, WHOLE_SHARE};
@@ -246,7 +246,7 @@ impl Merger {
         self.merged.output.take(rest).await
     }
 
-    /// Counts the matches and fills in the key changes. Returns the means for these events.
+    /// Counts the matches, dates the undated deletes and fills in the key changes. Returns the means for these events.
     async fn prepare(
         &mut self,
         backlog: &mut Backlog,
@@ -262,6 +262,7 @@ impl Merger {
             matches,
             ..self.means.clone()
         };
+        Box::pin(undated::date_deletes(&means.table, backlog)).await?;
         let bytes_max = means.limits.slice_bytes(means.limits.at_once());
         let carry = key_changes::carry(
             &means,

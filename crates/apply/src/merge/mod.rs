@@ -18,4 +18,5 @@ pub(crate) mod plan;
 pub(crate) mod slice;
 mod slices;
 pub(crate) mod snapshot;
+mod undated;
 pub(crate) mod writing;

@@ -282,14 +282,14 @@ impl ColumnMapping {
     }
 }
 
-/// What decides between a stored row and an event with the same sequence.
+/// What decides between two events with the same key and sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Ties {
     /// The values, whichever arrived first (R-T2, R-T3).
-    #[default]
     GreatestValue,
-    /// The order of batches (R-T7).
+    /// The source's order: the later event wins, within a batch and across batches (R-T7).
+    #[default]
     LaterBatch,
 }
 

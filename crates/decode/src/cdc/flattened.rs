@@ -1,10 +1,11 @@
 //! Debezium events after `ExtractNewRecordState`: the row, plus envelope fields with a `__` prefix.
 
 use tidegate_change::source::{Place, SourceOperation};
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::spec::SourceFormat;
+use tidegate_change::{Result, WarningCode};
 
 use super::object::Object;
-use super::{ChangeFormat, operation_named};
+use super::operation_named;
 use crate::debezium::{Decoder, Record, SourceBlock, plain};
 use crate::scan::Raw;
 
@@ -79,22 +80,6 @@ pub(super) fn restore<'a>(row: &Object<'a>, record: &mut Record<'a>) {
     record.source = Some(source);
 }
 
-/// Warns of a PostgreSQL snapshot row that has an LSN but no `sequence`.
-pub(super) fn check_snapshot(
-    format: &ChangeFormat,
-    record: &Record<'_>,
-    operation: SourceOperation,
-) -> Option<Warning> {
-    let source = record.source.as_ref()?;
-    let message = "snapshot rows lack source.sequence, so they can hide transactions that were open during the snapshot; \
-        add it to the transformation's add.fields, and snapshot again";
-    (operation == SourceOperation::Copy
-        && source.lsn.is_some()
-        && source.sequence.is_none()
-        && format.sequence_by.is_empty())
-    .then(|| Warning::new(WarningCode::SnapshotOrder, message))
-}
-
 /// A row's operation, or why it has none.
 pub(super) fn operation_of(row: &Object<'_>) -> Result<SourceOperation, &'static str> {
     let is_deleted = row
@@ -136,12 +121,6 @@ impl Decoder<'_> {
         };
         self.rewrites_deletes |= row.has("__deleted");
         restore(row, &mut record);
-        if self.rows.len() == 0
-            && let Some(warning) = check_snapshot(&self.plan.change, &record, operation)
-        {
-            let at = format!("{} {place}", self.rows.source().file);
-            self.rows.warnings.push(warning.at(at));
-        }
         match operation {
             SourceOperation::Delete => record.before = Some(self.row(row)),
             _ => record.after = Some(self.row(row)),
@@ -152,7 +131,8 @@ impl Decoder<'_> {
 
     /// Adds a record without a value. Unless the transformation rewrites deletes, it is all that remains of one.
     pub(super) fn add_tombstone(&mut self, mut record: Record<'_>, place: Place) -> Result<()> {
-        if self.rewrites_deletes || record.key.is_none() {
+        let is_flattened = self.plan.change.source.format == SourceFormat::DebeziumFlat;
+        if !is_flattened || self.rewrites_deletes || record.key.is_none() {
             return self.add_null(&record, place);
         }
         let sequence_by = &self.plan.change.sequence_by;
@@ -160,10 +140,14 @@ impl Decoder<'_> {
             restore(&Object::default(), &mut record);
             return self.add_change(&mut record, SourceOperation::Delete, None, place);
         }
-        let message = "a tombstone has no source position and deletes nothing; set the transformation's \
-            delete.tombstone.handling.mode to rewrite, or use `sequence_by: _source_offset`";
-        self.warn(WarningCode::TombstoneSkipped, message, place);
-        self.rows.other.count("null");
-        Ok(())
+        // The previous chunk may end with its delete.
+        let is_alone = self.rows.len() > 0 || place.row == 0;
+        let has_place = record.topic.is_some() && place.offset.is_some();
+        if self.plan.change.takes_deletes && is_alone && !has_place {
+            let message = "a tombstone has neither a source position nor a topic and an offset, so its row would \
+                remain; keep those in the dump, or set the transformation's delete.tombstone.handling.mode to rewrite";
+            self.warn(WarningCode::TombstoneSkipped, message, place);
+        }
+        self.add_null(&record, place)
     }
 }

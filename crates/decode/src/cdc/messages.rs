@@ -33,8 +33,9 @@ impl Decoder<'_> {
             (outer, _) => Ok(outer),
         };
         let format = self.plan.change.source.format;
-        if format != SourceFormat::DebeziumFlat {
-            // Only Debezium's record key consists of the row's key columns.
+        let is_flat_tombstone = format == SourceFormat::Flat && matches!(message, Ok(None));
+        if format != SourceFormat::DebeziumFlat && !is_flat_tombstone {
+            // Only Debezium's record key is known to consist of the row's key columns.
             record.key = None;
         }
         let message = message.and_then(|message| self.payload(message, &mut record));

@@ -42,6 +42,12 @@ pub(crate) struct ChangeFormat {
     pub(crate) rules: OrderRules,
     /// The spec's `sequence_by`; empty if the source position is the sequence.
     pub(crate) sequence_by: Vec<String>,
+    /// Whether a delete removes or flags a row.
+    pub(crate) takes_deletes: bool,
+    /// Whether a delete that has nothing but a key and a Kafka offset can be ordered by `sequence_by` (R-T10).
+    pub(crate) orders_tombstones: bool,
+    /// Whether the table keeps its history.
+    pub(crate) keeps_history: bool,
     /// Whether invalid events are quarantined.
     pub(crate) quarantines: bool,
     /// Whether the table has the key of a MongoDB collection.
@@ -61,6 +67,12 @@ impl ChangeFormat {
                 .table
                 .as_ref()
                 .map(|tables| TableFilter::new(tables.names())),
+            takes_deletes: spec.spec.follows_changes(),
+            orders_tombstones: spec.spec.sequence_by.as_ref().is_some_and(|by| {
+                !spec.spec.ties().is_by_value()
+                    || by.names().iter().all(|name| name.starts_with("_source_"))
+            }),
+            keeps_history: spec.spec.keeps_history(),
             quarantines: spec.spec.on_invalid == OnInvalid::Quarantine,
             holds_documents: spec.spec.holds_documents(),
             documents_refusal: spec.spec.check_documents().err().map(Arc::new),

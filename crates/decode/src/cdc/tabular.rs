@@ -339,7 +339,7 @@ impl Reader<'_> {
         }
         let position = entry.map(|mut entry| {
             entry.set_operation(operation);
-            self.tracker.position(&entry, &place, || {
+            self.tracker.position(&entry, (&place, None), || {
                 digests(self.plan, values, row, operation)
             })
         });
@@ -417,9 +417,6 @@ impl Reader<'_> {
                 .and_then(|source| plain(source.table));
             self.tracker
                 .observe_first_row(entry, dms::segment_of(file, table));
-        }
-        if let Some(warning) = flattened::check_snapshot(&self.plan.change, record, operation) {
-            self.warning = Some(warning);
         }
     }
 

@@ -1,8 +1,8 @@
-//! Kafka tombstones. One that follows its delete is skipped; one that compaction left alone is the delete.
+//! Kafka tombstones. One that follows its delete is skipped; any other is the delete.
 
 use tidegate_change::source::{Place, SourceOperation};
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Result, WarningCode};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use super::decoder::Decoder;
 use super::image::{Image, unwrapped};
@@ -13,9 +13,25 @@ use crate::order::{Orphan, PartitionRun, Position};
 use crate::plan::DecodePlan;
 use crate::scan::Raw;
 
-/// The warning for a tombstone among plain rows.
-pub(crate) const FLAT_TOMBSTONE: &str = "a record without a value deletes nothing in source.format flat; send deletes \
-    as rows that `apply_as_deletes` selects";
+/// Whether a record without a value may stand for a delete among plain rows.
+pub(crate) fn is_flat_tombstone(plan: &DecodePlan, place: Place) -> bool {
+    plan.change.takes_deletes && place.offset.is_some() && !plan.keys.is_empty()
+}
+
+/// Why a tombstone among plain rows cannot be applied.
+pub(crate) fn flat_obstacle(plan: &DecodePlan, has_key: bool) -> Option<Warning> {
+    let message = if !plan.has_safe_defaults {
+        "a tombstone deletes nothing in source.format flat; run `tidegate cluster upgrade`"
+    } else if !has_key {
+        "a tombstone's key is not an object with the table's key columns, so its row would remain; give the records \
+        such keys, or send deletes as rows that `apply_as_deletes` selects"
+    } else if !plan.change.orders_tombstones {
+        "a tombstone has no sequence, so its row would remain; set `ties: later_batch`"
+    } else {
+        return None;
+    };
+    Some(Warning::new(WarningCode::TombstoneSkipped, message))
+}
 
 fn key_digest(plan: &DecodePlan, record: &Record<'_>) -> u64 {
     record
@@ -92,11 +108,8 @@ impl<'p> Decoder<'p> {
     /// Adds a record without a value.
     pub(crate) fn add_null(&mut self, record: &Record<'_>, place: Place) -> Result<()> {
         let plan = self.plan;
-        if plan.change.source.format == SourceFormat::Flat
-            && place.offset.is_some()
-            && !plan.keys.is_empty()
-        {
-            self.warn(WarningCode::TombstoneSkipped, FLAT_TOMBSTONE, place);
+        if plan.change.source.format == SourceFormat::Flat && is_flat_tombstone(plan, place) {
+            return self.add_flat_tombstone(record, place);
         }
         let (Some(key), Some(topic)) = (record.key.map(unwrapped), plain(record.topic)) else {
             self.rows.other.count("null");
@@ -113,6 +126,7 @@ impl<'p> Decoder<'p> {
         let orphan = is_orphan.then(|| Orphan {
             key: digest,
             has_key_columns: image.is_some(),
+            can_be_undated: plan.has_safe_defaults && plan.change.orders_tombstones,
             may_be_selected: self.may_select(original_topic(&key).unwrap_or(topic)),
             origin: original_topic(&key).map(str::to_owned),
             at: FoundAt {
@@ -121,8 +135,11 @@ impl<'p> Decoder<'p> {
             },
             ..Orphan::default()
         });
+        // A later change of the key replaces the row anyway, but neither ends a version nor need have a higher sequence.
+        let always_matters = plan.change.source.format == SourceFormat::DebeziumFlat
+            && (plan.change.keeps_history || !plan.change.sequence_by.is_empty());
         if let Some((run, offset)) = self.run_of(record) {
-            run.add_tombstone(offset, orphan);
+            run.add_tombstone(offset, orphan, always_matters);
         }
         let tombstones = &plan.change.rules.tombstones;
         let delete = place
@@ -134,6 +151,18 @@ impl<'p> Decoder<'p> {
         };
         let position = position.as_ref().map(|own| own.borrowed(0));
         self.delete_key(record, place, position.as_ref(), &key)
+    }
+
+    fn add_flat_tombstone(&mut self, record: &Record<'_>, place: Place) -> Result<()> {
+        let key = record.key.map(unwrapped);
+        let image = key
+            .as_ref()
+            .and_then(|key| self.key_columns(record, Raw(key)));
+        match (flat_obstacle(self.plan, image.is_some()), image) {
+            (None, Some(key)) => return self.delete_key(record, place, None, &key),
+            (warning, _) => self.rows.skip_tombstone(warning, place),
+        }
+        Ok(())
     }
 
     /// A record's key, if it has all key columns of the table.

@@ -12,7 +12,8 @@ use crate::scan::{Raw, Scanned, Scanner};
 
 /// The parts of a record that matter to a row.
 #[derive(Debug, Default)]
-struct Record {
+struct Record<'a> {
+    key: Option<Raw<'a>>,
     topic: Option<String>,
     partition: Option<i64>,
     offset: Option<i64>,
@@ -21,13 +22,14 @@ struct Record {
 
 /// Decodes lines that each hold a record with a row as text.
 pub(crate) fn decode_records(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> Result<Decoded> {
-    let records: Vec<(u64, &[u8], Option<Record>)> = lines(chunk, bytes)
+    let records: Vec<(u64, &[u8], Option<Record<'_>>)> = lines(chunk, bytes)
         .map(|(line, bytes)| (line, bytes, Record::of(bytes)))
         .collect();
     let texts = records.iter().map(|(line, bytes, record)| match record {
         Some(record) => RowText {
             line: *line,
             bytes: record.value.as_deref().map(str::as_bytes),
+            key: record.key,
             topic: record.topic.as_deref(),
             partition: record.partition,
             offset: record.offset,
@@ -36,6 +38,7 @@ pub(crate) fn decode_records(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) ->
         None => RowText {
             line: *line,
             bytes: Some(bytes),
+            key: None,
             topic: None,
             partition: None,
             offset: None,
@@ -49,8 +52,8 @@ pub(crate) fn decode_records(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) ->
     Ok(decoded)
 }
 
-impl Record {
-    fn of(bytes: &[u8]) -> Option<Self> {
+impl<'a> Record<'a> {
+    fn of(bytes: &'a [u8]) -> Option<Self> {
         let text = std::str::from_utf8(bytes).ok()?;
         let mut record = Self::default();
         let mut scanner = Scanner::new(text);
@@ -60,9 +63,10 @@ impl Record {
         scanner.peek().is_none().then_some(record)
     }
 
-    fn set(&mut self, name: &str, value: Raw<'_>) -> Scanned<()> {
+    fn set(&mut self, name: &str, value: Raw<'a>) -> Scanned<()> {
         let text = |value: Raw<'_>| value.string().map(|text| text.into_owned());
         match name {
+            "key" => self.key = Some(value),
             "topic" => self.topic = text(value),
             "partition" => self.partition = value.0.parse().ok(),
             "offset" => self.offset = value.0.parse().ok(),
@@ -74,7 +78,7 @@ impl Record {
 }
 
 /// Greatest offset + 1 by `topic/partition`, of all records that say both.
-fn next_offsets<'a>(records: impl Iterator<Item = &'a Record>) -> BTreeMap<String, i64> {
+fn next_offsets<'a>(records: impl Iterator<Item = &'a Record<'a>>) -> BTreeMap<String, i64> {
     let mut next: BTreeMap<(&str, i64), i64> = BTreeMap::new();
     for record in records {
         if let (Some(topic), Some(offset)) = (&record.topic, record.offset) {

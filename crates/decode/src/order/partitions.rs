@@ -20,6 +20,9 @@ pub(crate) struct Orphan {
     pub(crate) key: u64,
     /// Whether the record's key has all key columns of the table.
     pub(crate) has_key_columns: bool,
+    /// Whether the table can order it although its sequence comes from columns (R-T10).
+    #[serde(default)]
+    pub(crate) can_be_undated: bool,
     /// Whether `source.table` could select the topic, judging by its name.
     pub(crate) may_be_selected: bool,
     pub(crate) at: FoundAt,
@@ -161,13 +164,21 @@ impl PartitionRun {
         self.last_change == LastChange::Delete(key)
     }
 
-    /// Notes a tombstone. One that is below an earlier record was seen before, or is out of order.
-    pub(crate) fn add_tombstone(&mut self, offset: i64, orphan: Option<Orphan>) {
+    /// Notes a tombstone. One that is below an earlier record was seen before, or is out of order. Unless it
+    /// `always_matters`, a later change of its key takes its place.
+    pub(crate) fn add_tombstone(
+        &mut self,
+        offset: i64,
+        orphan: Option<Orphan>,
+        always_matters: bool,
+    ) {
         self.start.get_or_insert(offset);
         if let Some(mut orphan) = orphan.filter(|_| offset > self.offset) {
             orphan.after.clone_from(&self.highest);
             orphan.is_leading = self.last_change == LastChange::None;
-            self.by_key.insert(orphan.key, offset);
+            if !always_matters {
+                self.by_key.insert(orphan.key, offset);
+            }
             self.orphans.insert(offset, orphan);
         }
         self.offset = self.offset.max(offset);

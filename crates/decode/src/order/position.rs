@@ -126,6 +126,11 @@ impl PositionKind {
             .any(|slot| matches!(slot, Slot::StreamOffset))
     }
 
+    /// Whether positions may be dates that go back.
+    pub(crate) fn is_dated(self) -> bool {
+        matches!(self, Self::Maxwell | Self::Canal | Self::Counter)
+    }
+
     /// Whether positions are so coarse that changes are expected to share them.
     pub(super) fn is_coarse(self) -> bool {
         matches!(

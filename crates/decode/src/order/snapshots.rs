@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::{Warning, WarningCode};
 
 use super::entry::Offset;
 use super::epochs::{Boundary, Point};
@@ -52,13 +51,16 @@ impl Snapshot {
     /// Whether a change was written before the snapshot but committed after it.
     ///
     /// A connector's first transaction has no previous commit to show this. The connector's clock does: it dates the
-    /// snapshot and, in the envelope, each change.
+    /// snapshot and, in the envelope, each change. The same holds for all changes that lack `source.sequence`.
     pub(super) fn lacks(&self, change: &Change) -> bool {
-        if !change.has_sequence || change.offset >= self.offset {
+        if self.sequence.get("lsn").is_none() || change.offset >= self.offset {
             return false;
         }
         let times = change.processed_ms.zip(self.point);
         let delay_ms = times.map(|(processed, point)| processed.saturating_sub(point.time_ms));
+        if !change.has_sequence {
+            return delay_ms.map_or(!self.is_repeat, |delay| delay > 0);
+        }
         match (self.is_repeat, change.is_first) {
             (false, true) => delay_ms.is_none_or(|delay| delay > -STARTUP_MS),
             (false, false) => delay_ms.is_some_and(|delay| delay >= 0),
@@ -67,16 +69,10 @@ impl Snapshot {
         }
     }
 
-    /// Warns if a PostgreSQL change is ordered below this snapshot although it was read later.
-    pub(super) fn check_hidden(&self, early: &EarlyChanges) -> Option<Warning> {
-        let change = early
-            .lowest
-            .filter(|change| !change.has_sequence && change.offset < self.offset)?;
-        let is_later = change.processed_ms? > self.point?.time_ms;
-        let message = "changes without source.sequence are ordered below a snapshot that may lack them; keep that field \
-            (Debezium 1.5 or later) in the connector's transforms, and snapshot again";
-        (is_later && self.sequence.get("lsn").is_some())
-            .then(|| Warning::new(WarningCode::SnapshotOrder, message))
+    /// Whether a change that arrived in an earlier batch is in the snapshot, although no time shows that.
+    pub(super) fn follows_undated(&self, change: &Change) -> bool {
+        let has_times = change.processed_ms.is_some() && self.point.is_some();
+        !change.has_sequence && !has_times && change.offset < self.offset
     }
 
     /// Orders the rows below a stored change that the snapshot lacks.

@@ -1,4 +1,4 @@
-//! Turns lone Kafka tombstones into deletes, or into warnings where their table or position is uncertain.
+//! Turns lone Kafka tombstones into deletes, or stops the table where their table or position is unknown.
 //!
 //! A delete is ordered directly after the earlier changes of its partition or, if the row may have come from elsewhere,
 //! directly before the next one. Without a next change, it is ordered after all known changes, which is too late if
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::spec::{ScdType, TableMode};
+use tidegate_change::spec::ScdType;
 use tidegate_change::{TableSpec, Warning, WarningCode};
 
 use super::owned_position::OwnedPosition;
@@ -19,13 +19,19 @@ use super::position::Position;
 /// Floors that a table stores for one partition.
 const FLOORS_MAX: usize = 32;
 
-const SKIPPED: &str = "a tombstone has no delete before it and could not be applied, so a deleted row may remain; if \
-    the topic is compacted, raise min.compaction.lag.ms and take a new snapshot with `source.on_resnapshot: sync`";
-const UNNAMED: &str = "a tombstone has no delete before it, and neither its topic nor its key names this table, so a \
-    deleted row may remain; end the topic's name with the table's, or set the router's key.enforce.uniqueness, and \
+const SKIPPED: &str = "a tombstone has no delete before it, and nothing shows where it belongs among the table's \
+    changes, so its row would remain; with `sequence_by`, set `ties: later_batch`, and otherwise take a new snapshot with \
+    `source.on_resnapshot: sync`";
+const UNUSABLE_KEY: &str = "a tombstone has no delete before it, and its key lacks the table's key columns or does not \
+    show its table, so its row would remain; add those columns to the connector's message.key.columns, and take a new \
+    snapshot with `source.on_resnapshot: sync`";
+const UNORDERED: &str = "a tombstone has no delete before it, and was skipped because its dump is out of order; unless \
+    that delete is still to come, take a new snapshot with `source.on_resnapshot: sync`";
+const UNNAMED: &str = "a tombstone has no delete before it, and neither its topic nor its key names this table, so its \
+    row may remain; end the topic's name with the table's, or set the router's key.enforce.uniqueness, and \
     take a new snapshot with `source.on_resnapshot: sync`";
-const HISTORY: &str = "a tombstone has no delete before it, so its version ends too early and compacted versions are \
-    missing; read history tables from topics with cleanup.policy=delete";
+const HISTORY: &str = "a tombstone has no delete before it, so its version ends too early, and versions are \
+    missing if they were compacted; read history tables from topics that have delete events and cleanup.policy=delete";
 const MISORDERED: &str = "changes were resent or arrived late around tombstones that had no delete before them, so a \
     row may be missing or remain; take a new snapshot with `source.on_resnapshot: sync`";
 
@@ -137,7 +143,7 @@ impl Partitions {
         warnings: &mut Vec<Warning>,
     ) -> Tombstones {
         let mut tombstones = Tombstones::default();
-        if matches!(spec.mode, TableMode::Append | TableMode::InsertOnly) {
+        if !spec.follows_changes() {
             return tombstones;
         }
         self.has_untracked |= prior.has_changes && self.runs.is_empty();
@@ -255,11 +261,18 @@ impl<'a> Topic<'a> {
         let has_room = unbounded.count() + decisions.floors.len() <= FLOORS_MAX;
         for (offset, orphan) in orphans.iter().filter(|(_, own)| self.may_have_row(own)) {
             let warning = |code, message| Warning::new(code, message).at(orphan.at.to_string());
+            let is_derived = self.spec.sequence_by.is_none();
+            // Its delete is probably only late, so the table continues.
+            if (run.is_unordered || orphan.is_late && orphan.after.is_none())
+                && !self.is_ordered_by_place()
+            {
+                warnings.push(warning(WarningCode::Misordered, UNORDERED));
+                continue;
+            }
             if let Some(message) = self.obstacle(run, orphan) {
                 warnings.push(warning(WarningCode::TombstoneSkipped, message));
                 continue;
             }
-            let is_derived = self.spec.sequence_by.is_none();
             let position =
                 is_derived.then(|| self.place(*offset, orphan, has_room, &mut decisions.floors));
             if position == Some(None) {
@@ -282,24 +295,32 @@ impl<'a> Topic<'a> {
             || orphan.is_late
             || self.is_partitioned
             || self.spec.sequence_by.is_some();
-        is_selected && ((self.is_own && may_follow_change) || self.has_foreign_rows)
+        let is_of_other_table =
+            orphan.origin.is_some() && self.table.is_some() && !self.is_named("", orphan);
+        is_selected
+            && !is_of_other_table
+            && ((self.is_own && may_follow_change) || self.has_foreign_rows)
+    }
+
+    /// Whether the table's sequence is the place of a record, which a tombstone has too.
+    fn is_ordered_by_place(&self) -> bool {
+        let by = self.spec.sequence_by.as_ref();
+        by.is_some_and(|by| by.names().iter().all(|name| name.starts_with("_source_")))
     }
 
     /// Why a tombstone cannot be applied.
     fn obstacle(&self, run: &PartitionRun, orphan: &Orphan) -> Option<&'static str> {
         let has_sequence = match &self.spec.sequence_by {
-            Some(by) => by.names().iter().all(|name| name.starts_with("_source_")),
-            None => !run.is_unordered && !self.has_opaque_resync,
+            Some(_) => orphan.can_be_undated || self.is_ordered_by_place(),
+            None => !self.has_opaque_resync,
         };
-        // If its delete is only late, an early end of the version could not be corrected.
-        let may_be_early = self.has_history() && orphan.is_leading;
-        if !self.is_own || !has_sequence || may_be_early {
+        if !self.is_own || !has_sequence {
             return Some(SKIPPED);
         }
         if !self.is_named(&run.topic, orphan) {
             return Some(UNNAMED);
         }
-        (!orphan.has_key_columns).then_some(SKIPPED)
+        (!orphan.has_key_columns).then_some(UNUSABLE_KEY)
     }
 
     /// The position of a tombstone's delete. `has_room` tells that all floors of its partition can be stored.

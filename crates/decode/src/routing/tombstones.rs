@@ -15,7 +15,7 @@ pub type TopicTables = BTreeMap<String, BTreeSet<String>>;
 #[derive(Debug)]
 pub struct Owners<'a> {
     pub tables: Vec<&'a String>,
-    /// If not, each gets it without its key, and warns instead of deleting.
+    /// If not, each gets it without its key, and stops instead of deleting.
     pub is_certain: bool,
 }
 
@@ -29,7 +29,8 @@ impl<'a> Owners<'a> {
         };
         let named: Vec<_> = known.iter().filter(is_named).collect();
         let is_certain = named.len() == 1;
-        let tables = if is_certain {
+        // A key that names another table belongs to none of them.
+        let tables = if is_certain || (named.is_empty() && name.is_some()) {
             named
         } else {
             known.iter().collect()

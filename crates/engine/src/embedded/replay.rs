@@ -7,6 +7,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use futures::future::BoxFuture;
 use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Error, Result};
 use tidegate_cluster::metadata::OffsetRange;
 use tidegate_decode::FileFormat;
@@ -50,6 +51,7 @@ impl Embedded {
             let options = ApplyOptions {
                 batch_id: Some(format!("rejects-replay-{}", snapshot.version)),
                 dry_run,
+                input_order: InputOrder::Overtaken,
                 ..ApplyOptions::default()
             };
             let sources = SourceSet::spooled(sources.files, sources.directory);

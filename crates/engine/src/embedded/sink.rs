@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
+use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Error, Result, TableSpec, TableVersion};
 use tidegate_cluster::coordinator::{DeriveSpec, Replacement, ViewCounts};
 use tidegate_cluster::metadata::{
@@ -49,6 +50,8 @@ pub struct TableBatch {
     pub key: BatchKey,
     /// The events.
     pub sources: Vec<SourceFile>,
+    /// What their order means.
+    pub input_order: InputOrder,
     /// Positions that are committed with the events.
     pub offsets: BTreeMap<String, OffsetRange>,
     /// Set if the events are a snapshot.
@@ -313,6 +316,7 @@ impl Sink {
                 key: batch.key,
                 keying: None,
                 sources: batch.sources,
+                input_order: batch.input_order,
                 offsets: batch.offsets,
                 snapshot: batch.snapshot,
                 view_counts: batch.view_counts,

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use crate::group::authored::EventLeaves;
 use crate::sequences::{Pool, handle, position};
 use crate::values::Comparable;
-use crate::{Error, EventKind, Events, MergeMode, MergeRules, Result};
+use crate::{ArrivalOf, Error, EventKind, Events, MergeMode, MergeRules, Result};
 
 use super::order::Order;
 
@@ -13,7 +13,7 @@ use super::order::Order;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Instant {
     pub(crate) group: u32,
-    /// An event of it.
+    /// Its first event.
     pub(crate) row: u32,
     /// First of its upserts among [`Instants::rows`], and their number.
     pub(super) first: u32,
@@ -24,6 +24,11 @@ pub(crate) struct Instant {
 }
 
 impl Instant {
+    /// Whether it has both an upsert and a delete.
+    pub(crate) fn is_mixed(&self) -> bool {
+        self.upserts > 0 && self.deletes > 0
+    }
+
     /// Events equal to another one: of both kinds, or of deletes alone.
     pub(crate) fn duplicates(&self, with_upserts: bool) -> u64 {
         let deletes = u64::from(self.deletes.saturating_sub(1));
@@ -55,19 +60,20 @@ pub(crate) struct Instants {
 }
 
 impl Instants {
+    /// Finds the instants and, where the source's order breaks ties, sorts the events of each by arrival.
     pub(super) fn find(
         rules: &MergeRules,
-        events: &Events,
+        (events, arrival): (&Events, ArrivalOf<'_>),
         leaves: &EventLeaves,
         pool: &Pool,
-        order: &Order,
+        order: &mut Order,
     ) -> Result<Self> {
         let mut found = Self::default();
         for (group, bounds) in order.starts.windows(2).enumerate() {
             let (start, end) = (bound(bounds.first()), bound(bounds.last()));
             if end - start > 1 {
-                let rows = order.rows.get(start..end).unwrap_or_default();
-                found.find_in_group(rules, events, pool, handle(group), rows);
+                let rows = order.rows.get_mut(start..end).unwrap_or_default();
+                found.find_in_group(rules, (events, arrival), pool, handle(group), rows);
             }
         }
         if found.list.is_empty() {
@@ -87,20 +93,24 @@ impl Instants {
     fn find_in_group(
         &mut self,
         rules: &MergeRules,
-        events: &Events,
+        (events, arrival): (&Events, ArrivalOf<'_>),
         pool: &Pool,
         group: u32,
-        rows: &[u32],
+        rows: &mut [u32],
     ) {
-        for instant in rows.chunk_by(|a, b| pool.is_equal(*a, *b)) {
-            let [row, _, ..] = instant else { continue };
+        let instants = rows.chunk_by_mut(|a, b| pool.is_equal(*a, *b));
+        for instant in instants.filter(|instant| instant.len() > 1) {
+            if rules.ties.is_ordered() {
+                // The sort is stable, so a delete stays before an upsert of the same record.
+                instant.sort_by_key(|event| arrival(*event));
+            }
             let first = self.rows.len();
             self.rows
                 .extend(instant.iter().filter(|row| is_upsert(rules, events, **row)));
             let upserts = self.rows.len() - first;
             self.list.push(Instant {
                 group,
-                row: *row,
+                row: instant[0],
                 first: handle(first),
                 upserts: handle(upserts),
                 deletes: handle(instant.len() - upserts),
@@ -206,7 +216,7 @@ pub(crate) fn is_upsert(rules: &MergeRules, events: &Events, row: u32) -> bool {
             .is_some_and(|kind| *kind == EventKind::Upsert)
 }
 
-/// The deletes of an instant: they stand right before its first upsert or at `row`, in order.
+/// The deletes of an instant, in order.
 fn instant_deletes(
     rules: &MergeRules,
     events: &Events,
@@ -220,7 +230,7 @@ fn instant_deletes(
     rows.iter()
         .copied()
         .skip_while(|row| *row != instant.row)
-        .take(position(instant.deletes))
+        .take(position(instant.deletes + instant.upserts))
         .filter(|row| !is_upsert(rules, events, *row))
         .collect()
 }

@@ -6,6 +6,7 @@
 pub(crate) mod authored;
 pub(crate) mod instants;
 pub(crate) mod key_order;
+mod late_deletes;
 pub(crate) mod order;
 pub(crate) mod reduce;
 
@@ -16,10 +17,14 @@ use tidegate_change::sequence::SequenceBytes;
 
 use crate::resolve::state::schema_number;
 use crate::sequences::{NONE, Pool, position};
-use crate::{Error, Events, FileBounds, MergeMode, MergeRules, Result, RowHead, Spared, StoredRef};
+use crate::{
+    ArrivalOf, Error, Events, FileBounds, MergeMode, MergeRules, Result, RowHead, Spared,
+    StoredRef, arrival_by_row,
+};
 
 use authored::EventLeaves;
 use instants::{Instants, bound};
+use late_deletes::LateDeletes;
 use order::Order;
 use reduce::{Reduced, Reducer};
 
@@ -29,6 +34,7 @@ pub struct Grouped {
     pub(crate) events: Events,
     pub(crate) leaves: EventLeaves,
     pub(crate) instants: Instants,
+    pub(crate) late_deletes: LateDeletes,
     pub(crate) reduced: Reduced,
     pub(crate) keys: Vec<ArrayRef>,
     /// The events that revise carried values (R-K6).
@@ -70,7 +76,7 @@ impl Grouped {
         &self.events
     }
 
-    /// The events of a group, by sequence.
+    /// The events of a group, by sequence and then in the order in which they apply.
     pub fn event_rows(&self, group: usize) -> impl Iterator<Item = u32> + '_ {
         self.rows(group).iter().copied()
     }
@@ -79,6 +85,11 @@ impl Grouped {
         let start = bound(self.order.starts.get(group));
         let end = bound(self.order.starts.get(group + 1));
         self.order.rows.get(start..end).unwrap_or_default()
+    }
+
+    /// The events of a group, divided by sequence.
+    pub(crate) fn instants_of(&self, group: usize) -> impl DoubleEndedIterator<Item = &[u32]> {
+        self.rows(group).chunk_by(|a, b| self.pool.is_equal(*a, *b))
     }
 
     /// The greatest sequence of all events (R-W1).
@@ -217,6 +228,19 @@ impl Grouped {
         delete.is_some_and(|row| *row != NONE)
     }
 
+    /// What the events come to without some of them; `void` has one entry for each event.
+    pub(crate) fn reduce_without(&self, rules: &MergeRules, void: &[bool]) -> Reduced {
+        let reducer = Reducer {
+            rules,
+            events: &self.events,
+            leaves: &self.leaves,
+            pool: &self.pool,
+            instants: &self.instants,
+            void,
+        };
+        reducer.reduce(&self.order)
+    }
+
     /// Groups of given keys that no event names.
     pub(crate) fn without_events(
         rules: &MergeRules,
@@ -233,6 +257,7 @@ impl Grouped {
         Ok(Self {
             leaves: EventLeaves::new(rules, &events)?,
             instants: Instants::default(),
+            late_deletes: LateDeletes::default(),
             revisions: HashSet::new(),
             reduced: Reduced::empty(groups, rules.leaves.len()),
             order: Order {
@@ -246,11 +271,23 @@ impl Grouped {
     }
 }
 
+/// Groups events whose rows are in the source's order.
+///
+/// # Errors
+/// As [`group_by_arrival`].
+pub fn group(rules: &MergeRules, events: Events) -> Result<Grouped> {
+    group_by_arrival(rules, events, &arrival_by_row)
+}
+
 /// Groups events by key and reduces each group.
 ///
 /// # Errors
 /// `INTERNAL` when the events disagree with the layout.
-pub fn group(rules: &MergeRules, events: Events) -> Result<Grouped> {
+pub fn group_by_arrival(
+    rules: &MergeRules,
+    events: Events,
+    arrival: ArrivalOf<'_>,
+) -> Result<Grouped> {
     events.check(rules)?;
     // Nested values are masked as a whole column, which slices would do for each other.
     let events = match rules.leaves.iter().any(|leaf| !leaf.steps.is_empty()) {
@@ -259,14 +296,15 @@ pub fn group(rules: &MergeRules, events: Events) -> Result<Grouped> {
     };
     let pool = Pool::new(&rules.encoder, std::slice::from_ref(&events.sequence))?;
     let leaves = EventLeaves::new(rules, &events)?;
-    let order = order::order(&events, &pool)?;
-    let instants = Instants::find(rules, &events, &leaves, &pool, &order)?;
+    let mut order = order::order(&events, &pool)?;
+    let instants = Instants::find(rules, (&events, arrival), &leaves, &pool, &mut order)?;
     let reducer = Reducer {
         rules,
         events: &events,
         leaves: &leaves,
         pool: &pool,
         instants: &instants,
+        void: &[],
     };
     let reduced = reducer.reduce(&order);
     let groups = order.starts.len().saturating_sub(1);
@@ -285,6 +323,7 @@ pub fn group(rules: &MergeRules, events: Events) -> Result<Grouped> {
         .map_err(|e| Error::internal("keys cannot be gathered").with_source(e))?;
     Ok(Grouped {
         revisions: rules.revisions.among(rules, &events)?,
+        late_deletes: LateDeletes::find(rules, &events, &pool, &order, arrival),
         leaves,
         instants,
         reduced,

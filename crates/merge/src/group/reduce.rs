@@ -67,6 +67,8 @@ pub(super) struct Reducer<'a> {
     pub(super) leaves: &'a EventLeaves,
     pub(super) pool: &'a Pool,
     pub(super) instants: &'a Instants,
+    /// By event: whether it is left out. May be empty.
+    pub(super) void: &'a [bool],
 }
 
 /// The state of one group while its instants are visited.
@@ -101,6 +103,7 @@ impl Reducer<'_> {
             let (own, rest) = instants.split_at(own);
             instants = rest;
             if let [row] = rows
+                && self.counts(*row)
                 && self.reduce_single(&mut reduced, group, *row)
             {
                 continue;
@@ -113,6 +116,10 @@ impl Reducer<'_> {
             partial.store(&mut reduced, group, self);
         }
         reduced
+    }
+
+    fn counts(&self, row: u32) -> bool {
+        self.void.get(position(row)) != Some(&true)
     }
 
     /// A key with one event, unless its leaves must be told apart.
@@ -152,15 +159,16 @@ impl Reducer<'_> {
 
     /// Takes one instant in; true when no further one can matter.
     fn visit(&self, partial: &mut Partial, rows: &[u32], instant: Option<Instant>) -> bool {
-        let upsert = rows
-            .iter()
-            .copied()
-            .find(|row| is_upsert(self.rules, self.events, *row));
-        if let Some(row) = upsert {
+        let events = || rows.iter().copied().filter(|row| self.counts(*row));
+        let upserts = || events().filter(|row| is_upsert(self.rules, self.events, *row));
+        if let Some(row) = upserts().next() {
             if partial.upsert == NONE {
                 partial.upsert = row;
             }
             match instant {
+                Some(_) if self.rules.ties.is_ordered() => {
+                    upserts().rev().for_each(|row| self.fill(partial, row));
+                }
                 Some(instant) if instant.upserts > 1 => self.fill_from_several(partial, &instant),
                 Some(_) | None => self.fill(partial, row),
             }
@@ -168,10 +176,7 @@ impl Reducer<'_> {
                 return true;
             }
         }
-        let delete = rows
-            .iter()
-            .copied()
-            .find(|row| !is_upsert(self.rules, self.events, *row));
+        let delete = events().find(|row| !is_upsert(self.rules, self.events, *row));
         if let Some(row) = delete
             && self.rules.takes_deletes()
         {

@@ -10,7 +10,7 @@ use super::image::{Image, Page};
 use super::record::Bound;
 use super::{HistoryRules, Reach};
 use crate::sequences::position;
-use crate::{EventKind, Events, Grouped, Result, group};
+use crate::{ArrivalOf, EventKind, Events, Grouped, Result, group_by_arrival};
 
 /// Events grouped by key.
 #[derive(Debug)]
@@ -19,6 +19,8 @@ pub struct Changes {
     page: Arc<Page>,
     leaves: usize,
     authors_future: bool,
+    /// Whether the values of deletes matter (R-T8).
+    compares_deletes: bool,
     sequences: Rows,
     times: Option<TimestampMicrosecondArray>,
 }
@@ -31,6 +33,8 @@ pub struct Event {
     pub(super) at: Bound,
     /// None for a delete.
     pub(super) image: Option<Image>,
+    /// The values of a delete that can remove a tied upsert (R-T8).
+    pub(super) deleted: Option<Image>,
     /// Whether it repeats another event of the batch (R-U1).
     pub(super) is_copy: bool,
     /// Whether it replaces values that a key change carried (R-K6).
@@ -50,8 +54,8 @@ impl Changes {
     ///
     /// # Errors
     /// `INTERNAL` if the events do not match the layout.
-    pub fn new(rules: &HistoryRules, events: Events) -> Result<Self> {
-        let grouped = group(&rules.merge, events.with_own_payload()?)?;
+    pub fn new(rules: &HistoryRules, events: Events, arrival: ArrivalOf<'_>) -> Result<Self> {
+        let grouped = group_by_arrival(&rules.merge, events.with_own_payload()?, arrival)?;
         let values = &grouped.leaves.values;
         let leaves = rules
             .leaves
@@ -66,6 +70,7 @@ impl Changes {
             page: Page::new(leaves.collect()),
             leaves: rules.leaves.len(),
             authors_future: rules.merge.layout.authors_future_columns,
+            compares_deletes: rules.merge.ties.removes(),
             sequences: rules.merge.encoder.encode(&grouped.events.sequence)?,
             times: times.and_then(|times| times.as_primitive_opt().cloned()),
             grouped,
@@ -83,14 +88,16 @@ impl Changes {
         self.grouped.event_rows(key).map(|row| {
             let at = position(row);
             let times = self.times.as_ref().filter(|times| times.is_valid(at));
+            let is_upsert = self.grouped.events.kinds[at] == EventKind::Upsert;
+            let image = || Image::new(&self.page, at, self.inherited(row), self.authors_future);
             Event {
                 row,
                 at: Bound {
                     sequence: SequenceBytes::from_row(self.sequences.row(at)),
                     time: times.map(|times| times.value(at)),
                 },
-                image: (self.grouped.events.kinds[at] == EventKind::Upsert)
-                    .then(|| Image::new(&self.page, at, self.inherited(row), self.authors_future)),
+                image: is_upsert.then(image),
+                deleted: (!is_upsert && self.compares_deletes).then(image),
                 is_copy: self.grouped.instants.is_copy(row),
                 is_revision: self.grouped.revisions.contains(&row),
             }

@@ -166,6 +166,37 @@ impl Image {
         })
     }
 
+    /// Lets this upsert follow an earlier one with the same sequence (R-T7).
+    pub(super) fn after(mut self, rules: &HistoryRules, earlier: Option<Self>) -> Result<Self> {
+        let Some(mut earlier) = earlier else {
+            return Ok(self);
+        };
+        if self.inherited.is_empty() {
+            self.authors_future |= earlier.authors_future;
+            return Ok(self);
+        }
+        earlier.yield_to(rules, &self);
+        self.join(rules, earlier)
+    }
+
+    /// Whether this delete has a value that differs from that of the first of the upserts that sets it (R-T8).
+    pub(super) fn differs_from(
+        &self,
+        rules: &HistoryRules,
+        upserts: [Option<&Self>; 2],
+    ) -> Result<bool> {
+        for leaf in rules.merge.ties.compared.iter().copied() {
+            if self.authors(leaf)
+                && self.non_null(leaf).is_some()
+                && let Some(upsert) = upserts.iter().flatten().find(|own| own.authors(leaf))
+                && self.compare(upsert, [leaf])?.is_ne()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Fills the leaves that are not authored from the previous state, or else with their defaults.
     pub(super) fn inherit(&mut self, rules: &HistoryRules, previous: Option<&Self>) {
         if self.inherited.is_empty() {

@@ -16,8 +16,8 @@ struct Instant {
     at: Bound,
     stored: Option<(Step, Record)>,
     deletes: bool,
-    /// Whether the batch has a delete.
-    has_new_delete: bool,
+    /// Whether a delete of the batch has removed the stored upsert.
+    is_removed: bool,
     /// The join of the upserts that author all leaves; once the instant is complete, the state after it.
     image: Option<Image>,
     /// The join of the other upserts.
@@ -82,8 +82,8 @@ impl<'a> Timeline<'a> {
         self.open = Some(Instant {
             at: record.at.clone(),
             deletes: record.deletes,
-            has_new_delete: false,
-            is_taken: !self.rules.merge.later_wins,
+            is_removed: false,
+            is_taken: !self.rules.merge.ties.later_wins,
             stored: Some((step, record)),
             image: None,
             partial: None,
@@ -121,13 +121,15 @@ impl<'a> Timeline<'a> {
             at: event.at,
             stored: None,
             deletes: false,
-            has_new_delete: false,
+            is_removed: false,
             image: None,
             partial: None,
             is_taken: false,
             revision: None,
         });
         open.at.time = open.at.time.into_iter().chain(time).min();
+        let ties = &rules.merge.ties;
+        let mut is_tie = false;
         if event.is_revision {
             open.revision.clone_from(&event.image);
         } else {
@@ -135,16 +137,23 @@ impl<'a> Timeline<'a> {
             sink.counters.duplicates += u64::from(is_duplicate);
             sink.counters.late += u64::from(!is_duplicate && order.is_lt());
             // Where the batch wins, an event that equals the stored one still competes within it.
-            let competes = !is_duplicate || (rules.merge.later_wins && !event.is_copy);
-            if competes && std::mem::replace(&mut open.is_taken, true) {
-                sink.counters.ties += 1;
-                sink.tie_example.get_or_insert(self.key);
-            }
+            let competes = !is_duplicate || (ties.later_wins && !event.is_copy);
+            is_tie = match ties.is_ordered() {
+                true => ties.stored_wins() && open.stored.is_some() && !is_duplicate,
+                false => competes && std::mem::replace(&mut open.is_taken, true),
+            };
         }
         match event.image {
-            None => (open.deletes, open.has_new_delete) = (true, true),
+            None => is_tie |= open.delete(rules, event.deleted.as_ref())?,
+            Some(image) if ties.is_ordered() => {
+                open.image = Some(image.after(rules, open.image.take())?);
+            }
             Some(image) if image.inherited.is_empty() => join(rules, &mut open.image, Some(image))?,
             partial => join(rules, &mut open.partial, partial)?,
+        }
+        if is_tie {
+            sink.counters.ties += 1;
+            sink.tie_example.get_or_insert(self.key);
         }
         Ok(true)
     }
@@ -293,22 +302,51 @@ impl<'a> Timeline<'a> {
 }
 
 impl Instant {
+    fn stored_image(&self) -> Option<&Image> {
+        let (_, record) = self.stored.as_ref().filter(|_| !self.is_removed)?;
+        record.image.as_ref()
+    }
+
+    /// Adds a delete, which removes the upserts before it unless it is their old image (R-T8). Returns whether it is.
+    fn delete(&mut self, rules: &HistoryRules, values: Option<&Image>) -> Result<bool> {
+        let ties = &rules.merge.ties;
+        self.deletes = true;
+        let Some(values) = values else {
+            self.is_removed |= ties.later_wins;
+            return Ok(false);
+        };
+        if ties.stored_wins() && self.stored_image().is_some() {
+            return Ok(false);
+        }
+        // Without an order, the deletes of a batch apply before its upserts.
+        let earlier = self.image.as_ref().filter(|_| ties.is_ordered());
+        if values.differs_from(rules, [earlier, self.stored_image()])? {
+            return Ok(true);
+        }
+        self.is_removed = true;
+        self.image.take_if(|_| ties.is_ordered());
+        Ok(false)
+    }
+
     /// Joins the upserts of the batch with the stored one.
     fn settle(&mut self, rules: &HistoryRules) -> Result<()> {
-        let mut known = self
-            .stored
-            .as_ref()
-            .and_then(|(_, record)| record.image.clone());
+        let ties = &rules.merge.ties;
+        let mut known = self.stored_image().cloned();
         if let Some((known, revision)) = known.as_mut().zip(self.revision.take()) {
             known.yield_to(rules, &revision);
         }
-        // The later batch wins, with an upsert or a delete (R-T7).
-        if rules.merge.later_wins && self.stored.is_some() {
+        if ties.stored_wins() {
+            let is_deleted = self.stored.as_ref().is_some_and(|(_, own)| own.deletes);
+            self.image.take_if(|_| is_deleted);
+            if let Some((own, known)) = self.image.as_mut().zip(known.as_ref()) {
+                own.yield_to(rules, known);
+            }
+        } else if ties.later_wins
+            && let Some(known) = &mut known
+        {
             join(rules, &mut self.image, self.partial.take())?;
-            match (&mut known, &self.image) {
-                (Some(known), Some(later)) => known.yield_to(rules, later),
-                (Some(_), None) if self.has_new_delete => known = None,
-                _ => {}
+            if let Some(later) = &self.image {
+                known.yield_to(rules, later);
             }
         }
         join(rules, &mut self.image, known)?;

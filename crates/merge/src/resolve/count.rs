@@ -2,12 +2,14 @@
 //!
 //! Each event counts once: a copy of another event of the batch is a duplicate; of the rest, one below the
 //! key's state is late, one equal to it a duplicate. Ties count by instant: all different contents but one,
-//! the stored one included.
+//! the stored one included. A tie that the source's order decides has no loser, unless a delete is taken for an old
+//! image.
 
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Code, Counters};
 
 use crate::group::instants::is_upsert;
+use crate::resolve::removals::TiedDeletes;
 use crate::resolve::state::State;
 use crate::resolve::ties::StoredTies;
 use crate::sequences::{NONE, handle, position};
@@ -28,6 +30,7 @@ pub(crate) struct Counter<'a> {
     pub(crate) stored: &'a Stored<'a>,
     pub(crate) state: &'a State,
     pub(crate) ties: &'a StoredTies,
+    pub(crate) removals: &'a TiedDeletes,
     pub(crate) horizon: Option<&'a SequenceBytes>,
 }
 
@@ -52,6 +55,9 @@ impl Counter<'_> {
                 StoredRef::Tombstone(row) => self.count_tombstone(&mut counted, group, row),
             }
         }
+        let old_images = &self.removals.old_images;
+        counted.counters.ties += old_images.len() as u64;
+        counted.tie_example = counted.tie_example.or_else(|| old_images.first().copied());
         counted.rejects.sort_unstable();
         counted.counters.quarantined = counted.rejects.len() as u64;
         counted
@@ -81,7 +87,7 @@ impl Counter<'_> {
                     self.grouped.revisions.contains(event)
                         && self.state.pool.is_equal(*event, instant.row)
                 });
-            let ties = if rejected || is_revised {
+            let ties = if rejected || is_revised || self.rules.ties.is_ordered() {
                 0
             } else {
                 instant.ties(with_deletes)
@@ -178,23 +184,28 @@ impl Counter<'_> {
         top: u32,
         is_stored: impl Fn(u32, bool) -> bool,
     ) {
-        let (mut met, mut has_upsert, mut duplicates) = (false, false, 0);
+        let (mut met, mut has_upsert, mut duplicates) = (0, false, 0);
         for event in self.grouped.rows(group) {
             let meets = self.counts(*event)
                 && !self.grouped.instants.is_copy(*event)
                 && self.state.pool.is_equal(*event, top);
             if meets {
-                met = true;
+                met += 1;
                 let is_upsert = is_upsert(self.rules, &self.grouped.events, *event);
                 has_upsert |= is_upsert;
                 duplicates += u64::from(is_stored(*event, is_upsert));
             }
         }
-        if !met {
+        if met == 0 {
             return;
         }
         counted.counters.duplicates += duplicates;
-        if self.rules.mode == MergeMode::Once || (self.rules.later_wins && has_upsert) {
+        let ties = &self.rules.ties;
+        if ties.stored_wins() && met > duplicates {
+            counted.counters.ties += met - duplicates;
+            counted.tie_example.get_or_insert_with(|| handle(group));
+        }
+        if self.rules.mode == MergeMode::Once || ties.removes() || (ties.later_wins && has_upsert) {
             return;
         }
         // The instant's own ties were counted: all contents but one. The stored content joins them, and

@@ -22,10 +22,10 @@
 //! upsert at 40 sets total    row at 40, floor 30, note NULL    a newer upsert revives the key (R-D6)
 //! ```
 //!
-//! An upsert wins a tie with a delete. A truncate acts like a delete of every key, but the table stores it once, and
-//! not in floors or tombstones. If tombstones are purged, the greatest purged sequence is the *horizon*, and events of
-//! unknown keys at or below it are not applied (R-G4), unless the spec has `late_after_retention: apply` (R-G5). The
-//! ids refer to `docs/internals/rules.md`.
+//! Here, an upsert wins a tie with a delete; `removals` first takes out the upserts that such a delete removes. A
+//! truncate acts like a delete of every key, but the table stores it once, and not in floors or tombstones. If
+//! tombstones are purged, the greatest purged sequence is the *horizon*, and events of unknown keys at or below it are
+//! not applied (R-G4), unless the spec has `late_after_retention: apply` (R-G5). The ids refer to `docs/internals/rules.md`.
 //!
 //! Invariant: the new state is the maximum of the stored state and the events, for the upsert, the delete and each
 //! leaf. Order, batching and repetition therefore do not change it, apart from the exceptions that the rules list. SCD
@@ -44,6 +44,8 @@ use std::ops::Range;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
 
+use crate::group::reduce::Reduced;
+use crate::resolve::removals::TiedDeletes;
 use crate::resolve::state::State;
 use crate::resolve::ties::{StoredTies, stored_value};
 use crate::sequences::{NONE, handle, position};
@@ -149,6 +151,9 @@ impl OutcomePlan {
 pub(super) struct Decider<'a> {
     pub(super) rules: &'a MergeRules,
     pub(super) grouped: &'a Grouped,
+    /// What the events come to, without those that `removals` leaves out.
+    pub(super) reduced: &'a Reduced,
+    pub(super) removals: &'a TiedDeletes,
     pub(super) stored: &'a Stored<'a>,
     pub(super) state: &'a State,
     pub(super) ties: &'a StoredTies,
@@ -163,7 +168,7 @@ struct Sides {
     group: usize,
     /// What the table stores for the key.
     own: StoredRef,
-    /// The position of the stored row, if the key has one and it was read.
+    /// The position of the stored row, if the key has one, it was read, and no tied delete removes it.
     row: Option<u32>,
     /// The sequence of that row, or `NONE`.
     stored_upsert: u32,
@@ -204,26 +209,20 @@ impl Decider<'_> {
         let row = match own {
             StoredRef::Newer => return KeyOutcome::of(Fate::Stays),
             StoredRef::Raised => {
-                let delete = self.grouped.reduced.delete.get(group);
+                let delete = self.reduced.delete.get(group);
                 return KeyOutcome {
                     delete: delete.copied().unwrap_or(NONE),
                     ..KeyOutcome::of(Fate::Stays)
                 };
             }
-            StoredRef::Row(row) => Some(row),
+            StoredRef::Row(row) => (!self.removals.of(group).drops_row).then_some(row),
             StoredRef::Absent
             | StoredRef::Unread
             | StoredRef::Floored(_)
             | StoredRef::Tombstone(_) => None,
         };
 
-        let upsert = self
-            .grouped
-            .reduced
-            .upsert
-            .get(group)
-            .copied()
-            .unwrap_or(NONE);
+        let upsert = self.reduced.upsert.get(group).copied().unwrap_or(NONE);
         let sides = Sides {
             group,
             own,
@@ -304,7 +303,6 @@ impl Decider<'_> {
             StoredRef::Absent | StoredRef::Unread | StoredRef::Newer | StoredRef::Raised => NONE,
         };
         let delete = self
-            .grouped
             .reduced
             .delete
             .get(sides.group)
@@ -392,13 +390,17 @@ impl Decider<'_> {
         }
 
         // The greatest delete at or below the upsert is the floor. It, or a greater such truncate, clears older leaves.
-        let at_or_below = |own: &[u32]| own.partition_point(|own| !pool.is_below(upsert, *own));
-        let floors = at_or_below(deletes);
-        let floor = floors
-            .checked_sub(1)
-            .and_then(|at| deletes.get(at))
-            .copied()
-            .unwrap_or(NONE);
+        // A delete that follows its tied upsert counts as above it (R-T8).
+        let tied = self.removals.of(sides.group);
+        let floors = deletes.partition_point(|own| match pool.compare(*own, upsert) {
+            Ordering::Equal => !tied.is_flagged,
+            Ordering::Less => true,
+            Ordering::Greater => false,
+        });
+        let floor = match tied.has_tied_floor {
+            true => upsert,
+            false => floors.checked_sub(1).map_or(NONE, |at| deletes[at]),
+        };
         let mut truncates = self.state.truncates(sides.group).all.clone();
         let truncated = truncates.rfind(|own| !pool.is_below(upsert, *own));
         let cut = pool.greater(floor, truncated.unwrap_or(NONE));
@@ -415,7 +417,7 @@ impl Decider<'_> {
         let mut outcome = self.live(plan, sides, floor, cut);
         // If the upsert is unchanged, these deletes include the stored ones, so comparing their number is enough.
         outcome.hidden_changed |= own.len() != stored;
-        outcome.deleted_at = if pool.is_below(upsert, greatest) {
+        outcome.deleted_at = if tied.is_flagged || pool.is_below(upsert, greatest) {
             greatest
         } else {
             NONE
@@ -488,13 +490,7 @@ impl Decider<'_> {
         };
 
         // `whole` is the event that supplies every leaf on the side of the batch, if there is one.
-        let whole = self
-            .grouped
-            .reduced
-            .whole
-            .get(sides.group)
-            .copied()
-            .unwrap_or(NONE);
+        let whole = self.reduced.whole.get(sides.group).copied().unwrap_or(NONE);
 
         // Without a stored row, only the events supply values.
         let Some(row) = sides.row else {
@@ -532,10 +528,12 @@ impl Decider<'_> {
 
     /// Ranks an event against a stored value with the same sequence, given the order of their values.
     ///
-    /// With `ties: later_batch`, an event with a different value always wins (R-T7).
+    /// With `ties: later_batch`, the values do not matter (R-T7, R-T9).
     fn against_stored(&self, values: Ordering) -> Ordering {
-        if self.rules.later_wins && values.is_ne() {
+        if self.rules.ties.later_wins {
             Ordering::Greater
+        } else if self.rules.ties.stored_wins() {
+            Ordering::Less
         } else {
             values
         }
@@ -547,7 +545,7 @@ impl Decider<'_> {
         let start = plan.leaf_sources.len();
 
         for leaf in 0..self.rules.leaves.len() {
-            let event = self.taken(sides.own, self.grouped.reduced.leaf_row(sides.group, leaf));
+            let event = self.taken(sides.own, self.reduced.leaf_row(sides.group, leaf));
             let stored = sides
                 .row
                 .map_or(NONE, |row| self.state.rows.leaf_sequence(row, leaf));

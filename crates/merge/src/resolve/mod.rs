@@ -1,13 +1,14 @@
 //! The join of the reduced events with the stored state, and what is to be written.
 //!
 //! [`state`] reads the stored side, [`ties`] compares values where both sides meet at one sequence,
-//! [`decide`] joins key by key, [`visible`] finds what readers would see change, [`count`] counts events,
-//! [`output`] gathers. SCD types differ in [`decide`] alone.
+//! [`removals`] finds the upserts that tied deletes remove, [`decide`] joins key by key, [`visible`] finds what
+//! readers would see change, [`count`] counts events, [`output`] gathers. SCD types differ in [`decide`] alone.
 
 pub(crate) mod conflicts;
 pub(crate) mod count;
 mod decide;
 mod output;
+pub(crate) mod removals;
 pub(crate) mod state;
 pub(crate) mod ties;
 mod visible;
@@ -22,6 +23,7 @@ use crate::{FileBounds, Grouped, MergeRules, Result, Stored, StoredRef};
 use count::Counter;
 use decide::{Decider, Fate, OutcomePlan};
 use output::Gatherer;
+use removals::RemovalSearch;
 use state::State;
 use ties::StoredTies;
 
@@ -65,9 +67,20 @@ pub fn resolve(rules: &MergeRules, grouped: &Grouped, stored: &Stored<'_>) -> Re
     let state = State::new(rules, &grouped.events, keys, stored)?;
     let ties = StoredTies::find(rules, grouped, stored, &state)?;
     let horizon = rules.rejecting_horizon();
+    let search = RemovalSearch {
+        rules,
+        grouped,
+        stored,
+        state: &state,
+    };
+    let removals = search.run()?;
+    let void = &removals.void;
+    let remaining = (!void.is_empty()).then(|| grouped.reduce_without(rules, void));
     let decider = Decider {
         rules,
         grouped,
+        reduced: remaining.as_ref().unwrap_or(&grouped.reduced),
+        removals: &removals,
         stored,
         state: &state,
         ties: &ties,
@@ -76,6 +89,7 @@ pub fn resolve(rules: &MergeRules, grouped: &Grouped, stored: &Stored<'_>) -> Re
     let plan = decider.plan();
     let changed = visible::visible_changes(rules, grouped, stored, &state, &plan)?;
     let counted = Counter {
+        removals: &removals,
         rules,
         grouped,
         stored,

@@ -76,6 +76,7 @@ impl Raise {
         Ok(BatchRequest {
             snapshot: None,
             view_counts: Default::default(),
+            input_order: Default::default(),
             table: TABLE.into(),
             table_id: None,
             keying: None,

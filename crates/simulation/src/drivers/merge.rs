@@ -162,6 +162,8 @@ impl MergeDriver {
             new_truncates: new.to_vec(),
             horizon,
             now_ms,
+            input_order: self.history.spec.orders_ties().then(Default::default),
+            event_columns: self.history.spec.event_columns(),
             ..MergeContext::default()
         })
     }

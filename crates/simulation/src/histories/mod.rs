@@ -6,7 +6,7 @@
 //! - `shrink`: the smallest history that still fails.
 //!
 //! What the rules leave open is not generated: conflicting ties of sparse events in row mode (R-T3b),
-//! and truncates beside tombstone retention.
+//! unless the source's order breaks them, and truncates beside tombstone retention.
 
 mod family;
 mod pools;
@@ -36,7 +36,9 @@ pub fn random_history(seed: u64) -> Scenario {
     };
     let family = Family::of(seed);
     let batch_count = batch_count + 2 * usize::from(family != Family::Current);
-    let table = family.table(&dice, batch_count);
+    let mut table = family.table(&dice, batch_count);
+    // Odd seeds have the default rule for ties.
+    table.spec.ties = seed.is_multiple_of(2).then(|| "greatest_value".to_owned());
     let mut events = EventMaker {
         dice: &dice,
         taken: BTreeSet::new(),
@@ -254,7 +256,8 @@ impl EventMaker<'_> {
         let is_upsert = !conditions
             .flat_map(Condition::values)
             .any(|value| *value == op);
-        if self.needs_unique && is_upsert && !self.taken.insert((key, sequence)) {
+        let may_tie = !self.needs_unique || (spec.orders_ties() && !self.table.evolves());
+        if !may_tie && is_upsert && !self.taken.insert((key, sequence)) {
             return None;
         }
         let mut event = JsonRow::new();

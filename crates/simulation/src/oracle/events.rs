@@ -25,6 +25,8 @@ pub(crate) struct Event {
     pub(crate) sequence: Value,
     /// By leaf: the value, or nothing where the event does not author it.
     pub(crate) leaves: Vec<Option<Value>>,
+    /// Whether it is a delete that applies after the upserts of its sequence that preceded it (R-T8).
+    pub(crate) removes_tied: bool,
 }
 
 /// How events are read.
@@ -140,6 +142,7 @@ pub(crate) fn event(columns: &Columns, decoded: Decoded) -> Event {
         key: decoded.key,
         sequence: decoded.sequence,
         leaves,
+        removes_tied: false,
     }
 }
 

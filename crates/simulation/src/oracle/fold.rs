@@ -10,7 +10,8 @@ use crate::value::Value;
 #[derive(Default)]
 struct Instant<'a> {
     deleted: bool,
-    upserts: Vec<&'a Event>,
+    /// The upserts, and the deletes that remove them, in order of arrival.
+    events: Vec<&'a Event>,
 }
 
 /// A row before it is shown.
@@ -28,6 +29,8 @@ pub(crate) struct Folding {
     pub(crate) soft_delete: bool,
     /// SCD 0: the first upsert stays.
     pub(crate) first: bool,
+    /// Whether tied events apply one after the other (R-T7).
+    pub(crate) is_ordered: bool,
 }
 
 /// The last state of a key (of SCD 0: the first).
@@ -40,39 +43,47 @@ pub(crate) fn fold(events: &[Event], truncates: &BTreeSet<Value>, how: Folding) 
     }
     for event in events {
         let instant = instants.entry(&event.sequence).or_default();
-        match event.kind {
-            Kind::Upsert => instant.upserts.push(event),
-            Kind::Delete | Kind::Truncate => instant.deleted |= !how.first,
+        match event.kind == Kind::Upsert || event.removes_tied {
+            true => instant.events.push(event),
+            false => instant.deleted |= !how.first,
         }
     }
     let mut state: Option<State> = None;
     for (sequence, instant) in instants {
-        if instant.deleted {
-            if how.soft_delete {
-                if let Some(row) = &mut state {
-                    row.deleted_at = Some(sequence.clone());
-                }
-            } else {
-                state = None;
-            }
-        }
-        if instant.upserts.is_empty() {
-            continue;
-        }
-        let new = settle(&instant.upserts, how.row_mode);
-        let leaves = match state.take() {
-            Some(row) if row.deleted_at.is_none() => overlay(row.leaves, new),
-            _ => new,
+        let delete = |state: Option<State>| {
+            let deleted_at = Some(sequence.clone());
+            state
+                .filter(|_| how.soft_delete)
+                .map(|row| State { deleted_at, ..row })
         };
-        state = Some(State {
-            leaves,
-            deleted_at: None,
-        });
-        if how.first {
-            break;
+        if instant.deleted {
+            state = delete(state);
+        }
+        if how.is_ordered {
+            for event in instant.events {
+                state = match event.removes_tied {
+                    true => delete(state),
+                    false => Some(upsert(state, event.leaves.clone())),
+                };
+            }
+        } else if !instant.events.is_empty() {
+            state = Some(upsert(state, settle(&instant.events, how.row_mode)));
+            if how.first {
+                break;
+            }
         }
     }
     state
+}
+
+fn upsert(state: Option<State>, new: Vec<Option<Value>>) -> State {
+    State {
+        leaves: match state {
+            Some(row) if row.deleted_at.is_none() => overlay(row.leaves, new),
+            _ => new,
+        },
+        deleted_at: None,
+    }
 }
 
 /// What the upserts of one instant author together (R-T2, R-T3, R-T3b).

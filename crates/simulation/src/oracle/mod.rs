@@ -3,7 +3,8 @@
 //!
 //! - `columns`: roles of the columns, leaves;
 //! - `events`: JSON to typed, classified events;
-//! - `fold`: the state of one key.
+//! - `fold`: the state of one key;
+//! - `ties`: which deletes remove a tied upsert.
 //!
 //! Written from the rules alone and kept slow and plain: it shares no merge code with the product.
 //! Covers SCD 0, 1 and 2, snapshots, soft delete, insert-only and append of flat files; not R-K6 and R-P7.
@@ -12,6 +13,7 @@ mod columns;
 mod events;
 mod files;
 mod fold;
+mod ties;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,6 +97,8 @@ pub struct Oracle {
     folding: Folding,
     /// SCD 2 only: the positions of the tracked columns in a row.
     tracked: Option<Vec<usize>>,
+    /// The leaves that a tied delete is compared by (R-T8).
+    compared: Vec<usize>,
     insert_only: bool,
     append: bool,
     files: files::Files,
@@ -127,12 +131,14 @@ impl Oracle {
         let visible = columns.visible(false);
         let tracked = (0..visible.len()).filter(|at| versions::is_tracked(spec, &visible[*at].0));
         Ok(Self {
+            compared: ties::compared_leaves(spec, &columns),
             columns,
             tracked: (spec.scd == 2).then(|| tracked.collect()),
             folding: Folding {
                 row_mode,
                 soft_delete: spec.soft_delete,
                 first: spec.scd == 0,
+                is_ordered: spec.orders_ties(),
             },
             insert_only: spec.insert_only,
             append: spec.append,
@@ -192,7 +198,7 @@ impl Oracle {
         Ok(outcome)
     }
 
-    /// The events of a batch, or why each is invalid.
+    /// The events of a batch, or why each is invalid. If that matters, they are in the order of their files.
     #[must_use]
     pub fn decode(&self, batch: &Batch) -> Vec<Result<Decoded, Code>> {
         let reading = Reading {
@@ -205,8 +211,12 @@ impl Oracle {
             let (part, record) = batch.place_of(event);
             (batch.file_name(part), record)
         };
-        let events = batch.events.iter().enumerate();
+        let mut events: Vec<_> = batch.events.iter().enumerate().collect();
+        if self.folding.is_ordered {
+            events.sort_by_key(|(event, _)| batch.place_of(*event));
+        }
         events
+            .into_iter()
             .map(|(event, row)| events::decode(&self.columns, row, place(event), reading))
             .collect()
     }
@@ -249,7 +259,10 @@ impl Oracle {
         let mut purged = Vec::new();
         for (key, history) in &self.keys {
             let deciding = history.arrivals.last_key_value();
+            // In SCD 2, a key that had an upsert stays, even if a tied delete left it no version (R-G6).
+            let has_upsert = history.events.iter().any(|own| own.kind == Kind::Upsert);
             if let Some((sequence, arrived)) = deciding
+                && !(has_upsert && self.tracked.is_some())
                 && !self
                     .visible
                     .keys()
@@ -309,7 +322,7 @@ impl Oracle {
 
     fn remember(&mut self, events: Vec<Event>, now: i64) {
         let known: BTreeSet<Row> = self.keys.keys().cloned().collect();
-        for event in events {
+        for mut event in events {
             if event.kind == Kind::Truncate {
                 self.truncates.insert(event.sequence);
                 continue;
@@ -320,6 +333,21 @@ impl Oracle {
                     .arrivals
                     .entry(event.sequence.clone())
                     .or_insert(now);
+            }
+            if self.folding.is_ordered {
+                event.removes_tied = event.kind == Kind::Delete
+                    && ties::removes(
+                        &event,
+                        &history.events,
+                        &self.compared,
+                        self.tracked.is_some(),
+                    );
+                // A row's tombstone is new, even if the key had a delete with this sequence before.
+                if event.removes_tied && self.visible.contains_key(&event.key) {
+                    history.arrivals.insert(event.sequence.clone(), now);
+                }
+                history.events.push(event);
+                continue;
             }
             if self.folding.row_mode
                 && history
@@ -352,6 +380,7 @@ impl Oracle {
                         key: key.clone(),
                         sequence,
                         leaves: Vec::new(),
+                        removes_tied: false,
                     },
                 );
             }

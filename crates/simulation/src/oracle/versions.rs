@@ -102,6 +102,7 @@ impl Oracle {
                     key: key.clone(),
                     sequence: version.clone(),
                     leaves: Vec::new(),
+                    removes_tied: false,
                 });
             }
         }

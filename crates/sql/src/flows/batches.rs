@@ -9,6 +9,7 @@ use datafusion::catalog::TableProvider;
 use datafusion::datasource::MemTable;
 use futures::FutureExt;
 use serde_json::Value;
+use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Error, Result, Snapshot, TableSpec, json, types};
 use tidegate_engine::statements::ViewCounts;
 use tidegate_engine::{ApplyOptions, ProducerSequence, SourceArgument};
@@ -74,6 +75,7 @@ pub(super) async fn run(
     });
     let options = ApplyOptions {
         sequence,
+        input_order: InputOrder::Unordered,
         ..ApplyOptions::default()
     };
     let version = match &flow.kind {

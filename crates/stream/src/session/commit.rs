@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
+use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot};
 use tidegate_cluster::coordinator::Replacement;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
@@ -166,10 +167,11 @@ impl Session {
 
     async fn batch(&mut self, table: &str, delivery: &mut Delivery) -> Result<TableBatch> {
         self.ensure_table(table, &delivery.keys).await?;
+        self.check_tombstones(table, delivery).await?;
+        let mut sources = std::mem::take(&mut delivery.files);
         let digest = Digest::of(format!("{:?}", delivery.positions).as_bytes());
         let (pipeline, number) = (self.spec.name(), self.batch_number(table));
         let id = format!("{pipeline}:{}:{number}", self.epoch);
-        let mut sources = std::mem::take(&mut delivery.files);
         if let Some(sql) = self
             .transform_of(table)
             .filter(|_| delivery.staged.is_none() && !delivery.is_all_null)
@@ -243,7 +245,17 @@ impl Session {
             sequence: Some(sequence),
             logical_time_ms: None,
         };
+        // A query may return its rows in any order. A flow counts as one even if it reads its files directly.
+        let is_of_topic = sources
+            .iter()
+            .any(|own| own.format == Some(tidegate_decode::FileFormat::Records));
+        let is_query = (self.transform_of(table).is_some() && !self.spec.reads_database())
+            || (pipeline.starts_with(FLOW_PREFIX) && !is_of_topic);
         Ok(TableBatch {
+            input_order: match is_query {
+                true => InputOrder::Unordered,
+                false => InputOrder::Ordered,
+            },
             table: table.to_owned(),
             table_id: table_id.clone(),
             key,

@@ -200,6 +200,7 @@ mod tests {
             old_keys: None,
             clues: None,
             places: Places {
+                ranks: Vec::new(),
                 sources: Sources::One(0),
                 rows: (0..keys.len() as u64).collect(),
             },

@@ -107,7 +107,7 @@ async fn run(
             ..Manifest::default()
         });
     }
-    let shape = passing::shape(&settled);
+    let (shape, input_order) = (passing::shape(&settled), settled.ties.order);
     if let Some(manifest) = Manifest::of_reshape(work, &settled)? {
         return Ok(manifest);
     }
@@ -153,7 +153,7 @@ async fn run(
     log_phase("compose", 1);
     let decision = Box::pin(merging.finish_feed(&mut composer)).await?;
     let mut manifest = composer.compose(decision).await?;
-    manifest.shape = Some(shape);
+    (manifest.shape, manifest.input_order) = (Some(shape), input_order);
     manifest.next_file = table.view.next_file();
     manifest.next_writer = job.next_writer();
     Ok(manifest)

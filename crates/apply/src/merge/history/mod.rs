@@ -35,7 +35,9 @@ pub(crate) async fn merge_whole(means: &SliceMeans, slice: Slice) -> Result<Slic
 }
 
 async fn merge(means: &SliceMeans, rules: &HistoryRules, mut slice: Slice) -> Result<SliceOutput> {
-    let changes = Changes::new(rules, slice.take_events()?)?;
+    let changes = Changes::new(rules, slice.take_events()?, &|event| {
+        slice.places.arrival(event)
+    })?;
     let keys = changes.grouped().key_columns();
     let mut fold = fold_keys(means, rules, keys, Some(&changes)).await?;
     let mut result = empty_result();
@@ -59,7 +61,9 @@ pub(crate) async fn merge_hot_key(
             return Ok(None);
         };
         Ok(Some((
-            Changes::new(rules, slice.take_events()?)?,
+            Changes::new(rules, slice.take_events()?, &|event| {
+                slice.places.arrival(event)
+            })?,
             slice.places,
         )))
     };

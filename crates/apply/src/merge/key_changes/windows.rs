@@ -315,6 +315,7 @@ impl<'a> Windows<'a> {
             places: Places {
                 sources: Sources::One(0),
                 rows: vec![0; carried.len()],
+                ranks: Vec::new(),
             },
         }))
     }

@@ -2,16 +2,16 @@
 
 use std::ops::Range;
 
+use tidegate_change::Result;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Error, Result};
-use tidegate_merge::{Grouped, Stored, group, resolve};
+use tidegate_merge::{Grouped, Stored, group_by_arrival, resolve};
 
 use super::constraints::{check_key, check_omitted_columns};
 use super::{
     MergedSlice, SliceMeans, SliceOutput, Sliced, accepted_max, rejects_of, tie_example,
     write_together,
 };
-use crate::events::event_part::{Places, Sources};
+use crate::events::event_part::Places;
 use crate::events::partition::Slice;
 use crate::merge::lookup::need::Need;
 use crate::merge::lookup::{self, Found};
@@ -23,7 +23,9 @@ use crate::read::constraints::enforces_key;
 /// Storage failures.
 pub(crate) async fn merge_whole(means: &SliceMeans, mut slice: Slice) -> Result<SliceOutput> {
     let SliceMeans { table, rules, .. } = means;
-    let grouped = group(rules, slice.take_events()?)?;
+    let grouped = group_by_arrival(rules, slice.take_events()?, &|event| {
+        slice.places.arrival(event)
+    })?;
     // A resync reads all rows, so that its counters show how far the table had drifted.
     let need = match means.snapshot.is_some() && table.resolved.spec.mode == TableMode::Cdc {
         true => Need::All,
@@ -44,7 +46,9 @@ pub(crate) async fn merge_slice(
     stored_bytes_max: usize,
 ) -> Result<Sliced<MergedSlice>> {
     let SliceMeans { table, rules, .. } = means;
-    let grouped = group(rules, slice.take_events()?)?;
+    let grouped = group_by_arrival(rules, slice.take_events()?, &|event| {
+        slice.places.arrival(event)
+    })?;
     let need = need_of(means, &grouped);
     let sought = lookup::seek(table, grouped.key_columns(), need).await?;
     if let Some(ranges) = sought.ranges(table, stored_bytes_max)? {
@@ -73,21 +77,10 @@ fn cut(grouped: &Grouped, places: &Places, ranges: &[Range<usize>]) -> Result<Ve
         events.sort_unstable();
         Ok(Slice {
             events: Some(grouped.events().take(&events)?),
-            places: places_of(places, &events)?,
+            places: places.take(&events)?,
         })
     };
     ranges.iter().map(part).collect()
-}
-
-pub(crate) fn places_of(places: &Places, events: &[u32]) -> Result<Places> {
-    let own = events.iter().map(|event| places.get(*event as usize));
-    let own: Option<Vec<(u32, u64)>> = own.collect();
-    let own = own.ok_or_else(|| Error::internal("an event has no place"))?;
-    let (sources, rows) = own.into_iter().unzip();
-    Ok(Places {
-        sources: Sources::Each(sources),
-        rows,
-    })
 }
 
 fn merge(

@@ -28,6 +28,10 @@ pub(super) struct BatchValues {
     pub(super) identity: RecordIdentity,
     /// The columns that do not identify a record.
     pub(super) omitted: Vec<String>,
+    /// Set if the source's order breaks ties.
+    pub(super) input_order: Option<tidegate_change::source::InputOrder>,
+    /// Whether deletes take their sequence from columns, which they may lack.
+    pub(super) checks_deletes: bool,
 }
 
 impl Classifier {
@@ -40,6 +44,11 @@ impl Classifier {
             let sequence = snapshot.given.sequence(&self.spec, &self.sequence_type)?;
             self.batch.snapshot = Some((sequence, snapshot.time));
         }
+        self.batch.input_order = read.input_order;
+        self.batch.checks_deletes = read.has_safe_defaults
+            && read.snapshot.is_none()
+            && self.spec.follows_changes()
+            && self.spec.sequence_by.is_some();
         self.batch.masks = read.masks()?;
         self.batch.identity = read.identity;
         self.batch.omitted = read.identity.omitted(&read.resolved);

@@ -143,6 +143,11 @@ impl Classifier {
             reject(Code::NullSequence, self.sequence_field());
             if let Some((event, remedy)) = rejects.last_mut().zip(self.position_remedy()) {
                 event.detail = format!("the event has no log position; {remedy}");
+            } else if let Some(event) = rejects.last_mut()
+                && part.batch.operations[row] == SourceOperation::Delete
+                && self.may_have_fillers(part.batch)
+            {
+                super::deletes::LACKS_SEQUENCE.clone_into(&mut event.detail);
             }
             return Class::Rejected;
         }

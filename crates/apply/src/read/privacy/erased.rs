@@ -169,7 +169,8 @@ impl ErasedKeys {
                 let floor = sequence_from_json(encoder, &entry.floor);
                 let is_newer = self.is_ordered
                     && !is_backlog
-                    && floor.is_ok_and(|floor| floor.as_ref() < Some(&sequence));
+                    && (floor.is_ok_and(|floor| floor.as_ref() < Some(&sequence))
+                        || (entry.has_returned && part.places.is_undated(event)));
                 let facts = ErasedEvent {
                     is_upsert: kind == EventKind::Upsert,
                     is_snapshot: self.is_snapshot || is_copy,

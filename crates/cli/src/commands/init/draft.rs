@@ -75,12 +75,6 @@ impl Draft<'_> {
                 sequence.trim_matches(['[', ']'])
             };
             sections.push(format!("# Orders the changes of a key, whatever order they arrive in.\nsequence_by: {sequence}"));
-            if is_cdc {
-                sections.push(
-                    "# At an equal sequence, a later batch replaces the row.\nties: later_batch"
-                        .to_owned(),
-                );
-            }
         }
         if is_cdc && is_flat {
             sections.push(match self.columns.iter().find_map(delete_condition) {

@@ -22,6 +22,7 @@ use crate::coordinator::log::resolved_spec;
 use crate::coordinator::notes::warnings;
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::Writer;
+use crate::format::Feature;
 use crate::metadata::{
     CommitKind, LogProgress, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState,
     Watermark,
@@ -179,6 +180,7 @@ impl Coordinator {
         if passing_key.is_some() {
             work.role = BatchRole::Passing;
         }
+        let reordering = job.and_then(|job| job.reorder(&mut work));
         let now_ms = work.now_ms;
         let mut manifest = self.execute(work, batch.request).await?;
         if manifest.must_wait {
@@ -196,9 +198,9 @@ impl Coordinator {
             let note = self.leave_note(open, batch, &manifest, key, now_ms).await?;
             manifest.actions.push(note);
         }
-        manifest
-            .warnings
-            .extend(job.and_then(|job| job.reordered()));
+        if let Some(reordering) = reordering {
+            reordering.check(&table.name, &mut manifest)?;
+        }
         if !batch.request.dry_run {
             Box::pin(self.add_replacement_feed(open, &base, &mut manifest)).await?;
         }
@@ -368,6 +370,8 @@ impl Coordinator {
         limits.memory_bytes = batch.memory_bytes;
         Ok(Work {
             role: BatchRole::Ordinary,
+            input_order: request.input_order,
+            has_safe_defaults: Feature::SAFE_DEFAULTS.is_in(self.cluster.known_state().protocol),
             ancestors: self.cluster.snapshots.ancestors(open.id, &snapshot),
             source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),

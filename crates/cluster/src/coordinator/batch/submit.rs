@@ -25,6 +25,7 @@ use futures::future::BoxFuture;
 use tidegate_apply::job::Activity;
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, is_index_damage};
+use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Code, Digest, Error, Kind, Result, TableSpec, Warning};
 
 use super::execution::Executed;
@@ -62,6 +63,8 @@ pub struct BatchRequest {
     pub keying: Option<Keying>,
     /// The input files.
     pub sources: Vec<SourceFile>,
+    /// What the order of their events means.
+    pub input_order: InputOrder,
     /// Set if the sources are a complete snapshot.
     pub snapshot: Option<tidegate_change::Snapshot>,
     /// The offset ranges that the batch covers. Each must begin at the offset that the table has stored.

@@ -1,6 +1,7 @@
 //! What the commits since a job's submission mean for it: where its branch starts, and what it replays. Pure.
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::source::InputOrder;
 use tidegate_change::{AttemptId, BatchResult, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::TableCommit;
@@ -27,6 +28,9 @@ pub(super) struct PassingNote {
     pub bytes: u64,
     /// A digest of the columns that its events set.
     pub shape: Option<u64>,
+    /// What the order of its events meant; None if the cluster did not use it yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<InputOrder>,
 }
 
 /// A committed batch that can be replayed.
@@ -147,7 +151,9 @@ pub(super) fn group_len(batches: &[PassingBatch], effect: OrderEffect, bytes_max
     let joinable = batches.iter().take_while(|batch| {
         let counters = &batch.result.counters;
         bytes += batch.note.bytes;
-        effect == OrderEffect::None
+        // The events of ordered batches break their ties alike in one merge (R-T7).
+        let is_ordered = batch.note.order == Some(InputOrder::Ordered);
+        (effect == OrderEffect::None || (effect == OrderEffect::Ties && is_ordered))
             && bytes <= bytes_max
             && batch.note.shape.is_some()
             && batch.note.shape == first.note.shape

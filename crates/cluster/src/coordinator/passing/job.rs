@@ -9,6 +9,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use tidegate_apply::job::Activity;
 use tidegate_apply::passing::{Branch, KeptInput};
 use tidegate_apply::{Manifest, OpenIndexes, Reshape, Work, is_index_damage};
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::ScdType;
 use tidegate_change::{
     Code, Digest, Error, Kind, Result, TableSpec, TableVersion, Warning, WarningCode,
@@ -43,13 +44,54 @@ pub(crate) struct PassableJob {
     first_passed: Option<TableVersion>,
 }
 
+/// What may be wrong with a job that is applied after the batches that passed it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JobReordering {
+    /// Whether the merge counts the job's ties with stored events, whose order is then unknown.
+    counts_ties: bool,
+    effect: OrderEffect,
+}
+
 impl PassableJob {
-    /// The warning for a job that is applied after the batches that passed it.
-    pub(crate) fn reordered(&self) -> Option<Warning> {
-        let message = "a batch job was applied after batches that were submitted later, because it failed to replay \
-            them; ties and source positions may be resolved differently";
-        (self.first_passed.is_some() && self.effect != OrderEffect::None)
-            .then(|| Warning::new(WarningCode::Reordered, message))
+    /// Prepares the job's work for a version with the batches that passed it. None if their order cannot matter.
+    pub(crate) fn reorder(&self, work: &mut Work) -> Option<JobReordering> {
+        if self.first_passed.is_none() || self.effect == OrderEffect::None {
+            return None;
+        }
+        let spec = &work.resolved.spec;
+        let counts_ties =
+            work.has_safe_defaults && spec.sequence_by.is_some() && !spec.ties().is_by_value();
+        if counts_ties {
+            work.input_order = InputOrder::Overtaken;
+        }
+        Some(JobReordering {
+            counts_ties,
+            effect: self.effect,
+        })
+    }
+}
+
+impl JobReordering {
+    /// Adds a warning to the job's result if more than ties depend on the order.
+    ///
+    /// # Errors
+    /// `TABLE_WOULD_DIFFER` if the job has met a tie.
+    pub(crate) fn check(self, table: &str, manifest: &mut Manifest) -> Result<()> {
+        let cause = "a batch job failed to replay the batches that were submitted after it";
+        if self.counts_ties && manifest.counters.ties > 0 {
+            let message = format!("table {table}: {cause}, and its events tie with stored ones");
+            return Err(Error::new(Code::TableWouldDiffer, message).with_hint(
+                "nothing was committed; submit the job again with a new batch id, which lets it win those ties",
+            ));
+        }
+        if !self.counts_ties || self.effect == OrderEffect::Events {
+            let message = format!(
+                "{cause}, and was applied after them; its events may be resolved differently"
+            );
+            let warning = Warning::new(WarningCode::Reordered, message);
+            manifest.warnings.push(warning);
+        }
+        Ok(())
     }
 }
 
@@ -170,14 +212,15 @@ impl Coordinator {
         if let Some(first) = plan.batches.first() {
             work.now_ms = work.now_ms.min(first.note.now_ms);
         }
+        let reordering = plan.is_reordered.then(|| job.reorder(&mut work)).flatten();
         let mut manifest = self.cluster.workers.execute(work.clone()).await?;
         if let Some(after) = &manifest.resolved
             && Reshape::between(&base, &work.resolved, after)?.is_some()
         {
             return Ok(None);
         }
-        if plan.is_reordered {
-            manifest.warnings.extend(job.reordered());
+        if let Some(reordering) = reordering {
+            reordering.check(&open.table.name, &mut manifest)?;
         }
         Ok(Some(CatchUp {
             coordinator: self,
@@ -271,6 +314,7 @@ impl CatchUp<'_> {
         let mut loads = Vec::new();
         for batch in batches {
             work.now_ms = batch.note.now_ms;
+            work.input_order = batch.note.order.unwrap_or(InputOrder::Unordered);
             loads.push(KeptInput::load(self.log.root(), batch.attempt, self.job.key).boxed());
         }
         let loads = stream::iter(loads).buffered(CONCURRENT_READS).boxed();

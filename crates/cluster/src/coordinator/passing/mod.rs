@@ -35,7 +35,8 @@
 //!   batches, so that they win their ties again. Otherwise it applies after them.
 //! - If the job finds that commit while it works on its branch, it restarts, holds the table, and applies last.
 //!
-//! A job that applies after the batches that passed it warns with `REORDERED` if that can affect the rows.
+//! A job that applies after the batches that passed it fails if it meets a tie that the order decides. It warns with
+//! `REORDERED` if the order can affect the rows in another way.
 //!
 //! Invariant: a job commits its branch only after it has examined every version since the branch began, and its
 //! `Prepare` expects the last of them, so it cannot overwrite a batch. The waits of
@@ -183,6 +184,7 @@ impl Coordinator {
             now_ms,
             bytes: batch.input_bytes().unwrap_or_default(),
             shape: manifest.shape,
+            order: manifest.input_order,
         };
         DomainMetadata::of(history::DOMAIN, &note).map(Action::Domain)
     }

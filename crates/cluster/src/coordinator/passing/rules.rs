@@ -26,7 +26,7 @@ impl OrderEffect {
             || spec.columns_to_update.is_some()
         {
             Self::Events
-        } else if spec.ties().is_by_value() {
+        } else if spec.ties().is_by_value() || !spec.follows_changes() {
             Self::None
         } else {
             Self::Ties
@@ -61,12 +61,13 @@ mod tests {
     #[test]
     fn a_batch_passes_only_where_the_result_is_that_of_submission_order() {
         let cases = [
-            ("", Passage::AllJobs, Passage::Between),
-            ("stored_as_scd_type: 2", Passage::AllJobs, Passage::Between),
-            ("ties: later_batch", Passage::AllJobs, Passage::None),
+            ("", Passage::AllJobs, Passage::None),
+            ("stored_as_scd_type: 2", Passage::AllJobs, Passage::None),
+            ("ties: greatest_value", Passage::AllJobs, Passage::Between),
             ("tombstone_retention: 1d", Passage::OneJob, Passage::None),
             ("source: {format: debezium}", Passage::OneJob, Passage::None),
-            ("change_data_feed: true", Passage::Between, Passage::Between),
+            ("change_data_feed: true", Passage::None, Passage::None),
+            ("stored_as_scd_type: 0", Passage::Between, Passage::Between),
             ("mode: insert_only", Passage::None, Passage::None),
         ];
         for (setting, small, large) in cases {

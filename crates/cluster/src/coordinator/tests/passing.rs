@@ -238,22 +238,38 @@ async fn the_stream_continues_while_a_job_waits_for_the_memory_that_it_released(
     assert_eq!(counts(&scene.lake).await, (16, 0, 0));
 }
 
-#[tokio::test]
-async fn a_job_that_has_lost_the_input_of_a_batch_commits_with_a_warning() {
-    let scene = Scene::new("ties: later_batch").await;
+/// Runs a job that cannot replay the one event that passes it.
+async fn run_without_replay(scene: &Scene, event: &str) -> Result<BatchResult> {
     let job = scene.start_job().await;
-    scene.stream(20..21).await;
+    scene.other.submit(&request("later", event)).await.unwrap();
     let log = scene.lake.log();
     let inputs = log.root().list("_tidegate/inputs").await.unwrap();
     let name = inputs[0].location.filename().unwrap();
     let path = format!("_tidegate/inputs/{name}");
     log.root().delete(&path).await.unwrap();
     scene.workers.resume.close();
+    job.await.unwrap()
+}
 
-    let result = job.await.unwrap().unwrap();
-    let mut warnings = result.warnings.iter();
-    assert!(warnings.any(|warning| warning.is(WarningCode::Reordered)));
-    assert_eq!(counts(&scene.lake).await, (16, 0, 0));
+#[tokio::test]
+async fn a_job_that_has_lost_the_input_of_a_batch_warns_if_more_than_ties_depend_on_the_order() {
+    for (setting, warns) in [("", false), ("tombstone_retention: 1d", true)] {
+        let scene = Scene::new(setting).await;
+        let result = run_without_replay(&scene, &events(20..21, 3)).await;
+        let mut warnings = result.unwrap().warnings.into_iter();
+        assert_eq!(warnings.any(|own| own.is(WarningCode::Reordered)), warns);
+        assert_eq!(counts(&scene.lake).await, (16, 0, 0));
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_has_lost_the_input_of_a_batch_fails_if_it_meets_a_tie() {
+    let columns = ["id", "seq", "v"].map(|name| format!("{{name: {name}, type: long}}"));
+    let scene = Scene::new(&format!("schema: [{}]", columns.join(", "))).await;
+    let result = run_without_replay(&scene, r#"{"id":12,"seq":2,"v":1}"#).await;
+    let code = result.unwrap_err().code();
+    assert_eq!(code, Code::TableWouldDiffer);
+    assert_eq!(counts(&scene.lake).await, (11, 0, 0));
 }
 
 #[tokio::test]

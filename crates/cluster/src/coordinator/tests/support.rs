@@ -100,6 +100,7 @@ pub(super) fn request(id: &str, content: &str) -> BatchRequest {
     BatchRequest {
         snapshot: None,
         view_counts: Default::default(),
+        input_order: Default::default(),
         table: TABLE.into(),
         table_id: None,
         keying: None,

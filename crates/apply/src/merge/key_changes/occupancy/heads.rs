@@ -22,6 +22,25 @@ pub(super) async fn locate(
     history::locate(table, &hashes, &table.ranks(keys)?).await
 }
 
+/// The sequence of the latest stored upsert or delete of each key.
+pub(crate) async fn latest_sequences(
+    table: &TableView,
+    keys: &[ArrayRef],
+) -> Result<Vec<Option<SequenceBytes>>> {
+    let located = locate(table, keys).await?;
+    let name = |place: &RecordPlace| (Arc::clone(&place.path), place.row);
+    // Keys may repeat, but a row can be read only once.
+    let mut places: Vec<RecordPlace> = located.iter().flatten().cloned().collect();
+    places.sort_unstable_by_key(name);
+    places.dedup_by_key(|place| name(place));
+    let heads = read(table, &places).await?;
+    let sequence = |place: Option<RecordPlace>| {
+        let at = places.binary_search_by_key(&name(&place?), name).ok()?;
+        Some(heads[at].as_ref()?.sequence.clone())
+    };
+    Ok(located.into_iter().map(sequence).collect())
+}
+
 /// The head at each place.
 pub(super) async fn read(table: &TableView, places: &[RecordPlace]) -> Result<Vec<Option<Head>>> {
     let deleted_at = table.layout.soft_delete.then_some("deleted_at");

@@ -1,0 +1,77 @@
+//! Decides whether the source's order breaks the ties of a batch (R-T7).
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::source::InputOrder;
+use tidegate_change::spec::{SourceFormat, TableLayout, TableMode};
+use tidegate_change::{Result, WarningCode, Warnings};
+use tidegate_delta::Domain;
+use tidegate_merge::CHANGE_TYPE;
+
+use super::classify::Classifier;
+use super::spec::ReadSpec;
+use crate::work::Work;
+
+/// What the merge needs to know to break the ties of a batch.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TiePlan {
+    /// None if the source's order does not break them.
+    pub order: Option<InputOrder>,
+    /// The columns that describe an event rather than its row (R-T8).
+    pub event_columns: Vec<String>,
+}
+
+/// The order of a batch's input, if its table uses that.
+pub(super) fn input_order(work: &Work) -> Option<InputOrder> {
+    let spec = &work.resolved.spec;
+    if !work.has_safe_defaults {
+        return None;
+    }
+    // Only a corrected export, or another scope, repeats a snapshot's version.
+    if spec.mode == TableMode::Snapshot {
+        return Some(InputOrder::Unordered);
+    }
+    // A resync has its own rule (R-P7). A Delta source sends a rewritten row as a delete and an insert in any order.
+    // The digits that a truncated sequence has lost may contradict the order of arrival.
+    let uses_order = spec.follows_changes()
+        && spec.sequence_by.is_some()
+        && !spec.ties().is_by_value()
+        && work.source_snapshot.is_none()
+        && spec.source.format != SourceFormat::Delta
+        && !work.snapshot.domains.contains_key(Domain::Truncated);
+    uses_order.then_some(work.input_order)
+}
+
+impl TiePlan {
+    /// The plan for a batch that was read with these warnings.
+    ///
+    /// # Errors
+    /// Conditions that do not compile.
+    pub(super) fn new(read: &ReadSpec, layout: &TableLayout, warnings: &Warnings) -> Result<Self> {
+        let spec = &read.resolved.spec;
+        let mut warnings = warnings.as_slice().iter();
+        let is_truncated = warnings.any(|own| own.is(WarningCode::SequenceTruncated));
+        let Some(mut order) = read.input_order.filter(|_| !is_truncated) else {
+            return Ok(Self::default());
+        };
+        let mut event_columns: Vec<String> =
+            spec.source.metadata_columns.values().cloned().collect();
+        event_columns.extend(spec.columns_to_update.clone());
+        let has_conditions = spec.apply_as_deletes.is_some() || spec.apply_as_truncates.is_some();
+        // Without events, the columns of the conditions may still be unknown.
+        if has_conditions && read.resolved.layout().is_ok() {
+            event_columns.extend(Classifier::new(spec, layout)?.operation_columns());
+        }
+        // The rows of one commit of a change feed are in no particular order.
+        let is_feed = layout
+            .source
+            .iter()
+            .any(|own| own.column.name == CHANGE_TYPE);
+        if is_feed && order == InputOrder::Ordered {
+            order = InputOrder::Unordered;
+        }
+        Ok(Self {
+            order: Some(order),
+            event_columns,
+        })
+    }
+}
