@@ -40,5 +40,7 @@ def test_scripts_give_the_rows_of_delta_for_spark_or_also_fail(serve, suite):
     expected = {name: {key: result[key] for key in result.keys() - {"error"}} for name, result in recorded.items()}
     if suite == "scripts_structs":
         expected |= dict.fromkeys(REFUSED, {"failed": 1, "rows": [{"id": 1, "s": {"a": 1, "b": 2}}]})
+        # Spark refuses this, but fields without names have only one meaning.
+        expected["update_unnamed"] = {"rows": [{"id": 1, "s": {"a": 10, "b": 20}}]}
     found = {name: result_of(client, f"case_{name}", script) for name, script in scripts_of(suite).items()}
     assert found == expected

@@ -82,7 +82,14 @@ pub(crate) async fn parse_keys(
 ) -> Result<Vec<Value>> {
     let is_plain = |key: &WrittenKey<'_>| !key.looks_like_json() && key.trimmed == key.text;
     if written.iter().all(is_plain) {
-        return written.iter().map(|key| key.value(None)).collect();
+        // The fingerprint of a stored erasure has an integer as a number, which any key column reads as that text.
+        let plain = |key: &WrittenKey<'_>| match key.text.parse::<i64>() {
+            Ok(number) if on_ambiguity == OnAmbiguity::Fail && number.to_string() == key.text => {
+                Value::from(number)
+            }
+            _ => Value::from(key.text),
+        };
+        return Ok(written.iter().map(plain).collect());
     }
 
     let description = context.backend().describe_table(table).await?;

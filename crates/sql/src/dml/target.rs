@@ -145,7 +145,7 @@ impl Target {
         if self.evolves_schema {
             FieldMatch::NameOrNull
         } else {
-            FieldMatch::Name
+            FieldMatch::NameIfAny
         }
     }
 
