@@ -133,6 +133,12 @@ impl Feature {
         protocol: 12,
     };
 
+    /// An older node would break ties by value, and would not stop a table whose rows become wrong.
+    pub const SAFE_DEFAULTS: Self = Self {
+        name: "the safe defaults for events and files",
+        protocol: 12,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

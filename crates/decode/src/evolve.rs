@@ -92,9 +92,12 @@ fn add_column(next: &mut ResolvedSpec, field: &SeenField, since: u32) -> Result<
         return Ok(());
     };
     let name = &field.name;
-    // As doubles, the keys 1.1 and 1.10 would be one.
+    // As doubles, the keys 1.1 and 1.10 would be one. As strings, 1.0 and 1 would be two.
     if field.seen == Seen::Double && next.spec.keys.iter().any(|key| same_name(key, name)) {
-        data_type = DataType::Utf8;
+        data_type = match field.is_whole && !field.spells_null {
+            true => DataType::Int64,
+            false => DataType::Utf8,
+        };
     }
     if next.column(name).is_some() || next.is_dropped(name) {
         return Ok(());

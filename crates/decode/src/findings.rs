@@ -49,6 +49,9 @@ pub struct SeenField {
     /// Whether a CSV cell had the bare word `NULL`, which `seen` leaves out.
     #[serde(default)]
     pub(crate) spells_null: bool,
+    /// Whether all numbers with a point or an exponent were integers, such as `1.0`.
+    #[serde(default)]
+    pub(crate) is_whole: bool,
 }
 
 impl SeenField {
@@ -59,6 +62,14 @@ impl SeenField {
             return Some(DataType::Utf8);
         }
         self.seen.data_type()
+    }
+
+    /// Takes the text of a value into account that `seen` already includes.
+    fn note_fraction(&mut self, text: &str) {
+        if self.is_whole && self.seen == Seen::Double {
+            let is_integer = |number: f64| number.fract() == 0.0 && number.abs() < 1e18;
+            self.is_whole = text.parse().ok().is_none_or(is_integer);
+        }
     }
 }
 
@@ -211,6 +222,7 @@ fn merge_fields(fields: &mut Vec<SeenField>, others: Vec<SeenField>) {
             Some(field) => {
                 field.seen.join(other.seen);
                 field.spells_null |= other.spells_null;
+                field.is_whole &= other.is_whole;
             }
             None => fields.push(other),
         }
@@ -228,6 +240,7 @@ fn by_column(plan: &DecodePlan, seen: Vec<Seen>) -> Vec<SeenField> {
             at: None,
             seen,
             spells_null: false,
+            is_whole: true,
         })
         .collect()
 }
@@ -426,21 +439,24 @@ impl<'p> FieldOrder<'p> {
 
     /// Notes a value of a field that has no column, if it tells the field's type.
     pub(crate) fn observe_value(&mut self, name: &str, value: Raw<'_>, infer: Infer<'_>) {
-        if infer.takes(name) && !self.plan.unnamed.hides(name) {
-            self.observe(name, |seen| seen.observe(value));
+        if infer.takes(name)
+            && !self.plan.unnamed.hides(name)
+            && let Some(field) = self.observe(name, |seen| seen.observe(value))
+        {
+            field.note_fraction(value.0);
         }
     }
 
     /// Notes a value, as text, of a field that has no column.
     pub(crate) fn observe_text(&mut self, name: &str, text: &str, quoted: bool) {
-        self.observe(name, |seen| seen.join(Seen::of_text(text, quoted)));
+        if let Some(field) = self.observe(name, |seen| seen.join(Seen::of_text(text, quoted))) {
+            field.note_fraction(text);
+        }
     }
 
     /// Notes the word `NULL` in a field that has no column.
     pub(crate) fn observe_null_word(&mut self, name: &str) {
-        self.observe(name, |_| {});
-        let place = self.places.get(name);
-        if let Some(field) = place.and_then(|place| self.fields.get_mut(*place)) {
+        if let Some(field) = self.observe(name, |_| {}) {
             field.spells_null = true;
         }
     }
@@ -508,7 +524,7 @@ impl<'p> FieldOrder<'p> {
         self.ddl.add(self.plan, line, &self.here());
     }
 
-    fn observe(&mut self, name: &str, note: impl FnOnce(&mut Seen)) {
+    fn observe(&mut self, name: &str, note: impl FnOnce(&mut Seen)) -> Option<&mut SeenField> {
         let place = match self.places.get(name) {
             Some(place) => *place,
             None if self.fields.len() <= FIELDS_MAX => {
@@ -518,15 +534,16 @@ impl<'p> FieldOrder<'p> {
                     at: Some(self.here()),
                     seen: Seen::Nothing,
                     spells_null: false,
+                    is_whole: true,
                 });
                 self.places.insert(name.into(), self.fields.len() - 1);
                 self.fields.len() - 1
             }
-            None => return,
+            None => return None,
         };
-        if let Some(field) = self.fields.get_mut(place) {
-            note(&mut field.seen);
-        }
+        let field = self.fields.get_mut(place)?;
+        note(&mut field.seen);
+        Some(field)
     }
 
     /// Finishes a batch and keeps what it found.
@@ -586,6 +603,7 @@ impl<'p> FieldOrder<'p> {
                     at: None,
                     seen: Seen::Typed(needed),
                     spells_null: false,
+                    is_whole: true,
                 })
             });
         let mut fields = Vec::new();

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
+use crate::FileFormat;
+
 const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
 /// The file with which Spark and Hadoop end a directory.
 pub const SUCCESS_MARKER: &str = "_SUCCESS";
@@ -41,6 +43,8 @@ pub fn is_data_file(path: &str) -> bool {
 }
 
 /// Whether a file below a source is still being written, by its own name or that of a directory.
+///
+/// Some writers hide a part until it is complete, as in `.a.csv.tmp`. Other hidden files, such as `.notes.tmp`, are no parts.
 #[must_use]
 pub fn is_unfinished(path: &str) -> bool {
     let (directories, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -54,7 +58,12 @@ pub fn is_unfinished(path: &str) -> bool {
             return false;
         }
     }
-    finished_name(name) != name
+    let finished = finished_name(name);
+    finished != name
+        && (is_data_file(finished)
+            || has_data_extension(finished)
+            || FileFormat::from_name(finished).is_some()
+            || finished.trim_start_matches(['.', '_']).starts_with("part-"))
 }
 
 /// The name that a file will probably have once it is written.

@@ -69,6 +69,7 @@ mod tests {
             }),
             seen,
             spells_null: false,
+            is_whole: true,
         };
         let nested = Seen::Struct(vec![("x".into(), Seen::Big), ("y".into(), Seen::Nothing)]);
         let found = Findings {

@@ -139,6 +139,7 @@ fn digest_of<'a>(files: impl Iterator<Item = &'a Landed>) -> (usize, String) {
 pub(crate) struct ExportFlaw {
     /// Continues the words "the export".
     pub(crate) cause: String,
+    pub(crate) remedy: &'static str,
     /// When one of its files last changed.
     pub(crate) changed_ms: i64,
     /// Whether applied parts are gone, so that it cannot be applied even if the user accepts incomplete exports.
@@ -176,8 +177,15 @@ impl FileReader<'_> {
                     .marker_ms(file)
                     .is_none_or(|ms| ms < file.modified_ms)
         };
+        // One that is older than the part of its name was left behind by a failed upload.
+        let is_replaced = |file: &Landed| {
+            let name = finished_name(&file.name);
+            let is_later = |part: &Landed| part.bytes > 0 && part.modified_ms > file.modified_ms;
+            parts.all().any(|part| part.name == name && is_later(part))
+        };
         let unfinished = unfinished
             .filter(is_active)
+            .filter(|file| !is_replaced(file))
             .max_by_key(|file| file.modified_ms);
         let has_lost_parts = !is_confirmed && !parts.is_intact(ledger);
         let cause = if let Some(file) = unfinished {
@@ -194,9 +202,25 @@ impl FileReader<'_> {
         let times = parts.all().chain(unfinished).map(|file| file.modified_ms);
         Some(ExportFlaw {
             cause,
+            remedy: match unfinished {
+                Some(_) => {
+                    "upload that part again, or remove the unfinished file if no part is missing"
+                }
+                None => "complete it, or remove the whole export to skip it",
+            },
             changed_ms: times.max()?,
             has_lost_parts,
         })
+    }
+
+    /// When an export last changed, if its files have no bytes and nothing confirms that its source is empty.
+    pub(crate) fn empty_since_ms(&self, grouping: &Grouping, parts: &ExportParts) -> Option<i64> {
+        let settle = self.session.spec.reading.settle;
+        let is_failed = parts.all().all(|file| file.bytes == 0)
+            && !grouping.may_be_emptied
+            && !self.evidence.confirms(&parts.new, settle);
+        let times = parts.all().map(|file| file.modified_ms);
+        times.max().filter(|_| is_failed)
     }
 
     /// Whether one of these new files belongs to a later export of the same scope that is complete.
@@ -224,6 +248,7 @@ impl FileReader<'_> {
                 new,
             };
             self.flaw_of(table, grouping, &parts).is_none()
+                && self.empty_since_ms(grouping, &parts).is_none()
         })
     }
 }

@@ -27,6 +27,8 @@ const LATEST: &str = "export";
 pub(crate) struct Grouping {
     names: ExportNames,
     version_type: DataType,
+    /// Whether the table accepts empty files as an export without a marker.
+    pub(crate) may_be_emptied: bool,
 }
 
 impl Grouping {
@@ -170,6 +172,7 @@ impl FileReader<'_> {
         Ok(Some(Grouping {
             names: target.exports.unwrap_or_default(),
             version_type: spec.version_type()?,
+            may_be_emptied: spec.max_delete_fraction == Some(1.0),
         }))
     }
 
@@ -227,21 +230,25 @@ impl FileReader<'_> {
             let cause = "arrived or changed after a later one was applied";
             return self.skip_late(table, &parts, cause, entries).await;
         }
-        if let Some(flaw) = self.flaw_of(table, grouping, &parts) {
-            let idle_ms = self.session.host.now_ms() - flaw.changed_ms;
-            if u128::try_from(idle_ms).unwrap_or(0) < ABANDONED.as_millis() {
-                return Ok(self.wait_for_parts(table, &parts.export, &flaw));
-            }
+        let flaw = self.flaw_of(table, grouping, &parts);
+        let changed_ms = flaw.as_ref().map(|flaw| flaw.changed_ms);
+        let changed_ms = changed_ms.or_else(|| self.empty_since_ms(grouping, &parts));
+        let is_abandoned = changed_ms.is_some_and(|ms| {
+            u128::try_from(self.session.host.now_ms() - ms).unwrap_or(0) >= ABANDONED.as_millis()
+        });
+        if is_abandoned {
             let needed = files.iter().filter(|own| self.is_needed(table, own));
             let needed = needed.map(|own| own.file.clone()).collect();
             if self.is_superseded(table, grouping, &parts.export, needed) {
                 let cause = "was still incomplete when a later one arrived";
                 return self.skip_late(table, &parts, cause, entries).await;
             }
-            let message = format!(
-                "the export {}; complete it, or remove its files",
-                flaw.cause
-            );
+        }
+        if let Some(flaw) = flaw {
+            if !is_abandoned {
+                return Ok(self.wait_for_parts(table, &parts.export, &flaw));
+            }
+            let message = format!("the export {}; {}", flaw.cause, flaw.remedy);
             let warning = Warning::new(WarningCode::IncompleteExport, message);
             let warning = warning.at(format!("version {}", parts.export.version));
             self.session.stop_or_warn(table, warning).await?;
@@ -250,7 +257,7 @@ impl FileReader<'_> {
             }
         }
         let warnings = self.suspect_export(table, grouping, &parts);
-        let delivery = self.plan_export(table, parts, entries).await?;
+        let delivery = self.plan_export(table, grouping, parts, entries).await?;
         for warning in warnings {
             self.session.warn(Some(table), warning).await?;
         }
@@ -357,12 +364,22 @@ impl FileReader<'_> {
     async fn plan_export(
         &mut self,
         table: &str,
+        grouping: &Grouping,
         parts: ExportParts,
         mut entries: Vec<String>,
     ) -> Result<Delivery> {
         let ledger = self.ledgers.get(table);
         let is_repeated = parts.recorded(ledger).is_some();
         entries.extend(parts.entries(ledger, &self.evidence));
+        if let Some(ledger) = ledger.filter(|_| is_repeated) {
+            let kept: HashSet<_> = parts.earlier.iter().map(|own| own.name.as_str()).collect();
+            let is_part = |name: &str| {
+                grouping
+                    .export_named(name)
+                    .is_ok_and(|own| own == parts.export)
+            };
+            entries.extend(ledger.revisions(|name| !kept.contains(name) && is_part(name)));
+        }
         let (host, reading) = (&self.session.host, &self.session.spec.reading);
         let is_empty = parts.all().all(|file| file.bytes == 0);
         if is_empty {

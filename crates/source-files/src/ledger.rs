@@ -4,7 +4,7 @@
 //! successor, so a chain has logarithmic length. Merged segments are kept while a restore may return to them.
 //! Once half of the entries are those of archived files, the next segment replaces the chain and leaves them out.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -26,6 +26,11 @@ const STEP_MAX: u64 = 1 << 24;
 const GARBAGE_MIN: usize = 128;
 /// Old segments whose chains a sweep keeps.
 const HEADS_KEPT: usize = 8;
+/// Follows the name of a file that the correction of an export has replaced or removed, and precedes a number.
+///
+/// Only the versions under the file's greatest number count as applied. If `a.csv` is corrected and its original is put
+/// back, the original is therefore a correction too.
+const REVISION: &str = "\t#revision ";
 
 /// Identifies a file by its name, which starts its entries.
 pub(crate) fn name_hash(text: &str) -> u64 {
@@ -34,6 +39,12 @@ pub(crate) fn name_hash(text: &str) -> u64 {
 
 fn name_of(entry: &str) -> &str {
     entry.split('\t').next().unwrap_or(entry)
+}
+
+/// The name and the version in an entry of a file that is not mixed.
+fn file_version(entry: &str) -> Option<(&str, &str)> {
+    let (name, rest) = entry.split_once('\t')?;
+    Some((name, rest.strip_prefix('\t')?)).filter(|_| !name.is_empty())
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -144,14 +155,51 @@ impl Ledger {
                 .any(|entry| versions::matches(&entry[prefix.len()..], version, object, &self.keys))
     }
 
+    fn revision(&self, name: &str) -> Option<u64> {
+        let rest = self.last_with_prefix(&format!("{name}{REVISION}"))?;
+        rest.split('\t').next()?.parse().ok()
+    }
+
+    /// Begins the entries of those versions of a file that count as applied. `source` is empty unless the file is mixed.
+    pub(crate) fn version_prefix(&self, name: &str, source: &str) -> String {
+        match self.revision(name).filter(|_| source.is_empty()) {
+            Some(number) => format!("{name}{REVISION}{number:010}\t"),
+            None => format!("{name}\t{source}\t"),
+        }
+    }
+
+    /// The entries after which no earlier version of these files counts as applied.
+    pub(crate) fn revisions(&self, is_replaced: impl Fn(&str) -> bool) -> Vec<String> {
+        let files = self.entries.iter().filter_map(|entry| file_version(entry));
+        let names: BTreeSet<_> = files.map(|(name, _)| name).collect();
+        let next = |name: &str| {
+            let number = self.revision(name).unwrap_or(0) + 1;
+            format!("{name}{REVISION}{number:010}")
+        };
+        let replaced = names.into_iter().filter(|name| is_replaced(name));
+        replaced.map(next).collect()
+    }
+
+    /// The entries as they are stored. A version of a revised file is also entered under its revision.
     fn stored(&self, planned: Vec<String>) -> Vec<Arc<str>> {
+        let begun = planned.iter().filter(|entry| entry.contains(REVISION));
+        let begun: HashMap<_, _> = begun.map(|entry| (name_of(entry), entry)).collect();
+        let under_revision = |(name, version): (&str, &str)| match begun.get(name) {
+            Some(revision) => Some(format!("{revision}\t{version}")),
+            None => self
+                .revision(name)
+                .map(|_| self.version_prefix(name, "") + version),
+        };
+        let files = planned.iter().filter_map(|entry| file_version(entry));
+        let revised: Vec<_> = files.filter_map(under_revision).collect();
         planned
             .into_iter()
+            .chain(revised)
             .map(|entry| versions::stored(&entry, &self.keys).into())
             .collect()
     }
 
-    /// What follows the prefix in the greatest entry that has it. The prefix ends with a tab.
+    /// What follows the prefix in the greatest entry that has it.
     pub(crate) fn last_with_prefix(&self, prefix: &str) -> Option<&str> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
         let entries = self.entries.range::<str, _>(from);

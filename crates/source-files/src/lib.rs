@@ -1,8 +1,9 @@
 //! A directory or prefix as a source.
 //!
-//! Listed files are compared with each table's ledger, so the order of arrival is irrelevant. `survey` lists a large
-//! source in full only now and then, and `watch` finds its new files in between.
+//! Listed files are compared with each table's ledger, so a late file is never missed. `survey` lists a large source in
+//! full only now and then, and `watch` finds its new files in between. `arrival` puts them in order.
 
+mod arrival;
 mod batch;
 mod completeness;
 mod dms_layout;
@@ -117,6 +118,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
         let requests = source.session.catch_up_requests();
         source.refresh().await?;
         Box::pin(source.survey(paths)).await?;
+        source.order_pending(paths);
         let unsettled = source
             .pending
             .iter()
@@ -382,9 +384,10 @@ impl<'a> FileReader<'a> {
         needs.retain(|(table, source)| {
             let mut versions = pending.digest.iter().chain([&pending.file.stamp]);
             let ledger = self.ledgers.get(table);
-            let prefix = self.entry(pending, source, "");
+            let source = self.entry_source(pending, source);
             let object = Some(&pending.file).filter(|file| file.is_object());
             !ledger.is_some_and(|ledger| {
+                let prefix = ledger.version_prefix(&pending.file.name, source);
                 versions.any(|version| ledger.has_version(&prefix, version, object))
             })
         });

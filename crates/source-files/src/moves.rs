@@ -74,7 +74,7 @@ pub(crate) async fn origin(
             Some(content) => content,
             None => uncompressed.insert(file.uncompressed_digest(host).await?),
         };
-        if !ledger.has_version(&format!("{name}\t{source}\t"), content, None) {
+        if !ledger.has_version(&ledger.version_prefix(name, source), content, None) {
             continue;
         }
         let is_copy = match file.neighbor(host, name).await? {

@@ -95,7 +95,9 @@ impl FileReader<'_> {
             );
             for target in self.session.spec.targets(&file.directory()) {
                 let ledger = self.ledgers.get(&target.name);
-                if !ledger.is_some_and(|own| own.last_with_prefix(&prefix).is_some() && !own.contains(&entry)) {
+                if !ledger.is_some_and(|own| {
+                    own.last_with_prefix(&prefix).is_some() && !own.contains(&entry)
+                }) {
                     continue;
                 }
                 let message = "an applied full load was replaced by an empty one, which deletes no rows; resync \

@@ -97,6 +97,17 @@ def test_a_filler_sequence_deletes_in_a_partition_and_is_invalid_in_a_file(cli):
     assert values(cli) == {4: "a"}
 
 
+# The value beside the zero is either the row's own, or the default of its column.
+@pytest.mark.parametrize("stored", [0, 5])
+def test_a_delete_with_a_zero_sequence_and_other_values_deletes_in_a_file(cli, stored):
+    cli.create(spec(columns=dict(id="long", at="long", v="string"), sequence_by="at"))
+    inserts = [with_time(pg("c", key, "a", 10, 20 + key), stored) for key in (1, 2, 3)]
+    deletes = [with_time(pg("d", key, "a", 30, 40 + key), 0) for key in (1, 2)]
+    cli.apply("t", [*inserts, deletes[0]])
+    cli.apply("t", deletes[1:])
+    assert values(cli) == {3: "a"}
+
+
 @pytest.mark.parametrize("name", ["maxwell", "canal"])
 @pytest.mark.parametrize("cut", [1, 2, 3, 4, 7])
 def test_a_partition_orders_a_change_that_waited_for_a_lock(cli, name, cut):

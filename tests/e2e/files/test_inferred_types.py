@@ -177,6 +177,16 @@ def test_a_key_with_a_fraction_is_a_string(cli: Any) -> None:
 
 
 @pytest.mark.parametrize(
+    ("name", "content"), [("a.csv", "id,seq\n1.0,1\n2.0,1\n"), ("a.jsonl", '{"id":1.0,"seq":1}\n{"id":2.0,"seq":1}\n')]
+)
+def test_a_whole_key_with_a_point_is_an_integer(cli: Any, name: str, content: str) -> None:
+    cli.create(SPEC)
+    cli.apply("t", cli.write(name, content))
+    cli.apply("t", [{"id": 1, "seq": 2}])
+    assert cli.rows("t") == [{"id": 1, "seq": 2}, {"id": 2, "seq": 1}]
+
+
+@pytest.mark.parametrize(
     ("content", "source", "expected"),
     [
         ("id,seq,v\n1,1,5\n2,1,NULL\n", {"null_value": "NULL"}, [5, None]),

@@ -29,6 +29,8 @@ def current(cli):
         ("2026-05-01T10:00:00.1234567Z", "2026-05-01T10:00:00.12345675Z"),
         ("01-MAY-2026", "01-JUN-2026"),
         ("00000027", "0000002a"),
+        ("2026-05-01T10:00:00.0000000Z", "2026-05-01T10:00:00.0000001Z"),
+        ("1714557600.5", "1714557601.25"),
     ],
 )
 @pytest.mark.core
@@ -44,6 +46,21 @@ def test_each_member_of_a_sequence_compares_by_value(cli):
     first = {"day": "2026-05-01", "step": "insert"}
     cli.apply("t", [event("10", "new") | first, event("9", "old") | first | {"step": "update_after"}])
     assert current(cli) == [(1, "new")]
+
+
+def test_identifiers_of_any_width_break_ties(cli):
+    cli.create(SPEC | {"sequence_by": ["seq", "eid"]})
+    cli.apply("t", [event(1, "old") | {"eid": "evt_9x"}, event(2, "new") | {"eid": "evt_10k"}])
+    assert current(cli) == [(1, "new")]
+
+
+@pytest.mark.parametrize("sequence_by", [["seq"], ["seq", "step"]])
+def test_digits_beyond_microseconds_leave_ties_to_the_source(cli, sequence_by):
+    cli.create(SPEC | DELETES | {"sequence_by": sequence_by})
+    second, precise = "2026-05-01T10:00:00Z", "2026-05-01T10:00:00.1234567Z"
+    for own in [(second, "z"), (precise, "a", 2), (second, "new"), (precise, "gone", 2), (precise, "b", 3)]:
+        cli.apply("t", [event(*own) | {"step": 1}])
+    assert current(cli) == [(1, "new"), (3, "b")]
 
 
 def test_workers_report_the_forms_of_their_text(start_cluster):

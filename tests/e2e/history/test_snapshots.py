@@ -115,7 +115,10 @@ def test_a_snapshot_with_an_unfinished_or_missing_part_fails(any_cli):
     last = cli.write("out/x-00001-of-00002.jsonl.tmp", rows("-b"))
     for source in ["out", "out/*.jsonl"]:
         assert f"{last.name} is still being written" in cli.fails("apply", "t", source, "--snapshot-version", 1)
-    last.rename(last.with_suffix(""))
+    hidden = last.rename(last.with_name(f".{last.name}"))
+    assert f"{hidden.name} is still being written" in cli.fails("apply", "t", "out", "--snapshot-version", 1)
+    hidden.rename(last.with_suffix(""))
+    cli.write("out/.notes.tmp", "x"), cli.write("out/_logs.tmp", "x")
     cli.write("out/_temporary/0/x.jsonl", rows("--c"))
     assert "_temporary/0/x.jsonl" in cli.fails("apply", "t", "out", "--snapshot-version", 1)
     cli.write("out/_SUCCESS", "")

@@ -41,6 +41,20 @@ def test_change_files_show_which_directories_are_tables(cli, folder):
     assert (values(cli, "sales.orders"), values(cli, "sales.items")) == ({1: "a"}, {2: "b", 3: "c"})
 
 
+@pytest.mark.parametrize("way", ["pipeline", "one batch", "load last"])
+def test_a_change_wins_a_tie_with_the_full_load(cli, way):
+    table = {"name": "t", "keys": ["id"], "sequence_by": "s"}
+    load = cli.write("in/d/t/LOAD00000001.csv", "Op,id,s,v\nI,1,5,open\nI,2,5,open\nI,3,5,open\n")
+    changes = cli.write("in/d/t/20260501-100000000.csv", "Op,id,s,v\nU,1,5,paid\nD,2,5,open\n")
+    if way == "pipeline":
+        once(cli, pipeline(cli, {"format": "dms", "path": "in", "settle": "0s"}, [table], trigger={"max_files": 1}))
+    else:
+        cli.create(table | {"source": {"format": "dms"}})
+        for source in [load.parent] if way == "one batch" else [changes, load]:
+            cli.run("apply", "t", source)
+    assert values(cli, "t") == {1: "paid", 3: "open"}
+
+
 def messages():
     def message(table, operation, second, **parts):
         metadata = {"record-type": "data" if "data" in parts else "control", "operation": operation}

@@ -89,6 +89,31 @@ def test_a_correction_replaces_the_latest_export(cli, fields):
     cli.run("verify", "t", "--index")
 
 
+@pytest.mark.parametrize("corrected", ["a.csv", "other.csv"])
+def test_the_original_of_a_corrected_export_can_be_put_back(cli, corrected):
+    file, path = exports(cli), None
+    for name, keys in [("a.csv", [1, 2]), (corrected, [3])] * 2 + [("a.csv", [1, 2])]:
+        if path:
+            path.unlink()
+        path = cli.write(f"in/20260302/{name}", "id,v\n" + "".join(f"{key},a\n" for key in keys))
+        # A restored backup also has its earlier time.
+        os.utime(path, (len(keys),) * 2)
+        cli.write("in/20260302/_SUCCESS", "")
+        assert (once(cli, file)["t"]["batches"], [row["id"] for row in cli.rows("t")]) == (1, keys)
+    path.touch()
+    assert (once(cli, file)["t"]["batches"], late(cli)) == (0, [])
+
+
+def test_what_failed_writers_left_does_not_stop_a_complete_export(cli):
+    file = exports(cli)
+    cli.write("in/20260301/a.csv", "id,v\n1,a\n")
+    abandon(cli.write("in/20260302/a.csv", ""), cli.write("in/20260303/a.csv.part", "id,v\n1"))
+    assert "remove it to skip it" in cli.fails("pipeline", "run", "-f", file, "--once")
+    cli.write("in/20260303/a.csv", "id,v\n1,b\n")
+    once(cli, file)
+    assert (cli.rows("t"), late(cli)) == ([{"id": 1, "v": "b"}], [1])
+
+
 def test_an_export_with_other_parts_needs_a_new_marker(cli):
     file = exports(cli)
     parts = [cli.write(f"in/20260302/{key}.csv", f"id,v\n{key},a\n") for key in (1, 2)]

@@ -128,6 +128,17 @@ def test_a_dms_layout_on_s3_syncs_fifty_tables(cli, s3):
         assert cli.rows(f"sales.t{n}") == [{"id": 1, "v": 70 if n == 7 else n}, {"id": 3, "v": 3}]
 
 
+def test_a_backlog_is_applied_by_arrival_and_a_bulk_copy_by_name(cli):
+    for name, second, keys in [("z", 0, [1]), ("part-10", 240, [2]), ("part-9", 241, [1, 2])]:
+        path = cli.write(f"in/t/{name}.csv", "id,s,v\n" + "".join(f"{key},1,{name}\n" for key in keys))
+        os.utime(path, (1e9 + second,) * 2)
+    # The files of another table do not fill the pause.
+    for second in range(0, 240, 20):
+        os.utime(cli.write(f"in/busy/{second}.csv", "id,s\n1,1\n"), (1e9 + second,) * 2)
+    once(cli, pipeline(cli, LANDING, defaults={"keys": ["id"], "sequence_by": "s"}))
+    assert [row["v"] for row in cli.rows("t")] == ["part-9", "part-10"]
+
+
 def test_files_named_one_by_one_go_to_the_table_of_their_own_directory(cli):
     paths = [cli.write(f"in/{name}/x.csv", f"id,v\n{n},1\n") for n, name in enumerate(["a/01", "b/01", "a/02"])]
     for path in paths:

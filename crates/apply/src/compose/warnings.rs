@@ -79,8 +79,8 @@ pub(super) fn of_batch(
                 delete with other values, so a fixed rule decided the winner; `sequence_by` should be unique within a key"
             }
             Some(InputOrder::Overtaken) => {
-                "replayed events have the same key and sequence as stored ones, and lost to them; if they are newer, \
-                send them again from the source"
+                "replayed events or rows of a full load have the same key and sequence as stored events, and lost to \
+                them; if they are newer, send them again as changes from the source"
             }
         };
         warnings.push(Warning {

@@ -8,10 +8,18 @@ use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::source::{InvalidEvent, Place};
 use tidegate_change::{Code, Error, Result};
 
+/// The detail of a delete that is rejected for its sequence.
+pub(crate) const LACKS_SEQUENCE: &str = "the delete has no value for sequence_by, or only the filler that Debezium sends \
+    for a column outside the replica identity";
+
 /// The refusal of a batch for one of its events.
 #[must_use]
 pub(crate) fn refusal(table: &str, code: Code, file: &str, detail: &str) -> Error {
     let hint = match code {
+        // A quarantined delete would leave its row in the table.
+        Code::NullSequence if detail.contains(LACKS_SEQUENCE) => {
+            "remove sequence_by or set REPLICA IDENTITY FULL, or set `source.check_delete_keys: false` if zero is a real value"
+        }
         Code::ExpectationFailed => {
             "nothing was applied; correct the source, or change the rule to drop such rows"
         }

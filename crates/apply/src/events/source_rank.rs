@@ -3,9 +3,12 @@
 use arrow::array::{Array, AsArray, StructArray};
 use arrow::datatypes::Int64Type;
 use tidegate_change::SourceBatch;
+use tidegate_change::source::SourceOperation;
+use tidegate_change::spec::SourceFormat;
 
 /// The Kafka offset of an event or, without one, the leading members of its log position. It is zero if the event has
-/// neither. Equal ranks leave the order to files and records.
+/// neither. Equal ranks leave the order to files and records. A change of DMS has rank 1, so that it follows the full
+/// load, although `20260501-100000000.csv` sorts before `LOAD00000001.csv`.
 ///
 /// The offset comes first because a tombstone has no log position. The lowest bit marks an *undated* delete, which has
 /// no sequence until `merge::undated` gives it that of its key.
@@ -17,10 +20,18 @@ const IS_OFFSET: u64 = 1 << 63;
 
 impl SourceRank {
     /// The ranks of some events of a batch. Empty if no event has one.
-    pub(crate) fn of_events(batch: &SourceBatch, events: &[u32]) -> Vec<Self> {
+    pub(crate) fn of_events(
+        batch: &SourceBatch,
+        format: SourceFormat,
+        events: &[u32],
+    ) -> Vec<Self> {
         let offsets = batch.origin.offsets.as_ref();
         let positions = batch.position.as_ref().and_then(|own| own.as_struct_opt());
-        let log = positions.and_then(log_number);
+        let is_change = |event: usize| batch.operations[event] != SourceOperation::Copy;
+        let log: Option<LogNumber<'_>> = match format {
+            SourceFormat::Dms => Some(Box::new(move |event| Some(i64::from(is_change(event))))),
+            _ => positions.and_then(log_number),
+        };
         if offsets.is_none() && log.is_none() {
             return Vec::new();
         }

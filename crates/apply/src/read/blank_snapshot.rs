@@ -35,8 +35,8 @@ pub(super) async fn require_content(work: &Work) -> Result<()> {
         spec.name, first.name
     );
     Err(Error::new(Code::InvalidRecord, message).with_hint(
-        "check the export; if the source has no rows, write a CSV header or `[]`, add a _SUCCESS file to the \
-         directory, or set max_delete_fraction: 1",
+        "write the export again, or remove it to skip it; if the source has no rows, write a CSV header or `[]`, add a \
+         _SUCCESS file to the directory, or set max_delete_fraction: 1",
     ))
 }
 

@@ -229,6 +229,7 @@ fn conclude(
     };
     let private = privacy::domains(spec, ledger.as_deref(), findings, &mut all)?;
     domains.extend(private);
+    domains.extend(spec.sequences.mark_checked(&all.forms));
     source_changes::check_stops(spec, &all)?;
     all.carried.resize(layout.payload_columns().count(), false);
     let settled = Settled {

@@ -137,7 +137,7 @@ impl ReadSpec {
             may_hold_hidden: stored.identity.is_none() && privacy::may_hold_hidden(work)?,
             can_convert_to_doubles: can_convert_to_doubles(work),
             can_convert_text: can_convert_text(work),
-            sequences: StoredSequences::of(&work.resolved, &work.snapshot)?,
+            sequences: StoredSequences::load(work).await?,
             index_seed: compares_versions(&work.resolved.spec)
                 .then(|| progress::index_of(&work.snapshot).seed()),
             stored_masks: stored,

@@ -4,6 +4,9 @@
 //! values. If a table's first values are all integers or all times, its sequence gets that type, and the column stays a
 //! string. Otherwise the sequence remains text for as long as the forms of a batch and of the watermark sort correctly.
 //! When they no longer do, the table is rewritten with the other type if there is one, and stops if there is none.
+//!
+//! The watermark stands for all stored sequences only if they have passed this check: `"99"` is the greatest text even if
+//! `"100"` is stored. The sequences of a table from an earlier release are therefore read once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,13 +16,19 @@ use arrow::datatypes::{DataType, Field};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::spec::{PSEUDO_COLUMNS, ResolvedSpec, SourceFormat, TableMode};
-use tidegate_change::{Result, TableSpec, Warning, WarningCode, json, types};
+use tidegate_change::{Result, TableSpec, Warning, WarningCode, hidden, json, types};
 use tidegate_decode::{TypeConversion, parse_instant};
-use tidegate_delta::TableSnapshot;
+use tidegate_delta::Domain;
+use tidegate_delta::actions::DomainMetadata;
+use tidegate_delta::data::{RowSelection, read_rows};
 
+use super::classify::nanoseconds::with_nanoseconds;
 use super::spec::ReadSpec;
-use crate::table::progress::{PROGRESS, Progress};
+use crate::table::progress::{PROGRESS, Progress, STATE, StateManifest};
+use crate::work::Work;
 
+const MICROSECOND_DIGITS: usize = 6;
+const EPOCH_DIGITS_MIN: usize = 9;
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
@@ -33,6 +42,8 @@ enum TextKind {
     Time(Option<i32>, Option<u8>),
     /// Text without digits, which sorts correctly at any width.
     Word,
+    /// Letters and digits that name something, as in `evt_9x`.
+    Identifier,
     Other,
 }
 
@@ -42,12 +53,15 @@ struct TextForm {
     width: usize,
     /// Whether values of this form sort correctly as text.
     is_sortable: bool,
+    /// Whether it is a time that is written with more than six digits after the point.
+    has_nanos: bool,
 }
 
 impl TextForm {
     fn of(text: &str, may_be_time: bool) -> Self {
-        let bytes = text.as_bytes();
+        let bytes = epoch_seconds(text).unwrap_or(text).as_bytes();
         let (kind, is_sortable) = match text.parse::<i64>() {
+            Err(_) if bytes.len() < text.len() => (TextKind::Other, true),
             Ok(_) if bytes.len() > 1 && text.starts_with('0') => (TextKind::Padded, true),
             Ok(number) => (TextKind::Integer, number >= 0),
             Err(_) if !bytes.iter().any(u8::is_ascii_digit) => (TextKind::Word, true),
@@ -57,15 +71,35 @@ impl TextForm {
                     let kind = TextKind::Time(time.offset_s, bytes.get(10).copied());
                     (kind, is_year_first && !text.contains('M'))
                 }
-                None => (TextKind::Other, !is_date_without_order(text)),
+                None if is_date_without_order(text) => (TextKind::Other, false),
+                None if is_identifier(text) => (TextKind::Identifier, true),
+                None => (TextKind::Other, true),
             },
         };
+        let has_nanos = matches!(kind, TextKind::Time(..))
+            && text.rsplit_once('.').is_some_and(|(_, fraction)| {
+                fraction.bytes().take_while(u8::is_ascii_digit).count() > MICROSECOND_DIGITS
+            });
         Self {
             kind,
             width: bytes.len(),
             is_sortable,
+            has_nanos,
         }
     }
+}
+
+/// The whole part of an epoch with a fraction, whose width alone decides whether it sorts as text. Shorter numbers may be
+/// versions, where `1.10` follows `1.9`.
+fn epoch_seconds(text: &str) -> Option<&str> {
+    let (whole, fraction) = text.split_once('.')?;
+    let mut digits = whole.bytes().chain(fraction.bytes());
+    (whole.len() >= EPOCH_DIGITS_MIN && digits.all(|b| b.is_ascii_digit())).then_some(whole)
+}
+
+fn is_identifier(text: &str) -> bool {
+    text.bytes().any(|b| b.is_ascii_alphabetic())
+        && (text.bytes()).all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b))
 }
 
 /// Whether text has a month's name, as in `01-MAY-26`, or starts with a day and a month, as in `12/31/2025`.
@@ -99,7 +133,7 @@ impl ColumnForms {
         // A resync fills omitted members with the greatest character.
         for text in texts.filter(|text| !text.is_empty() && !text.starts_with(char::MAX)) {
             let form = TextForm::of(text, may_be_time);
-            may_be_time &= form.kind != TextKind::Other;
+            may_be_time &= !matches!(form.kind, TextKind::Identifier | TextKind::Other);
             if previous.replace(form) != Some(form) {
                 self.0.insert(form);
             }
@@ -122,6 +156,12 @@ impl ColumnForms {
     /// Whether later values are likely to have another form. Padded numbers and dates without a time keep theirs.
     fn may_vary(&self) -> bool {
         self.all(|kind| !matches!(kind, TextKind::Padded | TextKind::Time(_, None)))
+    }
+
+    /// Whether the values are ids. After another column, these only break ties, and any fixed order does that.
+    fn are_identifiers(&self) -> bool {
+        self.0.iter().any(|form| form.kind == TextKind::Identifier)
+            && self.all(|kind| !matches!(kind, TextKind::Time(..) | TextKind::Other))
     }
 
     fn sort_as_text(&self) -> bool {
@@ -187,20 +227,57 @@ pub(crate) struct StoredSequences {
     watermark: Value,
     /// Whether no file holds any.
     is_empty: bool,
+    /// The forms of all of them, unless an earlier batch has checked those.
+    unchecked: Option<SequenceForms>,
 }
 
 impl StoredSequences {
-    pub(super) fn of(resolved: &ResolvedSpec, snapshot: &TableSnapshot) -> Result<Self> {
-        let progress: Progress = if has_text(resolved) {
+    pub(super) async fn load(work: &Work) -> Result<Self> {
+        let snapshot = &work.snapshot;
+        let has_text = has_text(&work.resolved);
+        let progress: Progress = if has_text {
             snapshot.domain(PROGRESS)?
         } else {
             Progress::default()
         };
+        let is_unchecked =
+            has_text && work.has_safe_defaults && !snapshot.domains.contains_key(Domain::TextOrder);
         Ok(Self {
             is_empty: snapshot.files.is_empty() && progress.watermark.is_null(),
             watermark: progress.highest_watermark().clone(),
+            unchecked: match is_unchecked {
+                true => Some(Box::pin(read_forms(work)).await?),
+                false => None,
+            },
         })
     }
+
+    /// The domain that spares later batches the reading, if this batch has been compared with all stored text.
+    pub(super) fn mark_checked(&self, batch: &SequenceForms) -> Option<DomainMetadata> {
+        let has_text = batch.0.values().any(|forms| !forms.0.is_empty());
+        (has_text && self.unchecked.is_some())
+            .then(|| DomainMetadata::set(Domain::TextOrder, "{}".to_owned()))
+    }
+}
+
+/// The forms of the sequences of a table's rows and tombstones.
+async fn read_forms(work: &Work) -> Result<SequenceForms> {
+    let states: StateManifest = work.snapshot.domain(STATE)?;
+    let mut paths = Vec::from_iter(states.files.into_iter().map(|file| file.path));
+    for file in work.snapshot.files.iter().filter(|file| file.is_own()) {
+        paths.push(file.relative_path()?);
+    }
+    let members = inferred_members(&work.resolved.spec);
+    let mut forms = SequenceForms::default();
+    for path in paths {
+        let columns = [hidden::SEQUENCE];
+        let mut file = read_rows(&work.root, &path, Some(&columns), RowSelection::All).await?;
+        while let Some((rows, _)) = file.next_batch().await? {
+            let sequences = Vec::from_iter(rows.columns());
+            forms.merge(&SequenceForms::of(&sequences, &members));
+        }
+    }
+    Ok(forms)
 }
 
 /// Whether the sequence has an inferred column that compares as text, or one that is not known yet.
@@ -249,14 +326,22 @@ pub(super) fn decide(spec: &ReadSpec, batch: &SequenceForms) -> Result<TextOrder
         let watermark = stored.watermark.get(name).unwrap_or(&stored.watermark);
         forms.add(watermark.as_str().into_iter());
 
-        let is_ordered = forms.sort_as_text();
+        if let Some(own) = (stored.unchecked.as_ref()).and_then(|all| all.0.get(position)) {
+            forms.0.extend(&own.0);
+        }
+
+        let is_ordered = forms.sort_as_text() || (*position > 0 && forms.are_identifiers());
         let should_convert = may_convert && (!is_ordered || (stored.is_empty && forms.may_vary()));
         let converted = match forms.value_type().filter(|_| should_convert) {
             Some(data_type) => with_member(&typed, *position, data_type, &stored.watermark)?,
             None => None,
         };
         if let Some(converted) = converted {
-            typed = converted;
+            let keeps_nanos = spec.is_unwritten
+                && position + 1 == names.len()
+                && forms.0.iter().any(|form| form.has_nanos);
+            let extended = keeps_nanos.then(|| with_nanoseconds(&converted));
+            typed = extended.flatten().unwrap_or(converted);
             changes.extend((!stored.is_empty).then(|| rewritten().in_column(name)));
         } else if !is_ordered {
             warnings.push(unordered().in_column(name));
@@ -304,8 +389,9 @@ fn rewritten() -> Warning {
 
 fn unordered() -> Warning {
     let message = "the sequence would compare as text, which misorders values of different widths or time zones, and \
-                   dates that do not start with the year; create the table again, and declare this column as a number, \
-                   or as a timestamp with its `format`";
+                   dates that do not start with the year; if the order of the text is right, declare this column as string \
+                   with `tidegate table alter`; otherwise create the table again, and declare it as a number, or as a \
+                   timestamp with its `format`";
     Warning::new(WarningCode::TextSequence, message)
 }
 
@@ -328,6 +414,8 @@ mod tests {
             ["2026-05-01 10:00:00", "2027-01-01 09:00:00"],
             ["insert", "update_after"],
             ["1.2.10", "1.2.11"],
+            ["1714557600.5", "1714557601.25"],
+            ["1714557600", "1714557600.25"],
         ] {
             assert!(forms(&texts).sort_as_text(), "{texts:?}");
         }
@@ -353,6 +441,8 @@ mod tests {
             (["31.12.2025", "02.01.2026"], None),
             (["v9", "v10"], None),
             (["9.5", "10.25"], None),
+            (["1.9", "1.10"], None),
+            (["999999999.25", "1000000000.5"], None),
         ] {
             let forms = forms(&texts);
             assert!(!forms.sort_as_text(), "{texts:?}");

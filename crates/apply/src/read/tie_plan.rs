@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::source::InputOrder;
 use tidegate_change::spec::{SourceFormat, TableLayout, TableMode};
 use tidegate_change::{Result, WarningCode, Warnings};
+use tidegate_decode::is_load_file;
 use tidegate_delta::Domain;
 use tidegate_merge::CHANGE_TYPE;
 
@@ -38,7 +39,14 @@ pub(super) fn input_order(work: &Work) -> Option<InputOrder> {
         && work.source_snapshot.is_none()
         && spec.source.format != SourceFormat::Delta
         && !work.snapshot.domains.contains_key(Domain::Truncated);
-    uses_order.then_some(work.input_order)
+    // A full load precedes the changes of DMS, even if its files arrive after theirs.
+    let is_load = spec.source.format == SourceFormat::Dms
+        && !work.sources.is_empty()
+        && work.sources.iter().all(|own| is_load_file(&own.name));
+    uses_order.then_some(match is_load {
+        true => InputOrder::Overtaken,
+        false => work.input_order,
+    })
 }
 
 impl TiePlan {

@@ -52,6 +52,8 @@ named_enum! {
         SourceDdl = "tidegate.source_ddl",
         /// Present once a sequence was truncated to microseconds.
         Truncated = "tidegate.truncated",
+        /// Present once the stored text of an inferred sequence has been checked for its order.
+        TextOrder = "tidegate.text_order",
         /// The tables and columns that this table is derived from.
         Lineage = "tidegate.lineage",
         /// Why the automatic refreshes of a view fail or wait.
@@ -98,6 +100,7 @@ impl Domain {
             Self::FormerColumns   => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::SourceDdl       => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::Sequences),
             Self::Truncated       => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
+            Self::TextOrder       => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Lineage         => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::ViewObstacles   => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Warnings        => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),

@@ -147,7 +147,7 @@ impl Classifier {
                 && part.batch.operations[row] == SourceOperation::Delete
                 && self.may_have_fillers(part.batch)
             {
-                super::deletes::LACKS_SEQUENCE.clone_into(&mut event.detail);
+                crate::events::reject::LACKS_SEQUENCE.clone_into(&mut event.detail);
             }
             return Class::Rejected;
         }

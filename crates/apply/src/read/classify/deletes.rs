@@ -17,11 +17,6 @@ use super::{Classified, Classifier};
 use crate::events::source_rank::SourceRank;
 use crate::read::text_sequence::SequenceForms;
 
-/// The detail of a rejected delete.
-pub(super) const LACKS_SEQUENCE: &str = "the delete has no value for sequence_by, or only the filler that Debezium sends \
-    for a column outside the replica identity; remove sequence_by or set REPLICA IDENTITY FULL, or set \
-    `source.check_delete_keys: false` if zero is a real value";
-
 impl Classifier {
     /// The columns that the conditions for deletes and truncates read.
     pub(crate) fn operation_columns(&self) -> Vec<String> {
@@ -48,7 +43,7 @@ impl Classifier {
     }
 
     /// Adds the deletes with a filler to the events without a sequence. Takes those deletes out of them that follow the
-    /// earlier events of their key in a Kafka partition, and returns their rows, ascending.
+    /// earlier events of their key in a Kafka partition, or whose zero may be real, and returns their rows, ascending.
     pub(super) fn undated_deletes(
         &self,
         batch: &SourceBatch,
@@ -75,13 +70,41 @@ impl Classifier {
                 has_null |= values.is_null(row);
                 invalid[row] |= *may_be_filler && is_filler(&json::value_at(values, row)?);
             }
-            if (invalid[row] || has_null) && offsets.is_some_and(|own| own[row].is_some()) {
+            let has_offset = offsets.is_some_and(|own| own[row].is_some());
+            let is_undated = match has_offset {
+                true => invalid[row] || has_null,
+                false => invalid[row] && !has_null && is_ordered && self.has_values(batch, row)?,
+            };
+            if is_undated {
                 invalid[row] = false;
                 undated.push(row);
             }
         }
         *null_sequence = invalid.into();
         Ok(undated)
+    }
+
+    /// Whether a delete has other values than fillers outside its key and sequence, as in `{id: 1, version: 0, name: "ann"}`.
+    ///
+    /// Its zero is then probably real. It still must not count as the sequence, because Debezium also fills columns with
+    /// their defaults, and such a delete would be dropped as late. The sequence of the key is right in both cases.
+    fn has_values(&self, batch: &SourceBatch, row: usize) -> Result<bool> {
+        let fields = batch.columns.schema_ref().fields();
+        for (field, values) in fields.iter().zip(batch.columns.columns()) {
+            let name = field.name();
+            if !self.is_of_row(name)
+                || self.spec.keys.contains(name)
+                || self.sequence_columns().any(|own| own == name)
+                || field.metadata().contains_key(FROM_PATH)
+            {
+                continue;
+            }
+            let value = json::value_at(values, row)?;
+            if (value.is_number() || value.is_string()) && !is_filler(&value) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether the events may come from PostgreSQL through Debezium. Flattened events need not tell their connector.
@@ -105,8 +128,11 @@ impl Classifier {
         if self.batch.input_order.is_none() {
             return Ok(changes);
         }
-        changes.ranks = SourceRank::of_events(batch, changes.events_in_batch.values());
+        let events = changes.events_in_batch.values();
+        changes.ranks = SourceRank::of_events(batch, self.spec.source.format, events);
         if !undated.is_empty() {
+            let events = changes.events_in_batch.len();
+            changes.ranks.resize(events, SourceRank::default());
             let rows = changes.events_in_batch.values().iter();
             let is_dated = |row: &u32| Some(undated.binary_search(&(*row as usize)).is_err());
             let is_dated: BooleanArray = rows.map(is_dated).collect();

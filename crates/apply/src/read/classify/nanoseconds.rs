@@ -16,17 +16,18 @@ pub(crate) fn extend_sequence(
     resolved: &ResolvedSpec,
     warnings: &Warnings,
 ) -> Option<ResolvedSpec> {
+    let mut warnings = warnings.as_slice().iter();
+    let is_truncated = warnings.any(|warning| warning.is(WarningCode::SequenceTruncated));
+    is_truncated.then(|| with_nanoseconds(resolved))?
+}
+
+/// The spec with nanoseconds in its sequence, if the table can keep them.
+pub(crate) fn with_nanoseconds(resolved: &ResolvedSpec) -> Option<ResolvedSpec> {
     let spec = &resolved.spec;
     let is_hidden = spec.mode == TableMode::Cdc
         && spec.stored_as_scd_type != ScdType::Two
         && !spec.is_soft_delete();
-    if !is_hidden
-        || !warnings
-            .clone()
-            .into_vec()
-            .iter()
-            .any(|warning| warning.is(WarningCode::SequenceTruncated))
-    {
+    if !is_hidden {
         return None;
     }
     let name = spec.sequence_by.as_ref()?.names().last()?;

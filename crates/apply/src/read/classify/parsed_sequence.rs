@@ -64,9 +64,10 @@ impl Classifier {
             if keeps_nanos && names.last() == Some(name) {
                 columns.push((NANOSECONDS, Arc::new(Int32Array::from(nanos))));
             } else if nanos.iter().any(|nanos| *nanos != 0) {
-                let message = "events compare without the digits beyond microseconds; to keep them, create the table \
-                               again and declare this column as string";
-                let warning = Warning::new(WarningCode::SequenceTruncated, message);
+                // `SEQUENCE_TRUNCATED` would reject every later tie, although nobody chose this type.
+                let message = "events of one key in the same microsecond are ordered as if their times were equal; to \
+                               compare all digits, create the table again and declare this column as string";
+                let warning = Warning::new(WarningCode::PrecisionTruncated, message);
                 parsed.warnings.push(warning.in_column(name));
             }
         }
