@@ -90,7 +90,7 @@ warnings:
   NOTIFY_FAILED: {webhook: notifications.md#delivery}
   NO_REPLICA_IDENTITY: {replica identity: postgres.md#tables-without-a-replica-identity}
   NULL_AS_TEXT: {CSV file: formats.md#csv}
-  PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': postgres.md#statements-that-postgresql-rejects}
+  PARTITION_IDENTITY: {has no key: postgres.md#partitioned-tables-without-a-key}
   SCOPE_CHANGED: {scoped snapshot: snapshots.md#snapshots-of-one-region-or-day}
   SHARED_ICEBERG_LOCATION: {'`iceberg_location`': catalogs.md#protect-the-delta-table}
   SECOND_SOURCE: {tenants: tenants.md#when-a-table-is-merged}

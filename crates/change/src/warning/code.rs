@@ -20,9 +20,8 @@ crate::codes::documented_codes! {
     /// A MySQL server has a binlog filter, which can hide a `TRUNCATE`, so a mirror can keep deleted rows. Remove the
     /// filter, or run such statements with the table's database as the default.
     BinlogFiltered = "BINLOG_FILTERED";
-    /// A foreign key changes rows of a MySQL table without logging them, and `mode: append` or `on_truncate: ignore`
-    /// rules out reading them again, or the account cannot see the key. It ends when the whole table has been compared,
-    /// or is copied without that foreign key.
+    /// A foreign key changes rows of a MySQL table without logging them, and the mirror cannot find those rows or the
+    /// account cannot see the key. It ends when the whole table has been compared, or is copied without that foreign key.
     CascadeNotLogged = "CASCADE_NOT_LOGGED";
     /// A column was renamed or dropped, following the source's DDL. Update specs and queries. It also reports equal
     /// consecutive SCD 2 versions after a drop or merge, and an inferred integer that became a double.

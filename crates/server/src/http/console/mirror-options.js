@@ -116,7 +116,7 @@ export function maskChoice({ selected, columnsOf }) {
 export function settingChoice(isPostgres) {
   const decimals = ["decimal(38,10)", "decimal(38,18)", "decimal(38,2)"].map((type) => option(type));
   const numeric = html("select", {}, option("", "automatic"), option("string"), decimals);
-  const iceberg = checkbox();
+  const [iceberg, unlimitedWal, replaceTables] = [checkbox(), checkbox(), checkbox()];
   const choice = (box, label, help) => html("div", {}, html("label", { class: "choice" }, box, ` ${label}`), muted(help));
   const numericHelp = "By default each column gets a decimal that holds its values exactly. A chosen decimal rounds them.";
   const controls = html(
@@ -124,7 +124,14 @@ export function settingChoice(isPostgres) {
     { class: "body fields" },
     isPostgres && field("Numeric without a precision", numeric, numericHelp),
     choice(iceberg, "Iceberg metadata", "Lets Iceberg engines read the same files"),
+    isPostgres && choice(unlimitedWal, "Unlimited WAL", "Starts even if a stopped mirror could fill the database's disk"),
+    choice(replaceTables, "Replace tables", "Replaces the rows of target tables that came from another database"),
   );
-  const fields = () => ({ numeric: numeric.value || null, iceberg: iceberg.checked });
+  const fields = () => ({
+    numeric: numeric.value || null,
+    iceberg: iceberg.checked,
+    unlimited_wal: unlimitedWal.checked,
+    replace_tables: replaceTables.checked,
+  });
   return { element: card("Options", null, controls), fields };
 }
