@@ -11,6 +11,15 @@ pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
     ranked.min().map(|(.., known)| known)
 }
 
+/// Whether two names differ only in case, in separators and by one edit, as `E-Mial` and `email` do. It is stricter than
+/// [`nearest`], which also takes `created_at` for `updated_at`.
+#[must_use]
+pub fn is_typo(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|name| name.to_lowercase().replace([' ', '_', '-'], ""));
+    let length_min = one.chars().count().min(other.chars().count());
+    strsim::damerau_levenshtein(&one, &other) <= usize::from(length_min >= 3)
+}
+
 fn unqualified(name: &str) -> &str {
     name.rsplit_once('.').map_or(name, |(_, last)| last)
 }
@@ -27,6 +36,18 @@ fn few_edits(name: &str, known: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_typo_has_at_most_one_edit() {
+        for (one, other, expected) in [
+            ("E-Mial", "email", true),
+            ("snn", "ssn", true),
+            ("ip", "id", false),
+            ("created_at", "updated_at", false),
+        ] {
+            assert_eq!(is_typo(one, other), expected, "{one}");
+        }
+    }
 
     #[test]
     fn only_a_similar_name_is_suggested() {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
-use tidegate_change::TableSpec;
 use tidegate_change::spec::{Hiding, Mask, ResolvedSpec, SourceFormat};
+use tidegate_change::{Result, TableSpec};
 
 /// The settings of `defaults` or of one entry in a pipeline file.
 type Fields = Map<String, Value>;
@@ -13,8 +13,7 @@ type Fields = Map<String, Value>;
 #[derive(Clone, Debug, Default)]
 pub struct Layers {
     masks: BTreeMap<String, Mask>,
-    /// Every name under `mask` or `except_column_list`.
-    names: BTreeSet<String>,
+    exclusions: BTreeSet<String>,
     /// The names that entries for a single source table list.
     pub required: BTreeSet<String>,
 }
@@ -31,13 +30,19 @@ fn has_mask(spec: &TableSpec, name: &str) -> bool {
 }
 
 impl Layers {
-    /// Adds `defaults` or an entry. An empty `mask` discards the earlier masks.
+    /// Adds `defaults` or an entry. An empty `mask` discards the earlier masks, and an empty list the earlier exclusions.
     pub fn with(mut self, fields: &Fields, is_for_one_table: bool) -> Self {
         if masks_of(fields).is_some_and(Fields::is_empty) {
             self.masks.clear();
         }
-        let excluded = fields.get("except_column_list").and_then(Value::as_array);
-        let mut names = Vec::from_iter(excluded.into_iter().flatten().filter_map(Value::as_str));
+        let list = fields.get("except_column_list");
+        let excluded = list.and_then(Value::as_array).into_iter().flatten();
+        let mut names = Vec::from_iter(excluded.filter_map(Value::as_str));
+        if list.is_some() && names.is_empty() {
+            self.exclusions.clear();
+        }
+        self.exclusions
+            .extend(names.iter().copied().map(str::to_owned));
         for (name, mask) in masks_of(fields).into_iter().flatten() {
             let mask = if mask == "hash" {
                 Mask::Hash
@@ -47,37 +52,77 @@ impl Layers {
             self.masks.insert(name.clone(), mask);
             names.push(name);
         }
-        for name in names {
-            self.names.insert(name.to_owned());
-            self.required
-                .extend(is_for_one_table.then(|| name.to_owned()));
+        if is_for_one_table {
+            self.required.extend(names.into_iter().map(str::to_owned));
         }
         self
     }
 
-    /// Whether neither `defaults` nor an entry hides a column.
-    pub fn is_empty(&self) -> bool {
-        self.names.is_empty()
-    }
-
-    /// Adds the masks that a later entry does not repeat. An existing table gets only those that it has.
-    pub fn add_masks(&self, spec: &mut TableSpec, existing: Option<&TableSpec>) {
-        for (name, mask) in &self.masks {
-            if !has_mask(spec, name) && existing.is_none_or(|existing| has_mask(existing, name)) {
-                spec.mask.insert(name.clone(), *mask);
+    /// Adds the masks and exclusions that a later entry does not repeat. An existing table gets only those that it has.
+    pub fn add_hiding(&self, spec: &mut TableSpec, existing: Option<&TableSpec>) {
+        for (name, hiding) in self.unrepeated(spec) {
+            let has_it = |existing: &TableSpec| match hiding {
+                Hiding::Masked(_) => has_mask(existing, name),
+                Hiding::Excluded => existing.excludes(name),
+            };
+            if existing.is_none_or(has_it) {
+                add_name(spec, name, hiding);
             }
         }
     }
 
-    /// The names that a later entry does not repeat.
-    pub fn overridden(&self, settings: &TableSpec) -> Vec<String> {
-        let is_private = !self.masks.is_empty()
-            || settings.mask_secret.is_some()
-            || settings.source.format == SourceFormat::Postgres;
-        let is_overridden =
-            |name: &&String| is_private && !has_mask(settings, name) && !settings.excludes(name);
-        self.names.iter().filter(is_overridden).cloned().collect()
+    /// The names that the last entry's settings neither mask nor exclude.
+    pub fn unrepeated(&self, settings: &TableSpec) -> Vec<(&str, Hiding)> {
+        let masks = self
+            .masks
+            .iter()
+            .map(|(name, mask)| (name.as_str(), Hiding::Masked(*mask)));
+        let excluded = self
+            .exclusions
+            .iter()
+            .filter(|name| !settings.excludes(name));
+        let all = masks.chain(excluded.map(|name| (name.as_str(), Hiding::Excluded)));
+        all.filter(|(name, _)| !has_mask(settings, name)).collect()
     }
+}
+
+fn add_name(spec: &mut TableSpec, name: &str, hiding: Hiding) {
+    // A declared schema may lack the name only if the table records its exclusion.
+    let is_undeclared = spec.schema.is_some() && !spec.declares(name);
+    match &mut spec.except_column_list {
+        Some(list) if hiding == Hiding::Excluded && !is_undeclared => list.push(name.to_owned()),
+        _ => spec.hide(name, hiding),
+    }
+}
+
+/// The spec of an existing table with the [unrepeated](Layers::unrepeated) names that it does not hide yet. With
+/// `is_accepted`, the user has agreed to those that the table stores.
+///
+/// # Errors
+/// `INVALID_SPEC` if the table stores one of them in clear text, and the user has not decided about it.
+pub fn adopt_hiding(
+    stored: &ResolvedSpec,
+    names: &[(&str, Hiding)],
+    is_accepted: bool,
+) -> Result<TableSpec> {
+    let hidden = stored.hidden();
+    let mut spec = stored.spec.clone();
+    for &(name, hiding) in names {
+        let column = stored.column_of_field(name);
+        let name = column.unwrap_or(name);
+        if hidden.get(name).is_some() || spec.excludes(name) || spec.allows(name) {
+            continue;
+        }
+        if column.is_none() {
+            add_name(&mut spec, name, hiding);
+        } else if is_accepted {
+            spec.allow(name);
+        } else if !spec.is_control(name) {
+            let reason = "the table stores a column that `defaults` or an earlier entry hides";
+            return Err(spec.uncertain_column(name, reason));
+        }
+    }
+    Ok(spec)
 }
 
 /// Adds to the file's settings what a table hides since a rename in its source, or since `table hide`.
@@ -139,10 +184,41 @@ mod tests {
                 .with(entry.as_object().unwrap(), is_for_one_table);
             let existing = existing.map(|masks| table(json!({"mask": masks})));
             let mut spec = table(entry);
-            layers.add_masks(&mut spec, existing.as_ref());
+            layers.add_hiding(&mut spec, existing.as_ref());
             assert_eq!(json!(spec.mask), expected, "{masks}");
-            assert_eq!(layers.overridden(&spec).join(" "), overridden, "{masks}");
+            let names = layers.unrepeated(&spec).into_iter().map(|(name, _)| name);
+            assert_eq!(Vec::from_iter(names).join(" "), overridden, "{masks}");
         }
+    }
+
+    #[test]
+    fn exclusions_add_up_unless_a_list_is_empty() {
+        let defaults = json!({"except_column_list": ["ssn"]});
+        for (list, expected) in [
+            (json!(["note"]), json!(["note", "ssn"])),
+            (json!([]), json!([])),
+            (json!(null), json!(null)),
+        ] {
+            let entry = json!({"except_column_list": list});
+            let layers = Layers::default()
+                .with(defaults.as_object().unwrap(), false)
+                .with(entry.as_object().unwrap(), false);
+            let mut spec = table(entry);
+            layers.add_hiding(&mut spec, None);
+            assert_eq!(json!(spec.except_column_list), expected, "{list}");
+        }
+    }
+
+    #[test]
+    fn a_table_that_stores_an_excluded_column_stops_unless_that_was_accepted() {
+        let stored = crate::test_tables::table("");
+        let adopt = |name: &str, is_accepted: bool| {
+            adopt_hiding(&stored, &[(name, Hiding::Excluded)], is_accepted)
+        };
+        let error = adopt("email", false).unwrap_err();
+        assert!(error.hint().unwrap().contains("--allow-column email"));
+        assert!(adopt("email", true).unwrap().allows("email"));
+        assert!(adopt("ssn", false).unwrap().excludes("ssn"));
     }
 
     #[test]

@@ -7,7 +7,8 @@ import pytest
 from support import mirror_erasures
 
 COLUMNS = "(id int PRIMARY KEY, email text)"
-STRICT = {"properties": {"hiddenColumns.strict": "true"}}
+LENIENT = {"properties": {"hiddenColumns.strict": "false"}}
+STRICT: dict = {"properties": {}}
 RESHAPE = "ALTER TABLE people CHANGE email address blob, RENAME TO persons, ALGORITHM = COPY"
 
 
@@ -50,7 +51,7 @@ def copy_command(db, *names: str, **settings: object) -> list:
 
 def copy_tables(db, *names: str, **settings: object) -> list[tuple[list[int], bool]]:
     """Runs a second pipeline. Returns the keys of each table, and whether a warning says to erase it."""
-    log = db.cli.run(*copy_command(db, *names, **settings)).stderr
+    log = db.cli.run(*copy_command(db, *names, **(LENIENT | settings))).stderr
     return [
         (sorted(row["id"] for row in db.cli.json("read", f"shop.{name}")), f"tidegate erase shop.{name} " in log)
         for name in names

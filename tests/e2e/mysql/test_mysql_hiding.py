@@ -3,6 +3,7 @@
 import pytest
 from support import mirror_hiding as hiding
 from support.mirror_hiding import HIDING, SWAP, alter, create_people, email, entry, sync, values, write_file
+from support.polled_changes import LENIENT
 
 
 def test_hiding_follows_columns(db):
@@ -96,12 +97,14 @@ def test_a_placeholder_does_not_confirm_a_column(db):
     hiding.assert_stops_until_masked(db, "shop.people", "note")
 
 
-def test_a_bulk_update_beside_ddl_only_warns(db):
+def test_a_bulk_update_beside_ddl_stops_the_table_until_it_is_allowed(db):
     create_people(db)
     write_file(db, entry(db, "people", poll={}, **HIDING))
     sync(db)
     db.sql("UPDATE people SET city = 'Bergen'; OPTIMIZE TABLE people")
-    assert "NEW_CLEAR_COLUMN" in sync(db)
+    assert "--allow-column city" in sync(db, code=2)
+    db.cli.run("table", "alter", "shop.people", "--allow-column", "city")
+    sync(db)
     assert values(db, "shop.people", "city") == ["Bergen", "Bergen"]
 
 
@@ -154,7 +157,7 @@ def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
     db.sql("CREATE TABLE later SELECT * FROM people WHERE id > 0")
     if first_rows == "only_stored":
         db.sql("UPDATE people SET city = id; DELETE FROM people WHERE id > 0")
-    properties = {"hiddenColumns.strict": "true"} if first_rows != "equal" else {}
+    properties = {} if first_rows != "equal" else {"hiddenColumns.strict": "false"}
     write_file(db, entry(db, "people", poll={}, properties=properties, **HIDING))
     sync(db)
     db.sql("REPLACE INTO people SELECT * FROM later")
@@ -169,7 +172,7 @@ def test_an_exchange_is_found_beyond_the_first_rows(db, first_rows):
 def test_an_unreadable_view_warns_and_accepts_bulk_updates(db, is_strict):
     create_people(db)
     hiding.create_views(db, "email, city, ssn, note")
-    properties = {"hiddenColumns.strict": "true"} if is_strict else {}
+    properties = {} if is_strict else {"hiddenColumns.strict": "false"}
     write_file(db, entry(db, "shown", keys=["id"], poll={}, properties=properties, **HIDING))
     assert "SHOW VIEW" in sync(db, code=2 if is_strict else 0)
     if is_strict:
@@ -188,7 +191,7 @@ def test_a_replaced_function_stops_the_view_that_reaches_it(db):
     function = "CREATE FUNCTION {}(n int) RETURNS text READS SQL DATA RETURN (SELECT {} FROM people WHERE id = n)"
     db.sql(f"{function.format('f', 'city')}; {function.format('g', 'f(n)')}")
     hiding.create_views(db, "email, ssn, g(id) AS city")
-    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING, **LENIENT))
     assert "SHOW_ROUTINE" in sync(db)
     sync(db)
     db.sql(f"DO sleep(1); DROP FUNCTION f; {function.format('f', 'if(n = 1, ssn, city)')}")

@@ -50,13 +50,38 @@ def test_a_detached_partition_keeps_the_masks_of_its_table(db, cli):
     assert cli.rows("shop.early") == [{"id": 1, "email": email(1)}]
 
 
-def test_masks_add_up_and_an_overridden_exclusion_warns(db, cli):
+def test_masks_and_exclusions_add_up(db, cli):
     create_people(db)
     people = entry(db, "people", mask={"note": None}, except_column_list=["SSN"])
     write_file(db, people, defaults=HIDING | {"except_column_list": ["city", "absent"]})
     sync(db)
-    assert cli.rows("shop.people")[0] == {"id": 1, "email": email(1), "city": "Oslo", "note": None}
-    assert db.warnings("shop.people") == ["HIDING_OVERRIDDEN"]
+    assert cli.rows("shop.people")[0] == {"id": 1, "email": email(1), "note": None}
+
+
+@pytest.mark.parametrize("settings", [{}, {"poll": {}}], ids=["logged", "polled"])
+def test_a_new_column_stops_its_table_while_no_source_has_a_hidden_name(db, cli, settings):
+    db.sql("CREATE TABLE people (id int PRIMARY KEY); CREATE TABLE t (id int PRIMARY KEY)")
+    db.sql("INSERT INTO people VALUES (1)")
+    write_file(db, entry(db, "*"), defaults={"except_column_list": ["ssn"]} | settings)
+    sync(db)
+    alter(db, f"ADD ssn text DEFAULT '{MARKER}'", "RENAME ssn TO tax_id", "ADD n int DEFAULT 7")
+    db.sql("INSERT INTO people (id) VALUES (2); INSERT INTO t VALUES (1)")
+    for _ in range(2):
+        assert "--allow-column tax_id" in sync(db, code=None)
+    assert cli.rows("shop.t") == [{"id": 1}]
+    cli.run("table", "hide", "shop.people", "--exclude", "tax_id")
+    assert "--allow-column n`" in sync(db, code=None)
+    cli.run("table", "alter", "shop.people", "--allow-column", "n")
+    sync(db)
+    assert cli.rows("shop.people") == [{"id": 1, "n": 7}, {"id": 2, "n": 7}]
+
+    alter(db, "ADD ssn text", table="t")
+    sync(db)
+    alter(db, "RENAME ssn TO number", table="t")
+    sync(db)
+    alter(db, "ADD m int DEFAULT 8")
+    sync(db)
+    assert values(db, "shop.people", "m") == [8, 8]
 
 
 def test_a_name_that_matches_nothing_fails_before_the_first_copy(db, cli):

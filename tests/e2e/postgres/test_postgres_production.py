@@ -20,7 +20,6 @@ def test_the_suggested_settings_work_when_uncommented(db, cli):
     assert settings["trigger"] == {"interval": "1m", "max_interval": "5m"}
     assert settings["verify"] == {"max_bytes_per_day": "1GB"}
     assert settings["notify"] == {"url": "env:SLACK_WEBHOOK_URL"}
-    assert settings["defaults"] == {"properties": {"hiddenColumns.strict": "true"}}
     # A run without a failure sends nothing, so the webhook only needs a reserved port.
     with socket.socket() as webhook:
         webhook.bind(("127.0.0.1", 0))
@@ -34,4 +33,4 @@ def test_the_suggested_settings_work_when_uncommented(db, cli):
 def test_only_missing_settings_are_suggested(cli):
     printed = cli.run("mirror", "mysql://me@127.0.0.1/shop", "--print", "--max-interval", "9m", "--iceberg").stdout
     assert printed.count("max_interval") == 1
-    assert "## Add to `defaults` above:\n#   properties:" in printed
+    assert "## Add to `trigger` above:\n#   interval:" in printed

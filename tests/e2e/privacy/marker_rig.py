@@ -195,9 +195,6 @@ class DatabaseScenario(Scenario):
         self.execute(f"CREATE TABLE {{t}} (id int PRIMARY KEY, name varchar(80), n int, {columns})")
         entry = SETTINGS | {"match": db.pattern.replace("*", "people_*" if kind == "merged" else "people")}
         entry |= {"poll": {}, "max_delete_fraction": 1} if kind in ("polled", "view") else {}
-        if self.is_mysql and "poll" in entry:
-            # By default, a migration that looks like ordinary writes only warns.
-            entry |= {"properties": {"hiddenColumns.strict": "true"}}
         if self.has_view:
             entry |= {"match": db.pattern.replace("*", "shown"), "keys": ["id"]}
             if self.is_mysql:

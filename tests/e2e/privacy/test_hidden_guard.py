@@ -10,7 +10,7 @@ from hidden_rig import HIDDEN, MARKER, SECRET, debezium, hashed, leaks, person, 
 FLAT = {"name": "t", "keys": ["id"], "sequence_by": "seq"} | HIDDEN
 DEBEZIUM = {"name": "t", "keys": ["id"], "source": {"format": "debezium"}} | HIDDEN
 QUARANTINE = {"expectations": [{"name": "low", "expect": "id < 9", "on_violation": "quarantine"}]}
-STRICT = {"properties": {"hiddenColumns.strict": "true"}}
+LENIENT = {"properties": {"hiddenColumns.strict": "false"}}
 TIME = "2026-01-01T00:00:00Z"
 MYSQL = {"database": "d", "table": "t", "type": "insert"}
 DMS = {"record-type": "data", "operation": "insert", "timestamp": TIME, "transaction-id": 1, "user": MARKER}
@@ -137,10 +137,79 @@ def test_debezium_events_reveal_renames_by_their_names_and_order(cli) -> None:
     cli.apply("t", [debezium(without_note | {"city": "Oslo"}, 2)])
 
 
-def test_what_cannot_be_prevented_is_reported(cli) -> None:
+def test_a_rename_within_the_first_batch_stops_the_table(cli) -> None:
+    events = [person(1), renamed(person(2), ssn="tax_id")]
     cli.create(FLAT)
-    cli.apply("t", [person(1), renamed(person(2), ssn="tax_id")])
-    assert "NEW_CLEAR_COLUMN" in codes(cli)
+    stops(cli, events, "tax_id")
+    cli.create(FLAT | LENIENT | {"name": "lenient"})
+    cli.apply("lenient", events)
+    assert "NEW_CLEAR_COLUMN" in codes(cli, "lenient")
+
+
+@pytest.mark.core
+def test_a_new_field_stops_the_table_unless_an_event_also_has_the_optional_hidden_one(cli) -> None:
+    cli.create(FLAT | {"mask": {"diagnosis": "null"}})
+    cli.apply("t", [{"id": 1, "seq": 1, "diagnosis": "flu"}, {"id": 2, "seq": 1}])
+    cli.apply("t", [{"id": 3, "seq": 1, "diagnosis": "flu", "age": 30}, {"id": 4, "seq": 1, "age": 40}])
+    events = [{"id": 5, "seq": 1, "finding": MARKER}]
+    stops(cli, events, "finding")
+    cli.run("table", "hide", "t", "--exclude", "finding")
+    cli.apply("t", events)
+    assert [row["age"] for row in cli.rows("t")] == [None, None, 30, 40, None]
+    assert leaks(cli) == []
+
+
+def test_a_hidden_field_that_changes_its_name_and_type_stops_the_table(cli) -> None:
+    cli.create(FLAT)
+    cli.apply("t", [person(1)])
+    stops(cli, [renamed(person(2, ssn=123456789), ssn="tax_id")], "tax_id")
+
+
+@pytest.mark.parametrize(
+    ("mistake", "column"), [({"mask": {"emial": "hash"}}, "email"), ({"except_column_list": ["snn"]}, "ssn")]
+)
+def test_a_misspelled_name_stops_the_table(cli, mistake: dict, column: str) -> None:
+    cli.create(FLAT | mistake)
+    stops(cli, [person(1)], column)
+    cli.run("table", "hide", "t", "--exclude", column)
+    cli.apply("t", [person(1)])
+    assert len(cli.rows("t")) == 1
+    assert leaks(cli) == []
+
+
+@pytest.mark.parametrize("selection", [{"except_column_list": ["ssn"]}, {"column_list": ["id", "n"]}])
+def test_a_reject_omits_excluded_columns_without_a_mask(cli, selection: dict) -> None:
+    spec = {"name": "t", "keys": ["id"], "sequence_by": "seq", "on_invalid": "quarantine"} | selection
+    cli.create(spec | QUARANTINE)
+    rows = [json.dumps({"id": key, "seq": 1, "ssn": MARKER, "n": key}) for key in (1, 9)]
+    cli.run("apply", "t", cli.write("a.jsonl", "\n".join([*rows, rows[0].replace('"n"', "n"), ""])))
+    assert len(cli.json("rejects", "t")) == 2
+    assert leaks(cli) == []
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(spec))
+    cli.run("rejects", "replay", "t")
+    assert [row["n"] for row in cli.rows("t")] == [1, 9]
+
+
+@pytest.mark.parametrize("answer", [("hide", "t", "--exclude"), ("alter", "t", "--allow-column")])
+def test_a_table_that_stores_a_column_which_defaults_exclude_stops_alone(cli, answer: tuple) -> None:
+    def run(excluded: list[str], key: int, code: int | None) -> str:
+        for table in ("t", "other"):
+            cli.write(f"landing/{table}/{key}.jsonl", [person(key)])
+        pipeline = {
+            "name": "p",
+            "source": {"path": "landing", "settle": "0s"},
+            "defaults": {"keys": ["id"], "sequence_by": "seq", "except_column_list": excluded},
+            "tables": [{"match": "t", "except_column_list": ["note"]}, {"match": "other", "except_column_list": []}],
+        }
+        return cli.run("pipeline", "run", "-f", "-", "--once", stdin=json.dumps(pipeline), code=code).stderr
+
+    run(["email"], 1, 0)
+    assert set(cli.rows("t")[0]) == {"id", "seq", "ssn", "n"}
+    assert "--allow-column ssn`" in run(["email", "ssn"], 2, None)
+    assert (len(cli.rows("t")), cli.rows("other")) == (1, [person(1), person(2)])
+    cli.run("table", *answer, "ssn")
+    run(["email", "ssn"], 3, 0)
+    assert ["ssn" in row for row in cli.rows("t")] == [answer[0] == "alter"] * 3
 
 
 def test_an_announced_swap_stops_the_table(cli) -> None:
@@ -295,7 +364,7 @@ def test_json_cannot_move_a_hidden_field_into_an_object_or_rename_an_optional_ad
 @pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize("change", ["reordered", "absent"])
 def test_an_ambiguous_change_warns_and_stops_only_a_strict_table(cli, change: str, is_strict: bool) -> None:
-    cli.create(FLAT | (STRICT if is_strict else {}))
+    cli.create(FLAT | ({} if is_strict else LENIENT))
     if change == "reordered":
         first = as_input("csv", person(1, note="ab-1"))
         second = f"id,seq,email,note,n,ssn\n2,1,a@b,ab-2,1,{MARKER}-2\n"
@@ -313,7 +382,7 @@ def test_an_ambiguous_change_warns_and_stops_only_a_strict_table(cli, change: st
 
 @pytest.mark.parametrize("rows_before", [40, 500])
 def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before: int) -> None:
-    cli.create(FLAT)
+    cli.create(FLAT | LENIENT)
     rows = [person(key) for key in range(rows_before)]
     rows += [renamed(person(rows_before + key), email="note", note="email") for key in range(3)]
     stops(cli, [dict(sorted(row.items())) for row in rows], "note")
@@ -324,8 +393,8 @@ def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before:
 
 def test_rows_that_were_not_examined_are_reported(cli) -> None:
     rows = [person(key) | {f"c{bit}": 1 for bit in range(9) if not key >> bit & 1} for key in range(300)]
-    cli.create(FLAT)
+    cli.create(FLAT | LENIENT)
     cli.apply("t", rows)
     assert "POSSIBLE_RENAME" in codes(cli)
-    cli.create(FLAT | STRICT | {"name": "strict"})
+    cli.create(FLAT | {"name": "strict"})
     assert "lists of fields" in cli.fails("apply", "strict", cli.write("rows", rows), code=2)

@@ -8,7 +8,7 @@ from hidden_rig import MARKER, SECRET, debezium, hashed
 
 TABLE = {"name": "t", "keys": ["id"], "mask": {"phone": "hash"}, "mask_secret": "env:MASK"}
 FLAT = TABLE | {"sequence_by": "seq"}
-STRICT = {"properties": {"hiddenColumns.strict": "true"}}
+LENIENT = {"properties": {"hiddenColumns.strict": "false"}}
 
 
 @pytest.fixture(autouse=True)
@@ -69,7 +69,7 @@ def test_workers_sample_the_events_for_the_coordinator(start_cluster) -> None:
 
 
 def test_an_optional_field_that_takes_a_stored_name_is_reported(cli) -> None:
-    cli.create(FLAT)
+    cli.create(FLAT | LENIENT)
     cli.apply("t", [*people(range(3), 2), {"id": 3, "seq": 1, "fax": "office-3"}])
     moved = [{"id": key, "seq": 3, "fax": f"{MARKER}-{key}"} for key in range(3)]
     assert not warns(cli, [row | {"seq": 1} for row in moved])
@@ -77,20 +77,20 @@ def test_an_optional_field_that_takes_a_stored_name_is_reported(cli) -> None:
 
 
 def test_late_events_are_checked_if_the_history_stores_them(cli) -> None:
-    cli.create(FLAT | {"stored_as_scd_type": 2})
+    cli.create(FLAT | LENIENT | {"stored_as_scd_type": 2})
     cli.apply("t", people(range(3), 3))
     assert warns(cli, swapped(range(3)))
 
 
 @pytest.mark.parametrize("is_optional", [False, True])
 def test_a_required_field_that_empties_as_another_changes_is_reported(cli, is_optional: bool) -> None:
-    cli.create(FLAT | {"mask": {"phone": "null"}})
+    cli.create(FLAT | LENIENT | {"mask": {"phone": "null"}})
     cli.apply("t", [*people(range(3)), people([3])[0] | ({"phone": None} if is_optional else {})])
     assert warns(cli, [row | {"phone": None} for row in swapped(range(3))]) != is_optional
 
 
 def test_without_a_stored_hash_only_the_batch_itself_proves_a_swap(cli) -> None:
-    cli.create(FLAT | {"mask": {"phone": "null"}})
+    cli.create(FLAT | LENIENT | {"mask": {"phone": "null"}})
     stops(cli, people(range(400)) + swapped(range(3)))
     cli.apply("t", people(range(3)))
     assert warns(cli, swapped(range(3)))
@@ -98,7 +98,7 @@ def test_without_a_stored_hash_only_the_batch_itself_proves_a_swap(cli) -> None:
 
 @pytest.mark.parametrize("is_strict", [False, True])
 def test_one_person_may_exchange_their_numbers(cli, is_strict: bool) -> None:
-    cli.create(FLAT | (STRICT if is_strict else {}))
+    cli.create(FLAT | ({} if is_strict else LENIENT))
     cli.apply("t", people(range(5)))
     assert not warns(cli, [row | {"phone": "new-1", "fax": "new-2"} for row in people(range(2, 5), 2)])
     if is_strict:
@@ -119,7 +119,7 @@ def test_an_earlier_answer_does_not_cover_a_swap(cli) -> None:
 
 @pytest.mark.parametrize("place", ["first", "last"])
 def test_a_misfiled_record_warns_and_does_not_conceal_a_later_swap(cli, place: str) -> None:
-    cli.create(FLAT)
+    cli.create(FLAT | LENIENT)
     rows = [row | {"fax": "none"} for row in people(range(100))]
     misfiled = [{"id": -1, "seq": 1, "phone": "none", "fax": "office-1"}]
     assert warns(cli, misfiled + rows if place == "first" else rows + misfiled)

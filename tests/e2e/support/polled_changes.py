@@ -6,7 +6,8 @@ from typing import NamedTuple
 from support.mirror import Mirror
 from support.mirror_hiding import HIDING, MARKER, SECRET, entry, sync, write_file
 
-STRICT = {"properties": {"hiddenColumns.strict": "true"}}
+LENIENT = {"properties": {"hiddenColumns.strict": "false"}}
+STRICT: dict = {"properties": {}}
 
 
 class Case(NamedTuple):
@@ -19,14 +20,14 @@ class Case(NamedTuple):
 
 
 def assert_outcomes(db: Mirror, cases: dict[str, Case], suffix: str = "", **settings: object) -> None:
-    """The source of each case is named like its table, with the suffix."""
+    """The source of each case is named like its table, with the suffix. Weak evidence stops only a `STRICT` case."""
     db.cli.env["MASK"] = SECRET
     rows = ", ".join(f"({n}, '{MARKER}-mail{n}', '{MARKER}-ssn{n}', 'remark {n}')" for n in range(1, 13))
     create = "CREATE TABLE $T (id int PRIMARY KEY, email varchar(40), ssn varchar(40), note varchar(40))"
     entries = []
     for name, case in cases.items():
         db.sql(f"{create}; INSERT INTO $T VALUES {rows}; {case.setup}".replace("$T", name))
-        own = HIDING | settings | (case.settings or {})
+        own = HIDING | LENIENT | settings | (case.settings or {})
         entries.append(entry(db, name + suffix, name=f"shop.{name}", poll={}, **own))
     write_file(db, *entries)
     sync(db)

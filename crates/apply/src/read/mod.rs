@@ -143,7 +143,7 @@ impl<'a> Round<'a> {
         Ok(Self {
             spec,
             sources,
-            guard: crate::Guard::masking(&spec.resolved, spec.masks()?),
+            guard: crate::Guard::reading(&spec.resolved, spec.masks()?),
             plan,
             means,
             progressing,

@@ -27,7 +27,7 @@ crate::codes::documented_codes! {
     /// consecutive SCD 2 versions after a drop or merge, and an inferred integer that became a double.
     ColumnChanged = "COLUMN_CHANGED";
     /// A data file from an earlier release has both a Parquet column index and a deletion vector, so Trino can return
-    /// deleted rows. Run `tidegate optimize TABLE --full`, then acknowledge the warning. Only the table shows it.
+    /// deleted rows until compaction has rewritten it. Run `tidegate optimize TABLE`, then acknowledge the warning.
     ColumnIndex = "COLUMN_INDEX";
     /// A mirror of SCD type 0 or with `mode: insert_only` updates no row, so a column that changed its type or has a
     /// computed default is NULL in the existing rows. To start again from the source's current rows, drop the table.
@@ -76,8 +76,11 @@ crate::codes::documented_codes! {
     /// An erased key got a newer event, and is a new record. Erase it with `--block` to drop such events.
     ErasedKeyReturned = "ERASED_KEY_RETURNED";
     /// An erasure did not reach something that may belong to the erased rows. The message says what, and how to remove
-    /// it.
+    /// it. In a receipt, it makes the erasure fail unless you pass `--allow-remains`.
     ErasureIncomplete = "ERASURE_INCOMPLETE";
+    /// An erasure found no copy of the erased rows in some place, but cannot rule one out. It still succeeds. The message
+    /// names the place.
+    ErasureUnverified = "ERASURE_UNVERIFIED";
     /// Some or all of what an erasure selects is in no version of the table. Check the keys or the condition.
     ErasureUnmatched = "ERASURE_UNMATCHED";
     /// A partial update set only some of the columns that an expectation reads, so its row was stored untested. Send
@@ -99,8 +102,6 @@ crate::codes::documented_codes! {
     /// A column is masked or excluded because it or its table had another name in the source. The pipeline file does
     /// not list it.
     HidingFollowed = "HIDING_FOLLOWED";
-    /// An entry overrides a mask or exclusion of `defaults` or of an earlier entry, so the table stores the column.
-    HidingOverridden = "HIDING_OVERRIDDEN";
     /// An SCD 2 mirror was copied again or compared, so versions from that time may be missing or inexact.
     HistoryGap = "HISTORY_GAP";
     /// The table went from `iceberg_version: 3` back to 2. Iceberg has no downgrade, so its readers get a new table
@@ -141,7 +142,8 @@ crate::codes::documented_codes! {
     /// A commit wrote small files to many partitions. A table with `cluster_by` instead lets readers skip files without
     /// that cost. Each table gets this warning only once.
     ManyPartitions = "MANY_PARTITIONS";
-    /// `mask` names a column that the table does not have. Check its spelling.
+    /// `mask` names a column that the table does not have. Check its spelling. If a stored column has almost that name, the
+    /// table stops instead.
     MaskUnused = "MASK_UNUSED";
     /// A mirror was asked to resume, but only commands run it. Store it on a node to start it there.
     MirrorNotStored = "MIRROR_NOT_STORED";
@@ -231,7 +233,7 @@ crate::codes::documented_codes! {
     /// An unrepresentable value became NULL. See `on_unrepresentable`.
     SetToNull = "SET_TO_NULL";
     /// An entry in an Iceberg catalog or Glue has the location of the Delta table, so `DROP TABLE` or orphan file
-    /// removal there can delete the Delta log. The warning ends when `iceberg_location` is set.
+    /// removal there can delete the Delta log. The warning ends when the entry has moved to an `iceberg_location`.
     SharedIcebergLocation = "SHARED_ICEBERG_LOCATION";
     /// In a MongoDB collection, one `_id` was inserted twice without a delete. Set `source.shard_key`.
     SharedKey = "SHARED_KEY";
@@ -303,6 +305,9 @@ crate::codes::documented_codes! {
     UnlimitedWal = "UNLIMITED_WAL";
     /// A `match` selects none of the source's tables. The warning disappears when it selects one.
     UnmatchedRule = "UNMATCHED_RULE";
+    /// A flow or pipeline has not read changes that are older than `deleted_file_retention`. Vacuum keeps them until they
+    /// are 30 days old. Run or drop the reader; the next vacuum then ends the warning.
+    UnreadChanges = "UNREAD_CHANGES";
     /// Unchanged values of an update or a key change cannot be determined and are NULL or stale, or overlapping keys
     /// leave a row undetermined. Snapshot the table again. `REPLICA IDENTITY FULL` prevents the former.
     UnresolvedValues = "UNRESOLVED_VALUES";
@@ -310,9 +315,6 @@ crate::codes::documented_codes! {
     UnroutedRecords = "UNROUTED_RECORDS";
     /// A field of the spec has no effect.
     UnusedSetting = "UNUSED_SETTING";
-    /// A MySQL connection has no TLS, so the password may be encrypted with a public key that nothing verifies. Use TLS
-    /// or `server-public-key-path`, or accept the risk with `get-server-public-key=1`.
-    UnverifiedServerKey = "UNVERIFIED_SERVER_KEY";
     /// A mirrored number has more fraction digits than the type that the `numeric` setting names, and was rounded.
     /// Choose a larger scale, or remove the setting.
     ValueRounded = "VALUE_ROUNDED";

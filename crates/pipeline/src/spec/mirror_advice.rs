@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// A setting whose default is kept for compatibility.
+/// A setting for cost or alerts that has no default that suits everyone.
 struct Advice {
     /// The top-level field that holds the setting.
     section: &'static str,
@@ -12,7 +12,7 @@ struct Advice {
 }
 
 /// The entries of a section are adjacent.
-const ADVICE: [Advice; 5] = [
+const ADVICE: [Advice; 4] = [
     Advice {
         section: "trigger",
         pointer: "/interval",
@@ -32,11 +32,6 @@ const ADVICE: [Advice; 5] = [
         section: "notify",
         pointer: "/url",
         line: "url: env:SLACK_WEBHOOK_URL  # post failures and lag to a webhook",
-    },
-    Advice {
-        section: "defaults",
-        pointer: "/properties/hiddenColumns.strict",
-        line: r#"properties: {hiddenColumns.strict: "true"}  # stop if a hidden value may be in another column"#,
     },
 ];
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use tidegate_change::spec::{RETIRED, ResolvedSpec, SourceFormat, TableMode};
-use tidegate_change::{Code, Error, TableSpec, Warning, WarningCode};
+use tidegate_change::spelling::is_typo;
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 
 use super::{FieldFacts, StoredMasks, TableFacts, renames};
 use crate::Verdict;
@@ -46,6 +47,9 @@ pub fn check_batch(
             warnings.push(Warning::new(WarningCode::MaskUnused, message).in_column(name));
         }
     }
+    if resolved.spec.hides_columns() && findings.has_events {
+        check_spelling(resolved, findings, stored)?;
+    }
     renames::check_announced(resolved, findings)?;
     if resolved.spec.guards_rejects() && findings.has_events {
         // A mirror knows its columns by identity.
@@ -55,6 +59,41 @@ pub fn check_batch(
         report(spec, stored, &mut warnings);
     }
     Ok(warnings)
+}
+
+/// Fails if a hidden name has never matched a field, and a clear column has almost that name.
+fn check_spelling(
+    resolved: &ResolvedSpec,
+    findings: &FieldFacts<'_>,
+    stored: &StoredMasks,
+) -> Result<()> {
+    let table = &resolved.spec;
+    let is_unused = |name: &&String| {
+        let lowercase = name.to_lowercase();
+        let mut untyped = findings.untyped.iter();
+        !(resolved.has_had(name)
+            || stored.used.contains(&lowercase)
+            || stored.presence.contains_key(&lowercase)
+            || table.is_control(name)
+            || untyped.any(|field| field.eq_ignore_ascii_case(name)))
+    };
+    for name in table.hidden_names().filter(is_unused) {
+        let hidden = resolved.hidden();
+        let mut similar = resolved
+            .field_names()
+            .filter(|(field, _)| is_typo(name, field));
+        let clear = similar.find(|&(_, column)| {
+            let is_key = table.keys.iter().any(|key| key == column);
+            hidden.get(column).is_none()
+                && !table.allows(column)
+                && (is_key || !table.is_control(column))
+        });
+        if let Some((_, column)) = clear {
+            let reason = format!("the hidden name {name} matches no column, and may be misspelled");
+            return Err(table.uncertain_column(column, &reason));
+        }
+    }
+    Ok(())
 }
 
 /// The spec of the next round, with its new columns guarded; None if the spec stays.

@@ -42,3 +42,13 @@ pub struct FieldFacts<'a> {
     /// The old and the new name of each rename that a DDL record announces, oldest first.
     pub announced_renames: Vec<(&'a str, &'a str)>,
 }
+
+impl FieldFacts<'_> {
+    /// Whether some event has a field for each of these columns. Mirrors and Delta sources do not report that.
+    pub(super) fn has_together(&self, columns: &[&str]) -> bool {
+        self.samples.iter().any(|sample| {
+            let has = |name: &&str| sample.columns.iter().any(|column| column == name);
+            columns.iter().all(has)
+        })
+    }
+}

@@ -34,7 +34,9 @@ pub use self::state::{Presence, StoredMasks};
 pub use self::unguarded::UnguardedTable;
 use crate::masks::Masks;
 
-/// The guard of a table with hidden columns.
+const STRICT: &str = "hiddenColumns.strict";
+
+/// The guard of a table with hidden or excluded columns.
 #[derive(Clone, Debug)]
 pub struct Guard {
     spec: Arc<TableSpec>,
@@ -42,6 +44,8 @@ pub struct Guard {
     /// The column that each field fills, by the field's lowercase name.
     columns: Arc<BTreeMap<String, String>>,
     masks: Option<Masks>,
+    /// Whether a reject keeps the fields that have no column. In an input with hidden columns, they may be renamed ones.
+    keeps_unknown: bool,
 }
 
 fn answers_property(column: &str) -> String {
@@ -51,13 +55,21 @@ fn answers_property(column: &str) -> String {
 impl Guard {
     /// Ends a warning about input that a strict table rejects.
     pub const STRICT_HINT: &'static str =
-        "set the table property hiddenColumns.strict to \"true\" to stop on such input";
+        "remove the table property hiddenColumns.strict to stop on such input";
 
-    /// Whether the table stops, instead of warning, on input that is equally likely to be harmless.
+    /// Whether the table stops, instead of warning, on input that is equally likely to be harmless. That is the default.
     #[must_use]
     pub fn is_strict(spec: &TableSpec) -> bool {
         spec.properties
-            .get("hiddenColumns.strict")
+            .get(STRICT)
+            .is_none_or(|value| value != "false")
+    }
+
+    /// Whether every poll of a view with untraced columns compares all rows, even without a sign of a change.
+    #[must_use]
+    pub fn always_compares_rows(spec: &TableSpec) -> bool {
+        spec.properties
+            .get(STRICT)
             .is_some_and(|value| value == "true")
     }
 
@@ -71,14 +83,28 @@ impl Guard {
     /// None if neither the table nor its stream has hidden columns.
     #[must_use]
     pub fn of(resolved: &ResolvedSpec) -> Option<Self> {
+        let is_needed = resolved.spec.guards_rejects();
+        is_needed.then(|| Self::new(resolved, resolved.hidden()))
+    }
+
+    /// As [`Self::masking`], but a table without hidden columns also gets one if its rejects must omit excluded columns.
+    pub fn reading(resolved: &ResolvedSpec, masks: Option<Masks>) -> Option<Self> {
+        match resolved.omitted_from_rejects() {
+            Some(omitted) => Some(Self::new(resolved, omitted)),
+            None => Self::masking(resolved, masks),
+        }
+    }
+
+    fn new(resolved: &ResolvedSpec, hidden: HiddenColumns) -> Self {
         let fields = resolved.field_names();
         let columns = fields.map(|(field, column)| (field.to_lowercase(), column.to_owned()));
-        resolved.spec.guards_rejects().then(|| Self {
+        Self {
             spec: Arc::new(resolved.spec.clone()),
-            hidden: Arc::new(resolved.hidden()),
+            hidden: Arc::new(hidden),
             columns: Arc::new(columns.collect()),
             masks: None,
-        })
+            keeps_unknown: !resolved.spec.guards_rejects(),
+        }
     }
 
     /// Records that a column may be stored. A repeated answer is counted, because it concerns a later migration.

@@ -199,7 +199,9 @@ impl Guard {
         }
         object(members, |name, value| {
             let Some(column) = self.columns.get(name) else {
-                return self.is_control_field(name, value).then(|| value.to_owned());
+                let is_safe = self.is_control_field(name, value)
+                    || (self.keeps_unknown && self.hidden.get(name).is_none());
+                return is_safe.then(|| value.to_owned());
             };
             match self.hidden.get(column) {
                 Some(Hiding::Masked(mask)) => {

@@ -75,7 +75,8 @@ fn the_first_batch_checks_the_names_of_the_masks() {
     let lacking = BTreeSet::new();
     for (name, expected) in [
         ("email", STORE),
-        ("emial", "MASK_UNUSED"),
+        ("phone", "MASK_UNUSED"),
+        ("emial", STOP),
         ("note.city", STOP),
     ] {
         let resolved = table(&format!("mask: {{{name}: null}}"));
@@ -113,14 +114,14 @@ fn an_announced_rename_onto_a_clear_column_stops_the_table() {
 
 #[test]
 fn weak_evidence_stops_only_a_strict_table() {
-    let strict = "hiddenColumns.strict: \"true\"";
+    let lenient = "hiddenColumns.strict: \"false\"";
     for (evidence, property, expected) in [
-        (Evidence::Ambiguous, "", "NEW_CLEAR_COLUMN"),
-        (Evidence::Ambiguous, strict, STOP),
-        (Evidence::Conclusive, "", STOP),
+        (Evidence::Ambiguous, lenient, "NEW_CLEAR_COLUMN"),
+        (Evidence::Ambiguous, "", STOP),
+        (Evidence::Conclusive, lenient, STOP),
         (Evidence::Conclusive, "column.note.guard: allowed", STORE),
         // The hidden column may always have been empty.
-        (Evidence::Emptied, strict, STORE),
+        (Evidence::Emptied, "", STORE),
     ] {
         let spec = table(&format!("{NULL_MASK}\nproperties: {{{property}}}")).spec;
         let moved = [MovedColumn {

@@ -6,9 +6,11 @@ use tidegate_change::Error;
 use tidegate_change::spec::RETIRED;
 
 use super::columns::{is_same_name, position};
+use super::computed::has_word;
 use super::members::MemberColumns;
 use super::rules::{Followed, Lineage, Rules, strictness};
 use super::state::{Age, SourceIdentity};
+use crate::guard::Guard;
 
 /// The columns that may stop a table.
 #[derive(Debug)]
@@ -51,6 +53,49 @@ pub fn compare_with_table(identity: &mut SourceIdentity, rules: &Rules) {
             history.suspected.extend(missing.iter().cloned());
             history.age = Age::Fresh;
         }
+    }
+}
+
+impl SourceIdentity {
+    /// Whether one of its columns has this name, or has lost it by a rename or a drop.
+    fn has_had(&self, name: &str) -> bool {
+        position(&self.columns, name).is_some() || self.vacated_names.contains(&name.to_lowercase())
+    }
+}
+
+/// Suspects the new columns of a source while the file hides a name that none of the mirror's `sources` has had. A catalog
+/// does not show that a migration added `ssn` and renamed it to `tax_id`. `query` is the target's transform.
+pub fn suspect_unseen_renames<'a>(
+    identity: &mut SourceIdentity,
+    sources: &(impl Iterator<Item = &'a SourceIdentity> + Clone),
+    lineage: &Lineage<'_>,
+    query: Option<&str>,
+) {
+    let rules = lineage.own;
+    let is_clear = |name: &String| lineage.hiding(name).is_none();
+    let new = identity.histories.iter().filter(|(field, history)| {
+        history.age == Age::Fresh
+            && is_clear(field)
+            && history.suspected.iter().all(is_clear)
+            && query.is_none_or(|sql| sql.contains('*') || has_word(sql, field))
+    });
+    let new = Vec::from_iter(new.map(|(field, _)| field.clone()));
+    let Some(stored) = &rules.stored else {
+        return;
+    };
+    if new.is_empty() || !Guard::is_strict(&stored.spec) || !Guard::is_strict(&rules.settings) {
+        return;
+    }
+    let Some(unseen) = rules.settings.hidden_names().find(|name| {
+        !is_clear(name)
+            && !stored.has_had(name)
+            && !sources.clone().any(|source| source.has_had(name))
+    }) else {
+        return;
+    };
+    for field in new {
+        let history = identity.histories.entry(field).or_default();
+        history.suspected.insert(unseen.clone());
     }
 }
 
@@ -185,12 +230,20 @@ pub fn stop(
             .is_none_or(|history| history.age == Age::Original && !history.is_redefined)
     });
     let first = *fields.first()?;
-    let mut reason = match identity.histories.get(first)?.is_redefined {
-        true => format!("{source} has changed the origin of a column, or most of its values"),
-        false => format!(
-            "{source} dropped, moved or renamed the hidden column {}",
-            open.get(first)?
-        ),
+    let hidden = open.get(first)?;
+    let was_seen = identity.has_had(hidden)
+        || rules
+            .stored
+            .as_ref()
+            .is_none_or(|stored| stored.has_had(hidden));
+    let mut reason = if identity.histories.get(first)?.is_redefined {
+        format!("{source} has changed the origin of a column, or most of its values")
+    } else if was_seen {
+        format!("{source} dropped, moved or renamed the hidden column {hidden}")
+    } else {
+        format!(
+            "no source column has the hidden name {hidden}, which {source} may have added and renamed"
+        )
     };
     if fields.len() > 1 {
         let names = Vec::from_iter(fields.iter().map(|field| rules.column_name(field)));

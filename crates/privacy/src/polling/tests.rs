@@ -133,10 +133,10 @@ fn people() -> TableSpec {
 
 #[test]
 fn moved_values_stop_a_table_and_inconclusive_ones_only_a_strict_table() {
-    let mut strict = people();
-    strict
+    let mut lenient = people();
+    lenient
         .properties
-        .insert("hiddenColumns.strict".to_owned(), "true".to_owned());
+        .insert("hiddenColumns.strict".to_owned(), "false".to_owned());
     #[rustfmt::skip]
     let cases = [
         ("a rebuild", REBUILT, Store),
@@ -153,9 +153,9 @@ fn moved_values_stop_a_table_and_inconclusive_ones_only_a_strict_table() {
         ("a function of hidden values", Case { recomputed: Some(true), ..UPDATED }, Stop),
     ];
     for (name, case, expected) in cases {
-        assert_eq!(case.outcome(&people()), expected, "{name}");
+        assert_eq!(case.outcome(&lenient), expected, "{name}");
         let if_strict = if expected == Warn { Stop } else { expected };
-        assert_eq!(case.outcome(&strict), if_strict, "{name}, strict");
+        assert_eq!(case.outcome(&people()), if_strict, "{name}, strict");
     }
 }
 

@@ -115,9 +115,9 @@ impl NumberColumn {
         };
         let message = format!("column {}: {cause}", self.name);
         Error::new(Code::InvalidValue, message).with_hint(format!(
-            "to store it as a string, which sorts as text, set `numeric: {{\"{source}.{}\": string}}` beside the database's \
+            "to store it as a string, which sorts as text, set `numeric: {{{}: string}}` beside the database's \
              `url`, or run `mirror` with `--numeric string` for all such columns{copy}",
-            self.origin
+            tidegate_change::quoting::yaml_text(&format!("{source}.{}", self.origin))
         ))
     }
 }
@@ -202,7 +202,7 @@ impl MirrorSession {
         let target = target.ok_or_else(|| Error::internal("unknown target table"))?;
         let stored_spec = stored.map(|stored| &stored.spec);
         let mut settings = target.settings()?;
-        target.layers.add_masks(&mut settings, stored_spec);
+        target.layers.add_hiding(&mut settings, stored_spec);
         self.followed(table).apply_to(&mut settings);
         // The table's own list has followed the source's renames.
         settings.column_list.take_if(|_| stored.is_some());

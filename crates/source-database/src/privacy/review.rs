@@ -7,7 +7,7 @@ use tidegate_capture::mirror::{MirrorName, member_name};
 use tidegate_change::{Code, Error, Result};
 use tidegate_privacy::identity::{
     Ancestry, Descent, Followed, MemberColumns, Needed, Rules, SourceIdentity, compare_with_table,
-    find_suspicions, former_tables, inherit_hiding, lineage, stop,
+    find_suspicions, former_tables, inherit_hiding, lineage, stop, suspect_unseen_renames,
 };
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::{Target, is_merged};
@@ -111,7 +111,7 @@ impl Review<'_> {
             return Ok(settings.map(|settings| Arc::new(Rules::new(settings, stored))));
         };
         let mut settings = target.settings()?;
-        target.layers.add_masks(&mut settings, existing);
+        target.layers.add_hiding(&mut settings, existing);
         let rules = Arc::new(Rules::new(settings, stored));
         self.rules.insert(table.to_owned(), Arc::clone(&rules));
         Ok(Some(rules))
@@ -227,6 +227,16 @@ impl Review<'_> {
             .is_some_and(|stored| !followed.displaced_in(stored).is_empty())
         {
             self.findings.displacing.insert(table.clone());
+        }
+        // Only PostgreSQL numbers its columns. MySQL's binlog has every name that a column had.
+        if target.poll.is_some() || identity.columns.iter().any(|column| column.1 != 0) {
+            let database = self.session.checkpoint.database();
+            let sources = database
+                .identities(false)
+                .values()
+                .chain(database.identities(true).values());
+            let query = target.transform.as_deref();
+            suspect_unseen_renames(identity, &sources, &lineage, query);
         }
         let reused = guard_reused_names(self.session, identity, &lineage).await?;
         if identity

@@ -38,7 +38,7 @@ impl<'a> GeneratedPolicy<'a> {
         let mut settings = target.settings()?;
         target
             .layers
-            .add_masks(&mut settings, stored.as_ref().map(|stored| &stored.spec));
+            .add_hiding(&mut settings, stored.as_ref().map(|stored| &stored.spec));
         Ok(Self {
             spec,
             settings,

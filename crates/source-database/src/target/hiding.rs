@@ -6,7 +6,7 @@ use tidegate_change::{Result, TableSpec, Warning, WarningCode};
 use tidegate_engine::Sink;
 use tidegate_privacy::identity::Followed;
 use tidegate_stream::session::Session;
-use tidegate_stream::spec::{Target, keep_hidden};
+use tidegate_stream::spec::keep_hidden;
 
 use super::{renamed, unused_columns};
 
@@ -49,10 +49,12 @@ pub(super) fn spell_exclusions(spec: &mut TableSpec, layout: &Layout) {
 
 /// The names that the pipeline file excludes.
 pub(crate) fn exclusions(session: &Session, table: &str) -> Result<Vec<String>> {
-    let settings = session.target(table).map(Target::settings).transpose()?;
-    Ok(settings
-        .and_then(|settings| settings.except_column_list)
-        .unwrap_or_default())
+    let Some(target) = session.target(table) else {
+        return Ok(Vec::new());
+    };
+    let mut settings = target.settings()?;
+    target.layers.add_hiding(&mut settings, None);
+    Ok(settings.except_column_list.unwrap_or_default())
 }
 
 /// Hides those of the followed names that no stored column has.

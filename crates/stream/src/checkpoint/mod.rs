@@ -90,9 +90,12 @@ pub struct TableProgress {
     /// Whether it has several sources, and was checked for a key that tells them apart.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_checked_sources: bool,
-    /// Whether it was checked for hidden columns that a later entry overrides.
+    /// Whether an earlier release has warned about the hidden columns that a later entry overrides, if there are any.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_checked_hiding: bool,
+    /// Whether it hides or allows every column that `defaults` and its entries hide.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_adopted_hiding: bool,
     /// The settings that were last applied to the table's spec.
     pub settings: Option<Digest>,
     /// Why the settings of the current pipeline file could not be applied.

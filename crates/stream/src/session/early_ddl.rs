@@ -32,7 +32,7 @@ impl Session {
         let mut hidden = Vec::new();
         for target in self.spec.targets(table) {
             let mut settings = target.settings()?;
-            target.layers.add_masks(&mut settings, None);
+            target.layers.add_hiding(&mut settings, None);
             hidden.push(ResolvedSpec::declared(settings).hidden());
             if self.stored(&target.name).is_some() {
                 hidden.push(self.host.sink.resolved(&target.name).await?.hidden());

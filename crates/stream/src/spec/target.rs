@@ -198,7 +198,7 @@ impl Target {
         {
             spec.set_text_comparisons(&marks);
         }
-        self.layers.add_masks(&mut spec, existing);
+        self.layers.add_hiding(&mut spec, existing);
         Ok(spec)
     }
 

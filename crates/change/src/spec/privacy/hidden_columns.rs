@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::quoting::{printable, shell_option};
 use crate::spec::{ColumnChange, Mask, ResolvedSpec, SourceFormat, TableSpec};
 use crate::{Code, Error, HIDDEN_PREFIX, types};
 
@@ -58,14 +59,6 @@ fn guard_property(name: &str) -> String {
     format!("column.{}.guard", folded(name))
 }
 
-pub(super) fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "_:/.-".contains(c);
-    match text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
-}
-
 impl TableSpec {
     /// Whether the table has hidden columns, or would hide a column that the source adds.
     #[must_use]
@@ -75,6 +68,12 @@ impl TableSpec {
             || self.guards().any(|(_, mark)| mark == EXCLUDED)
             || (self.source.format == SourceFormat::Postgres
                 && (self.column_list.is_some() || excluded.any(|name| !self.is_control(name))))
+    }
+
+    /// The names under `mask` and `except_column_list`.
+    pub fn hidden_names(&self) -> impl Iterator<Item = &String> {
+        let excluded = self.except_column_list.iter().flatten();
+        self.mask.keys().chain(excluded)
     }
 
     /// Whether rejects keep only the fields that are known to be safe.
@@ -188,11 +187,15 @@ impl TableSpec {
     #[must_use]
     pub fn uncertain_column(&self, column: &str, reason: &str) -> Error {
         let table = &self.name;
-        let word = shell_word(column);
-        let message = format!("table {table}: {reason}, so column {column} may hold hidden values");
-        Error::new(Code::InvalidSpec, message).with_hint(format!(
-            "to hide it, run `tidegate table hide {table} --exclude {word}`, or use `--mask {word}=hash`; to store it \
-             in clear text, run `tidegate table alter {table} --allow-column {word}`"
+        let exclude = shell_option("--exclude", column);
+        let mask = shell_option("--mask", &format!("{column}=hash"));
+        let allow = shell_option("--allow-column", column);
+        let cause = printable(&format!(
+            "{reason}, so column {column} may hold hidden values"
+        ));
+        Error::new(Code::InvalidSpec, format!("table {table}: {cause}")).with_hint(format!(
+            "to hide it, run `tidegate table hide {table} {exclude}`, or use `{mask}`; to store it in clear text, run \
+             `tidegate table alter {table} {allow}`"
         ))
     }
 
@@ -245,13 +248,29 @@ impl ResolvedSpec {
     /// The hidden columns.
     #[must_use]
     pub fn hidden(&self) -> HiddenColumns {
-        let spec = &self.spec;
-        if !spec.hides_columns() {
-            return HiddenColumns::default();
+        match self.spec.hides_columns() {
+            true => self.hidden_except(|name| self.spec.is_control(name)),
+            false => HiddenColumns::default(),
         }
+    }
+
+    /// The excluded columns of a table without hidden ones, which its rejects omit; None if there are none. A reject keeps
+    /// the columns that expectations read, because a replay evaluates them again.
+    #[must_use]
+    pub fn omitted_from_rejects(&self) -> Option<HiddenColumns> {
+        let spec = &self.spec;
+        let is_needed = |name: &str| spec.is_control(name) || spec.pinned_by(name, false).is_some();
+        let mut excluded = spec.except_column_list.iter().flatten();
+        let has_any = spec.column_list.is_some() || excluded.any(|name| !is_needed(name));
+        (has_any && !spec.hides_columns()).then(|| self.hidden_except(is_needed))
+    }
+
+    /// The masked columns, and the excluded ones whose values are not needed.
+    fn hidden_except(&self, is_needed: impl Fn(&str) -> bool) -> HiddenColumns {
+        let spec = &self.spec;
         let masks = self.masks();
         let mask_of = |name: &str| masks.get(&folded(name)).copied().map(Hiding::Masked);
-        let hiding_of = |name: &str| match spec.excludes(name) && !spec.is_control(name) {
+        let hiding_of = |name: &str| match spec.excludes(name) && !is_needed(name) {
             true => Some(Hiding::Excluded),
             false => mask_of(name),
         };
@@ -319,6 +338,14 @@ impl ResolvedSpec {
                 self.spec.guard_added(name);
             }
         }
+    }
+
+    /// Whether a column or its source field has or had this name, or `table hide` excluded it.
+    #[must_use]
+    pub fn has_had(&self, name: &str) -> bool {
+        self.column_of_field(name).is_some()
+            || self.is_dropped(name)
+            || self.spec.was_excluded(name)
     }
 
     /// The column with this name, or else the one that a source field with it fills. Ignores case.

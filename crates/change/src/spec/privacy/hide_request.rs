@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::hidden_columns::{folded, shell_word};
+use super::hidden_columns::folded;
+use crate::quoting::shell_option;
 use crate::spec::{ColumnChange, Hiding, Mask, RETIRED, ResolvedSpec, TableSpec};
 use crate::{Code, Error, Result, SecretPlace};
 
@@ -53,16 +54,15 @@ impl HideRequest {
     #[must_use]
     pub fn hint(&self, table: &str) -> String {
         let options = self.columns.iter().map(|(name, hiding)| match hiding {
-            Hiding::Masked(Mask::Hash) => format!(" --mask {}=hash", shell_word(name)),
-            Hiding::Masked(Mask::Null) => format!(" --mask {}=null", shell_word(name)),
-            Hiding::Excluded => format!(" --exclude {}", shell_word(name)),
+            Hiding::Masked(Mask::Hash) => shell_option("--mask", &format!("{name}=hash")),
+            Hiding::Masked(Mask::Null) => shell_option("--mask", &format!("{name}=null")),
+            Hiding::Excluded => shell_option("--exclude", name),
         });
         let secret = self.mask_secret.iter();
-        let secret =
-            secret.map(|place| format!(" --mask-secret {}", shell_word(&place.to_string())));
-        let options: String = options.chain(secret).collect();
+        let secret = secret.map(|place| shell_option("--mask-secret", &place.to_string()));
+        let options = Vec::from_iter(options.chain(secret)).join(" ");
         format!(
-            "run `tidegate table hide {table}{options}` first; it removes the stored values, and deletes all earlier \
+            "run `tidegate table hide {table} {options}` first; it removes the stored values, and deletes all earlier \
              versions of the table"
         )
     }

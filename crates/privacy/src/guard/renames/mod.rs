@@ -12,6 +12,7 @@ pub(super) mod versions;
 
 use std::collections::BTreeSet;
 
+use tidegate_change::quoting::shell_word;
 use tidegate_change::spec::{HiddenColumns, ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 
@@ -44,21 +45,27 @@ pub(super) fn check(
                 .find_column(name)
                 .map(|known| &known.column.type_name)
         };
-        let fits = |name: &&&str| {
+        let was_required = Guard::has_whole_rows(&resolved.spec)
+            && stored.presence.get(&old.to_lowercase()) == Some(&Presence::Always);
+        let may_be_renamed = |name: &&&str| {
             let is_nested = type_of(name).is_some_and(|type_name| type_name.contains('<'));
-            findings.has_fixed_fields
-                || is_nested
-                || type_of(&old).is_none()
-                || type_of(&old) == type_of(name)
+            let fits = is_nested || type_of(&old).is_none() || type_of(&old) == type_of(name);
+            // Flat JSON may lack a field in any event, but an event that has both fields shows that they differ.
+            let is_doubted = Guard::is_strict(&resolved.spec)
+                && !resolved.spec.is_control(name)
+                && !findings.has_together(&[old.as_str(), name]);
+            findings.has_fixed_fields || (was_required && fits) || is_doubted
         };
-        if let Some(name) = new.iter().find(fits) {
+        if let Some(name) = new.iter().find(may_be_renamed) {
             let reason = format!(
                 "the hidden column {old} is missing from events, and the column {name} is new"
             );
             let error = resolved.spec.uncertain_column(name, &reason);
             let hint = format!(
-                "if the source renamed it, run `tidegate table alter {} --rename-column {old} {name}`; {}",
+                "if the source renamed it, run `tidegate table alter {} --rename-column {} {}`; {}",
                 resolved.spec.name,
+                shell_word(&old),
+                shell_word(name),
                 error.hint().unwrap_or_default()
             );
             return Err(if type_of(&old).is_some() {
@@ -117,7 +124,10 @@ fn check_coverage(resolved: &ResolvedSpec, findings: &FieldFacts<'_>) -> Result<
     let remedy = "send the same fields in every record, or smaller batches";
     if Guard::is_strict(&resolved.spec) {
         let message = format!("table {}: {problem}", resolved.spec.name);
-        return Err(Error::new(Code::InvalidSpec, message).with_hint(remedy));
+        let hint = format!(
+            "{remedy}; to store such batches unchecked, set the table property hiddenColumns.strict to \"false\""
+        );
+        return Err(Error::new(Code::InvalidSpec, message).with_hint(hint));
     }
     let message = format!("{problem}; {remedy}, or {}", Guard::STRICT_HINT);
     Ok(Some(Warning::new(WarningCode::PossibleRename, message)))
@@ -300,17 +310,12 @@ fn vanished(
     stored: &StoredMasks,
 ) -> Vec<String> {
     let resolved = spec.resolved;
-    let has_whole_rows = Guard::has_whole_rows(&resolved.spec);
     let was_sent = |name: &&String| {
         let presence = stored.presence.get(&name.to_lowercase());
         let is_known = spec
             .stored
             .is_some_and(|before| before.column(name).is_some());
         match presence {
-            // Flat JSON may lack a field in any event, so only a field that never did counts.
-            _ if !findings.has_fixed_fields => {
-                has_whole_rows && presence == Some(&Presence::Always)
-            }
             Some(Presence::Always | Presence::Sometimes) => true,
             Some(Presence::Never) => !first_lacks(findings, name),
             None => is_known || !first_lacks(findings, name),
@@ -353,7 +358,12 @@ fn record_presence(
     {
         let now = match findings.lacking.contains(name) {
             false => Presence::Always,
-            true if first_lacks(findings, name) && resolved.spec.declares(name) => Presence::Never,
+            true if first_lacks(findings, name)
+                && resolved.spec.declares(name)
+                && !findings.has_together(&[name.as_str()]) =>
+            {
+                Presence::Never
+            }
             true => Presence::Sometimes,
         };
         let known = stored.presence.entry(name.to_lowercase()).or_insert(now);

@@ -9,7 +9,7 @@ const words = (text) => text.split(/\s+/);
 const ORDER = words(`quarantined unreadable failing blocked different stopped paused starting waiting lagging warned unknown
   dropping stale`);
 /** Warnings that personal data is exposed, or that rows are missing or wrong. */
-const HARMFUL = words(`ERASURE_INCOMPLETE HIDDEN_VALUES_STORED HIDING_OVERRIDDEN NEW_CLEAR_COLUMN REVEALING_ROW_ID
+const HARMFUL = words(`ERASURE_INCOMPLETE HIDDEN_VALUES_STORED NEW_CLEAR_COLUMN REVEALING_ROW_ID
   COMPACTED_DELETES DOCUMENT_MOVED FILES_SKIPPED HISTORY_GAP QUARANTINED_EVENTS SOURCE_COLUMN_DIVERGED
   UNRESOLVED_VALUES VIEW_FAILED`);
 /** Warnings that leave the rows correct. */

@@ -9,7 +9,7 @@ use tidegate_change::spec::{Hiding, ResolvedSpec};
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_privacy::identity::{self, Age, Followed, Sighting};
 use tidegate_stream::source::Listing;
-use tidegate_stream::spec::{Target, invalid, is_plain};
+use tidegate_stream::spec::{Target, invalid, is_plain, match_line};
 
 use crate::mirrors::MirrorSession;
 use crate::privacy::{self, Findings, describe_layout};
@@ -30,7 +30,7 @@ impl MirrorSession {
             return self.host.sink.resolved(&target.name).await;
         }
         let mut settings = target.settings()?;
-        target.layers.add_masks(&mut settings, None);
+        target.layers.add_hiding(&mut settings, None);
         Ok(ResolvedSpec::declared(settings))
     }
 
@@ -311,7 +311,8 @@ impl MirrorSession {
         }
 
         Err(invalid(message).with_hint(format!(
-            "delete the erased rows in the source, and confirm that with the entry `{{match: {source}, name: {table}}}`"
+            "delete the erased rows in the source, and confirm that with the entry `{{{}, name: {table}}}`",
+            match_line(source)
         )))
     }
 }

@@ -1,36 +1,46 @@
-//! Reports where a table hides other columns than its entry in the pipeline file suggests.
+//! Handles a table that hides other columns than the pipeline file does.
 
 use tidegate_change::spec::{RETIRED, ResolvedSpec};
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::{LastingWarnings, Result, Warning, WarningCode};
+use tidegate_delta::Domain;
+use tidegate_privacy::pipeline::adopt_hiding;
 
 use crate::session::Session;
 
+/// The code with which earlier releases warned about a column that an entry revealed.
+const OVERRIDE_WARNING: &str = "HIDING_OVERRIDDEN";
+
 impl Session {
-    /// Warns once about each name that `defaults` or an earlier entry hides, and the table does not.
+    /// Stops a table that stores a column which `defaults` or an earlier entry hides, and hides those that it lacks.
     pub(in crate::session) async fn check_overridden_hiding(&mut self, table: &str) -> Result<()> {
-        let is_checked = self.progress(table).has_checked_hiding;
-        let Some(target) = self
-            .target(table)
-            .filter(|target| !is_checked && !target.layers.is_empty())
-        else {
+        let progress = self.progress(table);
+        let (is_checked, was_warned) = (progress.has_adopted_hiding, progress.has_checked_hiding);
+        let Some(target) = self.target(table).filter(|_| !is_checked) else {
             return Ok(());
         };
-        let mut names = target.layers.overridden(&target.settings()?);
-        let stored = self.host.sink.resolved(table).await?;
-        let hidden = stored.hidden();
-        let may_be_stored =
-            |name: &str| stored.columns.is_empty() || stored.column_of_field(name).is_some();
-        names.retain(|name| hidden.get(name).is_none() && may_be_stored(name));
-        for name in names {
-            let message = format!(
-                "`defaults` or an earlier entry hides it, but a later entry overrides that, so it is stored in clear text; \
-                 to hide it, run `tidegate table hide {table} --exclude {name}`"
-            );
-            let warning = Warning::new(WarningCode::HidingOverridden, message).in_column(name);
-            self.warn(Some(table), warning).await?;
+        let names = target.layers.unrepeated(&target.settings()?);
+        if !names.is_empty() {
+            let (snapshot, _) = self.host.sink.latest(table).await?;
+            let warnings = snapshot
+                .domain::<LastingWarnings>(Domain::Warnings)?
+                .into_vec();
+            let is_acknowledged = was_warned
+                && warnings
+                    .iter()
+                    .all(|own| own.warning.code != OVERRIDE_WARNING);
+            let derive = |stored: &ResolvedSpec| {
+                // A table without hidden columns got no warning.
+                adopt_hiding(
+                    stored,
+                    &names,
+                    is_acknowledged && stored.spec.hides_columns(),
+                )
+            };
+            self.host.sink.alter(table, &derive).await?;
             self.reread(table).await?;
         }
-        self.progress(table).has_checked_hiding = true;
+        let progress = self.progress(table);
+        (progress.has_adopted_hiding, progress.has_checked_hiding) = (true, false);
         Ok(())
     }
 
@@ -44,7 +54,7 @@ impl Session {
             return Ok(());
         };
         let mut settings = target.settings()?;
-        target.layers.add_masks(&mut settings, None);
+        target.layers.add_hiding(&mut settings, None);
         // A field that the file omits is left to the table.
         if !settings.hides_columns() {
             return Ok(());
