@@ -157,6 +157,20 @@ pub fn widens_to(from: &DataType, to: &DataType) -> bool {
     }
 }
 
+/// Whether a widening adds values between the old ones, as `int` to `double` does, but `int` to `long` does not.
+///
+/// DuckDB rounds a filter's constant to the type in each file. In a file of integers, `n < 7.2` becomes `n < 7` and loses
+/// the rows with 7, so the files of the narrow type must be rewritten.
+#[must_use]
+pub fn refines_to(from: &DataType, to: &DataType) -> bool {
+    let scale = |data_type: &DataType| match data_type {
+        DataType::Decimal128(_, scale) => Some(*scale),
+        other => other.is_integer().then_some(0),
+    };
+    let keeps_scale = scale(from).is_some() && scale(from) == scale(to);
+    from != to && widens_to(from, to) && !keeps_scale
+}
+
 /// Whether a change of type is the one that requires a rewrite of the table, because Delta cannot widen it (R-E2).
 #[must_use]
 pub fn is_long_to_double(from: &DataType, to: &DataType) -> bool {
@@ -501,6 +515,26 @@ mod tests {
     fn deep_nesting_is_refused() {
         let text = format!("{}long{}", "array<".repeat(100), ">".repeat(100));
         assert!(parse_type(&text).is_err());
+    }
+
+    #[test]
+    fn only_a_widening_that_adds_values_in_between_refines() {
+        use DataType::{Date32, Decimal128, Float32, Float64, Int32, Int64, Timestamp};
+        let cases = [
+            (Int32, Int64, false),
+            (Int32, Decimal128(12, 0), false),
+            (Decimal128(5, 2), Decimal128(20, 2), false),
+            (Float64, Float64, false),
+            (Int64, Float64, false),
+            (Int32, Float64, true),
+            (Int32, Decimal128(12, 2), true),
+            (Decimal128(5, 2), Decimal128(6, 3), true),
+            (Float32, Float64, true),
+            (Date32, Timestamp(TimeUnit::Microsecond, None), true),
+        ];
+        for (from, to, expected) in cases {
+            assert_eq!(refines_to(&from, &to), expected, "{from} to {to}");
+        }
     }
 
     #[test]

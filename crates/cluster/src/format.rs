@@ -139,6 +139,12 @@ impl Feature {
         protocol: 12,
     };
 
+    /// An older node would neither rewrite files for other engines, nor give catalog entries their own location.
+    pub const PROTECTED_READERS: Self = Self {
+        name: "the protections for other engines",
+        protocol: 12,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

@@ -45,7 +45,14 @@ impl Embedded {
     /// Those of [`Self::drop_table`].
     pub async fn drop_state_tables(&self, names: &[String]) -> Result<()> {
         for name in names {
-            match self.drop_table(name, false).await {
+            let dropped = match self.drop_table(name, false).await {
+                // Another installation still uses its files.
+                Err(error) if error.code() == Code::ForeignRewrite => {
+                    self.drop_table(name, true).await
+                }
+                dropped => dropped,
+            };
+            match dropped {
                 Err(error) if error.code() != Code::TableNotFound => return Err(error),
                 _ => tracing::debug!(table = name, "dropped a state table"),
             }

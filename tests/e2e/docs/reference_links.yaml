@@ -41,7 +41,7 @@ commands:
   verify: {compare: verification.md#compare-with-a-dump}
 errors:
   CONSUMER_BEHIND: {erasure: erasure.md#consumers}
-  ERASURE_INCOMPLETE: {cascades: erasure.md#cascades}
+  ERASURE_INCOMPLETE: {remains: erasure.md#if-values-remain}
   EXPECTATION_FAILED: {expectation: expectations.md}
   EXPIRED: {Kafka's retention: kafka.md#gaps-and-resets, MySQL's binlog: mysql.md#retention-and-failover, replication slot: postgres.md#the-replication-slot, retention: maintenance.md#retention}
   FOREIGN_DUPLICATE: {Another engine: table-format.md#other-writers}
@@ -98,6 +98,7 @@ warnings:
   SOURCE_DDL: {DMS message: guides/dms.md#dms-messages, 'dropped or renamed a table': column-changes.md#what-the-source-reports}
   STREAMS_INTERRUPTED: {Restart Spark's streams: column-changes.md#streams-and-column-mapping}
   TABLE_RECREATED: {key changed: mirrors.md#schema-changes}
+  UNREAD_CHANGES: {Vacuum keeps them: maintenance.md#retention}
   TEXT_ESCAPES: {text export: formats.md#text-exports}
   TEXT_SEQUENCE: {undeclared sequence column: formats.md#sequences-that-arrive-as-text}
   TOMBSTONE_SKIPPED: {compacted topics: guides/debezium-kafka.md#compacted-topics}

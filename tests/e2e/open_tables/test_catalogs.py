@@ -18,8 +18,8 @@ UNITY, REST = "/api/2.1/unity-catalog", "/v1/lake-prefix/namespaces"
 UNITY_TABLE, REST_TABLE = f"{UNITY}/tables/main.shop.orders", f"{REST}/shop/tables/orders"
 SPEC = spec("shop.orders", unity_catalog="main", iceberg_catalog="lake", deleted_file_retention="0s")
 NAME = SPEC["name"]
-SHARED = SPEC | {"unity_catalog": None}
-SEPARATE = SHARED | {"iceberg_location": "_iceberg"}
+SEPARATE = SPEC | {"unity_catalog": None}
+SHARED = SEPARATE | {"iceberg_location": "."}
 
 
 class Mock:
@@ -240,6 +240,20 @@ def test_an_entry_moves_to_a_separate_location_whose_files_expire(cli, mock):
     assert "other/shop/orders" in cli.fails("verify", NAME, "--erased", code=None)
     cli.run("table", "drop", NAME, "--yes")
     assert not copies("other") and REST_TABLE not in mock.entries
+
+
+def test_an_entry_of_an_earlier_release_stays_if_its_warning_was_acknowledged(cli, mock):
+    cli.create(SHARED)
+    load(cli, NAME)
+    table = Path(cli.location(NAME))
+    [record] = [path for path in (table / "_tidegate").rglob("*.json") if "is_chosen" in path.read_text()]
+    # Earlier releases shared the location without being asked.
+    record.write_text(json.dumps(json.loads(record.read_text()) | {"is_chosen": False}))
+    alter(cli, SEPARATE)
+    cli.apply(NAME, events([100], 9))
+    assert "/_iceberg/" not in mock.entries[REST_TABLE]["metadata-location"]
+    alter(cli, SEPARATE | {"iceberg_location": "_iceberg"})
+    assert "/_iceberg/" in mock.entries[REST_TABLE]["metadata-location"]
 
 
 def test_a_separate_location_is_in_the_lake_and_has_no_table(cli):

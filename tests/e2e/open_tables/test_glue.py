@@ -41,12 +41,11 @@ def test_an_entry_follows_its_table(cli, aws, free_port):
     cli.run("vacuum", NAME)
     assert_same(delta_rows(cli, NAME), glue_rows(aws))
 
-    alter(cli, SPEC | {"iceberg_location": "_iceberg"})
     cli.apply(NAME, events([1], 5))
     assert entries(aws)[0]["StorageDescriptor"]["Location"] == "s3://lake/tables/_iceberg/Shop/orders"
     assert_same(delta_rows(cli, NAME), glue_rows(aws))
 
-    alter(cli, SPEC | {"iceberg_location": "_iceberg", "iceberg_version": 3})
+    alter(cli, SPEC | {"iceberg_version": 3})
     cli.apply(NAME, events([2], 6, "d"))
     assert_same(delta_rows(cli, NAME), glue_rows(aws))
 

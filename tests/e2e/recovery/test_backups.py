@@ -49,6 +49,38 @@ def test_a_restored_backup_catches_up(cli, log_expires):
     assert statuses(cli.json("recover")) == {"later": "adopted", "t": "updated"}
 
 
+def test_a_copy_deletes_no_files_of_a_table_that_the_original_has_written(cli):
+    cli.create(spec(deleted_file_retention="0s", maintenance="manual"))
+    cli.apply("t", [up(1, 1, "a")])
+    back_up(cli)
+    cli.apply("t", [up(1, 2, "b")])
+    files, copy = set((cli.cwd / "lake").rglob("*")), ("--local", "backup")
+    for command in [
+        ("vacuum", "t", "--dry-run"),
+        ("vacuum", "t"),
+        ("erase", "t", "--key", 1),
+        ("table", "hide", "t", "--exclude", "v"),
+        ("sql", "DROP TABLE t"),
+        ("table", "drop", "t", "--yes"),
+    ]:
+        refusal = cli.fails(*copy, *command)
+        assert "FOREIGN_REWRITE" in refusal and "version 2" in refusal, command
+    forget, release = hinted(refusal)
+    cli.run(*copy, *forget, "--yes")
+    assert files <= set((cli.cwd / "lake").rglob("*")) and values(cli) == {1: "b"}
+
+    # A restored backup looks the same, and continues as the hint says.
+    shutil.rmtree(cli.cwd / "backup")
+    back_up(cli)
+    cli.apply("t", [up(2, 1, "c")])
+    roll_back(cli)
+    cli.fails("vacuum", "t")
+    cli.run(*release)
+    cli.run("vacuum", "t")
+    assert values(cli) == {1: "b", 2: "c"}
+    cli.run("table", "drop", "t", "--yes")
+
+
 def test_a_disk_snapshot_taken_during_a_batch_loses_no_file(cli, serve):
     node = serve(data="data")
     node.create(spec())

@@ -62,8 +62,7 @@ def follow(db, start, option, read):
     cli = db.cli
 
     def mirror():
-        location = ["--iceberg-location", "_iceberg"] if option.startswith("iceberg") else []
-        cli.run("mirror", "env:PG_URL", "--once", "--catalog", option, *location)
+        cli.run("mirror", "env:PG_URL", "--once", "--catalog", option)
         [entry] = cli.json("table", "describe", "shop.orders")["catalogs"]
         return entry
 

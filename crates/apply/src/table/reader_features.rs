@@ -8,8 +8,8 @@ use tidegate_delta::actions::Action;
 const FEATURES: [(&str, &str); 3] = [
     (
         "typeWidening",
-        "delta-rs and Polars cannot read the table now, and DuckDB can lose rows when it filters the widened column; \
-         to avoid this, declare the wider type when creating a table",
+        "delta-rs and Polars cannot read the table now, and if the column gained fractions, DuckDB can lose rows until \
+         compaction has rewritten the files; to avoid this, declare the wider type when creating a table",
     ),
     ("columnMapping", "Polars cannot read the table now"),
     (

@@ -241,7 +241,8 @@ pub struct TableSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iceberg_interval: Option<Retention>,
     /// A directory of the lake for the Iceberg metadata that catalogs refer to, which keeps the Delta table outside the
-    /// location that they may delete. The table `a.b` uses its subdirectory `a/b`.
+    /// location that they may delete. The table `a.b` uses its subdirectory `a/b`. The default is `_iceberg`, and `.`
+    /// gives the entries the location of the Delta table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iceberg_location: Option<String>,
     /// The AWS Glue database in which the Iceberg table is registered.
@@ -315,6 +316,17 @@ pub struct TableSpec {
 }
 
 impl TableSpec {
+    /// `iceberg_location` with its default; None if Iceberg entries have no separate location.
+    #[must_use]
+    pub fn entry_base(&self) -> Option<&str> {
+        let has_entry = self.iceberg_catalog.is_some() || self.glue_database.is_some();
+        match self.iceberg_location.as_deref() {
+            Some(".") => None,
+            None => has_entry.then_some("_iceberg"),
+            base => base,
+        }
+    }
+
     /// The dialect of the conditions: the named one, or else that of a new table.
     #[must_use]
     pub fn dialect(&self) -> Dialect {

@@ -1,12 +1,15 @@
 //! `tidegate table connect`: the statements that open a table in another engine.
 
 use std::io::Write;
+use std::path::Path;
 
 use arrow::datatypes::DataType;
 use clap::{Args, ValueEnum};
 use serde_json::json;
+use tidegate_change::quoting::{escape_controls, printable, printable_literal, quote_text};
 use tidegate_change::spec::FeedMode;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::data_directory::private_ancestor;
 use tidegate_query::output::OutputFormat;
 use tidegate_server::{TableDescription, iceberg_name};
 
@@ -42,12 +45,19 @@ enum Engine {
 
 pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> {
     let description = context.backend().describe_table(&arguments.table).await?;
-    let table = Table::of(&description);
+    let table = Table::of(&description, arguments.engine);
     let statements = match &arguments.catalog {
         Some(url) => table.through_catalog(arguments.engine, url),
         None => table.by_location(arguments.engine),
     };
     let statements = statements.map_err(|e| e.context(format!("table {}", description.name)))?;
+    if let Some(data) = private_ancestor(Path::new(&description.location)) {
+        context.say(&format!(
+            "only the owner of the data directory can read this table; for an engine that runs as another user, \
+             run `chmod o+x {}`, or keep the tables elsewhere with --lake",
+            tidegate_change::quoting::shell_word(&data.to_string_lossy())
+        ));
+    }
     let reads_iceberg = arguments.catalog.is_some()
         || matches!(arguments.engine, Engine::Athena | Engine::Snowflake);
     if reads_iceberg && description.iceberg.is_some() {
@@ -96,19 +106,19 @@ struct Table<'a> {
     name: &'a str,
     /// The namespace as one identifier.
     schema: String,
-    /// The location as a string literal.
+    /// The location as a string literal of the engine.
     location: String,
 }
 
 impl<'a> Table<'a> {
-    fn of(description: &'a TableDescription) -> Self {
+    fn of(description: &'a TableDescription, engine: Engine) -> Self {
         let (namespace, name) = iceberg_name(&description.name);
         Self {
             description,
             namespace,
             name,
             schema: namespace.replace('.', "_"),
-            location: literal(&description.location),
+            location: engine.literal(&description.location),
         }
     }
 
@@ -179,7 +189,10 @@ impl<'a> Table<'a> {
                     .with_hint("set `iceberg: true` in the table's spec"),
             );
         }
-        if !url.starts_with("http://") && !url.starts_with("https://") {
+        // Spark's settings and Trino's properties take the address without quotes.
+        let is_url = |c: char| c.is_alphanumeric() || "-._~:/[]@%+=".contains(c);
+        if !(url.starts_with("http://") || url.starts_with("https://")) || !url.chars().all(is_url)
+        {
             let message =
                 "--catalog: expected the node's HTTP address, such as http://127.0.0.1:7480";
             return Err(Error::new(Code::InvalidArgument, message));
@@ -190,7 +203,7 @@ impl<'a> Table<'a> {
 
     fn through_catalog(&self, engine: Engine, url: &str) -> Result<String> {
         let uri = self.catalog_uri(url)?;
-        let (namespace, name, quoted) = (self.namespace, self.name, literal(&uri));
+        let (namespace, name, quoted) = (self.namespace, self.name, engine.literal(&uri));
         Ok(match engine {
             Engine::Spark => format!(
                 "-- Needs Iceberg's Spark runtime. With authentication, also set spark.sql.catalog.tidegate.token.\n\
@@ -282,7 +295,7 @@ impl<'a> Table<'a> {
         };
         let url = match self.scheme() {
             Some(_) => self.location.clone(),
-            None => literal(&format!("file://{}", self.description.location)),
+            None => Engine::Trino.literal(&format!("file://{}", self.description.location)),
         };
         let timestamps = self.trino_timestamp_caution();
         format!(
@@ -298,21 +311,18 @@ impl<'a> Table<'a> {
             return Err(error
                 .with_hint("set `iceberg_version: 2`, which gives Iceberg readers a new table"));
         }
-        let (database, name) =
-            self.glue_table().ok_or_else(|| {
-                let failure = self
-                    .description
-                    .iceberg
-                    .as_ref()
-                    .and_then(|own| own.error.as_deref());
-                Error::new(
-                    Code::InvalidArgument,
-                    "Athena needs an Iceberg table in AWS Glue",
-                )
-                .with_hint(failure.unwrap_or(
-                    "set `iceberg: true`, iceberg_location and glue_database in the spec",
-                ))
-            })?;
+        let (database, name) = self.glue_table().ok_or_else(|| {
+            let failure = self
+                .description
+                .iceberg
+                .as_ref()
+                .and_then(|own| own.error.as_deref());
+            Error::new(
+                Code::InvalidArgument,
+                "Athena needs an Iceberg table in AWS Glue",
+            )
+            .with_hint(failure.unwrap_or("set `iceberg: true` and glue_database in the spec"))
+        })?;
         Ok(format!(
             "-- Tidegate has registered {} in Glue. Never run DROP TABLE on it, which deletes the data.\nSELECT * FROM \"{database}\".\"{name}\";",
             self.location
@@ -324,10 +334,11 @@ impl<'a> Table<'a> {
         let (name, location) = (snowflake_name(self.name), &self.location);
         let volume = match self
             .glue_table()
-            .and(self.description.spec.spec.iceberg_location.as_ref())
+            .and(self.description.spec.spec.entry_base())
         {
             Some(directory) => format!(
-                "-- Replace the external volume with one that contains {location} and the lake's {directory}."
+                "-- Replace the external volume with one that contains {location} and the lake's {}.",
+                printable(directory)
             ),
             None => {
                 format!("-- Replace the external volume with one whose base URL is {location}.")
@@ -385,6 +396,25 @@ fn snowflake_name(name: &str) -> String {
     format!("\"{}\"", name.to_uppercase())
 }
 
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
+impl Engine {
+    /// A string in its SQL, on one line.
+    fn literal(self, text: &str) -> String {
+        let standard = format!("'{}'", text.replace('\'', "''"));
+        match self {
+            Self::Spark | Self::Databricks | Self::Snowflake | Self::Bigquery => {
+                printable_literal(text)
+            }
+            Self::Clickhouse => escape_controls(&quote_text(text), |c| {
+                Vec::from_iter(c.to_string().bytes().map(|byte| format!("\\x{byte:02x}"))).concat()
+            }),
+            Self::Trino | Self::Athena if text.contains(char::is_control) => {
+                let escape = |c: char| format!("\\{:04X}", u32::from(c));
+                format!(
+                    "U&{}",
+                    escape_controls(&standard.replace('\\', r"\\"), escape)
+                )
+            }
+            _ => escape_controls(&standard, |c| format!("' || chr({}) || '", u32::from(c))),
+        }
+    }
 }

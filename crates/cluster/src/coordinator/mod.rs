@@ -82,7 +82,7 @@ pub use recovery::Recovery;
 pub use recovery::take_over::Watch;
 pub use restore::Restored;
 pub use schema::{DeriveSpec, STATE_PREFIX, TableDefinitions};
-pub use vacuum::{Retention, VacuumReport};
+pub use vacuum::{KeptVersions, Retention, UNREAD_DAYS_MAX, VacuumReport};
 pub use writers::WriterQueue;
 pub use writers::context::WriterContext;
 pub use writers::writer::MemoryShare;

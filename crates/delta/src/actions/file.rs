@@ -156,6 +156,9 @@ pub mod tags {
     pub const COLUMN_INDEX: &str = "tidegate.column_index";
     /// `true` on a file with one frame for each page and, if it has field ids, plain integers. It is only in the log.
     pub const ORDINARY: &str = "tidegate.ordinary";
+    /// The [`refinements`](crate::TableSchema::refinements) of the schema that the file was written with. It is only in
+    /// the log.
+    pub const REFINEMENTS: &str = "tidegate.refinements";
     /// `true` on a file with Parquet field ids and partition columns. It is only in the log.
     pub const FIELD_IDS: &str = "tidegate.field_ids";
     /// On a file with field ids, the timestamp bounds that its statistics round to milliseconds. It is only in the log.
@@ -264,6 +267,12 @@ impl AddFile {
     #[must_use]
     pub fn may_have_column_index(&self) -> bool {
         self.tag(tags::COLUMN_INDEX) != Some("false")
+    }
+
+    /// The tag [`tags::REFINEMENTS`].
+    #[must_use]
+    pub fn refinements(&self) -> Option<&str> {
+        self.tag(tags::REFINEMENTS)
     }
 
     /// Whether it is a file of Tidegate with both a column index and a deletion vector, which Trino reads incorrectly.

@@ -418,6 +418,9 @@ impl Encoder {
         let notes = notes.collect();
         tags.insert(tags::COLUMN_INDEX.to_owned(), Some(false.to_string()));
         tags.insert(tags::ORDINARY.to_owned(), Some(true.to_string()));
+        if let Some(digest) = self.schema.refinements() {
+            tags.insert(tags::REFINEMENTS.to_owned(), Some(digest));
+        }
         if let Some(column) = self.options.clustered_by {
             tags.insert(tags::CLUSTERED_BY.to_owned(), Some(column));
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
 use serde_json::{Value, json};
 use tidegate_change::spec::{ChangeKind, ColumnChange};
-use tidegate_change::{Code, Error, Result, TableSpec, types};
+use tidegate_change::{Code, Digest, Error, Result, TableSpec, types};
 
 use super::column::{ColumnType, of_arrow};
 use super::field_ids::{FIELD_IDS, visit_columns};
@@ -171,6 +171,28 @@ pub(crate) fn was_widened(columns: &[Column]) -> bool {
     any_column(columns, &|column| {
         column.metadata.contains_key(TYPE_CHANGES)
     })
+}
+
+/// A digest of the recorded type changes for which [`types::refines_to`] holds, with the physical names of their columns.
+pub(super) fn refinements(columns: &[Column]) -> Option<String> {
+    if !was_widened(columns) {
+        return None;
+    }
+    let refines = |change: &&Value| {
+        let parse = |key: &str| types::parse_type(change.get(key)?.as_str()?).ok();
+        let pair = parse("fromType").zip(parse("toType"));
+        pair.is_some_and(|(from, to)| types::refines_to(&from, &to))
+    };
+    let mut found = Vec::new();
+    visit_columns(&mut columns.to_vec(), &mut |column| {
+        let changes = column.metadata.get(TYPE_CHANGES).and_then(Value::as_array);
+        for change in changes.into_iter().flatten().filter(refines) {
+            found.push(format!("{} {}", column.physical_name(), change["toType"]));
+        }
+    });
+    let digest = Digest::of(found.join("\n").as_bytes());
+    let short = u64::from_be_bytes(*digest.0.first_chunk()?);
+    (!found.is_empty()).then(|| format!("{short:016x}"))
 }
 
 fn any_column(columns: &[Column], holds: &dyn Fn(&Column) -> bool) -> bool {

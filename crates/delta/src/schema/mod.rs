@@ -97,6 +97,13 @@ impl TableSchema {
         field_ids::identified(&self.columns, false).map(Schema::new)
     }
 
+    /// Identifies the widenings that have added fractions or a time of day to its columns; None if there were none. A
+    /// file that was written with another value may hold the narrow types.
+    #[must_use]
+    pub fn refinements(&self) -> Option<String> {
+        evolve::refinements(&self.columns)
+    }
+
     /// Whether data files are written for Iceberg readers too: with field ids and partition columns.
     pub(crate) fn has_field_ids(&self) -> bool {
         self.identified.is_some()

@@ -17,7 +17,6 @@ mod tests;
 mod tracked;
 pub(crate) mod upkeep;
 
-use std::fs;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +25,7 @@ use futures::future::BoxFuture;
 use tidegate_apply::Limits;
 use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
 use tidegate_change::spec::{ResolvedSpec, TableSpec};
-use tidegate_change::{Error, LastingWarning, Result, TableVersion, Warning};
+use tidegate_change::{LastingWarning, Result, TableVersion, Warning};
 use tidegate_cluster::catalog::CatalogWriter;
 use tidegate_cluster::coordinator::{ClusterAccess, DeriveSpec};
 use tidegate_cluster::heads::HeadsWriter;
@@ -39,6 +38,7 @@ use tidegate_delta::store::StepHook;
 use tidegate_expression::check_conditions;
 
 use crate::config::RAFT_DIRECTORY;
+use crate::data_directory::{self, PIPELINES_DIRECTORY};
 use crate::embedded::checkpoints::CheckpointReader;
 use crate::embedded::upkeep::optimize::Scheduling;
 use crate::embedded::upkeep::{EntryFiles, Upkeep};
@@ -246,7 +246,12 @@ impl Embedded {
         member: &MemberOptions,
         membership: Membership,
     ) -> Result<Self> {
+        data_directory::create(directory, options.lake.as_deref())?;
+        data_directory::close(directory, RAFT_DIRECTORY)?;
         let member = Member::open(&directory.join(RAFT_DIRECTORY), member).await?;
+        data_directory::close(directory, PIPELINES_DIRECTORY)?;
+        data_directory::clear(directory, SPOOL_DIRECTORY)?;
+        data_directory::clear(directory, SPILL_DIRECTORY)?;
         let member = Arc::new(member);
         lake.take(directory, options.random.as_ref(), options.probe_lake)
             .await?;
@@ -295,10 +300,7 @@ impl Embedded {
             views: Arc::default(),
             memory: MemoryBudget::new(plan),
         });
-        let embedded = Self { coordinator, open };
-        embedded.clear(SPOOL_DIRECTORY);
-        embedded.clear(SPILL_DIRECTORY);
-        Ok(embedded)
+        Ok(Self { coordinator, open })
     }
 
     /// Returns a handle to the same tables whose writes belong to a job, or have a place among the jobs.
@@ -425,6 +427,9 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`, or what the store says.
     pub fn drop_table<'a>(&'a self, name: &'a str, keep_files: bool) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            if !keep_files {
+                self.require_sole_writer(name).await?;
+            }
             Box::pin(self.save_erased_keys(name)).await?;
             Box::pin(self.drop_published(name, keep_files)).await?;
             self.write_catalog()?;
@@ -433,6 +438,11 @@ impl Embedded {
             }
             Ok(())
         })
+    }
+
+    /// Fails if another installation has written the table since this one last did.
+    pub(crate) fn require_sole_writer<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.coordinator.reconciler.require_sole_writer(name)
     }
 
     /// Lets a table in quarantine take writes again, once the reason is gone; its newest version.
@@ -642,17 +652,6 @@ impl Embedded {
         writers
             .1
             .write(&raft, &state, self.options.step_hook.as_ref())
-    }
-
-    /// Temporary files of a dead process are of no use to anybody.
-    fn clear(&self, name: &str) {
-        let directory = self.directory.join(name);
-        if let Err(e) = fs::remove_dir_all(&directory)
-            && e.kind() != std::io::ErrorKind::NotFound
-        {
-            let error = Error::io(directory.display(), e);
-            tracing::warn!(%error, "failed to delete temporary files");
-        }
     }
 }
 

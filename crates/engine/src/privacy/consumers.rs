@@ -8,7 +8,7 @@ use serde::Serialize;
 use tidegate_apply::erasure::Erasures;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
-use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId};
+use tidegate_cluster::metadata::{PipelineRecord, State, TableId};
 use tidegate_privacy::erasure::downstream::Downstream;
 
 use super::Eraser;
@@ -16,6 +16,7 @@ use super::downstream::read_downstream;
 use super::shared_rejects;
 use crate::embedded::checkpoints::CheckpointReader;
 use crate::embedded::origin::{Relation, SourcedTable, in_other_pipelines, origin_of};
+use crate::embedded::upkeep::unread::feed_offsets;
 use crate::privacy::cascaded::Cascaded;
 
 /// The tries to read the lineage. A table that is dropped while it is read looks damaged.
@@ -94,33 +95,24 @@ impl Pipelines {
 
     /// The readers of a table's feed. Those that have not come to version `needed` are behind.
     pub(super) fn of_feed(&self, source: &TableId, needed: u64) -> Result<Vec<Consumer>> {
-        let suffix = format!(":delta/{source}");
         let mut found = Vec::new();
-        for table in self.state.tables.values() {
-            for (position, next) in &table.offsets {
-                let Some(pipeline) = position
-                    .strip_prefix(PIPELINE_PREFIX)
-                    .and_then(|rest| rest.strip_suffix(&suffix))
-                else {
-                    continue;
-                };
-                // The table of a dropped pipeline still has its copies.
-                let record = self.state.pipelines.get(pipeline);
-                let passed = match record {
-                    Some(record) => self.passed(record, &table.name, source)?,
-                    None => 0,
-                };
-                let next = passed.max(u64::try_from(*next).unwrap_or(0));
-                found.push(Consumer {
-                    table: table.name.clone(),
-                    pipeline: Some(pipeline.to_owned()),
-                    next_version: Some(next),
-                    is_behind: record.is_some() && next < needed,
-                    is_uncertain: false,
-                    is_running: record
-                        .is_some_and(|record| record.definition.is_some() && !record.is_paused),
-                });
-            }
+        for offset in feed_offsets(&self.state, source) {
+            // The table of a dropped pipeline still has its copies.
+            let record = self.state.pipelines.get(offset.pipeline);
+            let passed = match record {
+                Some(record) => self.passed(record, offset.table, source)?,
+                None => 0,
+            };
+            let next = passed.max(offset.next_version);
+            found.push(Consumer {
+                table: offset.table.to_owned(),
+                pipeline: Some(offset.pipeline.to_owned()),
+                next_version: Some(next),
+                is_behind: record.is_some() && next < needed,
+                is_uncertain: false,
+                is_running: record
+                    .is_some_and(|record| record.definition.is_some() && !record.is_paused),
+            });
         }
         found.sort_by(|a, b| a.table.cmp(&b.table));
         Ok(found)

@@ -47,7 +47,7 @@ pub use self::erased_keys::AnchoredTable;
 pub use self::order::Order;
 use self::order::{HideOrder, KeyOrder, OrderTerms, is_missing_match};
 use self::report::{Cost, Receipt};
-pub use self::report::{Report, require_reached};
+pub use self::report::{Report, require_complete};
 pub use self::scrub::{WorkerCache, follow};
 use self::table_inputs::InputsCache;
 use crate::embedded::Embedded;
@@ -143,7 +143,7 @@ impl Eraser {
         self.view_refresher.get_or_init(|| refresher);
     }
 
-    /// Erases keys and returns the receipt. A dry run returns the cost instead.
+    /// Erases keys and returns the receipt, which may [list remains](Report::require_complete). A dry run returns the cost.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for an invalid key, `NOT_FOUND` if a required match is missing, `CONSUMER_BEHIND` if a pipeline
@@ -161,13 +161,12 @@ impl Eraser {
             }
             match &order {
                 Order::HideColumns(order) => {
-                    Box::pin(self.hiding_cost(table, order)).await?.summary()
+                    let cost = Box::pin(self.hiding_cost(table, order)).await?.summary()?;
+                    Box::pin(self.follow_hiding(table, order, cost, true)).await
                 }
                 Order::EraseKeys(order) => match &order.request {
-                    Some(request) if order.cascades => {
-                        Box::pin(self.cascade_cost(table, order, request)).await
-                    }
-                    _ => Box::pin(self.erasure_cost(table, order)).await?.summary(),
+                    Some(request) => Box::pin(self.cascade_cost(table, order, request)).await,
+                    None => Box::pin(self.erasure_cost(table, order)).await?.summary(),
                 },
             }
         })
@@ -248,6 +247,7 @@ impl Eraser {
     ) -> BoxFuture<'a, Result<Order>> {
         Box::pin(async move {
             self.pipelines()?.check_readable(table)?;
+            self.tables.require_sole_writer(table).await?;
             if let Some(columns) = &job.hide {
                 return Box::pin(self.order_hiding(table, job, columns)).await;
             }
@@ -277,7 +277,7 @@ impl Eraser {
                     blocks: asked.block,
                     ..selection.map_err(|e| e.context(format!("table {table}")))?
                 },
-                terms: OrderTerms::new(&asked),
+                terms: OrderTerms::new(job),
                 requires_match: job.require_match,
                 names_keys: !keys.is_empty(),
                 cascades: job.cascade,
@@ -354,7 +354,10 @@ impl Eraser {
         order: &'a Order,
     ) -> BoxFuture<'a, Result<Report>> {
         match order {
-            Order::HideColumns(order) => Box::pin(self.run_hiding(table, order)),
+            Order::HideColumns(order) => Box::pin(async move {
+                let receipt = Box::pin(self.run_hiding(table, order)).await?;
+                Box::pin(self.follow_hiding(table, order, receipt, false)).await
+            }),
             Order::EraseKeys(order) => match &order.request_path {
                 Some(path) => Box::pin(self.run_request(table, order, path)),
                 None => self.erase_table(table, order),
@@ -369,6 +372,7 @@ impl Eraser {
         order: &'a KeyOrder,
     ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
+            self.tables.require_sole_writer(table).await?;
             let terms = &order.terms;
             let mut selection = self.prepared_selection(table, order);
             // An earlier job may still bring the keys, even if they were erased before.
@@ -397,6 +401,10 @@ impl Eraser {
 
             let sources = self.pipelines()?.sources_of(table)?;
             if !sources.is_empty() && !selection.has_no_hashes() {
+                // A mirror has the positions of its database instead.
+                selection.erased_ms = receipt
+                    .started_ms
+                    .filter(|_| selection.source_time.is_none());
                 self.tables.save_sources(table, &sources, anchors).await?;
             }
             receipt
@@ -408,8 +416,8 @@ impl Eraser {
             let is_needed = if estimate.has_match {
                 !(is_unfinished && is_removed)
             } else {
-                // A mirror's backlog may have grown since the keys were recorded.
-                !estimate.is_recorded || selection.source_time.is_some()
+                // A pipeline's backlog may have grown since the keys were recorded.
+                !estimate.is_recorded || selection.source_time.or(selection.erased_ms).is_some()
             };
             let mut version = work.snapshot.version.0;
             if is_needed {

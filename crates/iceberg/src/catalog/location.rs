@@ -14,11 +14,14 @@ use crate::format::metadata::TableMetadata;
 use crate::names;
 use crate::publication::{read_json, write_json};
 
-/// The warning for a spec whose Iceberg entries have the Delta table's location.
+/// The warning for a spec whose Iceberg entries have the Delta table's location. `has_default` is false while an older
+/// node may register them.
 #[must_use]
-pub fn shared_location_warning(spec: &TableSpec) -> Option<Warning> {
+pub fn shared_location_warning(spec: &TableSpec, has_default: bool) -> Option<Warning> {
     let has_entry = spec.iceberg_catalog.is_some() || spec.glue_database.is_some();
-    (has_entry && spec.iceberg_location.is_none()).then(shared_location)
+    let is_separate =
+        spec.entry_base().is_some() && (has_default || spec.iceberg_location.is_some());
+    (has_entry && !is_separate).then(shared_location)
 }
 
 pub(super) fn shared_location() -> Warning {
@@ -43,6 +46,20 @@ pub struct EntryLocation {
 }
 
 impl EntryLocation {
+    /// Whether one of these entries was last registered with the Delta table's location as an earlier release's default.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn is_shared(table: &TableRoot, entries: &[Entry]) -> Result<bool> {
+        for entry in entries.iter().filter(|entry| entry.kind.is_iceberg()) {
+            let known = Registration::read(table, entry.kind).await?;
+            if known.is_some_and(|known| known.shares_by_default()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// A table's directory below `iceberg_location`. Polaris requires one level for each level of the namespace.
     #[must_use]
     pub fn directory_of(base: &str, table: &str) -> String {

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::TableRoot;
+use tidegate_delta::actions::SPEC_DOMAIN;
 
 use super::location::shared_location;
 use super::{Catalog, CatalogKind, Entry, Listing};
@@ -24,6 +26,9 @@ pub(crate) struct Registration {
     /// Whether the entry was reported for having the Delta table's location.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     shares_location: bool,
+    /// Whether the spec asked for that location, which an earlier release used by default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_chosen: bool,
 }
 
 /// Storage format 3 did not record it.
@@ -43,6 +48,10 @@ fn path(kind: CatalogKind) -> &'static str {
 impl Registration {
     pub(crate) async fn read(root: &TableRoot, kind: CatalogKind) -> Result<Option<Self>> {
         read_json(root, path(kind)).await
+    }
+
+    pub(super) fn shares_by_default(&self) -> bool {
+        self.shares_location && !self.is_chosen
     }
 
     /// The version that an entry is known to describe.
@@ -68,12 +77,18 @@ impl Registration {
                 table.location, metadata.schema_string, metadata.partition_columns
             ),
         };
+        let shares_location = entry.kind.is_iceberg() && table.entry_location.is_none();
+        let resolved: Option<ResolvedSpec> = match shares_location {
+            true => table.snapshot.domain(SPEC_DOMAIN)?,
+            false => None,
+        };
         Ok(Self {
             table: entry.clone(),
             number: published.map_or(0, |published| published.number),
             version: published.map_or(table.snapshot.version, |published| published.version),
             content: Some(Digest::of(content.as_bytes())),
-            shares_location: entry.kind.is_iceberg() && table.entry_location.is_none(),
+            shares_location,
+            is_chosen: resolved.is_some_and(|own| own.spec.iceberg_location.is_some()),
         })
     }
 }

@@ -163,7 +163,8 @@ impl Planner<'_> {
         if !changed.is_empty() {
             let snapshot = Arc::new(reader.snapshot(table, None).await?);
             let reason = format!("the file changes {}", changed.join(", "));
-            steps.push(match Reshape::between(&snapshot, &stored, &altered) {
+            let reshape = Reshape::with_wider_types(&snapshot, &stored, &altered);
+            steps.push(match reshape {
                 Ok(Some(_)) => step(table, "rewrite", reason),
                 Ok(None) => step(table, "alter", reason),
                 Err(error) => step(table, "fail", Failure::from(&error).to_string()),

@@ -11,6 +11,7 @@ use tidegate_change::spec::{ColumnChange, ColumnSpec, Mask, ResolvedSpec, TableL
 use tidegate_change::{Code, Error, Result, hidden, json, types};
 use tidegate_privacy::masks::Masks;
 
+use super::readers::ReaderFix;
 use crate::read::privacy::masks::load_masks;
 
 /// A stored column after the change.
@@ -57,6 +58,7 @@ impl ColumnPlan {
         before: &ResolvedSpec,
         after: &ResolvedSpec,
         is_hiding: bool,
+        reader_fix: Option<ReaderFix>,
     ) -> Result<Option<Self>> {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let changes = changes.unwrap_or_default();
@@ -64,6 +66,7 @@ impl ColumnPlan {
         let converted = converted_numbers(before, after, changes)?;
         let converts_sequence = converts_sequence(before, after)?;
         let changes_format = is_hiding
+            || reader_fix.is_some()
             || converts_sequence
             || !converted.is_empty()
             || changes_file_format(before, after)

@@ -1,10 +1,11 @@
-//! Rewrites a table's files once, when columns are renamed, dropped or given a default, or when Iceberg needs it.
+//! Rewrites a table's files once, when columns are renamed, dropped or given a default, or when `readers` need it.
 //!
 //! `columns` decides what each column is made of, `rows` converts batches, and `authors` maintains the hidden record of
 //! which event set each column. Under column mapping, a rename or drop rewrites only the files whose record names the column.
 
 mod authors;
 mod columns;
+mod readers;
 pub(super) mod rows;
 mod versions;
 
@@ -23,6 +24,7 @@ use tidegate_privacy::hashes::NameKey;
 use tidegate_privacy::hiding::RowIdRewrite;
 
 use self::columns::ColumnPlan;
+use self::readers::ReaderFix;
 use self::versions::EqualVersions;
 use crate::merge::writing::slice_output::Output;
 use crate::read::deliveries::identity::keep_record_identity;
@@ -66,6 +68,7 @@ pub struct Reshape {
     identity: Option<Action>,
     /// Whether the table has column mapping afterwards.
     is_mapped: bool,
+    reader_fix: Option<ReaderFix>,
     pub(super) row_ids: RowIdRewrite,
     pub(super) name_key: Option<NameKey>,
 }
@@ -82,6 +85,9 @@ pub struct ReshapeTask {
     /// Whether the rewrite hides columns.
     #[serde(default)]
     pub is_hiding: bool,
+    /// Set if only other engines need the rewrite.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reader_fix: Option<ReaderFix>,
     /// Keys the upload names in the row ids that are replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name_key: Option<NameKey>,
@@ -144,7 +150,7 @@ impl Reshape {
         {
             return Ok(None);
         }
-        Self::planned(snapshot, before, after, false)
+        Self::planned(snapshot, before, after, false, None)
     }
 
     /// The rewrite of all files that hides columns; None if the table's columns are not known yet.
@@ -169,7 +175,7 @@ impl Reshape {
                 .sum::<Result<u64>>()
         };
         let row_ids = RowIdRewrite::of(&stored, before, after, count_rows)?;
-        let planned = Self::planned(snapshot, before, after, true)?;
+        let planned = Self::planned(snapshot, before, after, true, None)?;
         Ok(planned.map(|reshape| Self {
             row_ids,
             identity: None,
@@ -182,13 +188,15 @@ impl Reshape {
         before: &ResolvedSpec,
         after: &ResolvedSpec,
         is_hiding: bool,
+        reader_fix: Option<ReaderFix>,
     ) -> Result<Option<Self>> {
-        let Some(plan) = ColumnPlan::between(before, after, is_hiding)? else {
+        let Some(plan) = ColumnPlan::between(before, after, is_hiding, reader_fix)? else {
             return Ok(None);
         };
         let is_mapped = !after.spec.column_mapping.is_off()
             || snapshot.property(properties::MAPPING_MODE) == Some("name");
-        if !(is_mapped && plan.changes_only_names())
+        if reader_fix.is_none()
+            && !(is_mapped && plan.changes_only_names())
             && snapshot.files.iter().any(|file| !file.is_own())
         {
             let message = format!(
@@ -203,6 +211,7 @@ impl Reshape {
             before: Arc::new(before.clone()),
             plan,
             is_mapped,
+            reader_fix,
             row_ids: RowIdRewrite::Kept,
             name_key: None,
             identity: keep_record_identity(snapshot, before, after)?,
@@ -223,7 +232,10 @@ impl Reshape {
         let definition = TableDefinition::evolve(&self.plan.resolved, &self.snapshot)?;
         let mut actions = definition.changes_from(&self.snapshot);
         let mut warnings = Warnings::default();
-        report_reader_features(&self.snapshot, &actions, &mut warnings);
+        // A widening is reported by whoever asked for it, whether or not it rewrites files.
+        if self.reader_fix.is_none() {
+            report_reader_features(&self.snapshot, &actions, &mut warnings);
+        }
         if self.plan.is_hiding {
             // A boundary can be a row id, which digests hidden values, or the key of a deleted row.
             actions.extend(TableRanges::default().action(&self.snapshot)?);
@@ -263,7 +275,10 @@ impl Reshape {
         self.snapshot
             .files
             .iter()
-            .filter(move |file| !self.keeps_files() || may_name_columns(file))
+            .filter(move |file| match self.reader_fix {
+                Some(fix) => fix.rewrites(file),
+                None => !self.keeps_files() || may_name_columns(file),
+            })
     }
 
     /// All files that must be rewritten, as one task.
@@ -276,6 +291,7 @@ impl Reshape {
             before: Arc::clone(&self.before),
             after: Arc::new(self.plan.resolved.clone()),
             is_hiding: self.plan.is_hiding,
+            reader_fix: self.reader_fix,
             name_key: self.name_key,
             files: self.affected().cloned().collect(),
             states: match self.plan.changes_states() {
@@ -367,9 +383,11 @@ impl Reshape {
         task: &ReshapeTask,
         limits: &Limits,
     ) -> Result<ReshapeOutcome> {
-        let reshape = match task.is_hiding {
-            true => Self::hiding(&table.snapshot, &task.before, &task.after)?,
-            false => Self::between(&table.snapshot, &task.before, &task.after)?,
+        let (snapshot, before, after) = (&table.snapshot, &*task.before, &*task.after);
+        let reshape = match (task.is_hiding, task.reader_fix) {
+            (true, _) => Self::hiding(snapshot, before, after)?,
+            (false, None) => Self::between(snapshot, before, after)?,
+            (false, fix) => Self::planned(snapshot, before, after, false, fix)?,
         };
         let mut reshape = reshape.ok_or_else(|| Error::internal("a rewrite changes no column"))?;
         reshape.name_key = task.name_key;

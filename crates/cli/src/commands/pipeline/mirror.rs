@@ -60,8 +60,8 @@ pub(crate) struct Mirror {
     /// Register the tables in a catalog: unity:CATALOG, iceberg:WAREHOUSE or glue:DATABASE.
     #[arg(long, value_name = "KIND:NAME")]
     catalog: Vec<String>,
-    /// Directory of the lake for the entries of Iceberg catalogs, so that they cannot delete the Delta log. Later runs
-    /// keep this setting.
+    /// Directory of the lake for the entries of Iceberg catalogs, so that they cannot delete the Delta log. The
+    /// default is _iceberg. Later runs keep this setting.
     #[arg(long, value_name = "DIRECTORY")]
     iceberg_location: Option<String>,
     /// Wait up to this long between expensive commits, such as 5m, which saves storage on large tables. Later runs keep

@@ -19,6 +19,7 @@ use self::read_versions::ReadVersions;
 use self::right::Right;
 use self::snapshots::SnapshotCache;
 use super::{CoordinatorOptions, CoordinatorParts};
+use crate::format::Feature;
 use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::{Entry, NodeId, Outcome, Refusal, State, TableId, TableState};
 use crate::workers::{Stores, Workers};
@@ -40,6 +41,12 @@ pub struct ClusterAccess {
 }
 
 impl ClusterAccess {
+    /// Whether every node has [`Feature::PROTECTED_READERS`].
+    #[must_use]
+    pub fn protects_readers(&self) -> bool {
+        Feature::PROTECTED_READERS.is_in(self.known_state().protocol)
+    }
+
     pub(super) fn new(parts: CoordinatorParts, options: CoordinatorOptions) -> Self {
         Self {
             consensus: parts.consensus,

@@ -194,6 +194,16 @@ impl Coordinator {
         {
             return Ok(Executed::Ended(Try::Lost));
         }
+        let definitions = &self.definitions;
+        let rewrite = definitions.rewrite_before_vectors(&table.name, &base.snapshot, &manifest)?;
+        if let Some(rewrite) = rewrite.filter(|_| !batch.request.dry_run) {
+            if passing_key.is_some() {
+                return Ok(Executed::Ended(Try::NeedsTable));
+            }
+            let head = (open.id, open.table, &*base.snapshot);
+            Box::pin(definitions.commit_reshape(head, &rewrite, &mut Vec::new())).await?;
+            return Ok(Executed::Ended(Try::Lost));
+        }
         if let Some(key) = passing_key {
             let note = self.leave_note(open, batch, &manifest, key, now_ms).await?;
             manifest.actions.push(note);

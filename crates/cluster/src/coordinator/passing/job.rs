@@ -219,6 +219,11 @@ impl Coordinator {
         {
             return Ok(None);
         }
+        let definitions = &self.definitions;
+        let rewrite = definitions.rewrite_before_vectors(&open.table.name, &base, &manifest)?;
+        if rewrite.is_some() {
+            return Ok(None);
+        }
         if let Some(reordering) = reordering {
             reordering.check(&open.table.name, &mut manifest)?;
         }

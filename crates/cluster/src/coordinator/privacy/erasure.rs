@@ -15,6 +15,7 @@ use tidegate_delta::log::{CommitOrigin, classify};
 use tidegate_delta::{DeltaLog, TableSnapshot, names};
 
 use super::PrivacyCommits;
+use crate::coordinator::KeptVersions;
 use crate::coordinator::access::hold::Hold;
 use crate::coordinator::batch::batch_ids;
 use crate::coordinator::{Publisher, VacuumReport};
@@ -143,7 +144,8 @@ impl PrivacyCommits {
                     written => written?,
                 };
             }
-            Box::pin(self.retention.vacuum_with(name, false, Some(first), None)).await
+            let kept = KeptVersions::default();
+            Box::pin(self.retention.vacuum_with(name, false, Some(first), kept)).await
         })
     }
 

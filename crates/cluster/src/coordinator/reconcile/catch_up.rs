@@ -2,6 +2,9 @@
 //!
 //! Every commit is prepared in the metadata log before it is published. A commit with this log's writer id
 //! that is neither decided nor prepared therefore proves a rollback, and the Delta log is the authority.
+//!
+//! A copy of a data directory whose original still runs looks the same. Commands that delete files therefore never catch
+//! up by themselves.
 
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -10,6 +13,7 @@ use tidegate_delta::error::storage;
 use tidegate_delta::{DeltaLog, names};
 
 use super::Reconciler;
+use crate::coordinator::log::presence::is_replaced;
 use crate::coordinator::log::references::attempt_of_commit;
 use crate::coordinator::writers::writer::{NO_SHARE, Writer};
 use crate::metadata::{CatchUp, Entry, TableId, TableState};
@@ -32,6 +36,43 @@ impl Reconciler {
                 self.follow_log(&id).await
             };
             Ok(writer.refresh(&id, follow).await?.head.unwrap_or_default())
+        })
+    }
+
+    /// Fails if another installation has written the table since this one last did, so that its files are not deleted.
+    ///
+    /// # Errors
+    /// `FOREIGN_REWRITE`, `TABLE_NOT_FOUND`, or a storage error.
+    pub fn require_sole_writer<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (id, table) = self.cluster.table_named(name).await?;
+            let log = self.cluster.log(&table)?;
+            let last = async {
+                match log.latest_version().await? {
+                    Some(latest) => last_own_commit(&log, table.next_version(), latest).await,
+                    None => Ok(None),
+                }
+            };
+            let version = match last.await {
+                Ok(Some((version, _))) => version,
+                // A damaged log must not prevent a drop.
+                Err(error) if error.code() != Code::Corrupt => return Err(error),
+                Ok(None) | Err(_) => return Ok(()),
+            };
+            // ORDER: an own commit is prepared before it is in the log, so the metadata is read last.
+            let current = self.cluster.table(&id).await?;
+            let prepared = current.pending.as_ref().map(|pending| pending.version);
+            // Nothing deletes the files of another table that has taken the location.
+            if Some(version) <= current.head.max(prepared) || is_replaced(&id, &log).await? {
+                return Ok(());
+            }
+            let message = format!(
+                "table {name}: version {version} was written by another data directory or cluster, so its files are not deleted"
+            );
+            Err(Error::new(Code::ForeignRewrite, message).with_hint(format!(
+                "run the command there, or forget the table here with `tidegate table drop {name} --keep-files`; if this \
+                 installation was restored from a backup and replaces the other, run `tidegate table release {name}` first"
+            )))
         })
     }
 

@@ -124,7 +124,9 @@ impl Reconciler {
         // The restore may be undoing another engine's commit that removed the spec.
         let stored = resolved_spec(name, &current).ok().map(|own| own.spec);
         if let Some(stored) = &stored {
-            warnings::follow_spec(&mut actions, Some((&current, stored)), &spec, now_ms)?;
+            let previous = Some((&*current, stored));
+            let protects_readers = self.cluster.protects_readers();
+            warnings::follow_spec(&mut actions, previous, &spec, protects_readers, now_ms)?;
         }
         let count =
             |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;

@@ -1,4 +1,4 @@
-//! Commits that rewrite a table's files, because columns were renamed, dropped or given a default.
+//! Commits that rewrite a table's files, because columns were renamed, dropped or given a default, or for other engines.
 
 use std::sync::Arc;
 
@@ -55,6 +55,20 @@ impl TableDefinitions {
             batch.column_warnings.get_or_init(|| warnings);
         }
         Ok(true)
+    }
+
+    /// The rewrite that a batch needs first, because it deletes rows of a file with a column index.
+    pub(crate) fn rewrite_before_vectors(
+        &self,
+        name: &str,
+        snapshot: &Arc<TableSnapshot>,
+        manifest: &Manifest,
+    ) -> Result<Option<Reshape>> {
+        if !self.cluster.protects_readers() {
+            return Ok(None);
+        }
+        let resolved = || resolved_spec(name, snapshot);
+        Reshape::before_vectors(snapshot, resolved, &manifest.actions)
     }
 
     /// A job that may rewrite the whole of a version.
@@ -126,12 +140,13 @@ impl TableDefinitions {
                 &mut actions,
                 Some((snapshot, &stored.spec)),
                 &altered.spec,
+                self.cluster.protects_readers(),
                 time_ms,
             )?;
             Ok(actions)
         };
         self.committer
-            .commit_schema_with(id, table, "ALTER TABLE", write)
+            .commit_schema_with(id, table, reshape.operation(), write)
             .await
     }
 }

@@ -13,6 +13,8 @@
 //! A table with `iceberg: true` also keeps the versions from its oldest retained publication on. A batch job keeps those
 //! from its submission on, and the versions that its commit has replaced expire together.
 //!
+//! A table also keeps the changes that its own flows have not read, until they are [`UNREAD_DAYS_MAX`] days old.
+//!
 //! Whatever is left by a crash is found by the next vacuum.
 
 mod checkpoint;
@@ -50,6 +52,18 @@ const FILES_MAX: usize = 100_000;
 /// Files of one step, after which a vacuum may pause, and checks that the location is still the table's.
 const STEP_FILES: usize = 100;
 
+/// The age up to which changes are kept for a flow that has not read them. A forgotten flow must not fill the lake.
+pub const UNREAD_DAYS_MAX: i64 = 30;
+
+/// Which versions one vacuum keeps, if not only those of the table's retention.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeptVersions {
+    /// Replaces the table's `deleted_file_retention`.
+    pub retention_ms: Option<i64>,
+    /// The last version that every flow on the table's feed has read.
+    pub last_read: Option<TableVersion>,
+}
+
 /// What a vacuum deleted, or would delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct VacuumReport {
@@ -83,17 +97,16 @@ pub struct Retention {
 
 impl Retention {
     /// Deletes files and log entries that no version inside retention needs; a dry run only says which.
-    /// `retention_ms` replaces the table's `deleted_file_retention` for this run.
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or what the store says; what is left is found by the next vacuum.
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, `FOREIGN_REWRITE`, or what the store says; what is left is found by the next vacuum.
     pub fn vacuum<'a>(
         &'a self,
         name: &'a str,
         dry_run: bool,
-        retention_ms: Option<i64>,
+        kept: KeptVersions,
     ) -> BoxFuture<'a, Result<VacuumReport>> {
-        Box::pin(async move { self.vacuum_with(name, dry_run, None, retention_ms).await })
+        Box::pin(async move { self.vacuum_with(name, dry_run, None, kept).await })
     }
 
     /// With `first`, deletes all versions before that one, which must have a checkpoint, whatever the retention.
@@ -102,23 +115,20 @@ impl Retention {
         name: &str,
         dry_run: bool,
         first: Option<TableVersion>,
-        retention_ms: Option<i64>,
+        kept: KeptVersions,
     ) -> Result<VacuumReport> {
         let (id, table) = self.cluster.table_named(name).await?;
         table
             .require_active()
             .map_err(|refusal| refusal.into_error(name))?;
+        self.reconciler.require_sole_writer(name).await?;
         if !dry_run {
             self.close_old_attempts(&id, name).await?;
             self.collector
                 .collect_aborted(&id, &*self.cluster.table(&id).await?)
                 .await?;
-        } else if let Err(error) = Box::pin(self.reconciler.catch_up(&id, &table)).await
-            && error.code() != Code::CommitConflict
-        {
-            return Err(error);
         }
-        let (base, iceberg) = Box::pin(self.choose_base(&id, dry_run, first, retention_ms)).await?;
+        let (base, iceberg) = Box::pin(self.choose_base(&id, dry_run, first, kept)).await?;
         // ORDER: the head is read after the floor and the base were set.
         let (table, jobs) = self.table_with_jobs(&id).await?;
         let log = self.cluster.log(&table)?;
@@ -290,7 +300,7 @@ impl Retention {
         id: &TableId,
         dry_run: bool,
         first: Option<TableVersion>,
-        retention_ms: Option<i64>,
+        kept: KeptVersions,
     ) -> Result<(TableVersion, Option<Expiry>)> {
         let (table, jobs) = self.table_with_jobs(id).await?;
         let read_by_jobs = jobs.iter().filter_map(|job| job.version_before);
@@ -298,7 +308,7 @@ impl Retention {
         let needed_by_jobs = read_by_jobs.chain(compacted).min();
         let newest = self.cluster.head_snapshot(id, &table).await?;
         let (files_ms, _) = retentions_ms(&table.name, &newest)?;
-        let files_ms = retention_ms.or(files_ms);
+        let files_ms = kept.retention_ms.or(files_ms);
         let (log, now_ms) = (self.cluster.log(&table)?, self.cluster.clock.now_ms());
         let mut base = match first {
             // An erasure must not read earlier commits: a former owner of its job may be deleting them, in any order.
@@ -328,6 +338,10 @@ impl Retention {
         if first.is_none() {
             let needed = needed_by_jobs.map_or(base, |needed| needed.max(table.oldest_kept));
             base = base.min(needed);
+            if let Some(last_read) = kept.last_read.filter(|version| *version < base) {
+                let limit = version_kept(&log, Some(UNREAD_DAYS_MAX * 86_400_000), now_ms).await?;
+                base = base.min(last_read.max(limit).max(table.oldest_kept));
+            }
             let branch_base = branches::base_around(&log, &newest, base).await?;
             base = branch_base.unwrap_or(base);
         }

@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_apply::erasure::{Erasures, Search};
-use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::Stores;
 use tidegate_cluster::coordinator::ClusterAccess;
 use tidegate_cluster::metadata::replicated::Member;
 use tidegate_delta::{TableRoot, TableSnapshot};
-use tidegate_iceberg::EntryLocation;
+use tidegate_iceberg::{Entry, EntryLocation, shared_location_warning};
 
 use super::iceberg::ever_had_iceberg;
-use super::spec_of;
+use super::{has_warning, spec_of};
+use crate::embedded::Embedded;
 use crate::lake::Lake;
 use crate::reader::Reader;
 
@@ -49,10 +50,11 @@ impl EntryFiles {
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 snapshot => snapshot?,
             };
-            let Some(base) = spec_of(&table, &snapshot)?.iceberg_location else {
+            let spec = spec_of(&table, &snapshot)?;
+            let Some(base) = spec.entry_base() else {
                 continue;
             };
-            let directory = EntryLocation::directory_of(&self.lake.confine(&base)?, &table);
+            let directory = EntryLocation::directory_of(&self.lake.confine(base)?, &table);
             if contains(&directory, location) {
                 let message = format!(
                     "location {location}: purging the Iceberg entry of table {table} would delete it"
@@ -80,7 +82,7 @@ impl EntryFiles {
 
     /// The directory of a table's Iceberg entries, if it is separate.
     pub(super) fn entry_directory(&self, table: &str, spec: &TableSpec) -> Result<Option<String>> {
-        let Some(base) = &spec.iceberg_location else {
+        let Some(base) = spec.entry_base() else {
             return Ok(None);
         };
         let base = self
@@ -107,9 +109,26 @@ impl EntryFiles {
             let message =
                 format!("iceberg_location: {directory} overlaps the Delta table at {location}");
             return Err(Error::new(Code::InvalidLocation, message)
-                .with_hint("choose a directory without tables, such as _iceberg"));
+                .with_hint("set iceberg_location to a directory without tables"));
         }
         Ok(Some(directory))
+    }
+
+    /// Whether entries stay at the Delta table although the spec leaves their location to the default. Earlier releases
+    /// put them there, and an operator who acknowledged the warning may depend on credentials that the catalog vends.
+    pub(super) async fn keeps_shared_location(
+        &self,
+        root: &TableRoot,
+        snapshot: &TableSnapshot,
+        spec: &TableSpec,
+        entries: &[Entry],
+    ) -> Result<bool> {
+        if spec.iceberg_location.is_some() {
+            return Ok(false);
+        }
+        Ok(!self.cluster.protects_readers()
+            || (!has_warning(snapshot, WarningCode::SharedIcebergLocation)?
+                && EntryLocation::is_shared(root, entries).await?))
     }
 
     /// Deletes the copies of the metadata files that the table no longer has, and returns their number.
@@ -126,6 +145,30 @@ impl EntryFiles {
             count += expired.len() as u64;
         }
         Ok(count)
+    }
+}
+
+impl Embedded {
+    /// Withdraws `SHARED_ICEBERG_LOCATION` once the table's entries have moved.
+    pub(super) async fn note_moved_entries(&self, table: &str) -> Result<()> {
+        let code = WarningCode::SharedIcebergLocation;
+        let snapshot = self.cluster().known_snapshot(table).await?;
+        if !ever_had_iceberg(&snapshot) || !has_warning(&snapshot, code)? {
+            return Ok(());
+        }
+        let spec = spec_of(table, &snapshot)?;
+        let (_, state) = self.cluster().known_table_named(table).await?;
+        let root = self.lake().open(&state.location)?;
+        // ORDER: an entry that has not moved yet would stay, because the warning would look acknowledged.
+        if shared_location_warning(&spec, self.cluster().protects_readers()).is_some()
+            || EntryLocation::is_shared(&root, &Entry::wanted(table, &spec)).await?
+        {
+            return Ok(());
+        }
+        let has_ended = |warning: &Warning| warning.is(code);
+        self.coordinator.notes.withdraw(table, &has_ended).await?;
+        self.after_commit(table).await;
+        Ok(())
     }
 }
 

@@ -265,15 +265,21 @@ impl Publications {
         }
     }
 
-    fn entry_location(
+    async fn entry_location(
         &self,
         table: &str,
-        location: &str,
+        update: &EntryUpdate,
         spec: &TableSpec,
     ) -> Result<Option<EntryLocation>> {
-        let directory = self.entry_files.entry_directory(table, spec)?;
+        let (files, root) = (&self.entry_files, self.lake.open(&update.location)?);
+        let entries = Entry::wanted(table, spec);
+        let is_shared = files.keeps_shared_location(&root, &update.snapshot, spec, &entries);
+        if is_shared.await? {
+            return Ok(None);
+        }
+        let directory = files.entry_directory(table, spec)?;
         directory
-            .map(|directory| self.lake.entry_location(directory, location))
+            .map(|directory| self.lake.entry_location(directory, &update.location))
             .transpose()
     }
 
@@ -286,7 +292,7 @@ impl Publications {
         let url = self.lake.url(&update.location);
         // An invalid location fails only the entries.
         if !update.checks
-            && let Ok(Some(separate)) = self.entry_location(table, &update.location, &spec)
+            && let Ok(Some(separate)) = self.entry_location(table, update, &spec).await
         {
             update.checks = separate
                 .is_purged(&root, &Entry::wanted(table, &spec))
@@ -319,7 +325,7 @@ impl Publications {
             true => self.withdraw_iceberg(table, &root, snapshot.version).await,
             false => Ok(()),
         };
-        let entry_location = self.entry_location(table, &update.location, &spec)?;
+        let entry_location = self.entry_location(table, update, &spec).await?;
         let listing = Listing {
             root: &root,
             location: &url,

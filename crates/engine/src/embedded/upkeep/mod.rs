@@ -1,7 +1,7 @@
 //! Upkeep of tables: what batches leave to be done.
 //!
 //! - [`Embedded::keep_up`]: after a batch, whatever is due: `checkpoint` by the size of the log, vacuum by
-//!   `schedule`.
+//!   `schedule`. Vacuum keeps the changes that are `unread`.
 //! - `optimize` compacts, and `back_pressure` delays batches while that is behind.
 //! - [`Embedded::publish`]: Iceberg metadata and `catalogs`, after every commit; `publishing` coalesces it on a node.
 //! - [`Embedded::vacuum`], [`Reader::verify`]: by hand.
@@ -17,6 +17,7 @@ pub(crate) mod optimize;
 mod publishing;
 mod quiet;
 mod schedule;
+pub(crate) mod unread;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -27,7 +28,8 @@ use futures::future::BoxFuture;
 use tidegate_apply::job::verify_on;
 use tidegate_apply::{Limits, TableCheck, TableRanges, VerifyWork};
 use tidegate_change::spec::{MaintenanceMode, TableSpec};
-use tidegate_change::{Code, Result};
+use tidegate_change::{Code, LastingWarnings, Result, WarningCode};
+use tidegate_cluster::coordinator::KeptVersions;
 use tidegate_cluster::workers::with_range_pool;
 use tidegate_cluster::{JobKind, JobSize, LocalWorkers, Stores, VacuumReport, Workers};
 use tidegate_delta::{DeltaLog, TableSnapshot};
@@ -116,11 +118,17 @@ impl Embedded {
                 self.publications.distrust_publication(table).await;
                 self.publish(table).await;
             }
-            let report = self
-                .coordinator
-                .retention
-                .vacuum(table, dry_run, retention_ms)
-                .await;
+            let slowest = self.slowest_reader(table).await?;
+            let kept = KeptVersions {
+                retention_ms,
+                last_read: slowest.as_ref().map(|reader| reader.last_read),
+            };
+            let retention = &self.coordinator.retention;
+            let mut report = retention.vacuum(table, dry_run, kept).await;
+            if report.is_ok() && !dry_run {
+                let reported = Box::pin(self.report_unread(table, slowest, retention_ms));
+                report = reported.await.and(report);
+            }
             match dry_run {
                 true => self.note_heads(),
                 false => self.after_commit(table).await,
@@ -141,10 +149,12 @@ impl Embedded {
             self.vacuum_if_due(table).await,
         );
         let disk = Box::pin(self.check_disk(table)).await;
+        let entries = Box::pin(self.note_moved_entries(table)).await;
         for (what, done) in [
             ("checkpoint", checkpoint),
             ("vacuum", vacuum),
             ("disk check", disk),
+            ("check of catalog entries", entries),
         ] {
             match done {
                 // It was dropped meanwhile.
@@ -296,6 +306,11 @@ impl Reader {
 
 fn spec_of(table: &str, snapshot: &TableSnapshot) -> Result<TableSpec> {
     Ok(resolved_spec(table, snapshot)?.spec)
+}
+
+fn has_warning(snapshot: &TableSnapshot, code: WarningCode) -> Result<bool> {
+    let warnings: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+    Ok(warnings.into_vec().iter().any(|own| own.warning.is(code)))
 }
 
 /// The right to keep a table up, which one task has at a time.

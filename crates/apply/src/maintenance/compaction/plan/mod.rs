@@ -7,7 +7,7 @@
 //! files: `by_column` in a table with `cluster_by`, and otherwise `small_files` in a partitioned table. The remaining
 //! files go to `by_share` if the table is divided into key ranges and the job is not a full rewrite, and otherwise to
 //! `partition_groups`. Both select files with `data_files::choose`: the first for each tier, the second for each
-//! partition.
+//! partition. When none of these has work, `misread_groups` takes the files that some other engine misreads.
 
 mod by_column;
 mod by_share;
@@ -98,6 +98,8 @@ pub struct CompactionBounds {
     pub batches_before: Option<AttemptId>,
     /// Whether the table has had no recent commit, so that it keeps fewer dead rows.
     pub is_quiet: bool,
+    /// Whether files that other engines misread are rewritten. The coordinator sets it once all nodes tag their files.
+    pub protects_readers: bool,
 }
 
 impl CompactionBounds {
@@ -114,6 +116,7 @@ impl CompactionBounds {
             keys_per_range: None,
             batches_before: None,
             is_quiet: false,
+            protects_readers: false,
         }
     }
 
@@ -239,11 +242,39 @@ pub fn plan(
         let crowded = crowded_states(&states, scope, bounds.files_due);
         plan.states.extend((!crowded.is_empty()).then_some(crowded));
     }
+    let is_routine = matches!(scope, CompactionScope::Due | CompactionScope::Asked);
+    if plan.is_empty() && is_routine && bounds.protects_readers {
+        plan.groups = misread_groups(snapshot, bounds, taken)?;
+        plan.may_merge_runs &= plan.groups.is_empty();
+    }
     // Rewriting every file replaces the entries that a merge of the index would copy.
     if !plan.groups.is_empty() && plan.inputs().count() == snapshot.files.len() {
         plan.index = None;
     }
     Ok(plan)
+}
+
+/// Rewrites the files with a column index, from which Trino returns deleted rows, and those with a narrower type than the
+/// table's, from which DuckDB loses rows.
+fn misread_groups(
+    snapshot: &TableSnapshot,
+    bounds: CompactionBounds,
+    taken: &BTreeSet<String>,
+) -> Result<Vec<FileGroup>> {
+    let refinements = snapshot.schema().refinements();
+    let is_misread = |file: &&Arc<AddFile>| {
+        file.may_have_column_index()
+            || (refinements.is_some() && file.refinements() != refinements.as_deref())
+    };
+    if !snapshot.files.iter().any(|file| is_misread(&file)) {
+        return Ok(Vec::new());
+    }
+    let mut partitions = free_files(snapshot, bounds, taken);
+    for files in &mut partitions {
+        files.retain(is_misread);
+    }
+    let scope = CompactionScope::All { since: None };
+    partition_groups(snapshot, &partitions, scope, bounds)
 }
 
 /// Plans the groups that are cut by the `cluster_by` column. It leaves only loose files to the other rules, and none if it
