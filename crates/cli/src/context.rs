@@ -191,11 +191,21 @@ impl Context {
     /// Where data goes.
     pub(crate) fn output(&self) -> Output {
         let stdout = BufWriter::with_capacity(64 << 10, std::io::stdout());
-        // Files and pipes get the exact values in every machine-readable format.
+        // Files and pipes get the control characters of every machine-readable format.
         if self.format == OutputFormat::Table || std::io::stdout().is_terminal() {
             return Box::new(Escaping(stdout));
         }
         Box::new(stdout)
+    }
+
+    /// Reports the cells of a CSV output that differ from their values.
+    pub(crate) fn report_escaped(&self, count: u64) {
+        if count > 0 {
+            let cells = if count == 1 { "cell" } else { "cells" };
+            self.say(&format!(
+                "note: escaped {count} {cells} that a spreadsheet would run as a formula; pass --raw-csv for the exact values"
+));
+        }
     }
 
     /// Tells the user something that is no data.
@@ -223,13 +233,14 @@ pub(crate) fn working_directory() -> Result<PathBuf> {
 }
 
 fn output_format(options: &GlobalOptions) -> Result<OutputFormat> {
-    match (options.output.into(), options.escape_formulas) {
-        (format, false) => Ok(format),
-        (OutputFormat::Csv, true) => Ok(OutputFormat::SpreadsheetCsv),
-        (_, true) => Err(Error::new(
+    match options.output.into() {
+        OutputFormat::Csv if options.raw_csv => Ok(OutputFormat::Csv),
+        OutputFormat::Csv => Ok(OutputFormat::SpreadsheetCsv),
+        _ if options.raw_csv || options.escape_formulas => Err(Error::new(
             Code::InvalidArgument,
-            "--escape-formulas requires --output csv",
+            "--raw-csv and --escape-formulas require --output csv",
         )),
+        format => Ok(format),
     }
 }
 

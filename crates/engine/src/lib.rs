@@ -7,6 +7,7 @@
 //! Each folder imports only those before it:
 //!
 //! - [`runtime`]: threads and timers; [`config`]: settings; [`monitoring`]: metrics and the commit log;
+//! - [`data_directory`] keeps other users out of the directory;
 //! - [`access`]: callers, permissions and the audit log; [`memory`]: budgets and admission; [`batches`]: their status;
 //! - [`stores`] opens object stores, and `lake` locates tables in them;
 //! - [`spool`] holds uploads, and [`input`] lists the files of a batch;
@@ -22,6 +23,7 @@
 pub mod access;
 pub mod batches;
 pub mod config;
+pub mod data_directory;
 pub mod embedded;
 pub mod export;
 pub mod input;

@@ -29,4 +29,4 @@ pub use rows::changes::{Reading, Route, translate};
 pub use rows::charset::Charsets;
 pub use rows::copy::{TableCopy, conditions, key_after};
 pub use tidegate_privacy::identity::{ColumnClause, Renaming};
-pub use wire::{Connection, Row, Server, identifier, literal, login_warning};
+pub use wire::{Connection, Row, Server, identifier, literal, printable_statement};

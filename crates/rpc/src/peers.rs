@@ -35,6 +35,8 @@ pub fn tls_provider() -> Arc<CryptoProvider> {
 pub struct Origin {
     /// The client's address.
     pub address: SocketAddr,
+    /// The id of the user who owns the client's socket, if the node admits clients by their user.
+    pub user: Option<u32>,
     /// The chain that the client presented in the TLS handshake, its own certificate first.
     pub certificates: Arc<[CertificateDer<'static>]>,
 }
@@ -84,7 +86,7 @@ impl fmt::Debug for Authority {
 }
 
 impl Peers {
-    /// Takes every caller for a node: for connections without encryption, which only this machine, or a
+    /// Takes every caller for a node: for connections without encryption, which only the node's own user, or a
     /// network that is trusted, can make.
     #[must_use]
     pub fn anybody() -> Self {

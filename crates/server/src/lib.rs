@@ -30,7 +30,7 @@ pub use config::Config;
 pub use node::{HostedAccess, HostedNode, LocalSocket, Node, NodeEnd};
 pub use tidegate_cluster::grpc_methods;
 pub use tidegate_engine::export::export;
-pub use tidegate_engine::privacy::require_reached;
+pub use tidegate_engine::privacy::require_complete;
 pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogStatus, ConflictCounts,
     Embedded, ErasureSearch, FileFormat, FileSelection, HistoryLine, IcebergStatus, KeyRangeInfo,

@@ -32,22 +32,24 @@ def test_a_table_that_is_not_in_the_binlog_fails_alone(db):
     db.assert_mirrored("t")
 
 
-def test_a_login_without_tls_fetches_the_key_with_a_warning(db, cli):
+def test_a_login_without_tls_trusts_the_servers_key_only_on_loopback(db, cli):
     db.sql("CREATE TABLE t (id int PRIMARY KEY)")
     # MariaDB's accounts need no key.
     needs_key = not db.server.is_mariadb
-    for option, fails, warns in [
-        ("", False, needs_key),
-        ("?get-server-public-key=0", needs_key, needs_key),
-        ("?get-server-public-key=1", False, False),
-        ("?ssl-mode=DISABLED", False, needs_key),
-        ("?ssl-mode=DISABLED&get-server-public-key=0", needs_key, needs_key),
+    # Only the resolver knows that this name is the same server on loopback.
+    local, remote = db.url, db.url.replace("127.0.0.1", "127.1")
+    for url, fails in [
+        (local, False),
+        (f"{local}?ssl-mode=DISABLED", False),
+        (f"{local}?get-server-public-key=0", needs_key),
+        (remote, needs_key),
+        (f"{remote}?ssl-mode=DISABLED", needs_key),
+        (f"{remote}?get-server-public-key=1", False),
     ]:
         # Like a restart, this empties the server's cache of passwords.
         db.sql("FLUSH PRIVILEGES")
-        cli.env["MYSQL_URL"] = f"{db.url}{option}"
-        assert ("PERMISSION_DENIED" in db.sync(code=None)) == fails
-        assert ("UNVERIFIED_SERVER_KEY" in db.pipeline_warnings()) == warns
+        cli.env["MYSQL_URL"] = url
+        assert ("server-public-key-path=FILE" in db.sync(code=int(fails))) == fails
 
 
 @pytest.mark.parametrize("sync_binlog", [1, 0])

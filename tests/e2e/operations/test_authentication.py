@@ -128,7 +128,7 @@ def test_jwts_are_verified(rig, eventually):
 
     with http_stub(respond) as issuer:
         oidc = {"issuer": issuer, "audience": "tidegate"}
-        node = rig.node(auth={"oidc": oidc})
+        node = rig.node(auth={"oidc": oidc | {"groups": [{"name": "monitor", "roles": ["monitor"]}]}})
         for valid in [token(), token("ES256"), token("PS256", keys["RS256"]), token(aud=["other", "tidegate"])]:
             node.run("cluster", "status", env={"TIDEGATE_TOKEN": valid})
         for invalid, reason in [
@@ -144,7 +144,7 @@ def test_jwts_are_verified(rig, eventually):
             (token().rsplit(".", 1)[0] + ".", "signature"),
             (token("HS256", "a shared secret of sufficient length"), "signature"),
             (token("ES256", ec.generate_private_key(ec.SECP256R1())), "signature"),
-            (token(roles=["other"]), "oidc:etl does not have the role monitor"),
+            (token(roles=["admin"]), "oidc:etl does not have the role monitor"),
         ]:
             error = node.fails("cluster", "status", env={"TIDEGATE_TOKEN": invalid})
             assert reason in error and invalid.split(".")[1] not in error + node.log.read_text()
@@ -185,7 +185,8 @@ def test_client_certificates_have_roles(rig):
 
 def test_tls_failures_name_their_cause(rig):
     clients, unknown = Authority(rig.directory, "client-ca"), Authority(rig.directory, "unknown-ca")
-    node, plain = rig.node(tls=rig.tls | {"client_ca": clients.path}), rig.node()
+    node = rig.node(tls=rig.tls | {"client_ca": clients.path}, auth=rig.auth)
+    plain = rig.node()
     for env, cause in [
         ({}, "requires a client certificate"),
         (presenting(unknown.issue("stranger")), "tls.client_ca"),
@@ -197,7 +198,8 @@ def test_tls_failures_name_their_cause(rig):
         error = node.fails("table", "list", env=env, code=4)
         assert cause in error and "running" not in error
     assert rig.is_ready(node) and rig.fetch(node, "/api/tables")[0] == 401
-    node.run("table", "list", "--ca-cert", node.env.pop("TIDEGATE_CA_CERT"), env=presenting(clients.issue("etl")))
+    admin = presenting(clients.issue("etl")) | acting_as("admin")
+    node.run("table", "list", "--ca-cert", node.env.pop("TIDEGATE_CA_CERT"), env=admin)
 
 
 def test_a_running_node_uses_new_certificates_in_both_directions(rig, eventually):

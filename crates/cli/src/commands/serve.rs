@@ -52,7 +52,7 @@ pub(crate) struct NodeOptions {
     /// Roles of the node, comma-separated. Defaults to all.
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     pub(crate) roles: Option<Vec<RoleWord>>,
-    /// Allow a non-loopback listener without TLS.
+    /// Allow a non-loopback listener without TLS. Without authentication, every client is then an admin.
     #[arg(long)]
     pub(crate) insecure_dev: bool,
 }

@@ -1,8 +1,10 @@
 //! Answers the server's authentication requests, with the precautions of the MySQL client.
 
+use std::net::IpAddr;
+
 use mysql_common::scramble::{scramble_native, scramble_sha256};
-use tidegate_capture::{Address, SslMode};
-use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_capture::{Address, Host};
+use tidegate_change::{Code, Error, Result};
 
 use super::{Connection, END, Fields, OK, malformed, utf8};
 
@@ -18,30 +20,15 @@ const REQUEST_SHA2_KEY: u8 = 2;
 const FAST_SUCCESS: u8 = 3;
 const FULL_AUTHENTICATION: u8 = 4;
 
-/// Whether a URL allows a connection without TLS, and does not specify where the server's key comes from.
-/// None of these modes verifies a certificate, so rejecting the key would not protect the password.
-fn fetches_key_by_default(address: &Address) -> bool {
-    matches!(
-        address.ssl_mode,
-        SslMode::Disable | SslMode::Allow | SslMode::Prefer
-    ) && address.get("get_server_public_key").is_none()
-        && address.get("server_public_key_path").is_none()
-}
-
-/// The warning for a login that trusts the server's key although its URL does not ask for that.
-///
-/// # Errors
-/// Those of the connection.
-pub async fn login_warning(address: &Address) -> Result<Option<Warning>> {
-    if !fetches_key_by_default(address) {
-        return Ok(None);
+/// Whether the password may be encrypted with a key that the server sends. Whoever can change the traffic can replace
+/// that key, so the default allows it only on loopback, on a Unix socket and through an SSH tunnel.
+pub(super) fn trusts_sent_key(address: &Address, host: &Host) -> bool {
+    if address.get("get_server_public_key").is_some() {
+        return address.is_on("get_server_public_key");
     }
-    let connection = Connection::open(address).await?;
-    let needs_key = connection.needs_server_key;
-    connection.close().await;
-    let message = "the connection has no TLS, so the password is encrypted with whichever public key the server sends; use TLS \
-        or server-public-key-path=FILE, or add get-server-public-key=1 to accept that";
-    Ok(needs_key.then(|| Warning::new(WarningCode::UnverifiedServerKey, message)))
+    let ip = host.name.trim_matches(['[', ']']).parse::<IpAddr>();
+    let is_loopback = host.name == "localhost" || ip.is_ok_and(|ip| ip.is_loopback());
+    is_loopback || host.is_local() || address.get("ssh").is_some()
 }
 
 pub(super) struct Exchange<'a> {
@@ -50,6 +37,7 @@ pub(super) struct Exchange<'a> {
     pub(super) nonce: Vec<u8>,
     pub(super) has_tls: bool,
     pub(super) is_local: bool,
+    pub(super) trusts_sent_key: bool,
     /// Whether the server was asked for its public key.
     pub(super) awaits_key: bool,
 }
@@ -66,7 +54,7 @@ impl Exchange<'_> {
                 .map(Vec::from)
                 .unwrap_or_default()),
             SHA256 if self.has_tls || self.password.is_empty() => Ok(self.terminated()),
-            SHA256 => self.without_tls(Some(REQUEST_SHA256_KEY)),
+            SHA256 => self.without_tls(REQUEST_SHA256_KEY),
             CLEAR if address.is_on("enable_cleartext_plugin") || address.is_on("aws_iam") => {
                 Ok(self.terminated())
             }
@@ -99,17 +87,9 @@ impl Exchange<'_> {
                     self.nonce = fields.0.iter().copied().take(NONCE_BYTES).collect();
                     self.prove(plugin)?
                 }
-                [MORE_DATA, FAST_SUCCESS] => {
-                    connection.needs_server_key = !is_private;
-                    continue;
-                }
+                [MORE_DATA, FAST_SUCCESS] => continue,
                 [MORE_DATA, FULL_AUTHENTICATION] if is_private => self.terminated(),
-                [MORE_DATA, FULL_AUTHENTICATION] => {
-                    connection.needs_server_key = true;
-                    let may_fetch = self.address.is_on("get_server_public_key")
-                        || fetches_key_by_default(self.address);
-                    self.without_tls(may_fetch.then_some(REQUEST_SHA2_KEY))?
-                }
+                [MORE_DATA, FULL_AUTHENTICATION] => self.without_tls(REQUEST_SHA2_KEY)?,
                 [MORE_DATA, key @ ..] if self.awaits_key => self.encrypted(key)?,
                 _ => return Err(malformed("authentication request")),
             };
@@ -122,20 +102,19 @@ impl Exchange<'_> {
     }
 
     /// The password, encrypted with the configured key, or else the `request` for a key that nothing verifies.
-    fn without_tls(&mut self, request: Option<u8>) -> Result<Vec<u8>> {
+    fn without_tls(&mut self, request: u8) -> Result<Vec<u8>> {
         if let Some(path) = self.address.get("server_public_key_path") {
             return self.encrypted(&std::fs::read(path).map_err(|e| Error::io(path, e))?);
         }
+        if !self.trusts_sent_key {
+            let message = "the account's authentication needs a secure connection";
+            return Err(Error::new(Code::PermissionDenied, message).with_hint(
+                "use TLS, or add server-public-key-path=FILE to the URL; on a trusted network, \
+                 get-server-public-key=1 accepts whichever key the server sends",
+            ));
+        }
         self.awaits_key = true;
-        request.map(|own| vec![own]).ok_or_else(|| {
-            Error::new(
-                Code::PermissionDenied,
-                "the account's authentication needs a secure connection",
-            )
-            .with_hint(
-                "use TLS, or add server-public-key-path=FILE or get-server-public-key=1 to the URL",
-            )
-        })
+        Ok(vec![request])
     }
 
     /// The library panics on an invalid key, and on a password that is too long for the key.
@@ -144,5 +123,28 @@ impl Exchange<'_> {
         let masked = Vec::from_iter(masked.map(|(own, mask)| own ^ mask));
         let encrypted = std::panic::catch_unwind(|| mysql_common::crypto::encrypt(&masked, key));
         encrypted.map_err(|_| malformed("public key").with_hint("connect with TLS"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_from_the_network_needs_consent() {
+        for (rest, expected) in [
+            ("db.example/shop", false),
+            ("192.0.2.1/shop?ssl-mode=DISABLED", false),
+            ("db.example/shop?get-server-public-key=1", true),
+            ("db.example/shop?ssh=me@bastion.example", true),
+            ("localhost/shop", true),
+            ("127.0.0.1/shop", true),
+            ("[::1]/shop", true),
+            ("127.0.0.1/shop?get-server-public-key=0", false),
+        ] {
+            let address = Address::parse(&format!("mysql://me@{rest}")).unwrap();
+            let found = trusts_sent_key(&address, &address.hosts()[0]);
+            assert_eq!(found, expected, "{rest}");
+        }
     }
 }

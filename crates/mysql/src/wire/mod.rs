@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tidegate_capture::{Address, Dialect, Input, Socket};
+use tidegate_change::quoting::escape_controls;
 use tidegate_change::{Code, Error, Result};
 use tokio::io::AsyncWriteExt;
 
 use self::cancel::{Canceller, RECOGNIZED_CHARS};
 
-pub use authentication::login_warning;
 pub(crate) use fields::{Fields, big_endian, has_bit, little_endian, utf8};
 pub use server::Server;
 
@@ -65,8 +65,6 @@ pub struct Connection {
     canceller: Option<Box<Canceller>>,
     /// The start of the statement whose result has not ended.
     running: Option<String>,
-    /// Whether its login needs the server's public key whenever the server has not cached the password.
-    needs_server_key: bool,
 }
 
 impl fmt::Debug for Connection {
@@ -130,6 +128,26 @@ pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
+/// A statement to suggest, without its semicolon.
+///
+/// MySQL has no escapes in names, and neither a terminal nor its client passes on all control characters. A statement that
+/// has one is therefore prepared from a string, whose form does not depend on `NO_BACKSLASH_ESCAPES`.
+#[must_use]
+pub fn printable_statement(sql: &str) -> String {
+    if !sql.contains(char::is_control) {
+        return sql.to_owned();
+    }
+    let escape = |c: char| {
+        let digits = Vec::from_iter(c.to_string().bytes().map(|byte| format!("{byte:02X}")));
+        format!("', X'{}', '", digits.concat())
+    };
+    let text = sql.replace('\'', "''").replace('\\', &escape('\\'));
+    format!(
+        "SET @statement = CONVERT(CONCAT('{}') USING utf8mb4); PREPARE statement FROM @statement; EXECUTE statement",
+        escape_controls(&text, escape)
+    )
+}
+
 /// Parses a cell that is not NULL.
 pub(crate) fn cell<T: FromStr>(row: &Row, position: usize) -> Result<T> {
     let text = row.get(position).and_then(Option::as_deref);
@@ -159,7 +177,6 @@ impl Connection {
             server: Server::default(),
             canceller: None,
             running: None,
-            needs_server_key: false,
             socket,
             input: Input::default(),
             partial: BytesMut::new(),

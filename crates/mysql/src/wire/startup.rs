@@ -121,6 +121,7 @@ pub(super) async fn connect(address: &Address) -> Result<Connection> {
         nonce,
         has_tls,
         is_local: host.is_local(),
+        trusts_sent_key: super::authentication::trusts_sent_key(address, host),
         awaits_key: false,
     };
     let proof = exchange.prove(plugin)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue};
+use rustix::process::geteuid;
 use tidegate_change::{Clock, Code, Error, Result};
 use tidegate_engine::access::{LOCAL, Principal};
 use tidegate_rpc::peers::Origin;
@@ -13,7 +14,7 @@ use tonic::transport::server::UdsConnectInfo;
 use super::jwt::rejected;
 use super::oidc::Provider;
 use super::tokens::TokenFile;
-use crate::config::{Auth, Config};
+use crate::config::{AccessMode, Auth, Config};
 use crate::transport::tls::NodeTls;
 use crate::transport::{Tasks, Watched};
 
@@ -25,6 +26,7 @@ pub(crate) const ANONYMOUS: &str = "anonymous";
 #[derive(Debug)]
 pub(super) struct Authenticator {
     config: Auth,
+    mode: AccessMode,
     tls: NodeTls,
     requires_certificate: bool,
     tokens: Option<Arc<Watched<TokenFile>>>,
@@ -56,6 +58,7 @@ impl Authenticator {
         let requires_certificate = config.tls.requires_client_certificate();
         Ok(Self {
             config: auth.clone(),
+            mode: config.access_mode(),
             tls,
             requires_certificate,
             tokens,
@@ -65,7 +68,25 @@ impl Authenticator {
     }
 
     pub(super) fn is_enabled(&self) -> bool {
-        self.config.is_enabled()
+        self.mode == AccessMode::Granted
+    }
+
+    /// Rejects a client that is not the node's own user, if nothing else authenticates clients.
+    pub(super) fn check_user(&self, extensions: &Extensions) -> Result<()> {
+        if self.mode != AccessMode::OwnUser || extensions.get::<UdsConnectInfo>().is_some() {
+            return Ok(());
+        }
+        let found = match extensions.get::<Origin>().and_then(|origin| origin.user) {
+            Some(user) if user == 0 || user == geteuid().as_raw() => return Ok(()),
+            Some(user) => format!("the client runs as user {user}"),
+            None => "the client's user is unknown".to_owned(),
+        };
+        let message =
+            format!("without authentication, the node admits only its own user and root; {found}");
+        Err(Error::new(Code::PermissionDenied, message).with_hint(
+            "run the client as the node's user, or add `auth: {tokens_file: FILE}` to the node's settings; \
+             `auth: {anonymous_roles: [monitor]}` admits Prometheus, and --insecure-dev admits everyone",
+        ))
     }
 
     /// A token takes precedence over a certificate, and an invalid token never falls back to another method.
@@ -95,7 +116,11 @@ impl Authenticator {
             return Ok(principal);
         }
         if !self.is_enabled() {
-            return Ok(Principal::admin(ANONYMOUS));
+            match self.check_user(&request.extensions) {
+                Ok(()) => return Ok(Principal::admin(ANONYMOUS)),
+                Err(error) if self.config.anonymous_roles.is_empty() => return Err(error),
+                Err(_) => {}
+            }
         }
         if self.config.anonymous_roles.is_empty() {
             let hint = match is_client {
@@ -144,7 +169,7 @@ impl Authenticator {
             .valid_dns_names()
             .chain(certificate.valid_uri_names())
             .collect();
-        if !self.is_enabled() {
+        if self.mode == AccessMode::Unchecked {
             return Some(Principal::admin(&format!("certificate:{}", names.first()?)));
         }
         let binding = self

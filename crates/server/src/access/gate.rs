@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use tidegate_change::{Code, Error, Random, Result};
 use tidegate_engine::OpenOptions;
-use tidegate_engine::access::{AuditLog, AuditedRequest, Caller, Principal, Trail};
+use tidegate_engine::access::{AuditLog, AuditedRequest, Caller, Permission, Principal, Trail};
 use tidegate_rpc::peers::{Origin, Peers};
 
 use super::authenticator::{ANONYMOUS, Authenticator, NODE};
@@ -59,14 +59,19 @@ impl Gate {
     }
 
     pub(super) fn require_peer(&self, request: &Parts) -> Result<()> {
+        let extensions = &request.extensions;
+        if self.peers.has_certified(extensions) {
+            return Ok(());
+        }
         self.peers
-            .require(&request.extensions)
+            .require(extensions)
+            .and_then(|()| self.authenticator.check_user(extensions))
             .map_err(|error| self.deny_unknown(request, error))
     }
 
     /// Decides a request that has no rule.
     pub(crate) fn deny_by_default(&self, caller: &Caller) -> Result<()> {
-        if !self.authenticator.is_enabled() {
+        if !self.authenticator.is_enabled() && caller.allows(Permission::Admin) {
             return Ok(());
         }
         Err(caller.deny(

@@ -122,10 +122,6 @@ fn roles_of(claims: &Value, config: &Oidc) -> Vec<Role> {
     let is_scope = name.is_some_and(|name| SCOPE_CLAIMS.contains(&name));
     let values = items(claim).iter().filter_map(Value::as_str);
     let values = values.flat_map(|value| value.split(move |c: char| is_scope && c == ' '));
-    if config.groups.is_empty() {
-        // The claim may also hold roles of other applications.
-        return values.filter_map(|value| value.parse().ok()).collect();
-    }
     let groups = values.flat_map(|value| {
         config
             .groups

@@ -15,7 +15,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_engine::memory::{CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind};
 use tidegate_engine::stores::Address;
 
-pub(crate) use auth::provider_url;
+pub(crate) use auth::{AccessMode, provider_url};
 pub use auth::{Auth, Http, Oidc, RoleBinding};
 pub use cluster::Cluster;
 pub use load::{Overrides, VARIABLE_PREFIX};
@@ -30,7 +30,7 @@ const DRAIN_MS_MAX: u64 = 9_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Address for gRPC and Flight. A non-loopback address needs TLS or `insecure_dev`.
+    /// Address for gRPC and Flight. A non-loopback address needs TLS and `auth`, or `insecure_dev`.
     pub listen: SocketAddr,
     /// URL at which other nodes and redirected clients reach this node. Derived from `listen` by default.
     pub advertise: Option<String>,
@@ -40,7 +40,7 @@ pub struct Config {
     pub lake: Option<String>,
     /// `meta` and `coordinator` together, `worker`, or all three.
     pub roles: Vec<NodeRole>,
-    /// Allow a non-loopback listener without TLS.
+    /// Allow a non-loopback listener without TLS. Without `auth`, every client is then an admin.
     pub insecure_dev: bool,
     /// Time for running batches and jobs to finish at shutdown; at most `9s`.
     pub drain: Span,
@@ -63,7 +63,7 @@ pub struct Config {
     /// Setting a certificate and its key enables TLS.
     pub tls: Tls,
     /// Setting a tokens file, an issuer, certificates or anonymous roles turns authentication on. In a cluster, that
-    /// requires TLS.
+    /// requires TLS. Without it, the node admits only its own user and root.
     pub auth: Auth,
     /// The HTTP listener.
     pub http: Http,
@@ -215,7 +215,7 @@ pub struct Tls {
     pub certificate: Option<PathBuf>,
     /// The node's private key (PEM).
     pub key: Option<PathBuf>,
-    /// CA of client certificates, different from the peer CA. Without it, clients need no certificate.
+    /// CA of client certificates, different from the peer CA. It requires `auth`. Without it, clients need no certificate.
     pub client_ca: Option<PathBuf>,
     /// CA of the node certificates. Required in a cluster with TLS.
     pub peer_ca: Option<PathBuf>,
@@ -392,6 +392,7 @@ mod tests {
             config.listen = open;
             config.tls.certificate = Some("a".into());
             config.tls.key = Some("b".into());
+            config.auth.tokens_file = Some("c".into());
         })
         .unwrap();
     }

@@ -28,6 +28,7 @@ use tidegate_cluster::worker::grpc::{
 };
 use tidegate_cluster::worker::{Gates, KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
 use tidegate_cluster::{Consensus, JobSize, RangedBatch, RemoteWorkers, Workers};
+use tidegate_engine::data_directory;
 use tidegate_engine::export::export_gate;
 use tidegate_engine::input::{gate_of, object_gate_of};
 use tidegate_engine::privacy::WorkerCache;
@@ -103,7 +104,7 @@ impl NodeWork {
         let links = Arc::new(links.with_record(Arc::clone(&record)));
         let lake = stores.for_checks(&options.stores)?;
         let spill = config.data.join(SPILL_DIRECTORY);
-        clear(&spill);
+        data_directory::clear(&config.data, SPILL_DIRECTORY)?;
         let lake_check = LakeCheck::new(
             Lake::clone(&stores),
             channels.clone(),
@@ -393,16 +394,6 @@ pub(crate) fn node_without_log(data: &Path, random: &dyn Random) -> Result<NodeI
     synced.map_err(failed)?;
     fs::rename(&new, &path).map_err(failed)?;
     Ok(NodeId(node.node_id))
-}
-
-/// Temporary files of a dead process are of no use to anybody.
-fn clear(directory: &Path) {
-    if let Err(e) = fs::remove_dir_all(directory)
-        && e.kind() != std::io::ErrorKind::NotFound
-    {
-        let error = Error::io(directory.display(), e);
-        tracing::warn!(%error, "failed to delete temporary files");
-    }
 }
 
 /// The workers of a node that is being opened: they are known when its log is.

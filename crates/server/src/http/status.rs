@@ -50,7 +50,7 @@ pub(super) async fn session(
     let problems = site.health.readiness().await.problems();
     Ok(Json(json!({
         "name": caller.name(),
-        "authenticates": site.serving()?.config.auth.is_enabled(),
+        "authenticates": site.serving()?.config.access_mode() == crate::config::AccessMode::Granted,
         "can_monitor": caller.allows(Permission::Monitor),
         "can_operate": caller.allows(Permission::Operate),
         "is_admin": caller.allows(Permission::Admin),

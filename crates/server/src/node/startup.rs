@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate_change::{Error, Result};
+use tidegate_change::Result;
 use tidegate_cluster::metadata::replicated::{DirectoryLock, Member};
 use tidegate_engine::OpenOptions;
 use tidegate_engine::config::RAFT_DIRECTORY;
+use tidegate_engine::data_directory;
 use tidegate_engine::embedded::lake_of;
 use tidegate_engine::runtime::WorkThreads;
 use tidegate_rpc::peers::Peers;
@@ -150,7 +151,7 @@ impl Startup {
             channels,
             ..
         } = self;
-        let lock = hold(&config.data, options.wait_lock)?;
+        let lock = hold(&config.data, options)?;
         let lake = lake_of(&config.data, options)?.shared();
         let seat = (
             node_without_log(&config.data, options.random.as_ref())?,
@@ -189,8 +190,8 @@ impl Startup {
 }
 
 /// Locks a worker's data directory, as opening the log does for a metadata node.
-fn hold(data: &Path, waits: bool) -> Result<DirectoryLock> {
-    let directory = data.join(RAFT_DIRECTORY);
-    std::fs::create_dir_all(&directory).map_err(|e| Error::io(directory.display(), e))?;
-    DirectoryLock::acquire(&directory, waits)
+fn hold(data: &Path, options: &OpenOptions) -> Result<DirectoryLock> {
+    data_directory::create(data, options.lake.as_deref())?;
+    data_directory::close(data, RAFT_DIRECTORY)?;
+    DirectoryLock::acquire(&data.join(RAFT_DIRECTORY), options.wait_lock)
 }

@@ -394,6 +394,7 @@ async fn an_encrypted_node_lets_in_who_shows_a_certificate() {
         config.tls.certificate = Some(certificate("node.pem"));
         config.tls.key = Some(certificate("node-key.pem"));
         config.tls.client_ca = Some(certificate("authority.pem"));
+        config.auth.anonymous_roles = vec![crate::access::Role::Admin];
     })
     .await;
     let address = node.endpoint().to_owned();

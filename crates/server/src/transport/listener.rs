@@ -19,7 +19,8 @@ use tokio::time::Sleep;
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::Connected;
 
-use crate::config::Config;
+use crate::config::{AccessMode, Config};
+use crate::transport::socket_owner::owner_of;
 use crate::transport::tls::{NodeTls, Protocol};
 
 /// Backoff after a failed accept, for example when the process is out of file descriptors.
@@ -37,6 +38,8 @@ pub(crate) struct ConnectionLimits {
     pub(crate) silence: Duration,
     /// Timeout between later reads, for protocols without pings.
     pub(crate) idle: Option<Duration>,
+    /// Whether the user of each client is looked up.
+    pub(crate) finds_user: bool,
 }
 
 impl ConnectionLimits {
@@ -45,6 +48,7 @@ impl ConnectionLimits {
             open_max: config.limits.connections,
             silence: config.keep_alive.timeout.duration(),
             idle: None,
+            finds_user: config.access_mode() == AccessMode::OwnUser,
         }
     }
 }
@@ -123,10 +127,15 @@ async fn accept(
             Ok((stream, address)) => {
                 // A connection that is closed already says so when it is read.
                 let _ = stream.set_nodelay(true);
+                let user = match stream.local_addr() {
+                    Ok(own) if limits.finds_user => owner_of(address, own).await,
+                    _ => None,
+                };
                 return Some(Connection {
                     stream: Box::new(stream),
                     origin: Origin {
                         address,
+                        user,
                         certificates: Arc::default(),
                     },
                     silence: Some(Box::pin(pause(limits.silence))),

@@ -4,6 +4,7 @@ pub(crate) mod deadline;
 mod dialer;
 pub(crate) mod listener;
 mod resolver;
+mod socket_owner;
 mod tasks;
 pub(crate) mod tls;
 mod watched;

@@ -62,6 +62,7 @@ const FEEDS: [Feed; 4] = [
 pub(crate) async fn run(context: &Context, http: SocketAddr) -> Result<Served> {
     context.require_local("demo")?;
     let failed = |e| Error::io(context.local.display(), e);
+    tidegate_engine::data_directory::create(&context.local, context.lake.as_deref())?;
     let data = context.local.join("demo-serve");
     fs::create_dir_all(data.join(LANDING)).map_err(failed)?;
     let data = data.canonicalize().map_err(failed)?;

@@ -13,6 +13,7 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
 use tidegate_change::history::as_of_filter;
+use tidegate_change::quoting::shell_word;
 use tidegate_change::{BatchResult, Code, Error, Result, TableSpec};
 use tidegate_query::output::{OutputFormat, row_writer};
 use tidegate_query::{FeedBounds, ReadOptions, Rows};
@@ -73,6 +74,7 @@ struct Summary<'a> {
 
 pub(crate) async fn run(context: &Context) -> Result<()> {
     context.require_local("demo")?;
+    tidegate_engine::data_directory::create(&context.local, context.lake.as_deref())?;
     let directory = context.local.join("demo");
     let files = write_files(&directory)?;
     let embedded = context.writer().await?;
@@ -238,13 +240,16 @@ impl Tour<'_> {
             .replace(".000000", "");
         let local =
             match self.context.local_is_named && std::env::var_os("TIDEGATE_LOCAL").is_none() {
-                true => format!(" --local {}", self.context.local.display()),
+                true => format!(
+                    " --local {}",
+                    shell_word(&self.context.local.to_string_lossy())
+                ),
                 false => String::new(),
             };
         let again = directory.join("day-2.jsonl");
         // The light build is not on the PATH.
         let tidegate = match std::env::args().next() {
-            Some(path) if !cfg!(feature = "full") => path,
+            Some(path) if !cfg!(feature = "full") => shell_word(&path),
             _ => "tidegate".to_owned(),
         };
         self.print(&format!(
@@ -257,8 +262,8 @@ impl Tour<'_> {
              \x20 {tidegate} apply {TABLE} {} --force{local}    # again: nothing changes\n\
              \x20 {tidegate} table describe {TABLE}{local}\n",
             self.context.local.join("lake").join(TABLE).display(),
-            again.display()
-        ))
+            shell_word(&again.to_string_lossy())
+ ))
     }
 
     async fn table(&self, mut rows: Rows) -> Result<()> {

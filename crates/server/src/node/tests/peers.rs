@@ -20,6 +20,7 @@ async fn encrypted(directory: &Path, roles: &[NodeRole], peers: &[String]) -> No
     config.tls.certificate = Some(certificate("peer.pem"));
     config.tls.key = Some(certificate("peer-key.pem"));
     config.tls.client_ca = Some(certificate("authority.pem"));
+    config.auth.anonymous_roles = vec![crate::access::Role::Admin];
     config.tls.peer_ca = Some(certificate("peer-authority.pem"));
     Node::start(config, OpenOptions::default()).await.unwrap()
 }

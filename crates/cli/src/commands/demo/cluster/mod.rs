@@ -154,6 +154,7 @@ async fn start(
 ) -> Result<(Cluster, PathBuf)> {
     let mut attempt = 1;
     loop {
+        tidegate_engine::data_directory::create(&context.local, context.lake.as_deref())?;
         let directory =
             new_directory(&context.local).map_err(|e| Error::io(context.local.display(), e))?;
         let landing = directory.join(LANDING);
@@ -175,7 +176,6 @@ async fn start(
 
 /// A Raft log records the ports of its cluster, so each run needs its own directory.
 fn new_directory(parent: &Path) -> std::io::Result<PathBuf> {
-    fs::create_dir_all(parent)?;
     let directory = tempfile::Builder::new()
         .prefix("demo-cluster-")
         .tempdir_in(parent)?
