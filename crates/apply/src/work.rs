@@ -92,6 +92,8 @@ pub struct SourceFile {
     pub stamp: Option<FileStamp>,
     /// The path of the file of which `input` is a copy, such as an upload. It is never opened.
     pub origin: Option<PathBuf>,
+    /// For a pipeline's input: when it was written to the source. An erasure since then drops its keys' events.
+    pub written_ms: Option<i64>,
 }
 
 impl SourceFile {
@@ -275,6 +277,7 @@ mod tests {
             input: SourceInput::Shared(path.clone()),
             format: None,
             origin: None,
+            written_ms: None,
         };
         source.require_unchanged().unwrap();
         std::fs::write(&path, "{} {}").unwrap();

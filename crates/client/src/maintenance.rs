@@ -87,7 +87,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Self::erase`], and `NOT_FOUND` if a required match is missing.
-    /// `ERASURE_INCOMPLETE` if a cascade has not reached a table. The error names the [job](Self::job) that has the receipt.
+    /// `ERASURE_INCOMPLETE` if values remain, unless the job allows that. The error names the [job](Self::job) that has the receipt.
     pub async fn erase_with(
         &self,
         table: &str,

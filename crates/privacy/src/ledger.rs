@@ -28,6 +28,9 @@ pub struct Entry {
     /// And so are those before this position, whatever the database's clock was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_end: Option<LogEnd>,
+    /// And so are the files and records that a pipeline's source had at this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub erased_ms: Option<i64>,
     /// The id that keys its hash, if that is one of the ledger's `other_hash_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash_id: Option<String>,
@@ -58,8 +61,10 @@ pub struct ErasedEvent {
     pub is_upsert: bool,
     /// Whether the event belongs to a snapshot or a copy.
     pub is_snapshot: bool,
-    /// Whether the event is known to be newer than the erasure.
+    /// Whether the event's sequence or position is newer than the erasure.
     pub is_newer: bool,
+    /// Whether it was already in the pipeline's source at the erasure, whatever its sequence.
+    pub was_waiting: bool,
 }
 
 /// What happens to an event of an erased key.
@@ -79,11 +84,12 @@ pub enum EventAction {
 #[must_use]
 pub fn judge(entry: &Entry, event: ErasedEvent) -> EventAction {
     match (event.is_upsert, event.is_newer) {
+        (true, _) if entry.has_returned && event.was_waiting => EventAction::Drop,
         (_, true) if entry.has_returned => EventAction::Apply,
         _ if entry.has_returned => EventAction::Drop,
         (true, _) if event.is_snapshot => EventAction::InSource,
         (true, true) if entry.is_blocked => EventAction::InSource,
-        (true, true) if !entry.is_pending => EventAction::Return,
+        (true, true) if !entry.is_pending && !event.was_waiting => EventAction::Return,
         (_, true) if !entry.is_blocked => EventAction::RaiseFloor,
         _ => EventAction::Drop,
     }
@@ -107,13 +113,16 @@ pub fn was_committed_before(entry: &Entry, batch: &SourceBatch, row: usize) -> b
         return true;
     }
     // A standby may not have received the change by then.
-    let times = batch
-        .commit_times
-        .as_ref()
-        .and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>());
-    times
-        .zip(entry.source_time)
-        .is_some_and(|(times, erased)| times.is_valid(row) && times.value(row) <= erased)
+    let committed = commit_micros(batch, row);
+    committed.is_some() && committed <= entry.source_time
+}
+
+/// When the source committed an event, if its format tells that.
+#[must_use]
+pub fn commit_micros(batch: &SourceBatch, row: usize) -> Option<i64> {
+    let times = batch.commit_times.as_ref()?;
+    let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
+    times.is_valid(row).then(|| times.value(row))
 }
 
 #[cfg(test)]
@@ -127,6 +136,11 @@ mod tests {
             is_upsert: true,
             is_snapshot: false,
             is_newer: true,
+            was_waiting: false,
+        };
+        let waiting = ErasedEvent {
+            was_waiting: true,
+            ..upsert
         };
         let replay = ErasedEvent {
             is_newer: false,
@@ -141,16 +155,22 @@ mod tests {
             ..upsert
         };
         for (stored, expected) in [
-            ("{}", [Return, Drop, InSource, RaiseFloor]),
-            (r#"{"is_blocked":true}"#, [InSource, Drop, InSource, Drop]),
+            ("{}", [Return, Drop, InSource, RaiseFloor, RaiseFloor]),
+            (
+                r#"{"is_blocked":true}"#,
+                [InSource, Drop, InSource, Drop, InSource],
+            ),
             (
                 r#"{"is_pending":true}"#,
-                [RaiseFloor, Drop, InSource, RaiseFloor],
+                [RaiseFloor, Drop, InSource, RaiseFloor, RaiseFloor],
             ),
-            (r#"{"has_returned":true}"#, [Apply, Drop, Apply, Apply]),
+            (
+                r#"{"has_returned":true}"#,
+                [Apply, Drop, Apply, Apply, Drop],
+            ),
         ] {
             let entry: Entry = serde_json::from_str(stored).unwrap();
-            let found = [upsert, replay, copy, delete].map(|event| judge(&entry, event));
+            let found = [upsert, replay, copy, delete, waiting].map(|event| judge(&entry, event));
             assert_eq!(found, expected, "{stored}");
         }
     }

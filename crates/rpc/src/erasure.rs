@@ -7,7 +7,7 @@ impl ErasureJob {
     /// Whether it has more than an [`Erasure`].
     #[must_use]
     pub fn has_options(&self) -> bool {
-        self.require_match || self.cascade || self.hide.is_some()
+        self.require_match || self.cascade || self.allow_remains || self.hide.is_some()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use arrow::datatypes::Schema;
+use tidegate_change::quoting::{shell_word, suggested_name};
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SchemaEvolution, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_stream::session::Session;
@@ -245,13 +246,18 @@ fn adding_again(
 }
 
 fn not_followed(table: &str, column: &str, to: Option<&String>) -> Warning {
+    let name = suggested_name(column);
     let (what, clause) = match to {
-        Some(to) => ("renamed", format!("RENAME COLUMN {column} TO {to}")),
-        None => ("dropped", format!("DROP COLUMN {column}")),
+        Some(to) => (
+            "renamed",
+            format!("RENAME COLUMN {name} TO {}", suggested_name(to)),
+        ),
+        None => ("dropped", format!("DROP COLUMN {name}")),
     };
     let message = format!(
         "the source {what} this column, and a table with a transform or `schema_evolution: none` is not altered; \
-         to follow, run: tidegate sql \"ALTER TABLE {table} {clause}\""
+         to follow, run: tidegate sql {}",
+        shell_word(&format!("ALTER TABLE {table} {clause}"))
     );
     Warning::new(WarningCode::SourceColumnDiverged, message).in_column(column)
 }

@@ -149,7 +149,10 @@ impl FileReader<'_> {
                     }
                 };
                 let (delivery, entries) = planned.entry(table).or_default();
-                delivery.files.push(part.file.clone());
+                delivery.files.push(SourceFile {
+                    written_ms: Some(pending.file.modified_ms).filter(|time| *time > 0),
+                    ..part.file.clone()
+                });
                 if delivery.keys.is_empty() {
                     delivery.keys.clone_from(&part.keys);
                 }

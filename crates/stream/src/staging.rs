@@ -80,6 +80,7 @@ pub fn source_file(name: &str, input: SourceInput, format: Option<FileFormat>) -
         format,
         stamp: None,
         origin: None,
+        written_ms: None,
     }
 }
 

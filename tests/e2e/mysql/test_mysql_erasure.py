@@ -126,7 +126,7 @@ def test_a_later_erasure_keeps_the_trace_of_a_rotated_source(db) -> None:
     erase_first_person(db)
     db.sql("DO sleep(1); RENAME TABLE people TO persons; CREATE TABLE people LIKE persons")
     db.sync()
-    db.cli.run("erase", "shop.erased", "--key", 9)
+    db.cli.run("erase", "shop.erased", "--key", 9, "--allow-remains")
     assert copy_tables(db, "persons") == [([2], False)]
 
 
@@ -158,7 +158,7 @@ def test_the_receipt_names_a_target_of_the_source_under_another_name(db) -> None
     create_unrelated(db, "items", columns="(id int PRIMARY KEY, price int)")
     db.cli.run(*copy_command(db, "persons", "items"))
     for table, other in [("erased", "persons"), ("persons", "erased")]:
-        receipt = db.cli.json("erase", f"shop.{table}", "--key", 2, "--cascade")
+        receipt = db.cli.json("erase", f"shop.{table}", "--key", 2, "--cascade", code=1)
         assert f"under another name: shop.{other};" in json.dumps(receipt["warnings"])
 
 

@@ -44,7 +44,7 @@ def test_a_running_copy_omits_erased_keys(db, eventually) -> None:
 
     with db.running():
         eventually((db.cli.cwd / f"data/lake/shop.people/_delta_log/{1:020}.json").exists)
-        db.cli.run("erase", "shop.people", "--key", 1, "--key", rows)
+        db.cli.run("erase", "shop.people", "--key", 1, "--key", rows, "--allow-remains")
         eventually(lambda: bounds()[2] >= rows - 2)
         assert bounds() == [2, rows - 1, rows - 2]
         db.cli.run("verify", "shop.people", "--erased")

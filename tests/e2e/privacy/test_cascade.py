@@ -72,9 +72,10 @@ def test_a_cascade_reaches_flows_lookups_and_views_of_views(any_cli):
 
 def test_a_mistyped_or_repeated_cascade_keeps_all_versions(cli):
     load(cli, VIEWS + "CREATE TABLE copy AS SELECT * FROM people")
-    cli.run("erase", "people", "--key", 1)
+    cli.run("erase", "people", "--key", 1, code=1)
+    before = versions(cli)
     assert set(actions(cli.json("erase", "people", "--key", 9, "--cascade")).values()) == {"none"}
-    assert len(cli.json("sql", "SELECT * FROM counts VERSION AS OF 0 UNION ALL SELECT name, id FROM copy")) == 6
+    assert (versions(cli)["counts"], len(cli.json("read", "copy"))) == (before["counts"], 3)
     cli.run("erase", "people", "--key", 1, "--cascade")
     assert traces(cli) == []
     before = versions(cli)
@@ -279,11 +280,11 @@ def test_a_cascade_warns_if_only_the_log_of_a_table_with_another_key_may_have_th
 def test_a_cascade_warns_if_it_cannot_continue_an_erasure(cli):
     load(cli, "CREATE TABLE copy AS SELECT * FROM people; CREATE MATERIALIZED VIEW v AS SELECT * FROM people")
     condition = f"name = '{ANN}'"
-    cli.run("erase", "people", "--where", condition)
-    respelled = cli.json("erase", "people", "--where", f"({condition})", "--cascade")
+    cli.run("erase", "people", "--where", condition, code=1)
+    respelled = cli.json("erase", "people", "--where", f"({condition})", "--cascade", code=1)
     assert "derived tables keep their rows" in str(respelled["warnings"])
     cli.run("sql", "INSERT INTO people VALUES (1, 'dee')")
-    continued = cli.json("erase", "people", "--where", condition, "--cascade")
+    continued = cli.json("erase", "people", "--where", condition, "--cascade", code=1)
     assert "belong to new records" in str(continued["warnings"])
     assert names(cli, "people") == names(cli, "v") == ["bob", "cy", "dee"]
     cli.run("erase", "copy", "--where", condition)
@@ -304,10 +305,10 @@ def warned_tables(receipt, text=""):
 def test_a_cascade_names_the_tables_that_an_earlier_erasure_left_out(any_cli, earlier):
     cli = any_cli
     load(cli, COPIES)
-    cli.run("erase", "people", *earlier)
+    cli.run("erase", "people", *earlier, code=1)
     cli.run("sql", f"INSERT INTO people VALUES (4, '{ANN}')")
     for flags in [["--dry-run"], []]:
-        receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade", *flags)
+        receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade", *flags, "--allow-remains")
         assert warned_tables(receipt, "match the condition") == {"wide"}
         assert warned_tables(receipt, "erased in people earlier") == {"wide", "narrow"}
     cli.run("erase", "people", *earlier, "--cascade")
@@ -318,10 +319,10 @@ def test_a_cascade_names_the_tables_that_an_earlier_erasure_left_out(any_cli, ea
 @pytest.mark.parametrize("reload", ["", "INSERT INTO narrow SELECT id FROM people"], ids=["idle", "reloaded"])
 def test_a_cascade_names_the_tables_with_rows_of_a_dropped_table(cli, reload):
     load(cli, f"{COPIES}; CREATE TABLE indirect AS SELECT id FROM wide")
-    cli.run("erase", "people", "--where", IS_ANN)
+    cli.run("erase", "people", "--where", IS_ANN, code=1)
     cli.run("sql", f"{RECREATE}; INSERT INTO people VALUES (4, '{ANN}'); {reload}")
     cli.run("sql", "CREATE TABLE recent AS SELECT id FROM people")
-    receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade")
+    receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade", code=1)
     assert warned_tables(receipt, "match the condition") == {"wide"}
     assert warned_tables(receipt, "dropped table") == {"wide", "narrow", "indirect"}
 
@@ -329,9 +330,10 @@ def test_a_cascade_names_the_tables_with_rows_of_a_dropped_table(cli, reload):
 @pytest.mark.parametrize("flags, expected", [([], {"wide", "narrow"}), (["--cascade"], set())])
 def test_a_returned_key_causes_a_warning_only_if_its_erasure_had_no_cascade(cli, flags, expected):
     load(cli, COPIES)
-    cli.run("erase", "people", "--where", IS_ANN, *flags)
+    cli.run("erase", "people", "--where", IS_ANN, *flags, "--allow-remains")
     cli.run("sql", "INSERT INTO people VALUES (1, 'dee'); INSERT INTO narrow SELECT id FROM people WHERE id = 1")
-    assert warned_tables(cli.json("erase", "people", "--where", "name = 'bob'", "--cascade")) == expected
+    receipt = cli.json("erase", "people", "--where", "name = 'bob'", "--cascade", code=1 if expected else 0)
+    assert warned_tables(receipt) == expected
 
 
 @pytest.mark.parametrize("condition, untested", [(IS_ANN, "narrow"), (f"{IS_ANN} OR phone = '1'", "narrow, wide")])
@@ -342,7 +344,7 @@ def test_a_cascade_names_a_table_with_a_row_whose_original_has_left_no_trace(cli
     cli.run("erase", "people", "--key", 2, "--cascade")
     cli.run("sql", f"INSERT INTO people VALUES (4, '{ANN}')")
     cli.run("sql", "ALTER TABLE people ADD COLUMN phone STRING")
-    receipt = cli.json("erase", "people", "--where", condition, "--cascade")
+    receipt = cli.json("erase", "people", "--where", condition, "--cascade", code=1)
     assert warned_tables(receipt) == {"wide"}
     assert receipt["not_searched"]["untested_tables"].endswith(f": {untested}")
 
@@ -350,7 +352,7 @@ def test_a_cascade_names_a_table_with_a_row_whose_original_has_left_no_trace(cli
 def test_a_table_remembers_a_dropped_table_that_it_read_through_another(cli):
     stage = "DROP TABLE IF EXISTS staging; CREATE TABLE staging AS SELECT * FROM people"
     copy = "CREATE OR REPLACE TABLE copy AS SELECT * FROM staging"
-    erase = ["erase", "people", "--key", 2, "--cascade"]
+    erase = ["erase", "people", "--key", 2, "--cascade", "--allow-remains"]
     load(cli, f"{stage}; {copy}; {stage}; INSERT INTO copy SELECT * FROM staging")
     assert warned_tables(cli.json(*erase), "dropped table") == set()
     cli.run("sql", f"{RECREATE}; INSERT INTO people VALUES (4, '{ANN}'); {stage}")
@@ -362,8 +364,8 @@ def test_a_table_remembers_a_dropped_table_that_it_read_through_another(cli):
 
 def test_a_cascade_names_a_table_with_values_that_an_append_table_has_lost(cli):
     load(cli, "CREATE TABLE visits AS SELECT * FROM people; CREATE TABLE copy AS SELECT * FROM visits")
-    cli.run("erase", "visits", "--where", "id = 1")
-    assert warned_tables(cli.json("erase", "visits", "--where", "id IN (1, 2)", "--cascade")) == {"copy"}
+    cli.run("erase", "visits", "--where", "id = 1", code=1)
+    assert warned_tables(cli.json("erase", "visits", "--where", "id IN (1, 2)", "--cascade", code=1)) == {"copy"}
 
 
 def land(cli, name, age, *rows):
@@ -392,7 +394,7 @@ def test_a_repeated_erasure_that_selects_null_keeps_the_earlier_values_out_of_a_
     for file_name, rows in {"a": [(1, 1, ANN), (2, 1, "bob")], "b": [(3, 2, None)]}.items():
         land(cli, file_name, 60, *rows)
         cli.run("sql", script)
-        cli.run("erase", "bronze", "--where", f"{IS_ANN} OR name IS NULL", "--force")
+        cli.run("erase", "bronze", "--where", f"{IS_ANN} OR name IS NULL", "--force", "--allow-remains")
         cli.run("sql", "DROP TABLE silver")
     cli.run("sql", f"DROP TABLE bronze; {script}")
     assert {row["name"] for row in cli.json("read", "bronze")} - {None} == {"bob"}

@@ -83,6 +83,6 @@ def test_the_bounds_of_a_vacuumed_row_are_reported(cli) -> None:
     cli.apply("t", [{"id": ANN["id"], "seq": 2}])
     cli.run("optimize", "t", "--full")
     cli.run("vacuum", "t")
-    assert "ERASURE_INCOMPLETE" in codes(cli.json("erase", "t", "--where", f"pay = {PAY}"))
+    assert "ERASURE_UNVERIFIED" in codes(cli.json("erase", "t", "--where", f"pay = {PAY}"))
     cli.run("table", "hide", "t", "--derived")
     assert kinds_with_values(cli) == set()

@@ -98,7 +98,7 @@ def test_a_key_that_only_the_ranges_remember_is_erased(table: Table, is_restored
     assert (key in table.boundaries()) != is_restored
     table.cli.run("vacuum", "t")
     assert all("_delta_log" in name for name in table.holders(key) if "/lake/" in name)
-    assert "ERASURE_INCOMPLETE" in codes(table.cli.json("erase", "t", "--where", f"id = '{key}'", "--dry-run"))
+    assert "ERASURE_UNVERIFIED" in codes(table.cli.json("erase", "t", "--where", f"id = '{key}'", "--dry-run"))
     table.erase(key)
     table.check(KEYS[:2])
 

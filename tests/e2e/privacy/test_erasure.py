@@ -144,12 +144,12 @@ def test_a_consumer_reads_the_delete_before_its_versions_are_lost(cli):
     assert "CORRUPT" in cli.fails("verify", "t", "--erased", code=None)
     assert "NOT_FOUND" in cli.fails("erase", "t", "--key", 99, "--require-match", code=None)
     cli.run(*run)
-    assert cli.json("erase", "t", "--key", 1)["rows_deleted"] == 1
+    assert cli.json("erase", "t", "--key", 1, code=1)["rows_deleted"] == 1
     cli.apply("t", [{"id": 7, "seq": 9}])
     cli.run(*run)
     assert ids(cli, "silver") == [0, 2, 3, 7]
 
-    assert cli.json("erase", "t", "--key", 2, "--force")["downstream"][0]["is_behind"]
+    assert cli.json("erase", "t", "--key", 2, "--force", code=1)["downstream"][0]["is_behind"]
     assert "EXPIRED" in cli.run(*run, "-o", "json", code=1).stdout
 
 

@@ -81,7 +81,7 @@ def test_a_condition_takes_the_plain_values_of_a_hashed_column(cli):
     people(cli, mask={"email": "hash", "plan": "null"}, mask_secret="env:MASK")
     cli.apply("t", [{"seq": 6, "email": "ann@old"}])
     for condition in ["email LIKE 'ann%'", "lower(email) = 'ann@old'", "plan = 'free'"]:
-        assert "is masked" in cli.run("erase", "t", "--where", condition).stderr
+        assert "is masked" in cli.run("erase", "t", "--where", condition, code=1).stderr
     receipt = cli.json("erase", "t", "--where", f"EMAIL IN ('ann@old', '{cli.rows('t')[1]['email']}')")
     assert (ids(cli), receipt["rejects_deleted"], codes(receipt)) == (["eve-key"], 1, [])
 
@@ -105,7 +105,7 @@ def test_a_former_value_that_identifies_nobody_warns_and_keeps_the_row(cli):
         cost = cli.json("erase", "t", "--where", condition, "--dry-run")
         assert (cost["keys"], codes(cost)) == (0, ["ERASURE_INCOMPLETE"])
     cli.apply("t", [{"id": "bob-key", "seq": 8, "email": "ann@old"}])
-    assert codes(cli.json("erase", "t", "--where", "email = 'ann@old'")) == ["ERASURE_INCOMPLETE"]
+    assert codes(cli.json("erase", "t", "--where", "email = 'ann@old'", code=1)) == ["ERASURE_INCOMPLETE"]
     assert ids(cli) == ["ann-key", "eve-key"]
 
 
@@ -122,8 +122,8 @@ def test_a_reject_without_a_key_is_reported_and_erased_by_a_condition(cli):
     people(cli)
     events = [{"id": None, "seq": 6, "email": "ann@old"}, {"id": "bob-key", "seq": "x", "email": "bob@old"}]
     cli.apply("t", events)
-    assert codes(cli.json("erase", "t", "--key", "ann-key")) == ["REJECTS_NOT_MATCHED"]
-    assert "REJECTS_NOT_MATCHED" in codes(cli.json("erase", "t", "--where", "plan = 'other'"))
+    assert codes(cli.json("erase", "t", "--key", "ann-key", code=1)) == ["REJECTS_NOT_MATCHED"]
+    assert "REJECTS_NOT_MATCHED" in codes(cli.json("erase", "t", "--where", "plan = 'other'", code=1))
     receipt = cli.json("erase", "t", "--where", "email LIKE 'ann@%'")
     assert (receipt["rejects_deleted"], codes(receipt), len(cli.json("rejects", "t"))) == (1, [], 1)
     cli.apply("t", events, "--batch-id", "replay")
@@ -142,7 +142,7 @@ def test_a_value_in_the_watermark_is_reported_until_a_repetition_can_remove_it(c
     people(cli, sequence_by=["seq", "email"])
     assert codes(cli.json("erase", "t", "--key", "ann-key")) == []
     for _ in range(2):
-        assert "ERASURE_INCOMPLETE" in codes(cli.json("erase", "t", "--key", "eve-key"))
+        assert "ERASURE_INCOMPLETE" in codes(cli.json("erase", "t", "--key", "eve-key", code=1))
     cli.apply("t", [{"id": "bob-key", "seq": 6, "email": "bob@new"}])
     assert codes(cli.json("erase", "t", "--key", "eve-key")) == []
     assert stored(cli, "eve@old") == []
@@ -167,7 +167,7 @@ def test_a_node_reports_the_files_of_a_spark_writer_and_keeps_checkpointing(cli,
         for dry_run in (True, False):
             with pytest.raises(tidegate.TidegateError, match="no version has a match"):
                 lake.erase("t", ["typo"], require_match=True, dry_run=dry_run)
-        receipt = lake.erase("t", ["ann-key"], require_match=True)
+        receipt = lake.erase("t", ["ann-key"], require_match=True, allow_remains=True)
     assert receipt["sources_partly_searched"] == [f"{cli.cwd}/landing/"]
     [warning] = receipt["warnings"]
     assert str(cli.cwd / "landing/spark/t") in warning["message"]
@@ -186,7 +186,7 @@ def test_the_uploads_of_a_lost_node_are_reported_and_deleted_once_it_is_removed(
     for name in ("0", ".tidegate-tmp-1"):
         cli.write(f"lake/.uploads/{lost}-1f/{name}", "ann-key")
     receipt = cli.json("erase", "t", "--key", "ann-key")
-    assert (receipt["nodes_pending"], codes(receipt)) == ([lost], ["ERASURE_INCOMPLETE"])
+    assert (receipt["nodes_pending"], codes(receipt)) == ([lost], ["ERASURE_UNVERIFIED"])
     cli.run("cluster", "remove", lost)
     receipt = cli.json("erase", "t", "--key", "ann-key")
     assert (receipt["nodes_pending"], codes(receipt)) == ([], ["ERASURE_UNMATCHED"])

@@ -70,7 +70,7 @@ def test_a_job_continues_after_its_consumer_has_read_the_change(cli) -> None:
     cli.run(*run)
     assert "CONSUMER_BEHIND" in cli.fails(*HIDE, code=None)
     cli.run(*run)
-    assert [table["table"] for table in cli.json(*HIDE)["downstream"]] == ["copy"]
+    assert [table["table"] for table in cli.json(*HIDE, code=1)["downstream"]] == ["copy"]
     cli.run("table", "hide", "copy", "--derived")
     cli.apply("t", [person(2)])
     cli.run(*run)
@@ -109,13 +109,12 @@ def test_a_column_that_a_restore_undid_is_removed(cli) -> None:
     assert leaks(cli) == []
 
 
-def test_a_view_is_cleaned_only_after_its_refresh(cli) -> None:
+def test_a_view_is_refreshed_and_cleaned(cli) -> None:
     cli.create(PLAIN)
     cli.apply("t", [person(1)])
     cli.run("sql", "CREATE MATERIALIZED VIEW v AS SELECT id, email FROM t")
     cli.run(*HIDE)
-    assert "CONSUMER_BEHIND" in cli.fails("table", "hide", "v", "--derived", code=None)
-    cli.run("sql", "REFRESH MATERIALIZED VIEW v")
+    assert cli.json("read", "v") == [{"id": 1, "email": stored(person(1))["email"]}]
     cli.run("table", "hide", "v", "--derived")
     assert leaks(cli) == []
 

@@ -24,7 +24,7 @@ def test_an_unreadable_table_is_named(cli: Any) -> None:
     erase = ["erase", "people", "--key", "1"]
     hide = ["table", "hide", "people", "--exclude", "email"]
     for command in ([*erase, "--dry-run"], erase, erase, [*hide, "--dry-run"], hide):
-        report = cli.json(*command)
+        report = cli.json(*command, code=0 if "--dry-run" in command else 1)
         [message] = incomplete(report)
         assert ": emails;" in message
     assert "soft-deleted" in report["not_searched"]["backups"]
@@ -46,7 +46,7 @@ def test_a_table_that_quarantined_a_malformed_record_is_named(cli: Any) -> None:
         "tables": [{"match": "*", "name": "{table}"}],
     }
     cli.run("pipeline", "run", "-f", "-", "--once", stdin=json.dumps(pipeline))
-    [message] = incomplete(cli.json("erase", "people", "--key", 1))
+    [message] = incomplete(cli.json("erase", "people", "--key", 1, code=1))
     [holder] = holders(["ann@example"], files_below(cli.cwd / "data"))
     assert "/orders/" in holder and ": orders;" in message
 

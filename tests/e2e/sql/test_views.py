@@ -83,8 +83,7 @@ def test_state_is_private_and_goes_with_its_view_or_an_erasure(cli):
     assert len(state_logs(cli)) == 2
     assert [table["name"] for table in cli.json("table", "list")] == ["t", "v"]
     assert [table["table"] for table in cli.json("erase", "t", "--key", 1)["downstream"]] == ["v"]
-    assert [path for path in (cli.cwd / "data").rglob("*.parquet") if "_view_state" in str(path)] == []
-    assert "state had to be rebuilt" in sql(cli, REFRESH)
+    assert state_logs(cli) == []
     assert rows(cli) == {(1,): 1}
     cli.run("table", "drop", "v", "--yes")
     cli.fails("sql", "CREATE MATERIALIZED VIEW v AS SELECT int(max(owner)) n FROM t")

@@ -22,7 +22,8 @@ def assert_backlog_is_dropped(db):
     db.sql("DELETE FROM people WHERE id = 1")
     for table in tables:
         # The node's own clock is years behind.
-        receipt = db.cli.json("erase", f"shop.{table}", "--key", 1, "--key", 3, env={"TIDEGATE_CLOCK": "1000000000"})
+        erase = ["erase", f"shop.{table}", "--key", 1, "--key", 3, "--allow-remains"]
+        receipt = db.cli.json(*erase, env={"TIDEGATE_CLOCK": "1000000000"})
         assert receipt["clock"] == "database"
     db.sql("INSERT INTO people VALUES (1, 'another')")
     db.sync()
@@ -37,7 +38,7 @@ def assert_rows_without_a_key_stay_erased(db):
     db.sql("UPDATE visits SET n = 2 WHERE email = 'ann'; INSERT INTO visits VALUES ('ann', 3), ('bob', 3)")
     [row_id] = [row["_row_id"] for row in db.cli.json("read", "shop.visits") if row["email"] == "eve"]
     assert "ERASURE_INCOMPLETE" not in db.cli.run("erase", "shop.visits", "--where", "email = 'ann'").stderr
-    assert "a change of columns" in db.cli.run("erase", "shop.visits", "--key", json.dumps(row_id)).stderr
+    assert "a change of columns" in db.cli.run("erase", "shop.visits", "--key", json.dumps(row_id), code=1).stderr
     db.sync()
     assert emails(db, "visits") == ["bob", "bob"]
     db.cli.run("pipeline", "recopy", "shop", "--table", "shop.visits")
@@ -55,7 +56,7 @@ def assert_polls_bring_nobody_back(db):
     db.sql(f"INSERT INTO people VALUES (1, 'bob'), ({last}, 'ann')")
     db.pipeline(json.dumps([target(db, "people", "people", poll={"column": "id"})]))
     db.sync()
-    receipt = db.cli.json("erase", "shop.people", "--key", last)
+    receipt = db.cli.json("erase", "shop.people", "--key", last, code=1)
     assert any("checkpoint" in warning["message"] for warning in receipt["warnings"])
     db.sql("UPDATE people SET email = 'ann again' WHERE id > 1")
     db.sync()
@@ -73,7 +74,7 @@ def assert_backlog_ends_at_a_position(db, update_in_the_future) -> None:
     db.sql("UPDATE people SET email = 'another' WHERE id = 2")
     db.sync()
     assert emails(db, "people") == ["another"]
-    offline = db.cli.run("erase", "shop.people", "--key", 2, env={"PG_URL": "", "MYSQL_URL": ""})
+    offline = db.cli.run("erase", "shop.people", "--key", 2, code=1, env={"PG_URL": "", "MYSQL_URL": ""})
     assert "failed to read the position" in offline.stderr
 
 
@@ -89,8 +90,8 @@ def assert_other_targets_follow(db) -> None:
     db.sync()
     db.cli.run("pipeline", "recopy", "shop", "--table", "shop.first")
     db.sync()
-    db.cli.run("erase", "shop.first", "--key", 1)
-    db.cli.run("erase", "shop.second", "--key", 2)
+    db.cli.run("erase", "shop.first", "--key", 1, code=1)
+    db.cli.run("erase", "shop.second", "--key", 2, code=1)
     db.pipeline(json.dumps([target(db, "people", name) for name in ["first", "renamed"]]))
     db.cli.run("sql", "DROP TABLE shop.second")
     db.sync()

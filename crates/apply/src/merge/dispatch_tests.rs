@@ -71,6 +71,7 @@ impl Table {
                 format: None,
                 stamp: None,
                 origin: None,
+                written_ms: None,
             }],
             rebuild_index: false,
             limits,

@@ -23,6 +23,8 @@ struct ListedSource {
     bytes: usize,
     /// Set if the file's directories fill partition columns.
     path: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    written_ms: Option<i64>,
 }
 
 /// A random key for kept input.
@@ -54,6 +56,7 @@ pub fn keep_input<'a>(
                 format: source.format,
                 bytes: bytes.len(),
                 path: partitioned_path(source),
+                written_ms: source.written_ms,
             });
         }
         let list = serde_json::to_vec(&list)
@@ -98,6 +101,7 @@ impl KeptInput {
             format: source.format,
             stamp: None,
             origin: source.path,
+            written_ms: source.written_ms,
         });
         Ok(Self {
             sources: sources.collect(),
@@ -177,6 +181,7 @@ mod tests {
             format: None,
             stamp: None,
             origin: None,
+            written_ms: None,
         };
         let sources = [
             source("a.csv", SourceInput::Path(path.clone())),

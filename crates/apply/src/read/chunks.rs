@@ -268,6 +268,7 @@ impl Classifying {
         classified.warnings.extend(twins);
         match &self.erased {
             Some(erased) => erased.filter(
+                source,
                 part,
                 (batch, classified),
                 &self.encoder,

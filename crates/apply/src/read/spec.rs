@@ -65,6 +65,9 @@ pub struct ReadSpec {
     /// The erased keys, if the table has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) erased: Option<Arc<Ledger>>,
+    /// By source: [`SourceFile::written_ms`](crate::SourceFile::written_ms). Empty unless the table has erased keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) written_ms: Vec<Option<i64>>,
     /// The fingerprint of the secret that every reader must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mask_secret: Option<String>,
@@ -126,10 +129,12 @@ impl ReadSpec {
         let fingerprint = masks
             .map(|own| own.fingerprint(&work.resolved.spec.name, stored.fingerprint.as_ref()))
             .transpose()?;
+        let erased = Ledger::load_if_any(&work.root, &work.snapshot).await?;
+        let is_dated = erased.is_some() && work.has_safe_defaults;
+        let dated = work.sources.iter().filter(|_| is_dated);
         let spec = Self {
-            erased: Ledger::load_if_any(&work.root, &work.snapshot)
-                .await?
-                .map(Arc::new),
+            erased: erased.map(Arc::new),
+            written_ms: dated.map(|source| source.written_ms).collect(),
             mask_secret: fingerprint.flatten(),
             identity: stored
                 .identity
@@ -193,6 +198,7 @@ impl ReadSpec {
             input_order: None,
             accepted: None,
             erased: None,
+            written_ms: Vec::new(),
             mask_secret: None,
             stored_masks: StoredMasks::default(),
             identity: RecordIdentity::All,

@@ -121,6 +121,7 @@ impl Rebuilt {
                     format: Some(FileFormat::JsonLines),
                     stamp: None,
                     origin: None,
+                    written_ms: None,
                 });
                 closed.insert(output)
             }

@@ -9,7 +9,7 @@ use tidegate_apply::{Manifest, Work};
 use tidegate_change::spec::TableSpec;
 use tidegate_change::{Code, Counters, Result, TableVersion};
 use tidegate_cluster::Workers;
-use tidegate_delta::actions::{Action, AddFile};
+use tidegate_delta::actions::{Action, AddFile, tags};
 use tidegate_delta::names::{self, FileLevel};
 
 use crate::embedded::apply::ApplyOptions;
@@ -36,6 +36,8 @@ async fn one_file(work: &Work, rows: u64) -> Result<Manifest> {
         size: 4,
         data_change: true,
         stats: Some(format!("{{\"numRecords\":{rows}}}")),
+        // Compaction would otherwise try to rewrite it.
+        tags: Some([(tags::COLUMN_INDEX.to_owned(), Some("false".to_owned()))].into()),
         ..AddFile::default()
     };
     Ok(Manifest {

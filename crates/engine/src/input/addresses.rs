@@ -164,6 +164,7 @@ fn shared_files(
             input: SourceInput::Shared(path),
             format,
             origin: None,
+            written_ms: None,
         });
     }
     Ok(files)

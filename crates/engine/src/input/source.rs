@@ -236,6 +236,7 @@ impl SourceSet {
             input: SourceInput::Path(path),
             format,
             origin: None,
+            written_ms: None,
         });
     }
 
@@ -350,6 +351,7 @@ pub(super) async fn object_files(
         format,
         stamp: None,
         origin: None,
+        written_ms: None,
     });
     Ok(files.collect())
 }

@@ -133,6 +133,21 @@ fn path_of(table: &str) -> String {
 }
 
 impl Embedded {
+    /// The times at which keys were erased in a pipeline's target. One source of a batch must not span any of them.
+    ///
+    /// # Errors
+    /// Storage failures. A table that is missing or invalid has none, and its batch reports that.
+    pub fn erasure_times<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<BTreeSet<i64>>> {
+        Box::pin(async move {
+            let snapshot = match self.cluster().known_snapshot(table).await {
+                Ok(snapshot) if Erasures::of(&snapshot)?.file.is_some() => snapshot,
+                Err(error) if error.code().is_io_failure() => return Err(error),
+                _ => return Ok(BTreeSet::new()),
+            };
+            let keys = InheritedKeys::read(&self.reader().root(table)?, &snapshot).await?;
+            Ok(keys.map(|keys| keys.erasure_times()).unwrap_or_default())
+        })
+    }
     /// Saves the erased keys of a table that is about to be dropped, if a pipeline or flow could load it again.
     pub(crate) async fn save_erased_keys(&self, table: &str) -> Result<()> {
         match self.reloadable_keys(table).await {

@@ -116,7 +116,7 @@ impl Eraser {
                      pipeline run, and then run `tidegate table hide {table}` without options"
                 );
                 return Ok(Some(
-                    Warning::new(WarningCode::HiddenValuesStored, message).in_column(column),
+                    Warning::new(WarningCode::ErasureIncomplete, message).in_column(column),
                 ));
             }
         }
@@ -205,7 +205,7 @@ impl Eraser {
         let request = parse(columns)?;
         let work = self.latest(table).await?;
         request.apply_to(&work.resolved)?;
-        let terms = OrderTerms::new(&asked);
+        let terms = OrderTerms::new(job);
         Ok(Order::HideColumns(HideOrder { terms, request }))
     }
 
@@ -303,13 +303,6 @@ impl Eraser {
             );
             return Err(Error::corrupt(message)
                 .with_hint("delete any such file that Tidegate did not write, and repeat `tidegate table hide`"));
-        }
-        if !receipt.downstream.is_empty() {
-            let message = "the tables under `downstream` may still hold the clear values; run `tidegate table hide \
-                           TABLE --derived` for each one whose rows have followed this change, and hide the columns in the others";
-            receipt
-                .warnings
-                .push(Warning::new(WarningCode::HiddenValuesStored, message));
         }
         Box::pin(self.conclude_erasure(table, start, &mut receipt)).await?;
         tracing::info!(table, version = start.version, "columns hidden");

@@ -21,6 +21,11 @@ pub enum Order {
 }
 
 impl Order {
+    /// Whether it succeeds although its receipt lists remains.
+    #[must_use]
+    pub fn allows_remains(&self) -> bool {
+        self.terms().allows_remains
+    }
     pub(super) fn terms(&self) -> &OrderTerms {
         match self {
             Self::EraseKeys(order) => &order.terms,
@@ -35,15 +40,20 @@ pub(super) struct OrderTerms {
     /// Set if the order belongs to a job.
     pub id: Option<String>,
     pub force: bool,
+    pub allows_remains: bool,
     pub requested_by: String,
 }
 
 impl OrderTerms {
-    pub(super) fn new(asked: &v1::Erasure) -> Self {
+    pub(super) fn new(job: &v1::ErasureJob) -> Self {
+        let asked = job.erasure.as_ref();
         Self {
             id: None,
-            force: asked.force,
-            requested_by: asked.requested_by.clone(),
+            force: asked.is_some_and(|asked| asked.force),
+            allows_remains: job.allow_remains,
+            requested_by: asked
+                .map(|asked| asked.requested_by.clone())
+                .unwrap_or_default(),
         }
     }
 }
@@ -111,6 +121,8 @@ struct StoredOrder {
     id: Option<String>,
     selection: Selection,
     force: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    allows_remains: bool,
     requested_by: String,
     #[serde(default)]
     requires_match: bool,
@@ -129,6 +141,7 @@ impl From<StoredOrder> for Order {
         let terms = OrderTerms {
             id: stored.id,
             force: stored.force,
+            allows_remains: stored.allows_remains,
             requested_by: stored.requested_by,
         };
         match stored.hide {
@@ -157,6 +170,7 @@ impl From<Order> for StoredOrder {
             id: terms.id,
             selection: keys.selection,
             force: terms.force,
+            allows_remains: terms.allows_remains,
             requested_by: terms.requested_by,
             requires_match: keys.requires_match,
             names_keys: keys.names_keys,

@@ -66,12 +66,16 @@ impl Report {
         self.json["cascade_receipt"] = location.into();
     }
 
-    /// Fails if a cascade has not reached some tables.
+    /// Fails if values are known to remain.
     ///
     /// # Errors
     /// `ERASURE_INCOMPLETE`, with the reasons and the commands.
-    pub fn require_reached(&self) -> Result<()> {
-        outcome::require_reached(&self.not_reached)
+    pub fn require_complete(&self) -> Result<()> {
+        outcome::require_complete(&self.not_reached, &self.outcome.warnings)
+    }
+
+    pub(super) fn has_reached_all(&self) -> bool {
+        self.not_reached.is_empty()
     }
 
     /// Returns the report as clients receive it.
@@ -87,14 +91,21 @@ impl fmt::Display for Report {
     }
 }
 
-/// Like [`Report::require_reached`], for a receipt that a client has received.
+/// Like [`Report::require_complete`], for a receipt that a client has received.
 ///
 /// # Errors
 /// `ERASURE_INCOMPLETE`, or `INTERNAL` if the receipt is invalid.
-pub fn require_reached(receipt: &Value) -> Result<()> {
-    let missed = Option::<Vec<NotReached>>::deserialize(&receipt["not_reached"])
+pub fn require_complete(receipt: &Value) -> Result<()> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct ListedRemains {
+        not_reached: Vec<NotReached>,
+        warnings: Vec<Warning>,
+    }
+
+    let listed = ListedRemains::deserialize(receipt)
         .map_err(|e| Error::internal("failed to parse a receipt").with_source(e))?;
-    outcome::require_reached(&missed.unwrap_or_default())
+    outcome::require_complete(&listed.not_reached, &listed.warnings)
 }
 
 fn removed_data(rewritten: Rewritten, history: RemovedHistory) -> RemovedData {
@@ -434,11 +445,31 @@ mod tests {
             command: "erase".to_owned(),
         });
         let mut report = Receipt::default().summary().unwrap();
-        require_reached(&report.json).unwrap();
+        require_complete(&report.json).unwrap();
         report.add_cascade(cascade, &[]);
         assert_eq!(
-            require_reached(&report.json).unwrap_err().to_string(),
-            report.require_reached().unwrap_err().to_string()
+            require_complete(&report.json).unwrap_err().to_string(),
+            report.require_complete().unwrap_err().to_string()
         );
+    }
+
+    #[test]
+    fn only_warnings_of_remains_fail_an_erasure() {
+        for (code, fails) in [
+            (WarningCode::ErasureIncomplete, true),
+            (WarningCode::RejectsNotMatched, true),
+            (WarningCode::ErasureUnverified, false),
+            (WarningCode::ErasureUnmatched, false),
+        ] {
+            let receipt = Receipt {
+                warnings: vec![Warning::new(code, "finding")],
+                nodes_pending: vec![NodeId(2)],
+                workers_absent: vec![NodeId(3)],
+                ..Receipt::default()
+            };
+            let report = receipt.summary().unwrap();
+            assert_eq!(report.require_complete().is_err(), fails);
+            assert_eq!(require_complete(&report.json).is_err(), fails);
+        }
     }
 }

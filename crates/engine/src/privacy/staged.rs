@@ -183,7 +183,9 @@ impl Eraser {
                 "{shown} has uploads from before the erasure, which are deleted when their batch ends or their node \
                  restarts; if a node is lost, run `tidegate cluster remove` and repeat the erasure"
             );
-            receipt.warnings.push(incomplete(message).times(remaining));
+            // They may belong to any table, and their node deletes them itself.
+            let warning = Warning::new(WarningCode::ErasureUnverified, message);
+            receipt.warnings.push(warning.times(remaining));
         }
         Ok(())
     }

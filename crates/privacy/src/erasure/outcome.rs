@@ -156,23 +156,32 @@ impl CascadeOutcome {
     }
 }
 
-/// Fails if the receipt of a cascade lists tables that it has not reached.
+/// Fails if a receipt shows that values remain: in tables that were not reached, or where its warnings say.
 ///
 /// # Errors
 /// `ERASURE_INCOMPLETE`, with the reasons and the commands.
-pub fn require_reached(missed: &[NotReached]) -> Result<()> {
-    if missed.is_empty() {
+pub fn require_complete(missed: &[NotReached], warnings: &[Warning]) -> Result<()> {
+    let tables = missed
+        .iter()
+        .map(|table| format!("table {}: {}", table.table, table.reason));
+    let findings = warnings.iter().filter(|warning| {
+        warning.is(WarningCode::ErasureIncomplete) || warning.is(WarningCode::RejectsNotMatched)
+    });
+    let remains = Vec::from_iter(tables.chain(findings.map(|warning| warning.message.clone())));
+    if remains.is_empty() {
         return Ok(());
     }
-    let tables = Vec::from_iter(
-        missed
-            .iter()
-            .map(|table| format!("{} ({})", table.table, table.reason)),
-    );
-    let mut commands = Vec::from_iter(missed.iter().map(|table| table.command.as_str()));
+    let mut commands = Vec::from_iter(missed.iter().map(|table| format!("`{}`", table.command)));
     commands.sort();
     commands.dedup();
-    let message = format!("the erasure did not reach {}", tables.join(", "));
-    Err(Error::new(Code::ErasureIncomplete, message)
-        .with_hint(format!("run {}", commands.join("; "))))
+    let remedy = match commands.is_empty() {
+        true => "remove them and repeat the command".to_owned(),
+        false => format!("run {}", commands.join(" and ")),
+    };
+    let message = format!("values may remain: {}", remains.join("; "));
+    Err(
+        Error::new(Code::ErasureIncomplete, message).with_hint(format!(
+            "{remedy}, or accept the remains with --allow-remains"
+        )),
+    )
 }

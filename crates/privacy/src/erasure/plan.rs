@@ -30,6 +30,8 @@ pub struct CascadeStep {
     pub ambiguous_input: Option<String>,
     /// Whether its query is run again, which needs no carrier.
     pub is_refreshed: bool,
+    /// Whether it is a materialized view, whose rows follow from its inputs. It is cleaned even without a cascade.
+    pub is_view: bool,
 }
 
 /// What happens to a derived table.
@@ -147,6 +149,7 @@ fn plan_step(
         None => false,
     };
     step.is_refreshed = needs_query && !step.inputs.is_empty();
+    step.is_view = matches!(table.view, Some(ViewKind::Materialized));
     if let Some(lineage) = table.lineage.as_ref().filter(|_| step.is_refreshed) {
         // A view follows those through its current inputs.
         step.former_inputs = &step.former_inputs - &lineage.sources;

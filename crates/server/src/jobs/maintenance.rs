@@ -248,7 +248,10 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
     let result = if run.job.request.kind == JobType::Erase {
         let order = stored_order(&run.job)?;
         let receipt = serving.eraser.run_erasure(&table, &order).await?;
-        failure = receipt.require_reached().err();
+        failure = receipt
+            .require_complete()
+            .err()
+            .filter(|_| !order.allows_remains());
         erased(&receipt)
     } else if is_resumed && !basis.is_empty() && basis != spec_digest(serving, &table).await? {
         let message = format!("table {table}: the spec changed while the job had no coordinator");
@@ -268,6 +271,14 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
             ..JobFailure::of(&error.context(format!("job {}", run.job.request.id)))
         }),
     })
+}
+
+async fn erase(serving: &Serving, table: &str, job: &v1::ErasureJob) -> Result<Done> {
+    let receipt = serving.eraser.erase(table, job, false).await?;
+    if !job.allow_remains {
+        receipt.require_complete()?;
+    }
+    Ok(erased(&receipt))
 }
 
 fn erased(receipt: &Report) -> Done {
@@ -292,12 +303,8 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
                 .guard(Box::pin(verify(serving, table, job.index)))
                 .await?,
         ),
-        Work::Erase(asked) => erased(&serving.eraser.erase(table, &asked.into(), false).await?),
-        Work::EraseWith(job) => {
-            let receipt = serving.eraser.erase(table, &job, false).await?;
-            receipt.require_reached()?;
-            erased(&receipt)
-        }
+        Work::Erase(asked) => erase(serving, table, &asked.into()).await?,
+        Work::EraseWith(job) => erase(serving, table, &job).await?,
         Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),
         Work::Alter(job) => {
             let version = match &job.column {

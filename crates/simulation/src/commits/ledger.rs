@@ -92,6 +92,7 @@ impl Raise {
                 format: None,
                 stamp: None,
                 origin: None,
+                written_ms: None,
             }],
             offsets: range.map(|range| (partition, range)).into_iter().collect(),
             dry_run: false,

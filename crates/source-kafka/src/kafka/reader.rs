@@ -21,7 +21,7 @@ use super::client::{Client, Settings, topic_error};
 use super::events::{self, Polled};
 use super::records::{Encoder, PartitionBuffer};
 use super::spool::{self, PartitionSpool};
-use crate::log::{Assignments, Batch, Partition, PartitionBatch, Reader, Reading};
+use crate::log::{Assignments, Batch, Partition, PartitionBatch, Reader, Reading, RecordTimes};
 use crate::progress::Anchor;
 use crate::registry::Schemas;
 use crate::spec::KafkaSpec;
@@ -39,6 +39,7 @@ struct Assigned {
     end: i64,
     buffer: PartitionBuffer,
     spool: PartitionSpool,
+    times: RecordTimes,
     anchor: Option<Anchor>,
     /// Whether the assigned anchor has yet to be read again.
     is_checking: bool,
@@ -92,6 +93,7 @@ impl Assigned {
         let mut batch = PartitionBatch {
             next: self.next,
             last_ms: self.buffer.last_ms,
+            times: std::mem::take(&mut self.times),
             anchor: self.anchor,
             hole: self.hole.take(),
             waiting: self.buffer.waiting.take(),
@@ -127,6 +129,7 @@ impl Reader for KafkaReader {
                     end: range.end,
                     buffer: PartitionBuffer::new(partition, assignment.sources.clone()),
                     spool: PartitionSpool::new(),
+                    times: RecordTimes::default(),
                     anchor,
                     is_checking: anchor.is_some(),
                     has_diverged: false,
@@ -311,6 +314,7 @@ impl KafkaReader {
         match self.encoder.append(&message, &mut assigned.buffer) {
             Ok(size) => {
                 assigned.next = offset + 1;
+                assigned.times.note(offset, assigned.buffer.last_ms);
                 assigned.anchor = epoch.map(|epoch| Anchor { offset, epoch });
                 Ok(Some(size))
             }

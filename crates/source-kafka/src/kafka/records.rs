@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::broker::Partition;
 use super::events::Record;
-use crate::log::{Events, SelectedLines};
+use crate::log::{Events, SelectedLines, are_null};
 use crate::registry::{Converted, Part, SchemaSubject, Schemas};
 
 /// The only header that decoding uses.
@@ -101,13 +101,6 @@ impl Events for Records {
         let record: serde_json::Value = serde_json::from_slice(line).ok()?;
         Some(record.get("unreadable")?.as_str()?.to_owned())
     }
-}
-
-/// Whether these lines hold only records without a value.
-pub(super) fn are_null(lines: &[u8]) -> bool {
-    lines
-        .split_inclusive(|byte| *byte == b'\n')
-        .all(|line| line.ends_with(b",\"value\":null}\n"))
 }
 
 /// The offset in a record's line. Only the topic's name, which has no quotes, and the partition precede it.

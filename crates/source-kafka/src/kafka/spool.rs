@@ -14,8 +14,8 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
 use tidegate_stream::host::{Host, blocking};
 
-use super::records::{PartitionBuffer, Records, are_null, offset_of};
-use crate::log::{Events, SelectedLines};
+use super::records::{PartitionBuffer, Records, offset_of};
+use crate::log::{Events, SelectedLines, are_null};
 
 /// The spooled records of one partition, by source table.
 pub(super) type PartitionSpool = BTreeMap<String, SpooledRecords>;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_apply::SourceInput;
+use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::Result;
 use tidegate_decode::FileFormat;
 use tidegate_decode::routing::altered_table;
@@ -10,6 +10,7 @@ use tidegate_stream::session::{Delivery, Session};
 use tidegate_stream::staging::source_file;
 
 use super::driver::Driver;
+use super::erasures::cut_at_erasures;
 use super::{Batch, Events, Offsets, Partition, PartitionBatch, SelectedLines, positions};
 use crate::progress::{HasLog, HasLogTable};
 
@@ -257,6 +258,7 @@ impl Plan {
         wanted: impl Fn(&Session, &str, &Partition) -> Option<i64> + Send,
     ) -> Result<Self> {
         let mut plan = Self::default();
+        let mut erasures = BTreeMap::new();
         for (partition, read) in &batch.partitions {
             for (source, events) in &read.sources {
                 for table in receivers(session, partition, source) {
@@ -268,7 +270,15 @@ impl Plan {
                     let Some(lines) = events.starting_at(from).await? else {
                         continue;
                     };
-                    let delivery = plan.add(session, &table, partition, &**events, lines);
+                    if !erasures.contains_key(&table) {
+                        let times = session.host.sink.tables().erasure_times(&table).await?;
+                        erasures.insert(table.clone(), times);
+                    }
+                    let parts = cut_at_erasures(&**events, lines, &read.times, &erasures[&table]);
+                    for (lines, written_ms) in Box::pin(parts).await? {
+                        plan.add(session, &table, partition, &**events, lines, written_ms);
+                    }
+                    let delivery = plan.deliveries.entry(table.clone()).or_default();
                     let value = read.next + positions::base(session, &table, partition);
                     let name = positions::offset_name(partition, source);
                     delivery.positions.insert(name, value);
@@ -286,7 +296,8 @@ impl Plan {
         partition: &Partition,
         events: &dyn Events,
         lines: SelectedLines,
-    ) -> &mut Delivery {
+        written_ms: Option<i64>,
+    ) {
         let first = lines.first_offset;
         let beginning = self.beginnings.entry(table.to_owned()).or_default();
         let offset = beginning.offsets.entry(partition.clone()).or_insert(first);
@@ -295,11 +306,15 @@ impl Plan {
         let delivery = self.deliveries.entry(table.to_owned()).or_default();
         delivery.is_all_null =
             (delivery.is_all_null || delivery.files.is_empty()) && lines.are_null;
-        delivery.files.push(source_file(
-            &format!("{partition}@{first}"),
-            lines.input,
-            Some(FileFormat::Records),
-        ));
+        delivery.files.push(SourceFile {
+            // Such records restore nobody, and a transform cannot read them alone.
+            written_ms: written_ms.filter(|_| !lines.are_null),
+            ..source_file(
+                &format!("{partition}@{first}"),
+                lines.input,
+                Some(FileFormat::Records),
+            )
+        });
         let topic = session.checkpoint.log().topics.get(&partition.topic);
         if let Some(id) = topic.and_then(|topic| topic.id) {
             let name = positions::id_name(&partition.topic);
@@ -308,7 +323,6 @@ impl Plan {
         if delivery.keys.is_empty() && session.stored(table).is_none() {
             delivery.keys = events.keys(session.spec.format);
         }
-        delivery
     }
 }
 

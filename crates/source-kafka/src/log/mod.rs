@@ -9,12 +9,14 @@
 //! - `availability` stops the tables of a topic that cannot be read.
 //! - `seek` moves positions, `lag` measures them, and `warnings` reports what they cannot guarantee.
 //! - `stops` holds back a table for which such a warning means wrong rows.
+//! - `erasures` separates the records before an erasure from those after it.
 
 mod availability;
 mod catch_up;
 mod continuity;
 mod delivery;
 mod driver;
+mod erasures;
 mod lag;
 mod positions;
 mod seek;
@@ -36,6 +38,7 @@ use tidegate_engine::memory::ReadBuffer;
 use tidegate_stream::run::Failure;
 
 pub(crate) use driver::run;
+pub(crate) use erasures::RecordTimes;
 pub(crate) use lag::measure as measure_lag;
 pub(crate) use seek::seek;
 
@@ -177,6 +180,13 @@ pub(crate) struct SelectedLines {
     pub(crate) are_null: bool,
 }
 
+/// Whether these lines hold only records without a value.
+pub(crate) fn are_null(lines: &[u8]) -> bool {
+    lines
+        .split_inclusive(|byte| *byte == b'\n')
+        .all(|line| line.ends_with(b",\"value\":null}\n"))
+}
+
 /// What was read from one partition.
 #[derive(Default)]
 pub(crate) struct PartitionBatch {
@@ -184,6 +194,7 @@ pub(crate) struct PartitionBatch {
     pub(crate) next: i64,
     /// When the last record was produced.
     pub(crate) last_ms: Option<i64>,
+    pub(crate) times: RecordTimes,
     /// The last record so far.
     pub(crate) anchor: Option<Anchor>,
     /// The last offset in this batch that holds no record, and may have been removed by compaction.

@@ -55,6 +55,24 @@ fn locate(error: Error, delivery: Option<&Delivery>) -> Error {
     error.with_hint(format!("{advice}to find the row, run: {query};"))
 }
 
+/// Groups the input of a transform, whose rows no longer show which file they came from, so that no group has files
+/// from both sides of an erasure. There is always one group, and files without a time join the first.
+fn split_at_erasures(files: Vec<SourceFile>, erasures: &BTreeSet<i64>) -> Vec<Vec<SourceFile>> {
+    let earliest = files.iter().filter_map(|file| file.written_ms).min();
+    let Some(earliest) = earliest else {
+        return vec![files];
+    };
+    let mut groups = BTreeMap::<i64, Vec<SourceFile>>::new();
+    for file in files {
+        let next_erasure = erasures.range(file.written_ms.unwrap_or(earliest)..).next();
+        groups
+            .entry(next_erasure.copied().unwrap_or(i64::MAX))
+            .or_default()
+            .push(file);
+    }
+    groups.into_values().collect()
+}
+
 impl Session {
     /// Returns the tables that committed. The failures of the others are recorded.
     pub async fn commit(
@@ -185,18 +203,28 @@ impl Session {
             // `sources` keeps the downloads until the rows are staged.
             let remote = sources.clone();
             let local = blocking(move || staging::download(remote)).await?;
+            let erasures = self.host.sink.tables().erasure_times(table).await?;
             let _turn = self.options.stop.guard(self.host.staging_turn()).await?;
-            let rows = self
-                .host
-                .transform(
-                    sql,
-                    TransformInput::Files(local),
-                    Some(table),
-                    &delivery.view_counts,
-                )
-                .await?;
             let scratch = delivery.staged.insert(self.host.scratch()?);
-            sources = vec![staging::stage(rows, &id, scratch.path()).await?.0];
+            let mut staged = Vec::new();
+            for (number, files) in split_at_erasures(local, &erasures).into_iter().enumerate() {
+                let written_ms = files.iter().filter_map(|file| file.written_ms).min();
+                let input = TransformInput::Files(files);
+                let rows = self
+                    .host
+                    .transform(sql, input, Some(table), &delivery.view_counts)
+                    .await?;
+                let name = if number == 0 {
+                    id.clone()
+                } else {
+                    format!("{id}:{number}")
+                };
+                let directory = scratch.path().join(number.to_string());
+                std::fs::create_dir(&directory).map_err(|e| Error::io(directory.display(), e))?;
+                let (file, _) = staging::stage(rows, &name, &directory).await?;
+                staged.push(SourceFile { written_ms, ..file });
+            }
+            sources = staged;
         }
         if self.transform_of(table).is_none() {
             if pipeline.starts_with(FLOW_PREFIX) {

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::pipeline::{MirrorName, members_of};
+use tidegate_change::quoting::printable;
 use tidegate_change::{Code, Error, Result, SharedMap, TableVersion};
 use tidegate_cluster::metadata::{
     Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
@@ -75,7 +76,10 @@ fn table_failure(table: &str, error: &Error) -> Failure {
 fn mirror_failure(name: &str, error: &Error) -> Failure {
     let MirrorName { table, source } = MirrorName::parse(name);
     let mut failure = table_failure(table, error);
-    if let Some(source) = source.filter(|source| !failure.message.contains(source)) {
+    let is_named = |source: &str| {
+        failure.message.contains(source) || failure.message.contains(&printable(source))
+    };
+    if let Some(source) = source.filter(|source| !is_named(source)).map(printable) {
         failure.message = format!("{} (source {source})", failure.message);
     }
     failure

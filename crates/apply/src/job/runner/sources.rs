@@ -297,6 +297,7 @@ impl Runner {
             format: source.format,
             stamp,
             origin: source.path.clone(),
+            written_ms: None,
         }))
     }
 
@@ -344,6 +345,7 @@ impl Runner {
             stamp: None,
             // A copy has no partition directories of its own.
             origin: Some(source.path.clone().unwrap_or_default()),
+            written_ms: None,
         };
         Ok(Staged {
             source: source.clone(),

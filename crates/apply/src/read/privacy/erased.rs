@@ -10,11 +10,13 @@ use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::layout::SequenceSource;
-use tidegate_change::spec::{TableLayout, TableMode};
+use tidegate_change::spec::{SourceFormat, TableLayout, TableMode};
 use tidegate_change::{Result, SourceBatch};
 use tidegate_merge::EventKind;
 use tidegate_privacy::hashes::{ErasedHash, KeyHasher, aliases};
-use tidegate_privacy::ledger::{ErasedEvent, EventAction, judge, was_committed_before};
+use tidegate_privacy::ledger::{
+    ErasedEvent, EventAction, commit_micros, judge, was_committed_before,
+};
 
 use crate::events::event_part::EventPart;
 use crate::read::classify::Classified;
@@ -71,6 +73,10 @@ impl LedgerChanges {
 pub(crate) struct ErasedKeys {
     ledger: Arc<Ledger>,
     records: Vec<RecordKeys>,
+    /// As in [`ReadSpec`].
+    written_ms: Vec<Option<i64>>,
+    /// Whether the events come from a change feed, which has the time of each.
+    is_feed: bool,
     is_snapshot: bool,
     /// Whether any event can be newer than an erasure.
     is_ordered: bool,
@@ -107,6 +113,9 @@ impl ErasedKeys {
                 .map(|hasher| RecordKeys::new(&spec.resolved, layout, *hasher))
                 .collect::<Result<_>>()?,
             ledger: Arc::clone(ledger),
+            written_ms: spec.written_ms.clone(),
+            is_feed: spec.has_safe_defaults
+                && spec.resolved.spec.source.format == SourceFormat::Delta,
             is_snapshot: spec.snapshot.is_some(),
             is_ordered: mode == TableMode::Snapshot
                 || (mode != TableMode::Append && layout.sequence_by != SequenceSource::None),
@@ -122,6 +131,7 @@ impl ErasedKeys {
     /// The events that are applied. The others, and the rejects of erased keys, count as ignored.
     pub(crate) fn filter(
         &self,
+        source: u32,
         mut part: EventPart,
         (batch, classified): (&SourceBatch, &mut Classified),
         encoder: &SequenceEncoder,
@@ -142,6 +152,7 @@ impl ErasedKeys {
         }
         let mut kept = Vec::with_capacity(part.len());
         let mut in_source = 0;
+        let written_ms = self.written_ms.get(source as usize).copied().flatten();
         'events: for event in 0..part.len() {
             let kind = part.kinds[event];
             // An identical row may remain, so a delete is recognized only by its key.
@@ -171,10 +182,13 @@ impl ErasedKeys {
                     && !is_backlog
                     && (floor.is_ok_and(|floor| floor.as_ref() < Some(&sequence))
                         || (entry.has_returned && part.places.is_undated(event)));
+                let committed = commit_micros(batch, row).filter(|_| self.is_feed);
+                let written_ms = committed.map(|micros| micros / 1_000).or(written_ms);
                 let facts = ErasedEvent {
                     is_upsert: kind == EventKind::Upsert,
                     is_snapshot: self.is_snapshot || is_copy,
                     is_newer,
+                    was_waiting: written_ms.is_some() && written_ms <= entry.erased_ms,
                 };
                 let verdict = judge(entry, facts);
                 match verdict {

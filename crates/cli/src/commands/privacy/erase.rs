@@ -41,9 +41,12 @@ pub(crate) struct Arguments {
     /// Fail, and change nothing, if no version of the table has a match.
     #[arg(long)]
     require_match: bool,
-    /// Also erase the rows in the tables that are derived from this one.
+    /// Also erase the rows in the tables that are derived from this one. Materialized views are always cleaned.
     #[arg(long)]
     cascade: bool,
+    /// Succeed although the receipt lists values that remain.
+    #[arg(long)]
+    allow_remains: bool,
     #[command(flatten)]
     detach: Detach,
 }
@@ -94,6 +97,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
     let job = v1::ErasureJob {
         require_match: arguments.require_match,
         cascade: arguments.cascade,
+        allow_remains: arguments.allow_remains,
         ..erasure.into()
     };
     submit(
@@ -130,8 +134,8 @@ pub(crate) async fn submit(
     for warning in warnings.unwrap_or_default() {
         context.say(&warning.to_string());
     }
-    if dry_run {
+    if dry_run || job.allow_remains {
         return Ok(());
     }
-    tidegate_server::require_reached(&report)
+    tidegate_server::require_complete(&report)
 }

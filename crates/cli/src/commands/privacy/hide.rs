@@ -31,6 +31,9 @@ pub(crate) struct Arguments {
     /// Delete versions that a pipeline or flow has not read. It must then reload its table.
     #[arg(long)]
     force: bool,
+    /// Succeed although the receipt lists values that remain.
+    #[arg(long)]
+    allow_remains: bool,
     #[command(flatten)]
     detach: Detach,
 }
@@ -62,6 +65,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
             excluded: arguments.exclude,
             mask_secret: arguments.mask_secret.unwrap_or_default(),
         }),
+        allow_remains: arguments.allow_remains,
         ..erasure.into()
     };
     submit(

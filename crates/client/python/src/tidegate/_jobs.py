@@ -175,20 +175,28 @@ class JobClient(Client):
         force: bool = False,
         require_match: bool = False,
         cascade: bool = False,
+        allow_remains: bool = False,
         dry_run: bool = False,
     ) -> Receipt:
         """Removes keys, and those of the rows that match `where`, from all files. Deletes the earlier versions.
 
         Returns the receipt, or with `dry_run` the cost. A key is a dict by column, or the value of a single column.
         Without a match, all versions stay and the receipt has a warning; `require_match` raises NOT_FOUND instead.
-        `cascade` also erases the rows in derived tables, and raises ERASURE_INCOMPLETE if it cannot reach one.
+        Materialized views are always cleaned, and `cascade` also erases the rows in the other derived tables.
+        Raises ERASURE_INCOMPLETE if the receipt lists values that remain, unless `allow_remains` is set.
         """
+        request = _erasure_job(
+            keys,
+            where,
+            block=block,
+            force=force,
+            require_match=require_match,
+            cascade=cascade,
+            allow_remains=allow_remains,
+        )
         if not dry_run:
-            job = self.start_erase(
-                table, keys, where=where, block=block, force=force, require_match=require_match, cascade=cascade
-            )
+            job: Job[Receipt] = self._start(table, None, erase_with=request)
             return job._wait(None, ends_at_outage=True)
-        request = _erasure_job(keys, where, block=block, force=force, require_match=require_match, cascade=cascade)
         response = self._cluster.call("MaintenanceService", "EraseWith", table=table, job=request, dry_run=True)
         return dict(json.loads(response.report))
 
@@ -202,10 +210,19 @@ class JobClient(Client):
         force: bool = False,
         require_match: bool = False,
         cascade: bool = False,
+        allow_remains: bool = False,
         job_id: str | None = None,
     ) -> Job[Receipt]:
         """Like `erase`, but returns once the keys are selected."""
-        request = _erasure_job(keys, where, block=block, force=force, require_match=require_match, cascade=cascade)
+        request = _erasure_job(
+            keys,
+            where,
+            block=block,
+            force=force,
+            require_match=require_match,
+            cascade=cascade,
+            allow_remains=allow_remains,
+        )
         return self._start(table, job_id, erase_with=request)
 
     def job(self, job_id: str) -> Job[JobResult] | None:
@@ -249,10 +266,10 @@ class JobClient(Client):
 
 
 def _erasure_job(
-    keys: Iterable[Any], where: str | None, *, block: bool, force: bool, require_match: bool, cascade: bool
+    keys: Iterable[Any], where: str | None, *, block: bool, force: bool, **options: bool
 ) -> dict[str, Any]:
     erasure = {"keys": list(map(key_json, listed_keys(keys))), "condition": where, "block": block, "force": force}
-    return {"erasure": erasure, "require_match": require_match, "cascade": cascade}
+    return {"erasure": erasure, **options}
 
 
 def poll_delays(longest: float) -> Iterator[float]:

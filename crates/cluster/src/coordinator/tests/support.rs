@@ -116,6 +116,7 @@ pub(super) fn request(id: &str, content: &str) -> BatchRequest {
             format: None,
             stamp: None,
             origin: None,
+            written_ms: None,
         }],
         offsets: BTreeMap::new(),
         dry_run: false,

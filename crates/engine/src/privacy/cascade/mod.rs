@@ -3,11 +3,15 @@
 //! The `request`, stored in `request_files`, has the `values` that identify the rows. The [`plan`] finds the columns that
 //! carry them. `unfollowed` finds what a condition misses, and `feeds` keeps stopped flows working. Each step is an
 //! erasure of its own, so a repeated cascade continues an interrupted one.
+//!
+//! An order without a cascade takes the same steps, but changes only materialized views. It lists the other tables that
+//! have the rows as `untouched` decides. So does an order that hides columns.
 
 mod feeds;
 mod request;
 mod request_files;
 mod unfollowed;
+mod untouched;
 mod values;
 
 use std::collections::BTreeMap;
@@ -15,6 +19,7 @@ use std::sync::Weak;
 
 use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{Erasures, HistoryStart, Selection};
+use tidegate_change::spec::HideRequest;
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::{SidePath, TableSnapshot};
@@ -24,7 +29,7 @@ use tidegate_privacy::erasure::plan::{self, CascadeAction, CascadeStep, StepFind
 pub(super) use self::request::Request;
 use self::request_files::RequestFiles;
 pub use self::values::ErasedValues;
-use super::{KeyOrder, Report, is_missing_match};
+use super::{HideOrder, KeyOrder, Report, is_missing_match};
 use crate::monitoring::redacted_message;
 use crate::privacy::Eraser;
 use crate::privacy::cascaded::{self, Cascaded};
@@ -37,7 +42,10 @@ struct Cascade<'a, 'files> {
     root: &'a str,
     order: &'a KeyOrder,
     request: &'a Request,
-    /// None in a dry run.
+    /// Set if columns are hidden instead of rows erased.
+    hidden: Option<&'a HideRequest>,
+    is_dry_run: bool,
+    /// None if no request is stored.
     files: Option<&'a mut RequestFiles<'files>>,
     /// Whether this run or an earlier one has found the rows in some table.
     has_match: bool,
@@ -48,7 +56,7 @@ struct Cascade<'a, 'files> {
 }
 
 impl Eraser {
-    /// Runs an erasure, with its cascade if it has one. A repeated request or a full refresh finds it at `path`.
+    /// Runs an erasure, and its steps in the derived tables. A repeated request or a full refresh finds it at `path`.
     pub(super) async fn run_request(
         &self,
         table: &str,
@@ -61,16 +69,13 @@ impl Eraser {
         if !order.requires_match || order.selection.has_match {
             files.supersede_earlier_orders().await?;
         }
-        if !order.cascades {
-            return self.erase_table(table, order).await;
-        }
         let receipt = Box::pin(self.cascade(table, order, &request, Some(&mut files))).await;
         if receipt.as_ref().is_err_and(is_missing_match) {
             files.withdraw().await?;
         }
         let receipt = receipt?;
         files.supersede_earlier_orders().await?;
-        request.is_complete = receipt.require_reached().is_ok();
+        request.is_complete = receipt.has_reached_all();
         if request.is_complete && request.outlives_table {
             files.store(&request).await?;
         } else if request.is_complete {
@@ -103,6 +108,8 @@ impl Eraser {
             root: table,
             order,
             request,
+            hidden: None,
+            is_dry_run,
             files,
             has_match: request.has_derived_match || request.omits_returned_keys,
             changed: Vec::new(),
@@ -110,7 +117,7 @@ impl Eraser {
             outcome: CascadeOutcome::new(table, &request.values.names()),
         };
         cascade.plan().await?;
-        let mut report = Box::pin(cascade.erase(table, order)).await?;
+        let report = Box::pin(cascade.erase(table, order)).await?;
         let unmatched = report.outcome.keys_unmatched;
         cascade.has_match |= request.values.hashes.len() > unmatched + order.selection.alternatives;
         Box::pin(cascade.run_steps()).await?;
@@ -125,6 +132,50 @@ impl Eraser {
         outcome
             .warnings
             .extend_from_slice(&request.unfollowed.warnings);
+        self.add_outcome(table, report, outcome, request, is_dry_run)
+            .await
+    }
+
+    /// Continues in the derived tables after columns were hidden, and adds the outcome to the receipt or the cost.
+    pub(super) async fn follow_hiding(
+        &self,
+        table: &str,
+        order: &HideOrder,
+        report: Report,
+        is_dry_run: bool,
+    ) -> Result<Report> {
+        if !report.outcome.matched {
+            return Ok(report);
+        }
+        let request = Request::default();
+        let mut cascade = Cascade {
+            eraser: self,
+            root: table,
+            order: &KeyOrder::history_only(&order.terms),
+            request: &request,
+            hidden: Some(&order.request),
+            is_dry_run,
+            files: None,
+            has_match: true,
+            changed: vec![table.to_owned()],
+            steps: Vec::new(),
+            outcome: CascadeOutcome::new(table, &[]),
+        };
+        Box::pin(cascade.run_steps()).await?;
+        let outcome = cascade.outcome;
+        self.add_outcome(table, report, outcome, &request, is_dry_run)
+            .await
+    }
+
+    /// Adds the outcome for the derived tables to a report, and stores the result if it tells more than the table's receipt.
+    async fn add_outcome(
+        &self,
+        table: &str,
+        mut report: Report,
+        outcome: CascadeOutcome,
+        request: &Request,
+        is_dry_run: bool,
+    ) -> Result<Report> {
         let is_stored = !is_dry_run && (outcome.has_actions() || !outcome.not_reached.is_empty());
         report.add_cascade(outcome, &request.unfollowed.untested_tables);
         if is_stored {
@@ -143,10 +194,6 @@ impl Eraser {
 }
 
 impl Cascade<'_, '_> {
-    fn is_dry_run(&self) -> bool {
-        self.files.is_none()
-    }
-
     /// Reads the lineage. Returns the tables for which that failed, each with the error.
     async fn plan(&mut self) -> Result<Vec<(String, String)>> {
         let downstream = self.eraser.downstream(self.root).await?;
@@ -171,8 +218,14 @@ impl Cascade<'_, '_> {
                 return Ok(());
             }
             for step in steps {
-                let missed = match self.retry_step(&step).await {
-                    Ok(()) => self.outcome.unreached_rows(&step),
+                let result = if self.order.cascades || step.is_view {
+                    let done = self.retry_step(&step).await;
+                    done.map(|()| self.outcome.unreached_rows(&step))
+                } else {
+                    Box::pin(self.check_untouched(&step)).await
+                };
+                let missed = match result {
+                    Ok(missed) => missed,
                     Err(error) if ends_run(&error) => return Err(error),
                     Err(error) => Some(self.failure(&step, &error)),
                 };
@@ -194,7 +247,15 @@ impl Cascade<'_, '_> {
                 error.code().as_str(),
                 redacted_message(error)
             ),
-            command: format!("tidegate erase {} SAME_SELECTION --cascade", self.root),
+            command: self.repetition(),
+        }
+    }
+
+    /// The command that continues in a table that was not reached.
+    fn repetition(&self) -> String {
+        match self.hidden {
+            Some(_) => format!("tidegate table hide {} SAME_OPTIONS", self.root),
+            None => format!("tidegate erase {} SAME_SELECTION --cascade", self.root),
         }
     }
 
@@ -263,7 +324,7 @@ impl Cascade<'_, '_> {
             selection.has_match |= is_outdated;
             selection.purges_deleted_rows = is_outdated;
             order.selection = selection;
-        } else if !self.is_dry_run() {
+        } else if !self.is_dry_run {
             self.refresh(table, &starts).await?;
         }
         let is_unfinished = Erasures::of(&work.snapshot)?.unfinished.is_some();
@@ -278,7 +339,7 @@ impl Cascade<'_, '_> {
             let estimate = self.eraser.estimate(table, &work, &order.selection).await?;
             outcome.warnings = estimate.warnings;
         }
-        if order.selection.purges_deleted_rows && !self.is_dry_run() {
+        if order.selection.purges_deleted_rows && !self.is_dry_run {
             let note = |record: &mut Cascaded| {
                 let versions = starts.iter().map(|(id, start)| (id.clone(), start.version));
                 record.followed.extend(versions);
@@ -328,7 +389,7 @@ impl Cascade<'_, '_> {
 
     /// Erases one table, or returns the cost.
     async fn erase(&mut self, table: &str, order: &KeyOrder) -> Result<Report> {
-        let report = if self.is_dry_run() {
+        let report = if self.is_dry_run {
             Box::pin(self.eraser.erasure_cost(table, order))
                 .await?
                 .summary()?
@@ -336,13 +397,15 @@ impl Cascade<'_, '_> {
             let mut unforced = order.clone();
             unforced.terms.force = false;
             // In a job, an erasure without force would wait for running pipelines.
-            let first = if self.eraser.tables.coordinator.context().run().is_some() {
+            let is_job = self.eraser.tables.coordinator.context().run().is_some();
+            let first = if is_job || !self.order.cascades {
                 order
             } else {
                 &unforced
             };
             match self.eraser.erase_table(table, first).await {
-                Err(error) if error.code() == Code::ConsumerBehind => {
+                // A reader may skip the deletes only if its own table is erased too.
+                Err(error) if error.code() == Code::ConsumerBehind && self.order.cascades => {
                     Box::pin(self.skip_deletes(table)).await?;
                     self.eraser.erase_table(table, order).await?
                 }

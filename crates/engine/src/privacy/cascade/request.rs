@@ -60,8 +60,10 @@ impl Request {
             "an earlier erasure identified its rows by other columns, so derived tables other than views may still \
              have them; erase those with --where in each such table"
         } else if self.values.hashes.is_empty() {
-            "the condition selects no row that a cascade can follow, so derived tables keep their rows; unless an \
-             earlier cascade has erased them, erase by key, or with --where in each derived table"
+            // The search of the derived tables reports the rows that it finds.
+            let message = "the condition selects no row that a cascade can follow, so derived tables keep their rows; unless an \
+             earlier cascade has erased them, erase by key, or with --where in each derived table";
+            return Some(Warning::new(WarningCode::ErasureUnverified, message));
         } else {
             return None;
         };
@@ -107,7 +109,7 @@ impl Reader {
 }
 
 impl Eraser {
-    /// Adds to an order what a cascade or a full refresh needs, now or later. Changes nothing.
+    /// Adds to an order what the derived tables or a full refresh need, now or later. Changes nothing.
     pub(in crate::privacy) async fn trace_order(
         &self,
         table: &str,
@@ -116,14 +118,11 @@ impl Eraser {
         order: &mut KeyOrder,
     ) -> Result<()> {
         let has_condition = !asked.condition.is_empty();
-        let is_needed = order.cascades || (has_condition && order.selection.has_match);
-        if !is_needed {
-            return Ok(());
-        }
+        let is_reloadable = order.cascades || (has_condition && order.selection.has_match);
         let keys = &work.resolved.spec.keys;
         let (id, state) = self.tables.cluster().table_named(table).await?;
         let mut request = Request {
-            outlives_table: keys.is_empty() && !state.offsets.is_empty(),
+            outlives_table: is_reloadable && keys.is_empty() && !state.offsets.is_empty(),
             ..Request::default()
         };
         let downstream = self.downstream(table).await?;
@@ -179,7 +178,7 @@ impl Eraser {
             order.requires_match &= earlier.is_complete || !order.cascades;
         }
         let steps = plan::steps(table, &request.values.fields()?, &downstream);
-        if order.cascades && has_condition {
+        if has_condition {
             let has_other_request =
                 lake.list(&requests_of(table)).await?.len() > request.merged_paths.len();
             let search = Search::new(work, &asked.condition, &request.values, has_other_request);

@@ -105,6 +105,7 @@ impl Intake {
             // Nobody else writes what came by stream.
             stamp: None,
             origin: written.origins.get(&position).cloned(),
+            written_ms: None,
         };
         let files = written
             .names

@@ -220,7 +220,7 @@ pub(crate) async fn estimate(
         );
         estimate
             .warnings
-            .push(Warning::new(WarningCode::ErasureIncomplete, message));
+            .push(Warning::new(WarningCode::ErasureUnverified, message));
     }
     Ok(estimate)
 }

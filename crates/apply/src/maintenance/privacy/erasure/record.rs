@@ -45,6 +45,7 @@ pub(crate) async fn enter(
             }
             entry.has_erased_floor |= estimate.has_sequence(watermark);
             entry.source_time = entry.source_time.max(selection.source_time);
+            entry.erased_ms = entry.erased_ms.max(selection.erased_ms);
             entry.log_end = log_end.or(entry.log_end);
             entry.is_pending = erasures.unfinished.is_some();
             entry.has_returned = false;

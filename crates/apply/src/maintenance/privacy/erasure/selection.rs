@@ -46,6 +46,9 @@ pub struct Selection {
     /// And the end of its log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_position: Option<i64>,
+    /// For a table that another kind of pipeline fills: the node's time at the erasure.
+    #[serde(skip)]
+    pub erased_ms: Option<i64>,
     /// What it is known to leave out.
     pub warnings: Vec<Warning>,
     /// What only this process knows. Without it, an erasure reads all keys and rebuilds the index.

@@ -48,6 +48,15 @@ impl InheritedKeys {
         }
     }
 
+    /// The times of the erasures that drop a pipeline's earlier input.
+    #[must_use]
+    pub fn erasure_times(&self) -> BTreeSet<i64> {
+        self.entries
+            .values()
+            .filter_map(|entry| entry.erased_ms)
+            .collect()
+    }
+
     /// Recognizes all of these keys.
     #[must_use]
     pub fn lookup(&self) -> KeyLookup {
