@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tidegate_change::quoting::printable;
 use tidegate_change::{Code, Error, Result};
 
 /// Problems that an error spells out; the SQL covers all.
@@ -52,7 +53,7 @@ impl Problem {
         let more = messages.len().saturating_sub(LISTED_MAX);
         messages.truncate(LISTED_MAX);
         messages.extend((more > 0).then(|| format!("and {more} more")));
-        let error = Error::new(Code::SourceNotReady, messages.join("; "));
+        let error = Error::new(Code::SourceNotReady, printable(&messages.join("; ")));
         Err(match fixes.is_empty() {
             true => error,
             false => error.with_hint(format!("{FIX_PREFIX}{}", fixes.join("\n"))),

@@ -154,7 +154,8 @@ codes! {
     CommitConflict = "COMMIT_CONFLICT", Conflict;
     /// An erasure would delete versions that a pipeline or flow has not read.
     ConsumerBehind = "CONSUMER_BEHIND", Invalid;
-    /// A cascading erasure did not reach every derived table. The receipt lists them under `not_reached`.
+    /// An erasure or `table hide` removed all that it could, but values remain. The receipt lists them under
+    /// `not_reached` and `warnings`.
     ErasureIncomplete = "ERASURE_INCOMPLETE", Invalid;
     /// A newer attempt, coordinator or producer epoch has taken over.
     Fenced = "FENCED", Fenced;
@@ -262,6 +263,7 @@ impl Error {
     /// Puts the object in front of the sentence: `"{context}: {message}"`.
     #[must_use]
     pub fn context(mut self, context: impl fmt::Display) -> Self {
+        let context = crate::quoting::printable(&context.to_string());
         self.message = format!("{context}: {}", self.message);
         self
     }

@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use tidegate_change::{Code, Error, Kind};
 
 use crate::arguments::Role;
-use crate::terminal::Escaping;
+use crate::terminal::{Escaping, indented};
 
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
@@ -93,14 +93,15 @@ pub(crate) fn tame_panics() {
 }
 
 fn text_of(error: &Error) -> String {
-    let mut text = format!("error[{}]: {error}\n", error.code());
+    let message = indented(&error.to_string());
+    let mut text = format!("error[{}]: {message}\n", error.code());
     let usual = (error.code() == Code::TableNotFound).then_some(MISSING_TABLE_HINT);
     if let Some(hint) = error.hint().or(usual) {
         text.push_str(&format!("hint: {hint}\n"));
     }
     let mut cause = error.source();
     while let Some(source) = cause {
-        text.push_str(&format!("caused by: {source}\n"));
+        text.push_str(&format!("caused by: {}\n", indented(&source.to_string())));
         cause = source.source();
     }
     text

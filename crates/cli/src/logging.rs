@@ -4,9 +4,11 @@ use std::io::IsTerminal;
 
 use tidegate_change::{Code, Error, Result};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use crate::arguments::Command;
-use crate::edition;
+use crate::{edition, terminal};
 
 /// openraft warns during every ordinary election.
 const NODE_FILTER: &str = "warn,openraft=error,tidegate::commit=info,tidegate::node=info";
@@ -17,6 +19,21 @@ const AUDIT_FILTER: &str = "tidegate::audit=info";
 const COMMAND_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn";
 /// Stored pipelines have no command that would show their errors.
 const HOST_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn,tidegate_pipeline::node=warn,tidegate_stream::session=warn";
+
+/// Formats the fields of a log entry, which may contain users' names.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'a>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&terminal::indented(&text))
+    }
+}
 
 /// Unless `TIDEGATE_LOG` is set, commands other than `serve` log only failures of background work.
 pub(crate) fn start(command: &Command) -> Result<()> {
@@ -36,7 +53,7 @@ pub(crate) fn start(command: &Command) -> Result<()> {
         // Otherwise a node would panic once its stderr is closed.
         .log_internal_errors(false);
     let started = match variable("TIDEGATE_LOG_FORMAT").as_deref() {
-        None | Some("text") => log.try_init(),
+        None | Some("text") => log.fmt_fields(EscapedFields).try_init(),
         Some("json") => log.json().flatten_event(true).try_init(),
         Some(other) => {
             let message = format!("TIDEGATE_LOG_FORMAT: expected text or json, found {other:?}");

@@ -34,6 +34,7 @@ impl Position {
                 format!("invalid position name {name:?}: use letters, digits, _, - and .");
             return Err(Error::new(Code::InvalidArgument, message));
         }
+        tidegate_engine::data_directory::create(local, None)?;
         let path = local
             .join("positions")
             .join(table)

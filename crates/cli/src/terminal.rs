@@ -2,17 +2,19 @@
 
 use std::io::{self, Write};
 
+use tidegate_change::quoting::{escape_controls, unicode_escape};
+
 /// Escapes control characters other than newlines and tabs. The `\u001b` form keeps JSON valid.
 pub(crate) fn escaped(text: &str) -> String {
-    let mut result = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() && !matches!(c, '\n' | '\t') {
-            result.push_str(&format!("\\u{:04x}", u32::from(c)));
-        } else {
-            result.push(c);
-        }
-    }
-    result
+    escape_controls(text, |c| match c {
+        '\n' | '\t' => c.to_string(),
+        _ => unicode_escape(c),
+    })
+}
+
+/// Indents the later lines of a message, so that a newline in a name cannot start what looks like a hint or a log entry.
+pub(crate) fn indented(message: &str) -> String {
+    escaped(message).replace('\n', "\n  ")
 }
 
 /// Escapes everything written to it. Each write must consist of whole characters.

@@ -200,7 +200,11 @@ impl DecodePlan {
 
     /// The key columns that come from the row.
     pub(crate) fn row_keys(&self) -> impl Iterator<Item = usize> {
-        let is_in_row = |at: &usize| self.columns.get(*at).is_some_and(|own| own.metadata.is_none());
+        let is_in_row = |at: &usize| {
+            self.columns
+                .get(*at)
+                .is_some_and(|own| own.metadata.is_none())
+        };
         self.keys.iter().copied().filter(is_in_row)
     }
 

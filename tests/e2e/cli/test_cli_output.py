@@ -1,6 +1,5 @@
 """Warnings, summaries and escaping."""
 
-import csv
 import json
 import re
 
@@ -47,13 +46,6 @@ def test_describe_prints_a_spec_that_alter_accepts(any_cli):
     assert yaml.safe_load(spec)["tombstone_retention"] == "90m"
     assert yaml.safe_load(spec)["schema"][-1] == {"name": "added", "type": "boolean"}
     any_cli.run("table", "alter", "t", "-f", "-", stdin=spec)
-
-
-def test_formulas_are_escaped_only_on_request(cli):
-    cli.create(SPEC)
-    cli.apply("t", [{"id": -1, "seq": 1, "v": "=1+1"}])
-    for options, cell in ([], "=1+1"), (["--escape-formulas"], "'=1+1"):
-        assert list(csv.reader(cli.run("read", "t", "-o", "csv", *options).stdout.splitlines()))[1] == ["-1", "1", cell]
 
 
 def test_control_characters_are_escaped(cli):

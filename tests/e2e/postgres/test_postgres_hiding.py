@@ -177,7 +177,7 @@ def test_the_watermark_of_a_masked_column_is_not_stored(db, cli):
     polled = entry(db, "t", poll={"column": "n", "overlap": "0s", "count": False})
     write_file(db, polled)
     sync(db)
-    assert "still has its latest value" in str(cli.json("table", "hide", "shop.t", "--mask", "n=null")["warnings"])
+    assert "still has its latest value" in cli.fails("table", "hide", "shop.t", "--mask", "n=null")
     sync(db)
     assert cli.json("table", "hide", "shop.t")["warnings"] == []
     db.sql("INSERT INTO t VALUES (2, 918273645002)")

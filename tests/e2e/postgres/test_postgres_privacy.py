@@ -76,5 +76,5 @@ def test_a_receipt_names_the_other_targets_of_the_source(db):
     history = "{match: public.people, name: shop.history, stored_as_scd_type: 2}"
     db.pipeline(f"[{{match: 'public.*', name: 'shop.{{table}}'}}, {history}]")
     db.sync()
-    receipt = db.cli.json("erase", "shop.people", "--key", 1)
+    receipt = db.cli.json("erase", "shop.people", "--key", 1, code=1)
     assert [table["table"] for table in receipt["downstream"]] == ["shop.history"]

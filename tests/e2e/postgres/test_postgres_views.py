@@ -205,7 +205,7 @@ def test_a_transform_records_its_lookups(db, cli):
         db.sync()
         edges = cli.json("table", "describe", "shop.a")["lineage"]
         assert [(edge["input"], edge["read_version"]) for edge in edges] == [("owners", version)]
-    assert [table["table"] for table in cli.json("erase", "owners", "--key", 1)["downstream"]] == ["shop.a"]
+    assert [table["table"] for table in cli.json("erase", "owners", "--key", 1, code=1)["downstream"]] == ["shop.a"]
 
 
 @pytest.mark.core

@@ -3,6 +3,7 @@
 import tarfile
 from pathlib import Path
 
+import deltalake
 import pyarrow.parquet as pq
 import pytest
 
@@ -27,17 +28,31 @@ def test_files_have_an_offset_index_and_key_statistics_but_no_column_index(cli):
     assert not cli.json("table", "describe", "t")["warnings"]
 
 
-def test_a_deletion_vector_on_a_file_of_an_earlier_release_warns_until_the_file_is_rewritten(cli, repo):
-    def warnings_after(sequence):
-        cli.apply("history", [{"id": 1, "seq": sequence, "v": "x"}])
-        warnings = cli.json("table", "describe", "history")["warnings"]
-        return {warning["code"]: warning["message"] for warning in warnings}
+def indexed_files(cli, version=None):
+    """The files of `history` that have a column index."""
+    uris = deltalake.DeltaTable(cli.location("history"), version=version).file_uris()
+    paths = [uri.removeprefix("file://") for uri in uris]
+    return [path for path in paths if pq.read_metadata(path).row_group(0).column(0).has_column_index]
 
+
+@pytest.fixture
+def earlier_release(cli, repo):
     with tarfile.open(repo / "tests/e2e/released/format-2/data.tar.xz") as archive:
         archive.extractall(cli.cwd)
-    assert "optimize TABLE --full" in warnings_after(100)["COLUMN_INDEX"]
-    cli.run("table", "acknowledge", "history")
-    assert "COLUMN_INDEX" in warnings_after(101)
-    cli.run("optimize", "history", "--full")
-    cli.run("table", "acknowledge", "history")
-    assert not warnings_after(102)
+    assert indexed_files(cli)
+
+
+def test_a_batch_rewrites_files_with_a_column_index_before_it_deletes_from_one(cli, earlier_release):
+    others = [row for row in cli.rows("history") if row["id"] != 1]
+    version = cli.apply("history", [{"id": 1, "seq": 100, "v": "x"}])["version"]
+    assert indexed_files(cli, version) == []
+    assert [row for row in cli.rows("history") if row["id"] != 1] == others
+    cli.run("verify", "history", "--index")
+
+
+def test_compaction_rewrites_files_with_a_column_index(cli, earlier_release):
+    rows = cli.rows("history")
+    cli.apply("history", [{"id": 1000, "seq": 100, "v": "x"}])
+    assert indexed_files(cli) == []
+    assert cli.rows("history")[:-1] == rows
+    cli.run("verify", "history", "--index")

@@ -87,7 +87,7 @@ def assert_hiding_follows_tables(db: Mirror, defaults: dict) -> None:
     alter(db, "RENAME TO sessions", table="tokens")
     assert "tokens, which is excluded" in sync(db)
     assert [table["name"] for table in db.cli.json("table", "list")] == ["shop.customers", "shop.people"]
-    receipt = db.cli.json("erase", "shop.customers", "--key", 1)
+    receipt = db.cli.json("erase", "shop.customers", "--key", 1, code=1)
     assert [table["table"] for table in receipt["downstream"]] == ["shop.people"]
 
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tidegate_change::quoting::{suggested_name, yaml_text};
 use tidegate_change::source::InputOrder;
 use tidegate_change::spec::TableLayout;
 use tidegate_change::spec::layout::SequenceSource;
@@ -36,9 +37,9 @@ pub(super) fn many_partitions(table: &TableView, actions: &[Action]) -> Option<W
     let count = partitions.len();
     let dollars = count as f64 * DOLLARS_PER_MILLION_FILES / 1_000.0;
     let alternative = if spec.keys.is_empty() {
-        format!("`CLUSTER BY ({column})`")
+        format!("`CLUSTER BY ({})`", suggested_name(column))
     } else {
-        format!("`cluster_by: [{column}]`")
+        format!("`cluster_by: [{}]`", yaml_text(column))
     };
     let message = format!(
         "a commit wrote small files to {count} partitions; 1,000 such commits cost ${dollars:.2} in S3 requests, and several \

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ssh2::{BlockDirections, Channel, MethodType, Session};
+use tidegate_change::quoting::shell_word;
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest};
 
@@ -92,7 +93,7 @@ fn shake_hands(session: &mut Session, address: &Address, server: &Server) -> Res
     let denied = |message| {
         Error::new(Code::PermissionDenied, message).with_hint(format!(
             "check the key that `ssh-keyscan -p {} {}` prints, and add it to ~/.ssh/known_hosts or the file in ssh_known_hosts",
-            server.port, server.host
+ server.port, shell_word(&server.host)
         ))
     };
     if keys.is_empty() {

@@ -6,6 +6,7 @@ mod stop;
 
 use std::fmt;
 
+use crate::quoting::printable;
 use serde::{Deserialize, Serialize};
 
 pub use code::WarningCode;
@@ -92,10 +93,11 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "warning[{}]: ", self.code)?;
         if let Some(column) = &self.column {
-            write!(f, "column {column}: ")?;
+            write!(f, "column {}: ", printable(column))?;
         }
-        f.write_str(&self.message)?;
-        match (self.count, &self.position) {
+        // A newline in a name must not start what looks like another message.
+        f.write_str(&self.message.replace('\n', "\n  "))?;
+        match (self.count, self.position.as_deref().map(printable)) {
             (0 | 1, None) => Ok(()),
             (0 | 1, Some(position)) => write!(f, " ({position})"),
             (count, None) => write!(f, " ({count} times)"),

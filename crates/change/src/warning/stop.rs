@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Warning, WarningCode};
+use crate::quoting::printable;
 use crate::{Code, Error, Result};
 
 /// These codes report a fact. A guess that is often false must not be listed.
@@ -89,9 +90,10 @@ fn stop(table: &str, warning: &Warning) -> Error {
         "to accept this and continue, run `tidegate table acknowledge {table} --code {}`",
         warning.code
     );
-    let (cause, hint) = match warning.message.split_once("; ") {
+    let message = printable(&warning.message);
+    let (cause, hint) = match message.split_once("; ") {
         Some((cause, remedy)) => (cause, format!("{remedy}; {accept}")),
-        None => (warning.message.as_str(), accept),
+        None => (message.as_str(), accept),
     };
     let column = warning.column.as_ref().map(|name| format!("column {name}"));
     let table = format!("table {table}");
@@ -106,7 +108,7 @@ fn stop(table: &str, warning: &Warning) -> Error {
         true => Code::Resnapshot,
         false => Code::TableWouldDiffer,
     };
-    Error::new(code, message).with_hint(hint)
+    Error::new(code, printable(&message)).with_hint(hint)
 }
 
 #[cfg(test)]

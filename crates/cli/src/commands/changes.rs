@@ -199,6 +199,8 @@ impl Delivery {
         while let Some(batch) = rows.next_batch().await? {
             writer.write(&batch)?;
         }
+        // The output may never end, so each part is reported.
+        context.report_escaped(writer.take_escaped_cells());
         self.after = until.or(self.after);
         Ok(())
     }

@@ -76,7 +76,10 @@ pub(crate) async fn print(context: &Context, mut rows: Rows) -> Result<()> {
     while let Some(batch) = rows.next_batch().await? {
         writer.write(&batch)?;
     }
-    writer.finish()
+    let escaped = writer.take_escaped_cells();
+    writer.finish()?;
+    context.report_escaped(escaped);
+    Ok(())
 }
 
 /// Prints the rows of a ticket.

@@ -7,6 +7,7 @@ use clap::Args;
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tidegate_change::clock::SystemRandom;
+use tidegate_change::quoting::shell_word;
 use tidegate_change::{Code, Error, Random, Result};
 use tidegate_client::{Client, SqlOutput, SqlTicket};
 use tidegate_query::Rows;
@@ -63,7 +64,8 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
                 Code::Unsupported,
                 format!("{text} is a file, not a statement"),
             );
-            return Err(error.with_hint(format!("run it with `tidegate sql -f {text}`")));
+            let file = shell_word(&text);
+            return Err(error.with_hint(format!("run it with `tidegate sql -f {file}`")));
         }
         (Some(text), _) => vec![ScriptFile { name: None, text }],
         (None, paths) if !paths.is_empty() => read_files(&paths)?,

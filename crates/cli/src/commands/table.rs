@@ -91,19 +91,23 @@ pub(crate) struct AlterArguments {
     file: Option<PathBuf>,
     /// Rename a column. If the table has both, their values are merged.
     #[arg(long, num_args = 2, value_names = ["OLD", "NEW"], group = "change", action = ArgAction::Set)]
+    #[arg(allow_hyphen_values = true)]
     rename_column: Vec<String>,
     /// Drop a column and its values.
     #[arg(long, value_name = "NAME", group = "change")]
+    #[arg(allow_hyphen_values = true)]
     drop_column: Option<String>,
     /// Add a column, also one that was dropped.
     #[arg(long, num_args = 2, value_names = ["NAME", "TYPE"], group = "change", action = ArgAction::Set)]
+    #[arg(allow_hyphen_values = true)]
     add_column: Vec<String>,
     /// Give a column a default, which also fills the rows in which no event has set it.
     #[arg(long, num_args = 2, value_names = ["NAME", "VALUE"], group = "change", action = ArgAction::Set)]
-    #[arg(allow_negative_numbers = true)]
+    #[arg(allow_hyphen_values = true)]
     set_default: Vec<String>,
     /// Store a column in clear text although it may hold the values of a hidden column.
     #[arg(long, value_name = "NAME", group = "change")]
+    #[arg(allow_hyphen_values = true)]
     allow_column: Option<String>,
     #[command(flatten)]
     detach: super::job::Detach,

@@ -99,16 +99,15 @@ pub(crate) async fn erase(
     dry_run: bool,
 ) -> Result<serde_json::Value> {
     let options = context.open_options();
-    let eraser_of = |tables| Eraser::new(tables, options.checkpoint_reader, options.mirror_probe);
-    if erasure.cascade {
-        let engine = Arc::new(tidegate_sql::Engine::local(
-            context.local.clone(),
-            options.clone(),
-        )?);
-        let eraser = eraser_of(engine.tables().await?);
-        eraser.refresh_views_with(&engine);
-        return Ok(eraser.erase(table, erasure, dry_run).await?.into_json());
-    }
-    let eraser = eraser_of(Arc::new(context.writer().await?));
+    let engine = Arc::new(tidegate_sql::Engine::local(
+        context.local.clone(),
+        options.clone(),
+    )?);
+    let eraser = Eraser::new(
+        engine.tables().await?,
+        options.checkpoint_reader,
+        options.mirror_probe,
+    );
+    eraser.refresh_views_with(&engine);
     Ok(eraser.erase(table, erasure, dry_run).await?.into_json())
 }

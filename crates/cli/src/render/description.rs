@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
 use tidegate_change::clock::{Clock, SystemClock};
+use tidegate_change::quoting::printable;
 use tidegate_change::spec::FeedMode;
 use tidegate_change::usage::StorageUsage;
 use tidegate_change::{Result, TableSpec};
-use tidegate_query::output::{OutputFormat, printable};
+use tidegate_query::output::OutputFormat;
 use tidegate_server::lineage::{LineageEdge, StoredView, VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_server::{KeyRangeInfo, TableDescription};
 

@@ -14,8 +14,9 @@ use arrow::array::{
 };
 use serde::Serialize;
 use serde_json::Value;
+use tidegate_change::quoting::printable;
 use tidegate_change::{Error, Result};
-use tidegate_query::output::{OutputFormat, align, printable, row_writer};
+use tidegate_query::output::{OutputFormat, align, row_writer};
 
 use crate::context::Context;
 pub(crate) use description::{description, storage_text};
@@ -84,7 +85,10 @@ pub(crate) fn objects(context: &Context, list: &[impl Serialize], names: &[&str]
     let batch = batch(&rows, names)?;
     let mut writer = row_writer(context.format, &batch.schema(), context.output())?;
     writer.write(&batch)?;
-    writer.finish()
+    let escaped = writer.take_escaped_cells();
+    writer.finish()?;
+    context.report_escaped(escaped);
+    Ok(())
 }
 
 /// The objects as columns: numbers and booleans as such, everything else as text.

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use tidegate_change::quoting::shell_word;
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{
     ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, SourceFormat,
@@ -120,14 +121,7 @@ fn stored_columns(spec: &ResolvedSpec) -> Vec<&ResolvedColumn> {
 
 /// A `table alter` command that a shell accepts.
 fn command(spec: &ResolvedSpec, flag: &str, arguments: &[&str]) -> String {
-    let quoted =
-        arguments.iter().map(
-            |text| match text.chars().all(|c| c.is_alphanumeric() || c == '_') {
-                true => (*text).to_owned(),
-                false => format!("'{}'", text.replace('\'', r"'\''")),
-            },
-        );
-    let arguments = quoted.collect::<Vec<_>>().join(" ");
+    let arguments = Vec::from_iter(arguments.iter().copied().map(shell_word)).join(" ");
     format!(
         "`tidegate table alter {} --{flag} {arguments}`",
         spec.spec.name

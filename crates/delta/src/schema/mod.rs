@@ -22,8 +22,8 @@ use tidegate_change::{Error, Result};
 use crate::actions::Metadata;
 
 pub(crate) use column::Column;
-pub(crate) use conform::{changes_values, relabel, repeat};
 pub use conform::{changes_text, conform, rounds_longs};
+pub(crate) use conform::{changes_values, relabel, repeat};
 pub(crate) use evolve::{
     Assigned, Mapping, assign, convert_column, follow_changes, forbidden_column, needs_mapping,
     never_had_rows, uses_type, was_widened,

@@ -19,6 +19,7 @@ use std::fmt;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::quoting::shell_word;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_delta::{TableRoot, TableSnapshot};
 
@@ -153,7 +154,8 @@ impl Entry {
                 database.replace('.', "%1F")
             ),
             CatalogKind::Unity => format!(
-                "remove the entry with `databricks tables delete {self}` if it is an external table, which keeps its files"
+                "remove the entry with `databricks tables delete {}` if it is an external table, which keeps its files",
+                shell_word(&self.to_string())
             ),
         }
     }

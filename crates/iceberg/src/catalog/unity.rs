@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
+use tidegate_change::quoting::quote_name;
 use tidegate_change::{Code, Error, Result};
 
 use super::api::{Api, encoded};
@@ -110,8 +111,11 @@ impl Unity {
             return reply.require("updating it").map(|_| true);
         }
         self.0.check_recreate(&reply, "unity")?;
+        let name = [&entry.catalog, &entry.database, &entry.name]
+            .map(|part| quote_name(part))
+            .join(".");
         let repair =
-            |error: Error| error.with_hint(format!("run REPAIR TABLE {entry} SYNC METADATA"));
+            |error: Error| error.with_hint(format!("run REPAIR TABLE {name} SYNC METADATA"));
         if has_policies(existing) || self.has_tags(entry, existing).await.map_err(repair)? {
             let message = "its columns cannot be updated, and a new entry would lack its row filter, column masks or tags";
             return Err(repair(Error::new(Code::Unsupported, message)));

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_capture::{Address, Problem};
+use tidegate_change::quoting::printable;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::Table;
 use super::shape::Kind;
-use crate::wire::{Connection, Server, cell, identifier, literal};
+use crate::wire::{Connection, Server, cell, identifier, literal, printable_statement};
 
 /// Settings that can be changed while the server runs, each with the value that is needed if the server has it.
 const NEEDED: [(&str, &str); 4] = [
@@ -42,15 +43,23 @@ pub struct Preflight {
 /// Quotes `user@host`.
 fn account(name: &str) -> String {
     let (user, host) = name.rsplit_once('@').unwrap_or((name, "%"));
-    format!("{}@{}", literal(user), literal(host))
+    // The meaning of a backslash in a string depends on the session's mode.
+    let quoted = |part: &str| match part.contains('\\') {
+        true => identifier(part),
+        false => literal(part),
+    };
+    format!("{}@{}", quoted(user), quoted(host))
 }
 
-/// The statement that lets an account copy a database's tables, including those that migrations create later.
-fn read_grant(database: &str, account: &str) -> String {
-    format!(
-        "GRANT SELECT, LOCK TABLES ON {}.* TO {account};",
-        identifier(database)
-    )
+/// The privileges that let an account copy a database's tables, including those that migrations create later.
+const READ_PRIVILEGES: &str = "SELECT, LOCK TABLES";
+
+/// The statement that grants privileges on all tables of a database.
+fn database_grant(privileges: &str, database: &str, account: &str) -> String {
+    // The name is a pattern here. `_` stays as administrators write it, because the server applies only one of an account's
+    // matching grants, and takes no escapes under `partial_revokes`.
+    let pattern = identifier(&database.replace('\\', r"\\").replace('%', r"\%"));
+    printable_statement(&format!("GRANT {privileges} ON {pattern}.* TO {account}")) + ";"
 }
 
 /// Whether MariaDB is applying the changes of another server.
@@ -228,13 +237,13 @@ impl Preflight {
         problems.extend(Problem::when(
             !needed.iter().all(|own| self.has_grant(own, " ON *.* ")),
             format!("account {account} may not read the binlog"),
-            format!("GRANT {} ON *.* TO {account};", needed.join(", ")),
+            printable_statement(&format!("GRANT {} ON *.* TO {account}", needed.join(", "))) + ";",
         ));
         problems.extend(self.hidden.as_deref().and_then(|database| {
             Problem::when(
                 true,
                 format!("database {database} does not exist, or account {account} may not read it"),
-                read_grant(database, account),
+                database_grant(READ_PRIVILEGES, database, account),
             )
         }));
         problems
@@ -279,10 +288,7 @@ impl Preflight {
                     "account {account} may not lock {} for the start of its copy",
                     shape.source()
                 ),
-                format!(
-                    "GRANT LOCK TABLES ON {}.* TO {account};",
-                    identifier(&shape.database)
-                ),
+                database_grant("LOCK TABLES", &shape.database, account),
             ),
             Problem::when(
                 table.has_column_grants && !self.logs_names(),
@@ -362,7 +368,7 @@ impl Preflight {
                 && !self.has_grant("SELECT", " ON *.* ")
         });
         let advice = |database: &String| {
-            let fix = read_grant(database, &self.account);
+            let fix = database_grant(READ_PRIVILEGES, database, &self.account);
             format!(
                 "the account has grants on single tables of {database}, so it cannot see new ones; to mirror them, run: {fix}"
             )
@@ -377,7 +383,11 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
     let name = table.shape.source();
     let denied = table.denied.as_deref().map(account).and_then(|account| {
         let message = format!("account {account} may not read {name}");
-        Problem::when(true, message, read_grant(&table.shape.database, &account))
+        Problem::when(
+            true,
+            message,
+            database_grant(READ_PRIVILEGES, &table.shape.database, &account),
+        )
     });
     Vec::from_iter(denied)
 }
@@ -415,7 +425,7 @@ pub fn log_problems(table: &Table) -> Vec<Problem> {
         format!(
             "{name} stores times in the format of MariaDB 5.3, whose size is not in the binlog"
         ),
-        format!("ALTER TABLE {relation} FORCE;"),
+        printable_statement(&format!("ALTER TABLE {relation} FORCE")) + ";",
     );
     [excluded, versioned, old_times]
         .into_iter()
@@ -426,7 +436,7 @@ pub fn log_problems(table: &Table) -> Vec<Problem> {
 /// What the mirror of a table lacks. `can_compare` if its settings let comparisons find what the binlog lacks.
 #[must_use]
 pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
-    let name = table.shape.source();
+    let name = printable(&table.shape.source());
     let cascades = (!table.watches.is_empty() && !can_compare).then(|| {
         let message = format!(
             "{name} has a foreign key with CASCADE or SET NULL, and this server does not log the rows that it \
@@ -443,9 +453,12 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
     });
     let engine = (table.engine != "InnoDB").then(|| {
         let message = format!(
-            "{name} uses the engine {}, so its copy and the binlog may disagree; run: ALTER TABLE {} ENGINE = InnoDB;",
+            "{name} uses the engine {}, so its copy and the binlog may disagree; run: {};",
             table.engine,
-            table.shape.relation()
+            printable_statement(&format!(
+                "ALTER TABLE {} ENGINE = InnoDB",
+                table.shape.relation()
+            ))
         );
         Warning::new(WarningCode::NotTransactional, message)
     });

@@ -9,6 +9,7 @@ use tidegate_capture::{FilterTypes, Layout, source_name};
 use tidegate_change::{Code, Error, Result, types};
 
 use crate::wire::identifier;
+use crate::wire::printable_statement;
 
 /// How the values of a column are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -326,6 +327,7 @@ impl Shape {
             })
             .collect();
         let (relation, condition) = (self.relation(), conditions.join(" OR "));
-        (!conditions.is_empty()).then(|| format!("SELECT * FROM {relation} WHERE {condition}"))
+        (!conditions.is_empty())
+            .then(|| printable_statement(&format!("SELECT * FROM {relation} WHERE {condition}")))
     }
 }

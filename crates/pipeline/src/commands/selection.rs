@@ -6,7 +6,7 @@ use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_rpc::v1;
 use tidegate_source_database::DatabaseSpec;
 use tidegate_stream::host::Host;
-use tidegate_stream::spec::StreamSpec;
+use tidegate_stream::spec::{StreamSpec, literal_pattern};
 
 use super::{manage, record};
 use crate::derived::Dependents;
@@ -145,14 +145,6 @@ async fn require_tables(spec: &StreamSpec, sources: &[&String]) -> Result<()> {
         .with_hint("write the name as schema.table")),
         None => Ok(()),
     }
-}
-
-/// The pattern that matches one source table.
-pub(crate) fn literal_pattern(source: &str) -> String {
-    // A slash in a pattern stands for a dot, so it is written as the class without all other printable characters.
-    globset::escape(source)
-        .replace('\\', r"\\")
-        .replace('/', "[! -.0-~]")
 }
 
 /// The entries that `tidegate mirror` would write for some tables of a mirror's database.

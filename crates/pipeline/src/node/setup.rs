@@ -10,10 +10,11 @@ use tidegate_server::extension::{MirrorCheck, MirrorObstacle, MirrorRequest, Mir
 use tidegate_stream::host::Host;
 use tidegate_stream::run::Failure;
 use tidegate_stream::spec::invalid;
+use tidegate_stream::spec::literal_pattern;
 
 use crate::commands::discover::discover;
 use crate::commands::manage;
-use crate::commands::selection::{database, items, literal_pattern};
+use crate::commands::selection::{database, items};
 use crate::spec::{MirrorFile, MirrorOptions, PipelineSpec};
 
 pub(super) async fn check(host: &Host, request: &MirrorRequest) -> Result<MirrorCheck> {

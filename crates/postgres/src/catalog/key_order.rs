@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::Table;
+use super::script_text::printable_names;
 use super::source_types::BaseType;
 
 impl BaseType {
@@ -56,7 +57,7 @@ impl Table {
             .filter(|(_, base)| !base.may_use_schema)
             .filter_map(|(_, base)| base.schema.as_deref())
             .collect();
-        let schemas = Vec::from_iter(schemas).join(", ");
+        let schemas = printable_names(&Vec::from_iter(schemas).join(", "));
         let role = &self.access.role;
         (!schemas.is_empty()).then(|| format!("GRANT USAGE ON SCHEMA {schemas} TO {role};"))
     }

@@ -3,9 +3,9 @@
 use serde::Deserialize;
 use tidegate_capture::Problem;
 
+use super::script_text::script_name;
 use super::setup::is_comment;
 use super::{Description, Shape, Table, triggers};
-use crate::wire::identifier;
 
 /// The SQL for [`Shape::exclusions_ended`]. Adding a table to an `EXCEPT` list and removing it again leaves no trace in
 /// the catalog, only in its statistics. Those also count the entries of other publications.
@@ -93,7 +93,7 @@ impl Sharing {
     /// What keeps a table's changes out of the publication.
     pub(super) fn problem(&self, table: &Table) -> Option<Problem> {
         let (name, publication) = (&table.access.table, &self.publication);
-        let alter = format!("ALTER PUBLICATION {}", identifier(publication));
+        let alter = format!("ALTER PUBLICATION {}", script_name(publication));
         if self.is_excluded {
             let advice = format!(
                 "-- exclude {name} from the pipeline too, or give it a replica identity and remove it from the list:\n\

@@ -8,6 +8,7 @@ mod membership;
 pub(crate) mod partitions;
 pub(crate) mod preflight;
 mod provider;
+pub(crate) mod script_text;
 pub(crate) mod setup;
 pub(crate) mod shape;
 mod source_types;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use tidegate_capture::{array_elements, source_name};
 use tidegate_change::Result;
+use tidegate_change::quoting::printable;
 
 use crate::Slot;
 use crate::wire::{Connection, cell};
@@ -27,6 +29,7 @@ use generated::Generation;
 use membership::Membership;
 pub(crate) use membership::Sharing;
 use preflight::Access;
+use script_text::printable_names;
 use shape::{Column, Identity, Shape};
 use source_types::BaseType;
 pub(crate) use split::LeafPartition;
@@ -167,7 +170,8 @@ impl Description {
             self.is_partitioned,
         ) {
             (Some(column), ..) => format!(
-                "it includes the generated column {column}; use a primary key without that column, and {}",
+                "it includes the generated column {}; use a primary key without that column, and {}",
+                printable(column),
                 set("DEFAULT")
             ),
             (None, true, false) => format!("add a primary key, or {}", set("FULL")),
@@ -325,6 +329,7 @@ impl Table {
                 format!("-- {table} is always compared, because other tables inherit from it")
             }
             Some((index, _)) if is_simple => {
+                let index = printable_names(index);
                 format!("ALTER TABLE {table} REPLICA IDENTITY USING INDEX {index};")
             }
             None if is_simple => format!("ALTER TABLE {table} REPLICA IDENTITY FULL;"),

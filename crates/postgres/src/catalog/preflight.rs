@@ -7,6 +7,7 @@ use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::Table;
 use super::provider::Provider;
+use super::script_text::{read_name, read_optional_name};
 use super::setup::{Coverage, schema_grants};
 use super::shape::{Column, Identity};
 use super::triggers::BEGIN;
@@ -31,12 +32,16 @@ const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(cu
     ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT active AND slot_name LIKE 'tidegate\\_%' \
         AND database = current_database()) AS idle_slots";
 
-/// What the role may do with a table. Names are quoted for SQL.
+/// What the role may do with a table. Names are quoted for a script.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Access {
+    #[serde(deserialize_with = "read_name")]
     pub(super) role: String,
+    #[serde(deserialize_with = "read_name")]
     pub(super) owner: String,
+    #[serde(deserialize_with = "read_name")]
     pub(super) schema: String,
+    #[serde(deserialize_with = "read_name")]
     pub(super) table: String,
     pub(super) is_owner: bool,
     is_owner_superuser: bool,
@@ -47,6 +52,7 @@ pub(crate) struct Access {
     pub(crate) has_column_grants: bool,
     has_row_security: bool,
     /// The table or one of its partitions, if it is unlogged.
+    #[serde(deserialize_with = "read_optional_name")]
     pub(super) unlogged: Option<String>,
     pub(super) has_foreign: bool,
 }
@@ -54,7 +60,9 @@ pub(crate) struct Access {
 /// The server's settings and the role's attributes.
 #[derive(Debug, Deserialize)]
 pub struct Preflight {
+    #[serde(deserialize_with = "read_name")]
     role: String,
+    #[serde(deserialize_with = "read_name")]
     database: String,
     standby_names: String,
     application: String,

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use super::Table;
 use super::provider::Provider;
+use super::script_text::script_name;
 use super::shape::Identity;
 use super::triggers;
 use crate::replication::publication::DEFAULT_NAME;
-use crate::wire::identifier;
 
 const LIST_ALTERNATIVE: &str = "-- Future tables need a superuser or your service's equivalent. If the service rejects the event trigger or the\n\
     -- publication, name each table in --tables or the pipeline file. The SQL then lists them, and needs only their owner.";
@@ -101,7 +101,7 @@ impl Coverage {
                 table,
             ));
         }
-        let name = named.map_or_else(|| DEFAULT_NAME.to_owned(), identifier);
+        let name = named.map_or_else(|| DEFAULT_NAME.to_owned(), script_name);
         let keyword = if members.is_empty() { "" } else { " FOR " };
         let generated = if version < 18 {
             ""

@@ -9,6 +9,7 @@ use tidegate_capture::{FilterTypes, Layout, source_name};
 use tidegate_change::types;
 
 use super::generated::Generation;
+use super::script_text::printable_names;
 use super::split::LatePartitions;
 use crate::wire::{identifier, literal};
 
@@ -281,7 +282,8 @@ impl Shape {
             .map(|field| is_unrepresentable(&identifier(field.name()), field.data_type(), is_key))
             .collect();
         let (relation, condition) = (self.relation(), conditions.join(" OR "));
-        (!conditions.is_empty()).then(|| format!("SELECT * FROM {relation} WHERE {condition}"))
+        (!conditions.is_empty())
+            .then(|| printable_names(&format!("SELECT * FROM {relation} WHERE {condition}")))
     }
 
     /// Whether the source identifies rows by a key.

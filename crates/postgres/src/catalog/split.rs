@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
+use super::script_text::printable_names;
 use super::{Description, Identity, Shape, Table};
 use crate::Slot;
 
@@ -115,7 +116,12 @@ impl Table {
             .unstreamed_partitions()
             .filter(|leaf| !leaf.has_full_identity);
         lacking
-            .map(|leaf| format!("ALTER TABLE {} REPLICA IDENTITY FULL;", leaf.name))
+            .map(|leaf| {
+                format!(
+                    "ALTER TABLE {} REPLICA IDENTITY FULL;",
+                    printable_names(&leaf.name)
+                )
+            })
             .reduce(|script, statement| format!("{script}\n{statement}"))
     }
 

@@ -12,8 +12,9 @@ use serde::Deserialize;
 use tidegate_change::Result;
 
 use super::for_server;
+use super::script_text::{script_literal, script_name};
 use crate::Slot;
-use crate::wire::{Connection, identifier, literal};
+use crate::wire::Connection;
 
 /// Starts a script that alters tables. The application's queries queue behind a statement that waits for a lock.
 pub(super) const BEGIN: &str = "BEGIN;\nSET LOCAL lock_timeout = '10s';";
@@ -45,7 +46,7 @@ fn fill(template: &str, version: u32, publication: &str) -> String {
             "{is_published}",
             &format!("({is_published}\n      OR {HAS_LISTED_ROOT})"),
         )
-        .replace("{publication}", &literal(publication))
+        .replace("{publication}", &script_literal(publication))
 }
 
 /// The statements that create or replace the triggers of a publication.
@@ -57,11 +58,11 @@ pub(super) fn creation(version: u32, publication: &str) -> String {
     }
     let mut statements = vec!["CREATE SCHEMA IF NOT EXISTS tidegate;".to_owned()];
     for (suffix, template) in templates {
-        let name = identifier(&format!("{publication}_{suffix}"));
+        let name = script_name(&format!("{publication}_{suffix}"));
         statements.extend([
             // Replacing the function would keep its owner, who could then change what an administrator's DDL runs.
             format!("DROP FUNCTION IF EXISTS tidegate.{name}() CASCADE;\n"),
-            fill(&template.replace("{function}", &name), version, publication),
+            fill(template, version, publication).replace("{function}", &name),
             format!(
                 "CREATE EVENT TRIGGER {name} ON ddl_command_end EXECUTE FUNCTION tidegate.{name}();"
             ),

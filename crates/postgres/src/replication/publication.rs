@@ -6,7 +6,8 @@ use tidegate_change::Result;
 
 use super::slot::prefix;
 use crate::Slot;
-use crate::wire::{Connection, identifier, literal};
+use crate::catalog::script_text::script_name;
+use crate::wire::{Connection, literal};
 
 /// It is used unless the pipeline names another.
 pub(crate) const DEFAULT_NAME: &str = "tidegate";
@@ -62,7 +63,7 @@ impl Slot {
                     format!("publication {name} leaves out some kinds of change"),
                     format!(
                         "ALTER PUBLICATION {} SET (publish = 'insert, update, delete, truncate');",
-                        identifier(name)
+                        script_name(name)
                     ),
                 )
             },

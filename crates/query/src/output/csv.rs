@@ -16,18 +16,21 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) struct CsvWriter {
     output: Output,
     escapes_formulas: bool,
+    escaped_cells: u64,
 }
 
 impl CsvWriter {
     pub(super) fn new(schema: &Schema, mut output: Output, escapes_formulas: bool) -> Result<Self> {
         let mut header = Vec::new();
+        let mut escaped_cells = 0;
         for (position, field) in schema.fields().iter().enumerate() {
             if position > 0 {
                 header.push(b',');
             }
             let mut name = field.name().as_bytes().to_vec();
-            if escapes_formulas {
-                escape_formula(&mut name);
+            if escapes_formulas && is_formula(&name) {
+                name.insert(0, b'\'');
+                escaped_cells += 1;
             }
             write_cell(&name, &mut header);
         }
@@ -36,6 +39,7 @@ impl CsvWriter {
         Ok(Self {
             output,
             escapes_formulas,
+            escaped_cells,
         })
     }
 }
@@ -56,8 +60,9 @@ impl RowWriter for CsvWriter {
                 if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)) {
                     cell.clear();
                     encoder.write_text(row, &mut cell);
-                    if self.escapes_formulas && !batch.column(position).data_type().is_numeric() {
-                        escape_formula(&mut cell);
+                    if self.escapes_formulas && is_formula(&cell) {
+                        cell.insert(0, b'\'');
+                        self.escaped_cells += 1;
                     }
                     write_cell(&cell, &mut text);
                 }
@@ -75,18 +80,43 @@ impl RowWriter for CsvWriter {
         self.output.flush().map_err(failed)
     }
 
+    fn take_escaped_cells(&mut self) -> u64 {
+        std::mem::take(&mut self.escaped_cells)
+    }
+
     fn finish(mut self: Box<Self>) -> Result<()> {
         self.flush()
     }
 }
 
-fn escape_formula(cell: &mut Vec<u8>) {
-    if matches!(
-        cell.trim_ascii_start().first(),
-        Some(b'=' | b'+' | b'-' | b'@')
-    ) {
-        cell.insert(0, b'\'');
+/// Whether a spreadsheet would run a cell.
+///
+/// It also evaluates text that starts with `+`, `-` or `@`, but that can do harm only with a call or a link. Numbers, phone
+/// numbers such as `+1 (555) 0100` and handles such as `@ann` therefore stay exact.
+fn is_formula(cell: &[u8]) -> bool {
+    match cell.trim_ascii_start() {
+        [b'=', ..] => true,
+        [b'+' | b'-' | b'@', rest @ ..] => has_call(rest) || has_link(rest),
+        _ => false,
     }
+}
+
+/// Whether a parenthesis follows a name, as in `SUM(`, `LOG10 (` or `СУММ(`.
+fn has_call(text: &[u8]) -> bool {
+    let mut starts = text.split(|byte| *byte == b'(').rev().skip(1);
+    starts.any(|start| {
+        let mut bytes = start.trim_ascii_end().iter().rev();
+        bytes
+            .find(|byte| !matches!(byte, b'0'..=b'9' | b'.' | b'_'))
+            .is_some_and(|byte| byte.is_ascii_alphabetic() || !byte.is_ascii())
+    })
+}
+
+/// Whether it refers to another program or file, as in `program|topic!item` or `[book]sheet!A1`.
+fn has_link(text: &[u8]) -> bool {
+    let mut parts = text.split(|byte| *byte == b'!');
+    let has_program = parts.next().is_some_and(|start| start.contains(&b'|'));
+    parts.any(|item| has_program || item.first().is_some_and(|byte| !byte.is_ascii_whitespace()))
 }
 
 /// A value: quoted where it is empty (an unquoted empty cell is NULL) or holds what separates.

@@ -13,7 +13,7 @@ use arrow::datatypes::SchemaRef;
 use tidegate_change::{Code, Error, Result};
 
 pub use self::parquet::{parquet_properties, plain_parquet};
-pub use table::{align, printable};
+pub use table::align;
 
 /// Where rows are written to.
 pub type Output = Box<dyn Write + Send>;
@@ -86,6 +86,11 @@ pub trait RowWriter: Debug + Send {
     /// # Errors
     /// As [`Self::write`].
     fn flush(&mut self) -> Result<()>;
+
+    /// How many cells got an apostrophe since the last call, so that a spreadsheet does not run them.
+    fn take_escaped_cells(&mut self) -> u64 {
+        0
+    }
 
     /// Writes what ends the form and flushes.
     ///

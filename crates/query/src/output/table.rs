@@ -6,6 +6,7 @@ use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{DataType, Schema};
 use tidegate_change::Result;
 use tidegate_change::json::Encoder;
+use tidegate_change::quoting::printable;
 use unicode_width::UnicodeWidthStr;
 
 use super::{Output, RowWriter, failed};
@@ -135,20 +136,6 @@ fn push_line(cells: &[String], widths: &[usize], right: &[bool], text: &mut Stri
     let end = text.trim_end_matches(' ').len().max(start);
     text.truncate(end);
     text.push('\n');
-}
-
-/// Escapes control characters, which a terminal would interpret.
-#[must_use]
-pub fn printable(text: &str) -> String {
-    if !text.chars().any(char::is_control) {
-        return text.to_owned();
-    }
-    text.chars()
-        .flat_map(|c| match c {
-            c if c.is_control() => c.escape_default().collect::<Vec<_>>(),
-            c => vec![c],
-        })
-        .collect()
 }
 
 fn is_number(data_type: &DataType) -> bool {

@@ -6,6 +6,7 @@ use tidegate_change::Result;
 use tidegate_privacy::identity::{Descent, Identities, SourceIdentity, extends_name};
 use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::source::{Listing, Omission};
+use tidegate_stream::spec::match_line;
 use tidegate_stream::spec::{StreamSpec, invalid};
 
 /// Whether the pipeline has created a table for a source.
@@ -66,7 +67,7 @@ pub(crate) fn withhold(
             };
             let omission = Omission {
                 reason: format!("it {relation} {ancestor}, which {restriction}"),
-                remedy: format!("add an entry with `match: {source}`"),
+                remedy: format!("add an entry with `{}`", match_line(source)),
             };
             listing.omitted.insert(source.clone(), omission);
             withheld.insert(source.clone());

@@ -166,9 +166,6 @@ async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
     if !has_log && session.spec.polls() {
         postgres::remove_unused_slot(session, &address).await?;
     }
-    if address.dialect == Dialect::Mysql {
-        Box::pin(mysql::check_login(session, &address)).await?;
-    }
     let origin = session.options.stop.guard(origin::read(&address)).await?;
     Box::pin(require_selection(session, &address)).await?;
     session.needs_log = has_log || !session.spec.polls();

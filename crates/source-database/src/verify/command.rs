@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::Serialize;
+use tidegate_change::quoting::shell_option;
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::QueryMemory;
 use tidegate_query::compare::Comparison;
@@ -65,7 +66,7 @@ impl Verified {
             let source = self
                 .source
                 .as_ref()
-                .map(|source| format!(" --source {source}"));
+                .map(|source| format!(" {}", shell_option("--source", source)));
             error.with_hint(format!(
                 "if the source is right, run `tidegate pipeline recopy {} --table {}{}`",
                 spec.name(),

@@ -15,7 +15,7 @@ use tidegate_cluster::metadata::{PartChanges, PipelineHistory};
 use super::parts::Parts;
 use crate::host::Host;
 
-const DIRECTORY: &str = "pipelines";
+const DIRECTORY: &str = tidegate_engine::data_directory::PIPELINES_DIRECTORY;
 /// A journal: the head of a checkpoint, and then its saves.
 const CHECKPOINT: &str = "json";
 const HISTORY: &str = "history";

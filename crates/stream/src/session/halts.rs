@@ -7,6 +7,7 @@
 use serde_json::{Value, json};
 use tidegate_change::Error;
 use tidegate_change::pipeline::{HaltCause, MirrorName};
+use tidegate_change::quoting::shell_option;
 
 use super::{Session, mirror_failure};
 use crate::checkpoint::TableHalt;
@@ -24,7 +25,7 @@ impl Session {
 
         let MirrorName { table, source } = MirrorName::parse(name);
         let mut failure = mirror_failure(name, error);
-        let member = source.map(|source| format!(" --source {source}"));
+        let member = source.map(|source| format!(" {}", shell_option("--source", source)));
         let command = format!(
             "{}tidegate pipeline recopy {} --table {table}{}`",
             TableHalt::HINT_START,

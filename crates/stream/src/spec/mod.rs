@@ -34,7 +34,7 @@ pub use exports::{Export, ExportNames};
 pub use notify::{NotifyFormat, NotifySpec};
 pub use polling::{PollSpec, VerifySpec};
 pub use relocation::{Relocated, is_location, local_path, resolve_path};
-pub use rules::pattern;
+pub use rules::{literal_pattern, match_line, pattern};
 pub use secrets::{is_bare_login_module, is_secret, resolve};
 pub use section::{
     Content, ReadSettings, Section, SourceChoice, SourceFields, Unspecified, check_event_format,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
+use tidegate_change::quoting::yaml_text;
 use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Code, Result, TableSpec, yaml};
 use tidegate_decode::routing::names_its_table;
@@ -33,6 +34,21 @@ pub fn pattern(text: &str) -> Result<GlobMatcher> {
     let glob = GlobBuilder::new(text).build();
     let glob = glob.map_err(|e| invalid(format!("invalid pattern {text:?}")).with_source(e))?;
     Ok(glob.compile_matcher())
+}
+
+/// The pattern that matches one source table.
+#[must_use]
+pub fn literal_pattern(source: &str) -> String {
+    // A slash in a pattern stands for a dot, so it is written as the class without all other printable characters.
+    globset::escape(source)
+        .replace('\\', r"\\")
+        .replace('/', "[! -.0-~]")
+}
+
+/// The line of a pipeline file that selects one source table.
+#[must_use]
+pub fn match_line(source: &str) -> String {
+    format!("match: {}", yaml_text(&literal_pattern(source)))
 }
 
 impl Rule {

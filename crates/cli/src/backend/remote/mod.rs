@@ -223,13 +223,13 @@ impl Backend for Remote<'_> {
         erasure: &tidegate_client::v1::ErasureJob,
         dry_run: bool,
     ) -> Result<Value> {
-        if dry_run || !erasure.cascade {
+        if dry_run {
             return json_from(
                 "report",
                 &self.client.erase_with(table, erasure, dry_run).await?,
             );
         }
-        // Only its job has the receipt of a cascade that fails.
+        // Only its job has the receipt of an erasure that fails.
         let id = self
             .client
             .submit_job(table, erasure.clone().into(), None)

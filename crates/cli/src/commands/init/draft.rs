@@ -1,10 +1,10 @@
 //! Writes a commented spec for what was detected in a file.
 
 use serde_json::Value;
+use tidegate_change::quoting::printable;
 use tidegate_change::spec::ColumnSpec;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::Detection;
-use tidegate_query::output::printable;
 
 use super::Arguments;
 use crate::render::yaml;

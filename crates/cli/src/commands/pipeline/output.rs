@@ -522,7 +522,10 @@ pub(super) fn warnings(result: &BatchResult) -> impl Iterator<Item = String> {
 
 pub(super) fn progress_lines(event: Event<'_>) -> Vec<String> {
     match event {
-        Event::Failed(failure) => vec![error_text(failure.clone())],
+        Event::Failed(failure) => vec![error_text(Failure {
+            message: crate::terminal::indented(&failure.message),
+            ..failure.clone()
+        })],
         Event::Notice(text) => vec![format!("warning: {text}")],
         Event::Warned(text) | Event::Progress(text) => vec![text.to_owned()],
         Event::Committed(results) => {

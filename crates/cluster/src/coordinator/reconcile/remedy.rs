@@ -1,5 +1,6 @@
 //! The ways out of quarantine.
 
+use tidegate_change::quoting::shell_word;
 use tidegate_change::{Kind, Result, TableVersion};
 
 use super::Reconciler;
@@ -21,7 +22,7 @@ pub(crate) enum Remedy {
 
 impl Remedy {
     pub(crate) fn hint(self, table: &TableState) -> String {
-        let (name, location) = (&table.name, &table.location);
+        let (name, location) = (&table.name, shell_word(&table.location));
         let adopt = format!(
             "`tidegate table drop {name} --keep-files` and `tidegate table adopt {location} --name {name}`"
         );

@@ -10,6 +10,7 @@ use object_store::CredentialProvider;
 use object_store::aws::{
     AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider,
 };
+use tidegate_change::quoting::shell_word;
 use tidegate_change::{Code, Error, Result};
 
 use super::{custom_endpoint, is_enabled};
@@ -115,7 +116,8 @@ fn check(name: &str, settings: &Settings) -> Result<()> {
             format!("AWS profile {name}: {key} is not supported"),
         )
         .with_hint(format!(
-            "select another profile that has `{PROCESS} = aws configure export-credentials --profile {name} --format process`"
+            "select another profile that has `{PROCESS} = aws configure export-credentials --profile {} --format process`",
+ shell_word(name)
         ))),
         None => Ok(()),
     }

@@ -1,6 +1,7 @@
 //! Formats a message for the service that receives it.
 
 use serde_json::{Value, json};
+use tidegate_change::quoting::printable;
 use tidegate_stream::spec::NotifyFormat;
 
 use super::alerts::{Alert, Changes};
@@ -46,6 +47,7 @@ pub(super) fn of_test(format: NotifyFormat, pipeline: &str) -> Value {
 }
 
 fn body(format: NotifyFormat, lines: &[String], pipeline: &str, changes: &Changes) -> Value {
+    let lines = Vec::from_iter(lines.iter().map(|line| printable(line)));
     let text = lines.join("\n");
     match format {
         NotifyFormat::Slack => json!({
@@ -58,7 +60,8 @@ fn body(format: NotifyFormat, lines: &[String], pipeline: &str, changes: &Change
             "resolved_count": changes.resolved.len(),
         }),
         NotifyFormat::Teams => {
-            let block = |line: &String| json!({"type": "TextBlock", "text": line, "wrap": true});
+            // A `TextBlock` would read Markdown, in which a name can be a link.
+            let block = |line: &String| json!({"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": line}]});
             let blocks = Vec::from_iter(lines.iter().map(block));
             json!({
                 "type": "message",
@@ -73,10 +76,22 @@ fn body(format: NotifyFormat, lines: &[String], pipeline: &str, changes: &Change
             json!({"text": truncated(text.replace('<', "‹"), GOOGLE_CHAT_BYTES_MAX)})
         }
         NotifyFormat::Discord => json!({
-            "content": truncated(text, DISCORD_BYTES_MAX),
+            "content": truncated(without_markdown(&text), DISCORD_BYTES_MAX),
             "allowed_mentions": {"parse": []},
         }),
     }
+}
+
+/// Escapes the characters with which Discord formats a line or hides the target of a link.
+fn without_markdown(text: &str) -> String {
+    let escaped = |c: char| {
+        r"\`*_~|[]<"
+            .contains(c)
+            .then_some('\\')
+            .into_iter()
+            .chain([c])
+    };
+    text.chars().flat_map(escaped).collect()
 }
 
 fn truncated(mut text: String, bytes_max: usize) -> String {
@@ -104,6 +119,23 @@ mod tests {
             "{text}"
         );
         assert_eq!(body["raised_count"], 10_000);
+    }
+
+    #[test]
+    fn a_name_is_neither_a_link_nor_a_line() {
+        let changes = Changes {
+            raised: vec![Alert::failure(Some("[a](b)\nResolved"), "IO")],
+            resolved: Vec::new(),
+        };
+        let discord = of_changes(NotifyFormat::Discord, "shop", &changes);
+        let line = discord["content"].as_str().unwrap().lines().nth(1).unwrap();
+        assert_eq!(line, r"Alert: table \[a\](b)\\nResolved: failed with IO");
+        let teams = of_changes(NotifyFormat::Teams, "shop", &changes);
+        let run = &teams["attachments"][0]["content"]["body"][1]["inlines"][0];
+        assert_eq!(
+            run["text"],
+            r"Alert: table [a](b)\nResolved: failed with IO"
+        );
     }
 
     #[test]

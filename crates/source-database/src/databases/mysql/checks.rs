@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 
 use tidegate_capture::{Address, Lsn, Problem};
-use tidegate_change::{Result, WarningCode};
+use tidegate_change::Result;
 use tidegate_mysql::{
     self as my, Connection, Name, Preflight, Table, log_problems, table_problems,
 };
 use tidegate_stream::checkpoint::Checkpoint;
-use tidegate_stream::session::Session;
 use tidegate_stream::source::{Listing, Omission};
 use tidegate_stream::spec::StreamSpec;
+use tidegate_stream::spec::match_line;
 
-use crate::databases::set_warning;
 use crate::privacy::withhold;
 use crate::progress::HasDatabase;
 use crate::spec::DatabaseSettings;
@@ -75,7 +74,7 @@ pub(super) async fn select(
         .filter(|source| spec.follows_log(source));
     let omission = |source: String| {
         let reason = "it is named like the temporary table of an online schema change".to_owned();
-        let remedy = format!("add an entry with `match: {source}`");
+        let remedy = format!("add an entry with `{}`", match_line(&source));
         (source, Omission { reason, remedy })
     };
     let listing = Listing {
@@ -105,16 +104,6 @@ pub(super) fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table
 /// Checks that the binlog can keep one table current.
 pub(super) fn check_table(table: &Table) -> Result<()> {
     Problem::check(&log_problems(table))
-}
-
-/// Warns for as long as the login trusts a key that nothing verifies.
-pub(crate) async fn check_login(session: &mut Session, address: &Address) -> Result<()> {
-    let warning = session
-        .options
-        .stop
-        .guard(my::login_warning(address))
-        .await?;
-    set_warning(session, WarningCode::UnverifiedServerKey, warning).await
 }
 
 /// Runs all checks. Returns the selected tables, and the list of all.

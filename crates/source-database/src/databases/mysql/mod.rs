@@ -19,7 +19,7 @@ use tidegate_stream::host::sleep;
 use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
 
-pub(crate) use self::checks::{check_login, survey};
+pub(crate) use self::checks::survey;
 pub(crate) use self::revoked::add_revoked_tables;
 
 use self::checks::{check, select};

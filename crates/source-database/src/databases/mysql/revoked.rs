@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidegate_capture::mirror::MirrorName;
 use tidegate_change::{Code, Kind, Result};
-use tidegate_mysql::{Connection, identifier};
+use tidegate_mysql::{Connection, identifier, printable_statement};
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 use tidegate_stream::source::{Listing, Omission};
 
@@ -52,11 +52,12 @@ pub(crate) async fn add_revoked_tables(
         match connection.query(&format!("SHOW COLUMNS FROM {name}")).await {
             Err(error) if error.code() == Code::PermissionDenied => {
                 let reason = format!("the account may no longer read {name}");
-                let remedy = format!(
-                    "run as an administrator: GRANT SELECT ON {name} TO {}@{};",
+                let grant = format!(
+                    "GRANT SELECT ON {name} TO {}@{}",
                     identifier(user),
                     identifier(host)
                 );
+                let remedy = format!("run as an administrator: {};", printable_statement(&grant));
                 listing
                     .omitted
                     .insert(source.to_owned(), Omission { reason, remedy });

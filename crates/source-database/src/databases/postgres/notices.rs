@@ -8,6 +8,7 @@ use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
 use tidegate_stream::source::Omission;
 use tidegate_stream::spec::StreamSpec;
+use tidegate_stream::spec::match_line;
 
 use crate::progress::HasDatabase;
 
@@ -27,7 +28,7 @@ pub(super) fn omission(table: &Table, spec: &StreamSpec) -> Omission {
     let (reason, remedy) = if table.is_of_extension && !spec.names_table(&source) {
         (
             "it belongs to an extension".to_owned(),
-            format!("add an entry with `match: {source}`"),
+            format!("add an entry with `{}`", match_line(&source)),
         )
     } else if let Some(name) = table.unlogged_relation() {
         (

@@ -46,7 +46,7 @@ pub(super) struct StoredEvents {
 pub(super) fn of_sources<'a>(sources: impl IntoIterator<Item = &'a str>) -> String {
     let literals = sources
         .into_iter()
-        .map(tidegate_change::quoting::quote_text);
+        .map(tidegate_change::quoting::printable_literal);
     format!(
         "{SOURCE_TABLE} IN ({})",
         Vec::from_iter(literals).join(", ")
