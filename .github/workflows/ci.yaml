@@ -22,7 +22,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: Free disk space, because the tests need at least 14 GB
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - name: Install the toolchain of rust-toolchain.toml

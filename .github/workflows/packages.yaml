@@ -94,7 +94,7 @@ jobs:
     container: ${{ matrix.system }}
     timeout-minutes: 20
     steps:
-      - run: dnf install --assumeyes gzip python3.11 python3.11-pip tar
+      - run: dnf install --assumeyes gzip python3.14 python3.14-pip tar
       - uses: actions/download-artifact@v7
         with:
           name: tidegate-${{ needs.version.outputs.version }}
@@ -104,7 +104,7 @@ jobs:
           mkdir unpacked
           tar -xzf dist/*.tar.gz -C unpacked --strip-components 1
           unpacked/bin/tidegate demo
-          python3.11 -m venv installed
+          python3.14 -m venv installed
           installed/bin/pip install dist/*.whl
           installed/bin/tidegate demo
 
@@ -119,7 +119,7 @@ jobs:
     steps:
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - uses: actions/download-artifact@v7
         with:
           name: tidegate-${{ needs.version.outputs.version }}

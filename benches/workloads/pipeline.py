@@ -144,7 +144,8 @@ def report(bench: Bench, events: int, rate: int, seconds: int, memory_mib: int) 
     print(f"peak memory at {10 * events:,} events: {large.peak_mib:.0f} MiB (target: at most {memory_mib})", flush=True)
     intervals = bench.freshness(rate, seconds) / INTERVAL_SECONDS
     print(f"p99 from produce to commit at {rate:,} events/s: {intervals:.2f} trigger intervals (target: under 2)")
-    tables = {subprocess.check_output(bench.command(n, "read", "t0", "--order", "-o", "jsonl")) for n in ("file", "one")}
+    reads = [bench.command(name, "read", "t0", "--order", "-o", "jsonl") for name in ("file", "one")]
+    tables = {subprocess.check_output(read) for read in reads}
     if len(tables) != 1:
         raise SystemExit("the tables from Kafka and from the file differ")
 

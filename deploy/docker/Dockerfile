@@ -1,5 +1,5 @@
 # From the repository root: docker build -f deploy/docker/Dockerfile -t tidegate:0.7.0 .
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

@@ -4,13 +4,13 @@ import argparse
 import asyncio
 import subprocess
 import tempfile
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import rattler
 
 # Later uploads are ignored, so that a request keeps resolving to the same builds. Move this date to upgrade.
-UPLOADED_BEFORE = datetime(2027, 1, 1, tzinfo=timezone.utc)
+UPLOADED_BEFORE = datetime(2027, 1, 1, tzinfo=UTC)
 # PostgreSQL loads libiconv through libxml2, but can resolve without it.
 EXTRA_DEPENDENCIES = {"postgresql": ["libiconv"]}
 SERVERS = ["postgres", "mysqld"]

@@ -62,10 +62,10 @@ class Checksum:
     count: int = 0
     digest: int = 0
 
-    def __add__(self, other: "Checksum") -> "Checksum":
+    def __add__(self, other: Checksum) -> Checksum:
         return Checksum(self.count + other.count, self.digest + other.digest)
 
-    def __sub__(self, other: "Checksum") -> "Checksum":
+    def __sub__(self, other: Checksum) -> Checksum:
         return Checksum(self.count - other.count, self.digest - other.digest)
 
 

@@ -16,8 +16,11 @@ use tidegate_server::memory::MemoryPlan;
 const SMALL_BATCH_BYTES: u64 = 512 << 20;
 /// `mi_option_purge_delay` in `mimalloc.h`, in milliseconds.
 const PURGE_DELAY: c_int = 15;
-/// `mi_option_minimal_purge_size`, in KiB.
+/// `mi_option_arena_purge_min_size`, in KiB.
 const MINIMAL_PURGE_SIZE: c_int = 44;
+/// `mi_option_arena_purge_immediate_size`: the KiB from which a freed block is returned without the delay.
+const IMMEDIATE_PURGE_SIZE: c_int = 53;
+const GIB_IN_KIB: c_long = 1 << 20;
 const HUGE_PAGE_KIB: c_long = 2048;
 /// The heap from which huge pages save more page faults than they cost.
 const LARGE_HEAP_BYTES: u64 = 128 << 20;
@@ -40,6 +43,7 @@ pub(crate) fn fit(plan: &MemoryPlan, is_node: bool) {
     if plan.batch > SMALL_BATCH_BYTES {
         // Longer than the time between forced purges.
         set_option(PURGE_DELAY, 60_000);
+        set_option(IMMEDIATE_PURGE_SIZE, GIB_IN_KIB);
         // Returning a part of a huge page splits it, and its small pages then fault one by one.
         set_option(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB);
         if had_huge_pages {

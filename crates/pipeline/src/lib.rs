@@ -46,7 +46,6 @@ pub use tidegate_stream::run::{
 pub use tidegate_stream::spec::{Relocated, resolve_path};
 
 /// Reads a range of a database on a worker, as a [`tidegate_engine::RangeReader`].
-#[must_use]
 pub fn read_range(
     request: String,
     directory: PathBuf,

@@ -21,7 +21,6 @@ pub struct LoggedBatch {
 /// The batches below a version, or all, latest first. Commits are read only as far as the stream is.
 ///
 /// The stream fails with `CORRUPT` if a stored result is invalid, or with a storage error.
-#[must_use]
 pub fn batches(
     log: DeltaLog,
     below: Option<TableVersion>,

@@ -60,13 +60,11 @@ impl Rows {
     }
 
     /// The rows one after the other, as a stream.
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<RecordBatch>> {
         self.stream
     }
 
     /// The rows as a stream whose batches have exactly this schema, including its metadata, as Flight requires.
-    #[must_use]
     pub fn into_stream_as(self, schema: SchemaRef) -> BoxStream<'static, Result<RecordBatch>> {
         let relabel = move |batch: Result<RecordBatch>| {
             let (_, columns, count) = batch?.into_parts();

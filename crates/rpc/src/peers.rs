@@ -26,6 +26,10 @@ const KNOWN_MAX: usize = 1_024;
 
 /// The cryptography of every TLS configuration. Dependencies enable a second provider, so rustls has no default.
 #[must_use]
+#[expect(
+    deprecated,
+    reason = "the other provider would add a large C library to the Rust client"
+)]
 pub fn tls_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

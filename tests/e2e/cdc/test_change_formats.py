@@ -153,7 +153,7 @@ def test_goldengate_keeps_missing_columns_through_a_key_change(cli):
     assert cli.rows("t") == [dict(id=2, v="a")]
 
 
-INSTANT = datetime.datetime(1969, 5, 1, 10, 0, 0, 123000, datetime.timezone.utc)
+INSTANT = datetime.datetime(1969, 5, 1, 10, 0, 0, 123000, datetime.UTC)
 AVRO_FIELDS = dict(
     id=("long", -(2**63), -(2**63)),
     text=(["null", "string"], 'é"\n', 'é"\n'),

@@ -1,7 +1,8 @@
 """Which releases of dbt Core the adapter's two builds accept."""
 
-import pytest
 import tomllib
+
+import pytest
 from packaging.requirements import Requirement
 
 pytestmark = pytest.mark.core

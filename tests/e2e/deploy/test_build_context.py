@@ -3,10 +3,10 @@
 import os
 import re
 import subprocess
+import tomllib
 from pathlib import PurePosixPath
 
 import pytest
-import tomllib
 from docker.utils.build import exclude_paths
 
 pytestmark = pytest.mark.core

@@ -3,7 +3,7 @@
 import json
 import random
 import shutil
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -180,7 +180,7 @@ def test_truncates_unavailable_values_and_commit_times_in_any_order(cli, seed):
         cli.apply("t", shuffled[part::11])
 
     def time(lsn):
-        moment = datetime.fromtimestamp(lsn, timezone.utc) if lsn else datetime(9999, 12, 31)
+        moment = datetime.fromtimestamp(lsn, UTC) if lsn else datetime(9999, 12, 31)
         return moment.strftime("%Y-%m-%dT%H:%M:%S.000000Z")
 
     expected = [(*row[:3], time(row[3]), time(row[4])) for row in replay(events)]

@@ -153,7 +153,8 @@ def reading(kind, stored_type):
         return "{} + 0", int
     if name == "decimal":
         is_wide = int(kind.split("(")[1].split(",")[0]) > 38
-        return "{} + 0", bytes.decode if is_wide and stored_type == "string" else lambda text: decimal.Decimal(text.decode())
+        is_text = is_wide and stored_type == "string"
+        return "{} + 0", bytes.decode if is_text else lambda text: decimal.Decimal(text.decode())
     if name in {"float", "double"}:
         return "CAST({} AS DOUBLE)", float
     if name == "date":

@@ -55,7 +55,8 @@ def test_stored_text_becomes_decimals_except_in_keys(db):
 
 def test_a_cascade_reaches_rows_with_wide_decimal_keys(db):
     db.sql("""CREATE TABLE parent (n decimal(50, 2) PRIMARY KEY);
-        CREATE TABLE child (id int PRIMARY KEY, n decimal(50, 2), FOREIGN KEY (n) REFERENCES parent (n) ON DELETE CASCADE);
+        CREATE TABLE child (id int PRIMARY KEY, n decimal(50, 2),
+            FOREIGN KEY (n) REFERENCES parent (n) ON DELETE CASCADE);
         INSERT INTO parent VALUES (1.5), (2), (3); INSERT INTO child VALUES (1, 1.5), (2, 2), (3, 3)""")
     db.sync()
     db.sql("DELETE FROM parent WHERE n = 1.5")

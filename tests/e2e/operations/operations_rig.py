@@ -45,7 +45,7 @@ class Authority:
         self.path.write_bytes(self.sign(name, self.key, x509.BasicConstraints(ca=True, path_length=None)))
 
     def sign(self, name, key, extension):
-        now, day = datetime.datetime.now(datetime.timezone.utc), datetime.timedelta(days=1)
+        now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
         issuer, subject = (x509.Name.from_rfc4514_string(f"CN={text}") for text in (self.name, name))
         serial = x509.random_serial_number()
         builder = x509.CertificateBuilder(issuer, subject, key.public_key(), serial, now - 30 * day, now + day)

@@ -2,7 +2,7 @@
 
 import json
 import uuid
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import duckdb
 import pyarrow
@@ -79,7 +79,7 @@ def test_int96_timestamps_keep_their_whole_range_in_the_snapshot_and_the_feed(cl
     cli.create({"name": "copy", "keys": ["id"], "source": {"format": "delta"}})
     for _ in ["snapshot", "feed"]:
         for text in ["9999-12-31T23:59:59.999999", "0001-01-01T00:00:00.000000", "2024-02-29T12:00:00.000001"]:
-            at = datetime.fromisoformat(text).replace(tzinfo=timezone.utc)
+            at = datetime.fromisoformat(text).replace(tzinfo=UTC)
             source.insert(id=[len(expected)], at=[at], nested=[{"times": [at, None]}])
             expected.append({"id": len(expected), "at": f"{text}Z", "nested": {"times": [f"{text}Z", None]}})
         once(cli, mirror(cli)) if command == "pipeline" else cli.apply("copy", "./old")

@@ -108,7 +108,8 @@ def test_parked_changes_are_masked_erasable_and_replayed(db, cli):
     cli.env["MASK"] = "sixteen bytes or more"
     db.sql("""CREATE TABLE t (id int PRIMARY KEY, v int, email text, day date, bytes bytea, amount numeric(30, 10),
         at timestamptz, ratio float8, tags text[]); INSERT INTO t VALUES (1, 1, 'ann@example.com'), (2, 2, 'bob')""")
-    settings = "stored_as_scd_type: 2, mask: {email: hash}, mask_secret: 'env:MASK', rejects_retention: 1s, max_rejects: 0"
+    settings = "stored_as_scd_type: 2, mask: {email: hash}, mask_secret: 'env:MASK'"
+    settings += ", rejects_retention: 1s, max_rejects: 0"
     follow(db, settings)
     db.sync()
     db.sql("""UPDATE t SET v = 3, day = '20231-01-05' WHERE id = 1; UPDATE t SET v = 30 WHERE id = 2;

@@ -186,7 +186,8 @@ def test_a_hashed_number_stays_text(db, cli):
 @pytest.mark.core
 def test_stored_text_becomes_decimals_without_a_read_of_the_database(db, cli):
     db.sql(f"""{PAYMENTS} ALTER TABLE t ADD huge numeric DEFAULT {HUGE};
-        CREATE TABLE parent (id numeric PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, n numeric REFERENCES parent);
+        CREATE TABLE parent (id numeric PRIMARY KEY);
+        CREATE TABLE child (id int PRIMARY KEY, n numeric REFERENCES parent);
         INSERT INTO parent VALUES (1); INSERT INTO child VALUES (1, 1)""")
     tables = "[{match: '*', name: 'shop.{table}'}, {match: t, name: shop.history, stored_as_scd_type: 2}]"
     db.source = AS_TEXT
@@ -220,7 +221,8 @@ def test_an_acknowledged_warning_keeps_a_column_text(db, cli, acknowledges, expe
 
 
 def test_workers_count_the_digits_of_a_divided_copy(db, start_cluster, eventually):
-    db.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric); INSERT INTO t SELECT n, n FROM generate_series(1, 110000) n")
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric)")
+    db.sql("INSERT INTO t SELECT n, n FROM generate_series(1, 110000) n")
     eventually(lambda: db.sql("SELECT pg_stat_get_live_tuples('t'::regclass)") == "110000")
     db.sql("UPDATE t SET n = 1 / 3.0 WHERE id = 100000; ANALYZE t")
     cluster = start_cluster(voters=1, roles={0: "meta,coordinator"}, env={"TIDEGATE_CLUSTER_NODE_TIMEOUT": "15s"})
@@ -231,7 +233,8 @@ def test_workers_count_the_digits_of_a_divided_copy(db, start_cluster, eventuall
     db.cli.run("pipeline", "create", "-f", db.pipeline())
     total = "SELECT sum(n) FROM {}"
     expected = [db.sql(total.format("t"))]
-    eventually(lambda: db.cli.run("sql", total.format("shop.t"), "-o", "csv", code=None).stdout.split()[-1:] == expected)
+    query = total.format("shop.t")
+    eventually(lambda: db.cli.run("sql", query, "-o", "csv", code=None).stdout.split()[-1:] == expected)
     assert any("copied a key range" in worker.log.read_text() for worker in workers)
 
 
@@ -261,7 +264,8 @@ def test_an_unrepresentable_value_stops_its_table_until_null_is_chosen(db, cli):
     cli.run(*MIRROR, "--on-unrepresentable", "null")
     db.sql("INSERT INTO t VALUES (2, '20232-01-05')")
     cli.run(*MIRROR)
-    assert (cli.rows("shop.t"), db.warnings("shop.t")) == ([{"id": key, "day": None} for key in (1, 2)], ["SET_TO_NULL"])
+    assert cli.rows("shop.t") == [{"id": key, "day": None} for key in (1, 2)]
+    assert db.warnings("shop.t") == ["SET_TO_NULL"]
 
 
 @pytest.mark.parametrize(
@@ -300,4 +304,5 @@ def test_a_transform_computes_with_numbers(db):
             expected = db.sql(f"SELECT {column} FROM ({query.format('t')}) rows ORDER BY id").split()
             assert [Decimal(str(row["n"])) for row in stored] == list(map(Decimal, expected))
     assert [row["falls"] for row in db.cli.json("sql", "SELECT falls FROM shop.t ORDER BY id")] == [False, None, True]
-    assert [type_of(db, "t", column) for column in ("gain", "near", "other")] == ["decimal(28,10)", "decimal(30,1)", "string"]
+    types = [type_of(db, "t", column) for column in ("gain", "near", "other")]
+    assert types == ["decimal(28,10)", "decimal(30,1)", "string"]

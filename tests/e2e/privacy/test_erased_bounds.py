@@ -2,7 +2,7 @@
 
 import io
 import struct
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import fastavro
@@ -10,7 +10,7 @@ import pytest
 from erasure_rig import codes, decompressed, files_below
 
 COLUMNS = {"id": "long", "seq": "long", "name": "string", "born": "timestamp", "pay": "long"}
-BORN = datetime(1931, 7, 19, 3, 4, 5, tzinfo=timezone.utc)
+BORN = datetime(1931, 7, 19, 3, 4, 5, tzinfo=UTC)
 MICROS = int(BORN.timestamp()) * 1_000_000
 PAY = 987_654_321_987_654_321
 # Each value is the least or the greatest of its column, and the key is neither.

@@ -1,7 +1,7 @@
 """DataFrame code that runs both in PySpark and as a pipeline file. `dataframe_results.json` has Spark's results."""
 
 import json
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 from pyspark.sql import Window
@@ -19,7 +19,7 @@ def cases(spark):
             (3, None, "b", -0.25, None, None, None),
         ],
         "Id INT, fullName STRING, team STRING, score DOUBLE, price DECIMAL(6, 2), day DATE, body STRING",
-    ).withColumn("seen", F.lit(datetime(2024, 5, 1, 8, 30, 15, tzinfo=timezone.utc)))
+    ).withColumn("seen", F.lit(datetime(2024, 5, 1, 8, 30, 15, tzinfo=UTC)))
     teams = spark.createDataFrame([("a", "Red"), ("c", "Blue")], ["TEAM", "colour"])
     few = people.select("Id", "team", "score")
     parsed = people.select("Id", F.from_json("body", PAYLOAD).alias("v"))

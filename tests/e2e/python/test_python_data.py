@@ -5,7 +5,7 @@ import os
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import duckdb
@@ -67,7 +67,7 @@ def test_every_kind_of_data_gives_the_same_table_once(lake, cli):
 
 @pytest.mark.core
 def test_types_survive_a_round_trip(lake):
-    at = datetime(2026, 5, 1, 10, tzinfo=timezone.utc)
+    at = datetime(2026, 5, 1, 10, tzinfo=UTC)
     row = {"id": 2**62 + 1, "at": at, "on": date(2026, 5, 1), "sum": Decimal("0.10"), "tags": ["a"], "s": {"b": b"\0"}}
     in_seconds = pandas.DataFrame([row]).astype({"at": "datetime64[s, UTC]"})
     in_nanoseconds = pandas.DataFrame([row]).astype({"at": "datetime64[ns, UTC]"})

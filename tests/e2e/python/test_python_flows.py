@@ -1,6 +1,6 @@
 """SQL and Databricks-style flows through the Python client."""
 
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 
 import pyarrow as pa
 import pytest
@@ -83,7 +83,7 @@ def test_a_flow_from_a_directory_picks_up_new_files(dp, cli):
 
 @pytest.mark.parametrize(
     "version",
-    [int, str, lambda n: date(2026, 5, n), lambda n: datetime(2026, 5, n, tzinfo=timezone.utc)],
+    [int, str, lambda n: date(2026, 5, n), lambda n: datetime(2026, 5, n, tzinfo=UTC)],
     ids=["int", "str", "date", "datetime"],
 )
 def test_a_snapshot_function_resumes_at_the_last_version(dp, version):

@@ -4,7 +4,7 @@ import json
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -55,7 +55,7 @@ def test_every_kind_of_job_returns_its_result(lake, tmp_path):
     optimized = job.wait(timeout=60)
     assert (optimized.version, optimized.files_removed, optimized.rows) == (3, 2, 2)
     assert (job.id, job.table, job.kind, job.state, job.error) == ("nightly", "t", "optimize", "succeeded", None)
-    assert datetime.now(timezone.utc) - timedelta(minutes=5) < job.submitted_at <= job.finished_at
+    assert datetime.now(UTC) - timedelta(minutes=5) < job.submitted_at <= job.finished_at
     assert (job.cancel(), job.state) == (False, "succeeded")
     assert lake.start_optimize("t", full=True, job_id="nightly").wait() == optimized
     with pytest.raises(tidegate.TidegateError, match="INVALID_ARGUMENT"):

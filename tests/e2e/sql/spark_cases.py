@@ -98,7 +98,7 @@ def select(expressions: list[str]) -> str:
 
 def is_equal(found: Any, expected: Any) -> bool:
     if isinstance(found, list) and isinstance(expected, list):
-        return len(found) == len(expected) and all(map(is_equal, found, expected))
+        return len(found) == len(expected) and all(map(is_equal, found, expected, strict=True))
     if found != expected and all(str(value).startswith("double =") for value in (found, expected)):
         a, b = (float(value.removeprefix("double =")) for value in (found, expected))
         return a != b and math.isclose(a, b, rel_tol=FLOAT_TOLERANCE)

@@ -24,7 +24,8 @@ def assert_halted(db, code):
     """Every run fails, and the status names the command."""
     for _ in range(2):
         assert code in db.sync(code=1)
-    [state] = [state for state in db.cli.json("pipeline", "status", "shop")["source_tables"] if state["table"] == "shop.t"]
+    states = db.cli.json("pipeline", "status", "shop")["source_tables"]
+    [state] = [state for state in states if state["table"] == "shop.t"]
     assert state["state"] == "failed"
     assert " ".join(RECOPY) in state["remedy"]
 

@@ -5,7 +5,7 @@ import signal
 import site
 import subprocess
 from contextlib import contextmanager, suppress
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -26,11 +26,11 @@ TYPED = {
     "amount": Decimal("12345678901234567890.12"),
     "raw": b"\x00\xff",
     "day": date(1999, 12, 31),
-    "at": datetime(2026, 3, 1, 0, 0, 0, 1, timezone.utc),
+    "at": datetime(2026, 3, 1, 0, 0, 0, 1, UTC),
     "wall": datetime(2026, 3, 1, 5, 30),
     "items": [1, None],
     "tags": [("a", ["é"])],
-    "detail": {"at": datetime(2026, 3, 1, tzinfo=timezone.utc), "lines": [{"n": 2}]},
+    "detail": {"at": datetime(2026, 3, 1, tzinfo=UTC), "lines": [{"n": 2}]},
     "note": None,
 }
 

@@ -38,7 +38,7 @@ class Step:
     options: tuple[str, ...] = ()
     fault: Literal["slow", "killed"] | None = None
     # The step that must have run before. The first step creates the table from `spec`.
-    previous: "Step | None" = None
+    previous: Step | None = None
     spec: str = "changes"
 
 

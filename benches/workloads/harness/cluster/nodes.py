@@ -48,7 +48,7 @@ class Deployment:
     def command(self, *words: str) -> list[str]:
         return [str(self.binary), "--quiet", *self.target, *words]
 
-    def attempt(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def attempt(self, *words: str) -> subprocess.CompletedProcess[str]:
         command = self.command(*words, "--output", "json")
         return subprocess.run(command, env=os.environ | self.store.variables, capture_output=True, text=True)
 

@@ -42,7 +42,7 @@ class Usage:
     bytes_read: int
     bytes_written: int
 
-    def since(self, start: "Usage") -> "Usage":
+    def since(self, start: Usage) -> Usage:
         return replace(
             self,
             cpu_seconds=self.cpu_seconds - start.cpu_seconds,
@@ -68,7 +68,7 @@ def wait_for(what: str, is_ready: Callable[[], bool]) -> None:
 class Log:
     """Reads a process's stderr in a thread, passes each line to a listener, and keeps the last lines."""
 
-    def __init__(self, process: "subprocess.Popen[str]", listener: Callable[[str], None] | None = None) -> None:
+    def __init__(self, process: subprocess.Popen[str], listener: Callable[[str], None] | None = None) -> None:
         self.process, self.lines = process, deque[str](maxlen=20)
         self.listener = listener
         self.thread = threading.Thread(target=self.read, daemon=True)

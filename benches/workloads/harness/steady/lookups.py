@@ -65,7 +65,7 @@ class CheckedLookups:
         self.checked_versions.add(answer.version)
 
     def look_up(self, lake: tidegate.Connection, database: duckdb.DuckDBPyConnection) -> Answer:
-        size = min(self.random.choice(REQUEST_SIZES), len(self.keys))
+        size = min(int(self.random.choice(REQUEST_SIZES)), len(self.keys))
         positions = self.random.choice(len(self.keys), size, replace=False)
         keys = [self.keys[position] for position in positions]
         acknowledged = self.versions[-1]

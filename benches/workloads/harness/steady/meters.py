@@ -47,7 +47,7 @@ class Costs:
     metered_bytes: dict[str, float] = field(default_factory=dict)
     peak_heap_mib: dict[str, float] = field(default_factory=dict)
 
-    def since(self, start: "Costs") -> "Costs":
+    def since(self, start: Costs) -> Costs:
         def increase(now: dict[str, float], before: dict[str, float]) -> dict[str, float]:
             return {name: value - before.get(name, 0) for name, value in now.items()}
 

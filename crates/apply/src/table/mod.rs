@@ -303,7 +303,7 @@ impl TableView {
         let has_room = known.is_none_or(|part| part.count < LATER_FLOORS_MAX);
         let left = |left: u32| left.checked_sub(1);
         let order = Ordering::Relaxed;
-        has_room && self.floors_left.fetch_update(order, order, left).is_ok()
+        has_room && self.floors_left.try_update(order, order, left).is_ok()
     }
 
     /// What is known of a file's rows without reading them.

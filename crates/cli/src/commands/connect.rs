@@ -334,7 +334,7 @@ impl<'a> Table<'a> {
         let (name, location) = (snowflake_name(self.name), &self.location);
         let volume = match self
             .glue_table()
-            .and(self.description.spec.spec.entry_base())
+            .and_then(|_| self.description.spec.spec.entry_base())
         {
             Some(directory) => format!(
                 "-- Replace the external volume with one that contains {location} and the lake's {}.",

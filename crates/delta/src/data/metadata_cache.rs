@@ -11,8 +11,6 @@ use tidegate_change::cache_budget;
 
 use super::floors::Floors;
 
-/// Expected number of cached files; it only sizes the cache's bookkeeping.
-const FILES_ESTIMATE: usize = 256;
 /// Bytes charged for an entry in addition to its value.
 const ENTRY_BYTES: usize = 256;
 
@@ -67,7 +65,6 @@ impl<V: Clone> Kept<V> {
     // Not sharded: a single entry may take half of the capacity.
     fn with_capacity(bytes: usize) -> Self {
         Self(Arc::new(Mutex::new(Cache::with_weighter(
-            FILES_ESTIMATE,
             u64::try_from(bytes).unwrap_or(u64::MAX),
             BySize,
         ))))

@@ -35,7 +35,7 @@ impl ReadAhead {
             // Half is left for others, because a slow client holds its part for long.
             if size > limit / 2 - bytes
                 || reserved
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow)
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, grow)
                     .is_err()
             {
                 break;

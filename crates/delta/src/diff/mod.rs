@@ -108,7 +108,6 @@ fn live_rows(file: &AddFile) -> u64 {
 }
 
 /// Reads commits concurrently, and yields them unparsed and in order. A missing one is `EXPIRED`.
-#[must_use]
 pub fn commit_bytes(
     log: &DeltaLog,
     versions: RangeInclusive<u64>,

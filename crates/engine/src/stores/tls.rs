@@ -1,15 +1,16 @@
 //! Prepares TLS for HTTP clients, including those that `object_store` builds.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use object_store::ClientConfigKey;
 use reqwest::ClientBuilder;
 use reqwest::redirect::Policy;
+use tidegate_rpc::peers::tls_provider;
 
 /// Whether the system has no certificate authority, as in a minimal container.
 static LACKS_AUTHORITIES: LazyLock<bool> = LazyLock::new(|| {
     // The clients use the provider of the process. This only fails if the program has already chosen one.
-    let _chosen = rustls::crypto::ring::default_provider().install_default();
+    let _chosen = Arc::unwrap_or_clone(tls_provider()).install_default();
     rustls_native_certs::load_native_certs().certs.is_empty()
 });
 

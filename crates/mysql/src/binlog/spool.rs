@@ -335,7 +335,7 @@ impl Spooler {
         }
         let mut message = [BEGIN; 25];
         let values = [self.position.0, time_micros, gtid.number.cast_signed()];
-        for (bytes, value) in message[1..].chunks_exact_mut(8).zip(values) {
+        for (bytes, value) in message[1..].as_chunks_mut::<8>().0.iter_mut().zip(values) {
             bytes.copy_from_slice(&value.to_le_bytes());
         }
         self.current = Some(Transaction {

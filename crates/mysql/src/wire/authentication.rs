@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use mysql_common::scramble::{scramble_native, scramble_sha256};
+use mysql_common::auth::plugins::caching_sha2_password::scramble_sha256;
+use mysql_common::auth::plugins::mysql_native_password::scramble_native;
 use tidegate_capture::{Address, Host};
 use tidegate_change::{Code, Error, Result};
 
@@ -47,9 +48,11 @@ impl Exchange<'_> {
     pub(super) fn prove(&mut self, plugin: &str) -> Result<Vec<u8>> {
         let address = self.address;
         match plugin {
-            SHA2 => Ok(scramble_sha256(&self.nonce, self.password)
-                .map(Vec::from)
-                .unwrap_or_default()),
+            SHA2 => {
+                let nonce = self.nonce.as_array().ok_or_else(|| malformed("nonce"))?;
+                let proof = scramble_sha256(nonce, self.password);
+                Ok(proof.map(Vec::from).unwrap_or_default())
+            }
             NATIVE => Ok(scramble_native(&self.nonce, self.password)
                 .map(Vec::from)
                 .unwrap_or_default()),
@@ -117,12 +120,15 @@ impl Exchange<'_> {
         Ok(vec![request])
     }
 
-    /// The library panics on an invalid key, and on a password that is too long for the key.
+    /// The library panics on a truncated key.
     fn encrypted(&self, key: &[u8]) -> Result<Vec<u8>> {
         let masked = self.terminated().into_iter().zip(self.nonce.iter().cycle());
         let masked = Vec::from_iter(masked.map(|(own, mask)| own ^ mask));
+        let invalid = || malformed("public key").with_hint("connect with TLS");
         let encrypted = std::panic::catch_unwind(|| mysql_common::crypto::encrypt(&masked, key));
-        encrypted.map_err(|_| malformed("public key").with_hint("connect with TLS"))
+        encrypted
+            .map_err(|_| invalid())?
+            .map_err(|e| invalid().with_source(e))
     }
 }
 

@@ -49,7 +49,6 @@ pub async fn run_unverified(host: &Host, spec: &PipelineSpec) -> Result<Report> 
 ///
 /// # Errors
 /// An error of the source that retrying cannot fix, or `FENCED` if another owner took over.
-#[must_use]
 pub fn run(
     host: &Host,
     spec: &PipelineSpec,

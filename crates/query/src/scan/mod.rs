@@ -186,7 +186,6 @@ impl Scan {
     }
 
     /// Reads the live rows of a unit. The projection may name hidden columns.
-    #[must_use]
     pub fn read(
         &self,
         unit: &ScanUnit,

@@ -76,7 +76,6 @@ fn json(value: &impl Serialize) -> Result<String> {
 }
 
 /// Reads a range of a database on a worker. `parse_spec` parses the pipeline file in the request.
-#[must_use]
 pub fn read_range(
     request: String,
     directory: PathBuf,

@@ -27,7 +27,6 @@ use crate::plan::session_state;
 use crate::subqueries::{is_shared_cte, is_subquery};
 
 /// Whether this release plans a view differently from the refresh that recorded this lineage. It reads no rows.
-#[must_use]
 pub fn has_outdated_plan(
     reader: Reader,
     view: String,

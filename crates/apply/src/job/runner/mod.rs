@@ -98,7 +98,7 @@ impl HeldBudget {
         let (bytes, order) = (bytes as u64, Ordering::SeqCst);
         let reserved = self
             .0
-            .fetch_update(order, order, |free| free.checked_sub(bytes));
+            .try_update(order, order, |free| free.checked_sub(bytes));
         reserved.ok().map(|_| Reservation(self.clone(), bytes))
     }
 }

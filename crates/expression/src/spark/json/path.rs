@@ -20,7 +20,7 @@ pub(super) fn steps(path: &str) -> Option<Vec<Step<'_>>> {
         let (step, after) = if let Some(name) = rest.strip_prefix('.') {
             let (name, after) = name.split_at(name.find(['.', '[']).unwrap_or(name.len()));
             (
-                Some(Step::Dotted(name.trim_start())).filter(|_| !name.is_empty())?,
+                (!name.is_empty()).then_some(Step::Dotted(name.trim_start()))?,
                 after,
             )
         } else if let Some(name) = rest.strip_prefix("['") {

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use tidegate_delta::store::{Step, StepHook, StepKind};
 
 /// One file; locking is the directory lock's.
@@ -41,25 +41,24 @@ impl HookedFile {
 }
 
 impl StorageBackend for HookedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.file.metadata()?.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(out, offset)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.file.read_exact_at(out, offset)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.step(StepKind::Append, 0, || self.file.set_len(len))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.step(StepKind::Append, 0, || self.file.set_len(len))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.step(StepKind::Sync, 0, || self.file.sync_data())
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.step(StepKind::Sync, 0, || self.file.sync_data())?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.step(StepKind::Append, data.len(), || {
-            self.file.write_all_at(data, offset)
-        })
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        let write = || self.file.write_all_at(data, offset);
+        Ok(self.step(StepKind::Append, data.len(), write)?)
     }
 }

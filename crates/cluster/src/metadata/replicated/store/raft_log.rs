@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use redb::ReadableDatabase;
+use redb::{ReadableDatabase, ReadableTable};
 use tidegate_change::{Error, Result};
 
 use super::cache::{CachedEntry, EntryCache};
