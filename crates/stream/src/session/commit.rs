@@ -183,6 +183,46 @@ impl Session {
         self.stored(table).map_or(0, |state| state.next_version().0)
     }
 
+    /// Runs a table's transform, separately on each side of an erasure, and returns the files that have its rows.
+    async fn stage_transformed(
+        &self,
+        table: &str,
+        sql: &str,
+        id: &str,
+        sources: &[SourceFile],
+        delivery: &mut Delivery,
+    ) -> Result<Vec<SourceFile>> {
+        self.options
+            .stop
+            .guard(self.host.prepare_transform(sql))
+            .await?;
+        // `sources` keeps the downloads until the rows are staged.
+        let remote = sources.to_vec();
+        let local = blocking(move || staging::download(remote)).await?;
+        let erasures = self.host.sink.tables().erasure_times(table).await?;
+        let _turn = self.options.stop.guard(self.host.staging_turn()).await?;
+        let scratch = delivery.staged.insert(self.host.scratch()?);
+        let mut staged = Vec::new();
+        for (number, files) in split_at_erasures(local, &erasures).into_iter().enumerate() {
+            let written_ms = files.iter().filter_map(|file| file.written_ms).min();
+            let input = TransformInput::Files(files);
+            let rows = self
+                .host
+                .transform(sql, input, Some(table), &delivery.view_counts)
+                .await?;
+            let name = if number == 0 {
+                id.to_owned()
+            } else {
+                format!("{id}:{number}")
+            };
+            let directory = scratch.path().join(number.to_string());
+            std::fs::create_dir(&directory).map_err(|e| Error::io(directory.display(), e))?;
+            let (file, _) = staging::stage(rows, &name, &directory).await?;
+            staged.push(SourceFile { written_ms, ..file });
+        }
+        Ok(staged)
+    }
+
     async fn batch(&mut self, table: &str, delivery: &mut Delivery) -> Result<TableBatch> {
         self.ensure_table(table, &delivery.keys).await?;
         self.check_tombstones(table, delivery).await?;
@@ -196,35 +236,9 @@ impl Session {
             // Captured events arrive transformed.
             .filter(|_| !self.spec.reads_database())
         {
-            self.options
-                .stop
-                .guard(self.host.prepare_transform(sql))
+            sources = self
+                .stage_transformed(table, sql, &id, &sources, delivery)
                 .await?;
-            // `sources` keeps the downloads until the rows are staged.
-            let remote = sources.clone();
-            let local = blocking(move || staging::download(remote)).await?;
-            let erasures = self.host.sink.tables().erasure_times(table).await?;
-            let _turn = self.options.stop.guard(self.host.staging_turn()).await?;
-            let scratch = delivery.staged.insert(self.host.scratch()?);
-            let mut staged = Vec::new();
-            for (number, files) in split_at_erasures(local, &erasures).into_iter().enumerate() {
-                let written_ms = files.iter().filter_map(|file| file.written_ms).min();
-                let input = TransformInput::Files(files);
-                let rows = self
-                    .host
-                    .transform(sql, input, Some(table), &delivery.view_counts)
-                    .await?;
-                let name = if number == 0 {
-                    id.clone()
-                } else {
-                    format!("{id}:{number}")
-                };
-                let directory = scratch.path().join(number.to_string());
-                std::fs::create_dir(&directory).map_err(|e| Error::io(directory.display(), e))?;
-                let (file, _) = staging::stage(rows, &name, &directory).await?;
-                staged.push(SourceFile { written_ms, ..file });
-            }
-            sources = staged;
         }
         if self.transform_of(table).is_none() {
             if pipeline.starts_with(FLOW_PREFIX) {
