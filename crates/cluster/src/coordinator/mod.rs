@@ -81,7 +81,7 @@ pub use reconcile::Reconciler;
 pub use recovery::Recovery;
 pub use recovery::take_over::Watch;
 pub use restore::Restored;
-pub use schema::{DeriveSpec, STATE_PREFIX, TableDefinitions};
+pub use schema::{DeriveSpec, STATE_PREFIX, TableDefinitions, UnbornTable};
 pub use vacuum::{KeptVersions, Retention, UNREAD_DAYS_MAX, VacuumReport};
 pub use writers::WriterQueue;
 pub use writers::context::WriterContext;

@@ -66,19 +66,23 @@ impl Embedded {
             let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
             check_spec(&spec)?;
             let location = self.entry_files.new_table_location(&spec).await?;
-            let id = self
+            let unborn = self
                 .coordinator
                 .definitions
                 .reserve(&spec, &location)
                 .await?;
             let created = Box::pin(async {
                 let mut batch = self.batch_of(&spec.name, edit).await?;
-                batch.request.table_id = Some(id.clone());
+                batch.request.table_id = Some(unborn.id.clone());
                 self.run(&batch).await
             });
             let created = created.await;
             if created.is_err()
-                && let Err(error) = self.coordinator.definitions.cancel_reservation(&id).await
+                && let Err(error) = self
+                    .coordinator
+                    .definitions
+                    .cancel_reservation(&unborn.id)
+                    .await
             {
                 tracing::warn!(table = spec.name, %error, "failed to remove a table that was not created");
             }

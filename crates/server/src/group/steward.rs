@@ -73,28 +73,36 @@ impl Steward {
             return error;
         }
         self.parts.embedded.scrub_until_done().await;
-        settled().await;
-        if let Err(error) = self
-            .parts
-            .embedded
-            .coordinator
-            .recovery
-            .replace_earlier()
-            .await
-        {
-            tracing::warn!(%error, "failed to fence this node's previous process");
-        }
+
+        // Until then, the turns of this node's previous process would keep other nodes from writing.
         let embedded = Arc::clone(&self.parts.embedded);
-        // A loop of its own, because the leader's work can wait for the store.
+        let coordinator = &embedded.coordinator;
+        while let Err(error) = coordinator.recovery.replace_earlier().await {
+            if error.code() == Code::Fenced {
+                return error;
+            }
+            tracing::warn!(%error, "failed to fence this node's previous process");
+            pause(WATCH_PAUSE).await;
+        }
+        settled().await;
+
+        // Separate loops, because all work but the release of turns can wait for the store.
         let release_turns = async {
             loop {
                 pause(WATCH_PAUSE).await;
-                embedded.coordinator.writers.release_abandoned_turns().await;
+                coordinator.writers.release_abandoned_turns().await;
+            }
+        };
+        let free_names = async {
+            loop {
+                pause(WATCH_PAUSE).await;
+                coordinator.definitions.forget_abandoned_tables().await;
             }
         };
         tokio::select! {
             error = Box::pin(self.watch()) => error,
             error = release_turns => error,
+            error = free_names => error,
         }
     }
 

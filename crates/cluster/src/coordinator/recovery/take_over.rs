@@ -8,8 +8,7 @@
 //! - What is prepared is published, whoever prepared it: only the slot decides. Its own coordinator does so
 //!   at once; the leader where that one is gone, or where it stands still.
 //! - A drop, and a table without a version, belong to the coordinator that stands as their owner, until its
-//!   epoch is dead. It dies too when nobody is about to give such a table its version: a name must not stay taken
-//!   by what was given up.
+//!   epoch is dead. Only that coordinator knows whether it is still creating the table, which may wait for hours.
 //!
 //! Whether a node is gone is a matter of time and only decides who works, never what is decided: a node that
 //! was taken for gone finds its epoch dead, asks for another, and runs its batches again.
@@ -49,7 +48,7 @@ impl Watch {
         let mut duties = Duties::default();
         self.seen.retain(|id, _| state.tables.contains_key(id));
         let owners = state.jobs.unfinished().filter_map(|job| job.owner);
-        let owners = owners.chain(state.live_turns().map(|turn| turn.ticket.epoch));
+        let owners = owners.chain(queued_epochs(state));
         let lost_owners = owners.filter(|epoch| state.is_current(epoch) && gone(epoch.node));
         duties.revoked.extend(lost_owners.map(|epoch| epoch.node));
         for (id, table) in &state.tables {
@@ -67,10 +66,6 @@ impl Watch {
             if epochs.iter().any(is_dead) || is_orphan || stands_still {
                 duties.tables.insert(id.clone());
             }
-            if stands_still && is_given_up(table) {
-                let owner = table.owner.filter(|epoch| state.is_current(epoch));
-                duties.revoked.extend(owner.map(|epoch| epoch.node));
-            }
         }
         duties
     }
@@ -82,7 +77,7 @@ impl Watch {
             pending.map(|pending| (pending.version, pending.opened.index)),
             table.uncollected.clone(),
         );
-        if sight.0.is_none() && sight.1.is_empty() && !is_given_up(table) {
+        if sight.0.is_none() && sight.1.is_empty() {
             self.seen.remove(id);
             return false;
         }
@@ -104,12 +99,9 @@ fn epochs_of(table: &TableState) -> Vec<Epoch> {
     attempts.chain(pending).chain(owner).collect()
 }
 
-/// Whether nobody works on a table's first version.
-fn is_given_up(table: &TableState) -> bool {
-    table.head.is_none()
-        && table.pending.is_none()
-        && table.attempts.is_empty()
-        && !matches!(table.status, TableStatus::Dropping { .. })
+/// The epochs of the turns and the reservations, each of which keeps later writers waiting.
+fn queued_epochs(state: &State) -> impl Iterator<Item = Epoch> {
+    state.turns_and_reservations().map(|turn| turn.ticket.epoch)
 }
 
 /// Whether the table is being created or dropped, which only its owner does.
@@ -163,7 +155,7 @@ impl Recovery {
         Box::pin(async move {
             let state = self.cluster.state().await?;
             let epochs = state.tables.values().flat_map(|table| epochs_of(table));
-            let mut epochs = epochs.chain(state.live_turns().map(|turn| turn.ticket.epoch));
+            let mut epochs = epochs.chain(queued_epochs(&state));
             if epochs.any(|epoch| epoch.node == self.cluster.node && state.is_current(&epoch)) {
                 self.cluster.epoch().await?;
             }
@@ -175,7 +167,7 @@ impl Recovery {
     #[must_use]
     pub fn has_unfinished_work(state: &State) -> bool {
         state.jobs.unfinished().next().is_some()
-            || state.live_turns().next().is_some()
+            || queued_epochs(state).next().is_some()
             || state.tables.values().any(|table| !is_settled(table))
     }
 }
@@ -264,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_its_live_owner_gave_up_loses_its_name() {
+    fn a_live_owner_keeps_its_epoch_however_long_a_creation_waits() {
         let mut state = state(10);
         change(&mut state, |table| {
             table.attempts.clear();
@@ -272,13 +264,10 @@ mod tests {
             table.owner = Some(epoch(2, 10));
         });
         let mut watch = Watch::default();
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..3 * LOOKS_MAX {
             let found = watch.duties(&state, &|_| false);
             assert_eq!(found, Duties::default());
         }
-        let found = watch.duties(&state, &|_| false);
-        assert_eq!(found.revoked, BTreeSet::from([NodeId(2)]));
-        assert_eq!(found.tables, BTreeSet::from([id()]));
     }
 
     #[test]

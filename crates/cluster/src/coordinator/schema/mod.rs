@@ -14,6 +14,7 @@ use tidegate_change::spec::{ResolvedSpec, TableSpec, alter};
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableDefinition, names};
+use tokio::sync::OwnedMutexGuard;
 
 use super::access::hold::Hold;
 use super::access::right::LOSSES_MAX;
@@ -31,6 +32,14 @@ pub const STATE_PREFIX: &str = "_view_state.";
 
 /// Computes a table's next spec from its current one. After a lost response, the current one may be its own result.
 pub type DeriveSpec<'a> = dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync + 'a;
+
+/// A table that is being created. If this is dropped before the table has a version, the table loses its name.
+#[derive(Debug)]
+pub struct UnbornTable {
+    /// Its id.
+    pub id: TableId,
+    _creation: OwnedMutexGuard<()>,
+}
 
 /// Creates, alters and drops tables.
 #[derive(Debug)]
@@ -68,15 +77,16 @@ impl TableDefinitions {
     ) -> BoxFuture<'a, Result<TableVersion>> {
         Box::pin(async move {
             self.check_free(&spec, location).await?;
-            let id = self.new_table_id();
-            let lock = self.writers.locks.of(&id);
+            let unborn = self.begin_creation().await;
+            let id = &unborn.id;
+            let lock = self.writers.locks.of(id);
             let _working = lock.lock().await;
-            let actions = self.register(&id, &spec, location).await?;
-            let committed = self.commit_first(&id, actions, keys).await;
+            let actions = self.register(id, &spec, location).await?;
+            let committed = self.commit_first(id, actions, keys).await;
             if let Ok(Some(version)) = committed {
                 return Ok(version);
             }
-            self.cancel_reservation(&id).await?;
+            self.cancel_reservation(id).await?;
             Err(committed.err().unwrap_or_else(|| {
                 let name = &spec.name;
                 let message = format!("table {name}: another writer created a table at {location}");
@@ -94,12 +104,40 @@ impl TableDefinitions {
         &'a self,
         spec: &'a TableSpec,
         location: &'a str,
-    ) -> BoxFuture<'a, Result<TableId>> {
+    ) -> BoxFuture<'a, Result<UnbornTable>> {
         Box::pin(async move {
             self.check_free(spec, location).await?;
-            let id = self.new_table_id();
-            self.register(&id, spec, location).await?;
-            Ok(id)
+            let unborn = self.begin_creation().await;
+            self.register(&unborn.id, spec, location).await?;
+            Ok(unborn)
+        })
+    }
+
+    async fn begin_creation(&self) -> UnbornTable {
+        let id = self.new_table_id();
+        let _creation = self.writers.creation_locks.of(&id).lock_owned().await;
+        UnbornTable { id, _creation }
+    }
+
+    /// Frees the names of the tables that this coordinator has stopped creating, for example because their client went away.
+    ///
+    /// A failure is only logged, because the next call tries again.
+    pub fn forget_abandoned_tables(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(epoch) = *self.cluster.right.0.lock().await else {
+                return;
+            };
+            let state = self.cluster.known_state();
+            for (id, table) in &state.tables {
+                if table.head.is_none()
+                    && table.owner == Some(epoch)
+                    && let Ok(_creation) = self.writers.creation_locks.of(id).try_lock_owned()
+                    && let Err(error) = self.cancel_reservation(id).await
+                    && error.code() != Code::TableNotFound
+                {
+                    tracing::warn!(table = table.name, %error, "failed to remove a table that was not created");
+                }
+            }
         })
     }
 
@@ -119,6 +157,7 @@ impl TableDefinitions {
 
     async fn check_free(&self, spec: &TableSpec, location: &str) -> Result<()> {
         spec.validate()?;
+        self.forget_abandoned_tables().await;
         let name = &spec.name;
         let state = self.cluster.state().await?;
         if state.names.contains_key(name) {
@@ -162,7 +201,7 @@ impl TableDefinitions {
             table: id.clone(),
             name: spec.name.clone(),
             location: location.to_owned(),
-            epoch: Some(self.cluster.epoch().await?),
+            epoch: Some(self.cluster.live_epoch().await?),
         };
         let is_there = |state: &State| state.tables.contains_key(id);
         self.cluster
@@ -335,7 +374,7 @@ impl TableDefinitions {
         name: &str,
         keep_files: bool,
     ) -> Result<()> {
-        let epoch = Some(self.cluster.epoch().await?);
+        let epoch = Some(self.cluster.live_epoch().await?);
         let entry = DropTable {
             table: id.clone(),
             stage: DropStage::Begin { keep_files },

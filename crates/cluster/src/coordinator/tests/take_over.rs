@@ -1,14 +1,18 @@
 //! The leader takes over from coordinators that are gone, and from those that are wrongly taken for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidegate_change::TableVersion;
 
 use super::races::lake;
-use super::support::{TABLE, check, objects, request, spec};
-use crate::coordinator::Watch;
+use super::support::{TABLE, check, objects, parts, request, spec};
+use crate::coordinator::{Coordinator, CoordinatorOptions, Watch};
 use crate::metadata::consensus::Consensus;
-use crate::metadata::{CreateTable, DropStage, DropTable, Entry, Grant, NodeId, Outcome, Role};
+use crate::metadata::{
+    Arrival, CreateTable, DropStage, DropTable, Entry, Grant, NodeId, Outcome, Role, Ticket, Turn,
+    TurnChange,
+};
 
 const GONE: NodeId = NodeId(7);
 
@@ -116,4 +120,56 @@ async fn tables_that_were_being_made_or_dropped_are_finished_when_their_owner_is
     coordinator.definitions.create(spec(), TABLE).await.unwrap();
     coordinator.submit(&request("b1", "x")).await.unwrap();
     assert_eq!(check(&lake.store).await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_turn_or_a_reservation_ends_when_its_node_restarts_or_is_gone() {
+    for reserved_at in [None, Some(Arrival::default())] {
+        for has_restarted in [true, false] {
+            let lake = lake().await;
+            let epoch = granted(lake.member.as_ref()).await;
+            let request = Entry::Turn(TurnChange::Request(Turn {
+                ticket: Ticket { epoch, number: 0 },
+                tables: BTreeSet::from([lake.member.state().names[TABLE].clone()]),
+                job: None,
+                reserved_at,
+            }));
+            lake.member.propose(request).await.unwrap();
+            assert_eq!(lake.member.state().turns_and_reservations().count(), 1);
+
+            if has_restarted {
+                let parts = parts(&lake.member, &lake.store, &lake.workers, GONE.0);
+                let restarted = Coordinator::new(parts, CoordinatorOptions::default());
+                restarted.recovery.replace_earlier().await.unwrap();
+            } else {
+                let (mut watch, is_gone) = (Watch::default(), |node| node == GONE);
+                let recovery = &lake.coordinator.recovery;
+                recovery.take_over(&mut watch, &is_gone).await.unwrap();
+            }
+            assert_eq!(lake.member.state().turns_and_reservations().count(), 0);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_new_table_keeps_its_name_until_its_creator_gives_up() {
+    let lake = lake().await;
+    let definitions = &lake.coordinator.definitions;
+    let mut orders = spec();
+    orders.name = "orders".into();
+    let has_name = || lake.member.state().names.contains_key("orders");
+
+    let unborn = definitions.reserve(&orders, "orders").await.unwrap();
+    definitions.forget_abandoned_tables().await;
+    assert!(has_name());
+
+    drop(unborn);
+    lake.another(1)
+        .await
+        .definitions
+        .forget_abandoned_tables()
+        .await;
+    assert!(has_name(), "only its owner knows that it was given up");
+    definitions.forget_abandoned_tables().await;
+    assert!(!has_name());
 }

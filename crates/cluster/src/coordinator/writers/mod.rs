@@ -31,6 +31,8 @@ pub struct WriterQueue {
     pub(super) locks: Arc<TableLocks>,
     /// Held by a batch job, which releases the other lock while it works on a branch.
     pub(super) job_locks: Arc<TableLocks>,
+    /// Held from before a new table takes its name until it has its first version, or has given up the name.
+    pub(super) creation_locks: Arc<TableLocks>,
     pub(super) background: Arc<Background>,
     tickets: Arc<Tickets>,
 }
@@ -42,6 +44,7 @@ impl WriterQueue {
             context: WriterContext::default(),
             locks: Arc::default(),
             job_locks: Arc::default(),
+            creation_locks: Arc::default(),
             background: Arc::default(),
             tickets: Arc::default(),
         }
