@@ -14,7 +14,9 @@
 {% endmacro %}
 
 {% macro tidegate__alter_column_type(relation, column_name, new_column_type) %}
-  {% do spark__alter_column_type(relation, adapter.quote(column_name), new_column_type) %}
+  {% call statement('alter_column_type') %}
+    alter table {{ relation }} alter column {{ adapter.quote(column_name) }} type {{ new_column_type }}
+  {% endcall %}
 {% endmacro %}
 
 {% macro tidegate__persist_docs(relation, model, for_relation, for_columns) %}
