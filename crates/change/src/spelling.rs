@@ -1,5 +1,7 @@
 //! Suggestions for misspelled names.
 
+use std::collections::BTreeSet;
+
 /// The known name that `name` probably stands for. Case is ignored, and either name may lack its qualifiers.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_lowercase();
@@ -13,11 +15,15 @@ pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 
 /// Whether two names differ only in case, in separators and by one edit, as `E-Mial` and `email` do. It is stricter than
 /// [`nearest`], which also takes `created_at` for `updated_at`.
+///
+/// Short words such as `dob` and `job` are often one edit apart, so those must also have the same letters, as `snn` and `ssn` do.
 #[must_use]
 pub fn is_typo(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|name| name.to_lowercase().replace([' ', '_', '-'], ""));
     let length_min = one.chars().count().min(other.chars().count());
-    strsim::damerau_levenshtein(&one, &other) <= usize::from(length_min >= 3)
+    let has_same_letters = BTreeSet::from_iter(one.chars()) == BTreeSet::from_iter(other.chars());
+    let edits_max = usize::from(length_min >= 5 || (length_min >= 3 && has_same_letters));
+    strsim::damerau_levenshtein(&one, &other) <= edits_max
 }
 
 fn unqualified(name: &str) -> &str {
@@ -42,6 +48,9 @@ mod tests {
         for (one, other, expected) in [
             ("E-Mial", "email", true),
             ("snn", "ssn", true),
+            ("phones", "phone", true),
+            ("dob", "job", false),
+            ("pan", "plan", false),
             ("ip", "id", false),
             ("created_at", "updated_at", false),
         ] {

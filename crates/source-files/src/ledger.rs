@@ -44,7 +44,7 @@ fn name_of(entry: &str) -> &str {
 /// The name and the version in an entry of a file that is not mixed.
 fn file_version(entry: &str) -> Option<(&str, &str)> {
     let (name, rest) = entry.split_once('\t')?;
-    Some((name, rest.strip_prefix('\t')?)).filter(|_| !name.is_empty())
+    (!name.is_empty()).then_some((name, rest.strip_prefix('\t')?))
 }
 
 #[derive(Debug, Serialize, Deserialize)]

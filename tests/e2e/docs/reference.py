@@ -234,7 +234,7 @@ def field_rows(fields: Json, prefix: str, links: Links) -> Iterator[list[str]]:
         if prefix == "source.mysql." and text.startswith("PostgreSQL:"):
             continue
         for variant in variants(field):
-            allowed = [variant["const"]] if "const" in variant and variant is not field else variant.get("enum", [])
+            allowed = [variant["const"]] if "const" in variant and "description" in variant else variant.get("enum", [])
             values = ", ".join(dict.fromkeys(json_code(value) for value in allowed if value is not None))
             if values and values not in field["description"]:
                 is_described = variant is not field and "description" in variant

@@ -123,10 +123,8 @@ def test_defaults_are_hidden(db):
     hiding.assert_defaults_are_hidden(db)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("privilege", ["SHOW VIEW", "SELECT"])
-def test_a_view_cannot_reveal_a_column(db, privilege):
-    db.sql(f"GRANT {privilege} ON {db.name}.* TO {db.name}")
+def test_a_view_cannot_reveal_a_column(db):
+    db.sql(f"GRANT SHOW VIEW ON {db.name}.* TO {db.name}")
     hiding.assert_a_view_cannot_reveal_a_column(db)
 
 

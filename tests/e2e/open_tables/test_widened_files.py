@@ -35,7 +35,7 @@ def test_an_alter_that_adds_fractions_rewrites_the_files(cli):
     for at, (_, _, wide, bound) in enumerate(REFINED):
         cli.run("sql", f"ALTER TABLE t ALTER COLUMN c{at} TYPE {wide}")
         assert found(cli, f"c{at} < {bound}") == [1], wide
-    assert [change["_change_type"] for change in cli.json("sql", "FROM table_changes('t', 2)")] == ["delete"]
+    assert cli.json("sql", "SELECT _change_type FROM table_changes('t', 2)") == [{"_change_type": "delete"}]
     rewritten = files(cli)
     cli.run("optimize", "t")
     assert files(cli) == rewritten

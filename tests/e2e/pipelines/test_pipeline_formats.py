@@ -39,7 +39,9 @@ def test_a_real_capture_with_key_changes_and_unavailable_values(cli, kafka, repo
     lines = pyarrow.input_stream(str(capture), "zstd").read().splitlines()
     send(kafka, lines)
     routes = cli.json("pipeline", "discover", "-f", pipeline(cli, kafka.source()))
-    keyed = {route["table"]: route for route in routes if route["keys"]}
+    # These stop by default: at a renamed column, an extended key, and a date that Delta cannot hold.
+    stopping = ("customers", "counters", "types_all")
+    keyed = {route["table"]: route for route in routes if route["keys"] and not route["table"].endswith(stopping)}
     assert len(keyed) > 5
     files = {"format": "debezium", "path": str(capture), "settle": "0s"}
     for name, source in [("file", files), ("topic", kafka.source())]:

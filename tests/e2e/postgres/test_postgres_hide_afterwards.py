@@ -1,6 +1,7 @@
 """`table hide` and the guard of new columns in a mirror."""
 
 import json
+import shlex
 
 import pytest
 
@@ -53,7 +54,7 @@ def test_an_edited_file_names_the_command_and_a_later_copy_of_the_column_stops_t
     db.sql(TABLES)
     db.pipeline(entries({}))
     db.sync()
-    assert " ".join(["tidegate table hide shop.people", *OPTIONS]) in failure()
+    assert shlex.split(failure().split("`")[1]) == ["tidegate", "table", "hide", "shop.people", *OPTIONS]
     db.cli.run("table", "hide", "shop.people", *OPTIONS)
     db.sql("ALTER TABLE people ADD tax_id text; UPDATE people SET n = 1")
     db.sync()

@@ -23,7 +23,7 @@ def test_a_running_mirror_is_modelled_repaired_and_erased(db, cli, eventually):
         cli.run("sql", "DELETE FROM shop.orders WHERE id = 2")
         cli.run("pipeline", "verify", "shop", "--repair")
         eventually(lambda: diagnostics() and db.differences("orders") == [])
-        cli.run("erase", "shop.orders", "--key", '{"id": 1}')
+        cli.run("erase", "shop.orders", "--key", '{"id": 1}', "--allow-remains")
         db.sql("INSERT INTO orders VALUES (3, 3)")
         eventually(lambda: diagnostics() and [row["id"] for row in cli.rows("shop.orders")] == [2, 3])
         assert "DIRECTORY_HELD" in cli.fails("mirror", "env:PG_URL", "--once", code=4)

@@ -120,7 +120,7 @@ class Scenario:
             assert questions, done.stderr
             for table, column in sorted(questions):
                 if self.is_hidden(column):
-                    self.command("table", "hide", table, "--exclude", column, code=0)
+                    self.command("table", "hide", table, "--exclude", column, "--allow-remains", code=0)
                 else:
                     self.command("table", "alter", table, "--allow-column", column, code=0)
         raise AssertionError(f"the answers did not let the pipeline continue: {done.stderr}")

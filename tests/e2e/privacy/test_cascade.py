@@ -286,7 +286,7 @@ def test_a_cascade_warns_if_it_cannot_continue_an_erasure(cli):
     cli.run("sql", "INSERT INTO people VALUES (1, 'dee')")
     continued = cli.json("erase", "people", "--where", condition, "--cascade", code=1)
     assert "belong to new records" in str(continued["warnings"])
-    assert names(cli, "people") == names(cli, "v") == ["bob", "cy", "dee"]
+    assert (names(cli, "people"), names(cli, "v")) == (["bob", "cy", "dee"], ["bob", "cy"])
     cli.run("erase", "copy", "--where", condition)
     assert traces(cli) == []
 

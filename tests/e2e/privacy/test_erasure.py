@@ -75,7 +75,7 @@ def test_a_newer_event_is_a_new_record_unless_the_key_is_blocked(any_cli):
 def test_a_condition_selects_keys_and_the_deleted_rows_of_other_keys(cli):
     plain(cli)
     cli.apply("t", [{"id": 1, "seq": 6, "owner": "owner-0"}])
-    assert cli.json("erase", "t", "--where", "owner = 'owner-1'")["keys"] == 1
+    assert cli.json("erase", "t", "--where", "owner = 'owner-1'", code=1)["keys"] == 1
     assert (ids(cli), holders(["owner-1"], files_below(cli.cwd / "data"))) == ([0, 1, 2], [])
 
 
@@ -181,7 +181,7 @@ def test_a_python_erasure_waits_for_a_running_pipeline(serve, eventually):
     eventually(lambda: node.run("read", "silver", "-o", "json", code=None).stdout.count("owner-") == 4)
     with tidegate.connect(node.endpoint) as lake:
         assert lake.erase("t", where="owner = 'owner-1'", dry_run=True)["keys"] == 2
-        receipt = lake.erase("t", [{"id": 0}], where="owner = 'owner-1'")
+        receipt = lake.erase("t", [{"id": 0}], where="owner = 'owner-1'", allow_remains=True)
         assert (receipt["rows_deleted"], [job.kind for job in lake.jobs()]) == (3, ["erase"])
     assert ids(node, "silver") == [2]
     node.run("erase", "silver", "--key", 0, "--key", 1, "--key", 3)
@@ -340,7 +340,7 @@ def test_a_condition_reaches_earlier_versions_although_the_keys_are_erased_alrea
     cli.run("erase", "t", "--key", 1)
     cli.apply("t", [{"id": 3, "seq": 6}])
     cli.run("optimize", "t", "--full")
-    cli.run("erase", "t", "--key", 1, "--where", "owner = 'owner-1'")
+    cli.run("erase", "t", "--key", 1, "--where", "owner = 'owner-1'", "--allow-remains")
     assert holders(["owner-1"], files_below(cli.cwd / "data")) == []
 
 

@@ -1,5 +1,7 @@
 """An erasure cleans the materialized views, and fails if it knows of values that remain elsewhere."""
 
+import time
+
 import pytest
 import tidegate
 from erasure_rig import files_below, holders
@@ -52,16 +54,51 @@ def test_hiding_fails_until_the_derived_tables_hide_the_column(any_cli):
     cli = any_cli
     cli.run("sql", PEOPLE + COPY)
     assert missed(cli.json(*HIDE, code=1)) == ["copy"]
+    assert missed(cli.json(*HIDE, code=1)) == ["copy"]
     cli.run(*HIDE, "--allow-remains")
     cli.run("table", "hide", "copy", "--exclude", "name")
     cli.run(*HIDE)
     assert traces(cli) == []
 
 
-def test_a_view_that_needs_an_excluded_column_is_named(cli):
+def test_a_view_that_needs_an_excluded_column_is_named_until_it_is_redefined(cli):
     cli.run("sql", PEOPLE)
-    assert missed(cli.json("table", "hide", "people", "--exclude", "name", code=1)) == ["counts"]
-    assert all("/counts/" in path for path in traces(cli))
+    exclude = ["table", "hide", "people", "--exclude", "name"]
+    for _ in range(2):
+        assert missed(cli.json(*exclude, code=1)) == ["everyone", "counts"]
+    cli.run("sql", "DROP MATERIALIZED VIEW counts")
+    cli.run("sql", "CREATE OR REPLACE MATERIALIZED VIEW everyone AS SELECT id FROM people")
+    cli.run(*exclude)
+    assert traces(cli) == []
+
+
+def test_a_replica_is_clean_once_it_has_caught_up_and_lost_its_history(cli):
+    def replicate():
+        cli.run("pipeline", "run", "--once", "-f", "-", stdin="{name: p, source: {delta: people}, tables: [{name: r}]}")
+
+    cli.run("sql", PEOPLE)
+    replicate()
+    assert "CONSUMER_BEHIND" in cli.fails(*HIDE)
+    cli.run("table", "hide", "r", "--derived")
+    replicate()
+    for _ in range(2):
+        [remains] = cli.json(*HIDE, code=1)["not_reached"]
+        assert remains["command"] == "tidegate table hide r --derived"
+    cli.run("table", "hide", "r", "--derived")
+    cli.run(*HIDE)
+    assert traces(cli) == []
+
+
+def test_a_condition_cleans_a_view_whose_table_has_lost_the_person(cli):
+    names = "CREATE MATERIALIZED VIEW names AS SELECT name FROM people;"
+    cli.run("sql", f"{PEOPLE} {names} DELETE FROM people WHERE id = 1")
+    cli.run("optimize", "people", "--full")
+    later = {"TIDEGATE_CLOCK": str(int(time.time()) + 8 * 86_400)}
+    cli.run("vacuum", "people", env=later)
+    cli.run("erase", "people", "--where", f"name = '{ANN}'", env=later)
+    for view in ["everyone", "counts", "names"]:
+        assert [row["name"] for row in cli.json("read", view)] == ["bob"]
+    assert all("/people/" in path for path in traces(cli))
 
 
 def test_a_job_and_the_python_client_fail_too(serve):

@@ -201,13 +201,13 @@ def test_a_request_outlives_the_data_directory_but_not_its_cascade_or_its_table(
 
     cli.run("sql", "CREATE TABLE t (id INT PRIMARY KEY, name STRING); INSERT INTO t VALUES (1, 'ann'), (2, 'bob')")
     cli.run("sql", "CREATE TABLE copied AS SELECT * FROM t")
-    receipt = cli.json("erase", "t", "--where", "name = 'ann'")
+    receipt = cli.json("erase", "t", "--where", "name = 'ann'", code=1)
     assert "key_hashes" in receipt["retained"] and "backups" in receipt["not_searched"]
     [first] = requests()
     lose_data_directory(cli)
     cli.run("erase", "t", "--where", "name = 'ann'", "--cascade")
     assert [row["name"] for row in cli.json("read", "copied")] == ["bob"]
-    cli.run("erase", "t", "--where", "name = 'bob'")
+    cli.run("erase", "t", "--where", "name = 'bob'", code=1)
     assert len(requests()) == 2
     cli.run("erase", "t", "--where", "name = 'bob'", "--cascade")
     assert (requests(), cli.json("read", "copied")) == ([first], [])

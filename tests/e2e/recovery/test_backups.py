@@ -61,6 +61,7 @@ def test_a_copy_deletes_no_files_of_a_table_that_the_original_has_written(cli):
         ("erase", "t", "--key", 1),
         ("table", "hide", "t", "--exclude", "v"),
         ("sql", "DROP TABLE t"),
+        ("sql", "CREATE OR REPLACE TABLE t (id INT)"),
         ("table", "drop", "t", "--yes"),
     ]:
         refusal = cli.fails(*copy, *command)

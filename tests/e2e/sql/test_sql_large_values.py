@@ -1,8 +1,8 @@
 """Statements that repeat a large value give their result, or a clear error, in bounded memory."""
 
 import json
-import os
 import subprocess
+import sys
 
 import pytest
 
@@ -34,16 +34,18 @@ WINDOWS = {
     "collected": f"{COUNT} (SELECT id, collect_list(id) OVER () AS s FROM range(30000))",
     "held rows": f"{COUNT} (SELECT id + count(*) OVER () AS id, s FROM {BIG} b CROSS JOIN {MANY} m)",
 }
+MEASURE = """import resource, subprocess, sys
+subprocess.run(sys.argv[1:], stderr=subprocess.STDOUT)
+print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss, file=sys.stderr)"""
 
 
 def run(cli, query):
     """Returns the output of a statement, after checking its peak memory."""
-    command = [cli.binary, "sql", "--memory", "256MiB", "-o", "json", query]
-    with subprocess.Popen(command, env=cli.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
-        output = process.stdout.read()
-        _, _, usage = os.wait4(process.pid, 0)
-    assert usage.ru_maxrss << 10 < 900 * MB, output
-    return output
+    # A process starts with the peak of its parent, so a small one runs the statement.
+    command = [sys.executable, "-c", MEASURE, cli.binary, "sql", "--memory", "256MiB", "-o", "json", query]
+    done = subprocess.run(command, env=cli.env, capture_output=True, text=True, check=True)
+    assert int(done.stderr) << 10 < 900 * MB, done.stdout
+    return done.stdout
 
 
 @pytest.mark.sampled(3)

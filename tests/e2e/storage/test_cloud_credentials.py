@@ -173,11 +173,12 @@ def test_each_bucket_is_used_in_its_own_region(cli, stub, status):
     assert len(redirected) < len(accepted)
 
 
-def test_a_renewal_that_hangs_leaves_the_valid_credentials_in_use(cli, stub, serve):
+def test_a_renewal_that_hangs_leaves_the_valid_credentials_in_use(cli, stub, serve, eventually):
     use_process(cli, 8)
     cli.write("my tools/credentials", f"test -e runs && exec sleep 8\n{PROCESS}")
     ids = record_key_ids(stub)
     node = serve()
+    eventually((cli.cwd / "runs").exists)
     started = (cli.cwd / "runs").stat().st_mtime
     time.sleep(max(0, started + 4.5 - time.time()))
     node.create(SPEC)

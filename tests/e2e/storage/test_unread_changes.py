@@ -43,3 +43,14 @@ def test_unread_changes_expire_after_30_days(cli):
 def test_a_dropped_table_keeps_nothing(cli):
     cli.run("sql", "DROP TABLE history")
     assert cli.json("vacuum", "t", env=later(9))["oldest_version"] == 3
+
+
+def test_the_warning_names_the_slowest_reader_and_how_to_drop_it(cli):
+    cli.run("sql", FLOW.replace("history", "other") + "; UPDATE t SET n = 4")
+    for reader in ["history", "other"]:
+        cli.run("vacuum", "t", env=later(9))
+        [warning] = cli.json("table", "describe", "t")["warnings"]
+        assert warning["message"].startswith(f"table {reader} ")
+        cli.run(*warning["message"].split("`")[1].split()[1:])
+    cli.run("vacuum", "t", env=later(9))
+    assert warning_codes(cli) == []

@@ -13,9 +13,12 @@ CONTROLS = ["\n", "\r\n", "\nhint: ", "\t", "\x1b[2J", "\x07", "\x7f", "\x9b"]
 
 
 def awkward_names(count, pieces=QUOTES + SYNTAX + CONTROLS):
-    """Distinct names that together have every piece. From five names on, each fits PostgreSQL's 63 bytes."""
+    """Distinct names that together have every piece. From five names on, each fits PostgreSQL's 63 bytes.
+
+    Each ends with a letter, because MySQL rejects a name that ends with white space.
+    """
     shuffled = random.Random(SEED).sample(pieces, len(pieces))
-    return [f"n{n}" + "".join(shuffled[n::count]).rstrip(" ") for n in range(count)]
+    return [f"n{n}" + "".join(shuffled[n::count]) + "z" for n in range(count)]
 
 
 def assert_printable(text):

@@ -441,7 +441,10 @@ impl Embedded {
     }
 
     /// Fails if another installation has written the table since this one last did.
-    pub(crate) fn require_sole_writer<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+    ///
+    /// # Errors
+    /// `FOREIGN_REWRITE`, `TABLE_NOT_FOUND`, or a storage error.
+    pub fn require_sole_writer<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
         self.coordinator.reconciler.require_sole_writer(name)
     }
 

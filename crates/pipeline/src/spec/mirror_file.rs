@@ -9,7 +9,7 @@ use tidegate_change::{Code, Result, yaml};
 use tidegate_engine::CatalogKind;
 use tidegate_engine::config::SecretPlace;
 use tidegate_source_database::DatabaseSpec;
-use tidegate_stream::spec::{invalid, resolve};
+use tidegate_stream::spec::{invalid, literal_pattern, resolve};
 
 use super::PipelineSpec;
 use super::mirror_advice::top_level_comments;
@@ -59,7 +59,7 @@ impl Naming {
 
     fn entry(&self, pattern: &str) -> Value {
         let pattern = self.qualified(pattern);
-        let is_home = pattern.split('.').next() == Some(&self.home);
+        let is_home = pattern.starts_with(&format!("{}.", self.home));
         let schema = if is_home { "" } else { ".{schema}" };
         json!({"match": pattern, "name": format!("{}{schema}.{{table}}", self.namespace)})
     }
@@ -172,7 +172,7 @@ impl MirrorFile {
         }
         let home = match dialect {
             Dialect::Postgres => "public".to_owned(),
-            Dialect::Mysql => database.replace('.', "_"),
+            Dialect::Mysql => literal_pattern(&database.replace('.', "_")),
         };
         let plain = |text: &str| text.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         let name = name.map_or_else(|| plain(&database), str::to_owned);

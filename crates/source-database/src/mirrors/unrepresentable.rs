@@ -133,7 +133,7 @@ impl MirrorSession {
                 self.spec.name()
             );
             // A copy would skip the versions that all rows have had since.
-            let recopy = Some(recopy).filter(|_| spec.stored_as_scd_type != ScdType::Two);
+            let recopy = (spec.stored_as_scd_type != ScdType::Two).then_some(recopy);
             return Err(Error::new(Code::InvalidValue, message).with_hint(format!(
                 "to store NULL instead, run `mirror` with `--on-unrepresentable null`, or set `on_unrepresentable: null`{}{}",
                 recopy.unwrap_or_default(),

@@ -24,6 +24,7 @@ pub(super) async fn replace(
     query: Option<Fragment>,
 ) -> Result<Outcome> {
     let table = &stored.spec.name;
+    writer.require_sole_writer(table).await?;
     spec.location = spec.location.or_else(|| stored.spec.location.clone());
     let mut altered = spec.clone();
     altered.dialect = stored.spec.dialect;

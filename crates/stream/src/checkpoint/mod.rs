@@ -93,9 +93,9 @@ pub struct TableProgress {
     /// Whether an earlier release has warned about the hidden columns that a later entry overrides, if there are any.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_checked_hiding: bool,
-    /// Whether it hides or allows every column that `defaults` and its entries hide.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_adopted_hiding: bool,
+    /// Identifies the columns that only `defaults` or an earlier entry hides, once the table hides or allows them all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) adopted_hiding: Option<Digest>,
     /// The settings that were last applied to the table's spec.
     pub settings: Option<Digest>,
     /// Why the settings of the current pipeline file could not be applied.

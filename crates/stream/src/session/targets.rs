@@ -232,7 +232,7 @@ impl Session {
         let id = self.stored.get(table).map(|(id, _)| id.clone());
         let progress = self.progress(table);
         progress.has_checked_hiding &= applied == Some(digest);
-        progress.has_adopted_hiding &= applied == Some(digest);
+        progress.adopted_hiding.take_if(|_| applied != Some(digest));
         (progress.id, progress.settings) = (id, Some(digest));
         self.set_settings_error(table, None);
         Box::pin(self.check_overridden_hiding(table)).await?;

@@ -1,10 +1,11 @@
 //! The changes of a table that its own flows and pipelines have not read, which vacuum keeps beyond the retention.
 
-use tidegate_change::{Result, TableVersion, Warning, WarningCode};
+use tidegate_change::quoting::shell_word;
+use tidegate_change::{LastingWarnings, Result, TableVersion, Warning, WarningCode};
 use tidegate_cluster::coordinator::UNREAD_DAYS_MAX;
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, State, TableId};
 
-use super::{has_warning, spec_of};
+use super::spec_of;
 use crate::embedded::Embedded;
 
 /// How far a flow or pipeline has read a feed for one of its tables.
@@ -37,7 +38,20 @@ pub(crate) fn feed_offsets<'a>(state: &'a State, source: &TableId) -> Vec<FeedOf
 pub(super) struct SlowestReader {
     /// The table that it fills.
     target: String,
+    pipeline: String,
     pub last_read: TableVersion,
+}
+
+impl SlowestReader {
+    fn warning(&self) -> Warning {
+        let message = format!(
+            "table {} has not read changes that are older than the retention, and vacuum keeps them only until they are \
+             {UNREAD_DAYS_MAX} days old; run the flow or pipeline that fills it, or `tidegate pipeline drop {}`",
+            self.target,
+            shell_word(&self.pipeline)
+        );
+        Warning::new(WarningCode::UnreadChanges, message)
+    }
 }
 
 impl Embedded {
@@ -54,6 +68,7 @@ impl Embedded {
             let passed = passed.map_or(0, |position| position.next_version);
             readers.push(SlowestReader {
                 target: offset.table.to_owned(),
+                pipeline: offset.pipeline.to_owned(),
                 last_read: TableVersion(offset.next_version.max(passed).saturating_sub(1)),
             });
         }
@@ -75,24 +90,28 @@ impl Embedded {
             let first_ms = reader.first_change_ms(table, slowest.last_read, snapshot.version);
             let begin_ms = self.options.clock.now_ms().saturating_sub(retention_ms);
             let is_overdue = first_ms.await?.is_some_and(|first_ms| first_ms <= begin_ms);
-            overdue = is_overdue.then_some(slowest.target);
+            overdue = is_overdue.then(|| slowest.warning());
         }
-        let (code, notes) = (WarningCode::UnreadChanges, &self.coordinator.notes);
-        match (overdue, has_warning(&snapshot, code)?) {
-            (Some(target), false) => {
-                let message = format!(
-                    "table {target} has not read changes that are older than the retention, and vacuum keeps them only \
-                     until they are {UNREAD_DAYS_MAX} days old; run the flow or pipeline that fills it, or drop that"
-                );
-                let warning = Warning::new(code, message);
-                tracing::warn!(table, "{warning}");
-                notes.warn(table, &warning).await.map(drop)
-            }
-            (None, true) => {
-                let has_ended = |warning: &Warning| warning.is(code);
-                notes.withdraw(table, &has_ended).await
-            }
-            (Some(_), true) | (None, false) => Ok(()),
+
+        let notes = &self.coordinator.notes;
+        let stored = snapshot
+            .domain::<LastingWarnings>(LastingWarnings::DOMAIN)?
+            .into_vec();
+        let is_unread = |warning: &Warning| warning.is(WarningCode::UnreadChanges);
+        let reported = stored
+            .iter()
+            .map(|own| &own.warning)
+            .find(|own| is_unread(own));
+        if reported == overdue.as_ref() {
+            return Ok(());
         }
+        if reported.is_some() {
+            notes.withdraw(table, &is_unread).await?;
+        }
+        if let Some(warning) = overdue {
+            tracing::warn!(table, "{warning}");
+            notes.warn(table, &warning).await?;
+        }
+        Ok(())
     }
 }

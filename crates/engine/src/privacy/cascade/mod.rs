@@ -144,7 +144,12 @@ impl Eraser {
         report: Report,
         is_dry_run: bool,
     ) -> Result<Report> {
-        if !report.outcome.matched {
+        // A repeated order finds nothing to do in its own table, but the derived tables may still have the values.
+        let work = self.latest(table).await?;
+        let mut names = order.request.columns.keys();
+        let is_repeated = names.any(|name| work.resolved.has_had(name))
+            && Erasures::of(&work.snapshot)?.last_start().is_some();
+        if !report.outcome.matched && !is_repeated {
             return Ok(report);
         }
         let request = Request::default();
@@ -157,7 +162,7 @@ impl Eraser {
             is_dry_run,
             files: None,
             has_match: true,
-            changed: vec![table.to_owned()],
+            changed: Vec::from_iter(report.outcome.matched.then(|| table.to_owned())),
             steps: Vec::new(),
             outcome: CascadeOutcome::new(table, &[]),
         };
@@ -373,7 +378,8 @@ impl Cascade<'_, '_> {
                 starts.insert(id.clone(), start);
             }
         }
-        Ok((starts, is_outdated && self.has_match))
+        let is_stale = self.request.unfollowed.stale_views.contains(&step.table);
+        Ok((starts, (is_outdated && self.has_match) || is_stale))
     }
 
     async fn refresh(&self, view: &str, starts: &BTreeMap<String, HistoryStart>) -> Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! A condition selects rows of the first table, but a derived table can keep rows that this table has lost to an
 //! erasure, a vacuum or a drop. They may belong to somebody else, so they are reported and not erased. The search runs
-//! when the order is made, because a job does not store the condition.
+//! when the order is made, because a job does not store the condition. A view is refreshed instead, which harms nobody.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -32,6 +32,9 @@ pub(super) struct Unfollowed {
     pub warnings: Vec<Warning>,
     /// The tables that lack a column of the condition.
     pub untested_tables: Vec<String>,
+    /// The views that have matching rows in some version, although the first table has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale_views: Vec<String>,
 }
 
 impl Unfollowed {
@@ -122,19 +125,28 @@ impl<'a> Search<'a> {
         let column_plans = Vec::from_iter(self.condition_fields.iter().map(plan_column));
         let mut unfollowed = Unfollowed::default();
         for (position, step) in steps.iter().enumerate() {
-            if !step.follows_values() {
+            // After a match in the first table, every view is refreshed anyway.
+            let may_be_stale = step.is_refreshed && self.values.hashes.is_empty();
+            if !step.follows_values() && !may_be_stale {
                 continue;
             }
             let table = step.table.as_str();
             let column_steps = Vec::from_iter(column_plans.iter().map(|plan| &plan[position]));
-            if column_steps
-                .iter()
-                .any(|column| column.untraced_input.is_some())
+            if !may_be_stale
+                && column_steps
+                    .iter()
+                    .any(|column| column.untraced_input.is_some())
             {
                 unfollowed.untested_tables.push(step.table.clone());
             }
             let copies = self.condition_copies(&column_steps);
             let findings = match Box::pin(self.scan(eraser, root_name, step, &copies)).await {
+                Ok(findings) if may_be_stale => {
+                    unfollowed
+                        .stale_views
+                        .extend((!findings.is_empty()).then(|| step.table.clone()));
+                    continue;
+                }
                 Ok(findings) => findings,
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 Err(error) => {
@@ -223,6 +235,9 @@ struct Scan<'a> {
 impl Scan<'_> {
     /// The rows that the cascade does not follow, except those to which an outer join has added only NULLs.
     fn skipped_rows(&self, rows: &RecordBatch) -> Result<RecordBatch> {
+        if self.search.values.hashes.is_empty() && self.followed.carriers.is_empty() {
+            return Ok(rows.clone());
+        }
         let mut has_value = BooleanBuffer::new_unset(rows.num_rows());
         for column in columns_of(rows, &self.followed.columns())? {
             has_value = &has_value | is_not_null(&column).map_err(failed)?.values();

@@ -111,8 +111,12 @@ pub(super) fn check(
     check_forms(resolved, findings, added, &mut stored.forms)
 }
 
-/// Warns if some rows were not sampled, or fails for a strict table.
-fn check_coverage(resolved: &ResolvedSpec, findings: &FieldFacts<'_>) -> Result<Option<Warning>> {
+/// Warns if some rows were not sampled. Fails instead if the batch has `added` a column, which those rows may fill.
+fn check_coverage(
+    resolved: &ResolvedSpec,
+    findings: &FieldFacts<'_>,
+    added: &[&str],
+) -> Result<Option<Warning>> {
     if findings
         .samples
         .iter()
@@ -122,14 +126,17 @@ fn check_coverage(resolved: &ResolvedSpec, findings: &FieldFacts<'_>) -> Result<
     }
     let problem = "the batch has too many different lists of fields to check all of them for renamed hidden columns";
     let remedy = "send the same fields in every record, or smaller batches";
-    if Guard::is_strict(&resolved.spec) {
+    if let Some(name) = added.first().filter(|_| Guard::is_strict(&resolved.spec)) {
+        return Err(resolved.spec.uncertain_column(name, problem));
+    }
+    if Guard::is_explicitly_strict(&resolved.spec) {
         let message = format!("table {}: {problem}", resolved.spec.name);
         let hint = format!(
-            "{remedy}; to store such batches unchecked, set the table property hiddenColumns.strict to \"false\""
+            "{remedy}; to store such batches unchecked, remove the table property hiddenColumns.strict"
         );
         return Err(Error::new(Code::InvalidSpec, message).with_hint(hint));
     }
-    let message = format!("{problem}; {remedy}, or {}", Guard::STRICT_HINT);
+    let message = format!("{problem}; {remedy}");
     Ok(Some(Warning::new(WarningCode::PossibleRename, message)))
 }
 
@@ -141,7 +148,7 @@ fn check_forms(
     added: &[&str],
     known: &mut KnownForms,
 ) -> Verdict {
-    let mut warnings = Vec::from_iter(check_coverage(resolved, findings)?);
+    let mut warnings = Vec::from_iter(check_coverage(resolved, findings, added)?);
     let table = &resolved.spec;
     let hidden = resolved.hidden();
     for sample in known.checking_order(findings.samples) {

@@ -105,7 +105,7 @@ pub(super) fn expand(
         let columns = without(wildcards.columns(&path)?, &excepted)?;
         for (name, value) in columns {
             select.projection.push(item(value, &name, &select.from));
-            names.extend(Some(name).filter(|_| !path.is_empty()));
+            names.extend((!path.is_empty()).then_some(name));
         }
     }
     Ok(names)

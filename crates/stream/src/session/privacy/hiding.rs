@@ -1,7 +1,8 @@
 //! Handles a table that hides other columns than the pipeline file does.
 
+use serde_json::json;
 use tidegate_change::spec::{RETIRED, ResolvedSpec};
-use tidegate_change::{LastingWarnings, Result, Warning, WarningCode};
+use tidegate_change::{Digest, LastingWarnings, Result, Warning, WarningCode};
 use tidegate_delta::Domain;
 use tidegate_privacy::pipeline::adopt_hiding;
 
@@ -14,12 +15,13 @@ impl Session {
     /// Stops a table that stores a column which `defaults` or an earlier entry hides, and hides those that it lacks.
     pub(in crate::session) async fn check_overridden_hiding(&mut self, table: &str) -> Result<()> {
         let progress = self.progress(table);
-        let (is_checked, was_warned) = (progress.has_adopted_hiding, progress.has_checked_hiding);
-        let Some(target) = self.target(table).filter(|_| !is_checked) else {
+        let (adopted, was_warned) = (progress.adopted_hiding, progress.has_checked_hiding);
+        let Some(target) = self.target(table) else {
             return Ok(());
         };
         let names = target.layers.unrepeated(&target.settings()?);
-        if !names.is_empty() {
+        let digest = Digest::of(json!(names).to_string().as_bytes());
+        if !names.is_empty() && adopted != Some(digest) {
             let (snapshot, _) = self.host.sink.latest(table).await?;
             let warnings = snapshot
                 .domain::<LastingWarnings>(Domain::Warnings)?
@@ -40,7 +42,7 @@ impl Session {
             self.reread(table).await?;
         }
         let progress = self.progress(table);
-        (progress.has_adopted_hiding, progress.has_checked_hiding) = (true, false);
+        (progress.adopted_hiding, progress.has_checked_hiding) = (Some(digest), false);
         Ok(())
     }
 
