@@ -455,7 +455,6 @@ impl Read for Guarded {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
 
     use super::*;
 

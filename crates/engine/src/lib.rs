@@ -22,6 +22,7 @@
 
 pub mod access;
 pub mod batches;
+mod completeness;
 pub mod config;
 pub mod data_directory;
 pub mod embedded;

@@ -20,7 +20,8 @@ def test_a_shell_reads_the_columns_of_a_suggested_command(cli, shell):
     for key, name in enumerate(names[1:], 1):
         batch = cli.write("batch.jsonl", [{"id": key, "seq": 1, name: key}])
         printed = cli.run("apply", "t", batch, "--dry-run").stderr
-        assert_printable(printed)
+        # The terminal keeps the tabs of a message.
+        assert_printable(printed.replace("\t", " "))
         assert not any(line.startswith("hint:") for line in printed.split("\n"))
         run_in_shell(cli, suggested(printed, "tidegate table alter t --rename-column"), shell)
         cli.apply("t", batch)

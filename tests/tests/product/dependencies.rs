@@ -23,14 +23,13 @@ const SINGLE: [&str; 12] = [
 ];
 
 /// Second versions that the dependencies bring and that no choice of ours avoids, with the reason.
-const SEVERAL: [(&str, &str); 24] = [
+const SEVERAL: [(&str, &str); 23] = [
     ("block-buffer", "follows digest"),
     ("crypto-common", "follows digest"),
     ("digest", "follows md-5 and sha2"),
     ("md-5", "sqllogictest is on 0.10, datafusion on 0.11"),
-    ("sha1", "mysql_common is on 0.10, datafusion on 0.11"),
     ("sha2", "datafusion is on 0.11, others on 0.10"),
-    ("base64", "mysql_common is on 0.22, arrow on 0.23"),
+    ("base64", "tonic is on 0.22, arrow on 0.23"),
     ("cpufeatures", "openraft's quorum-set and blake3 differ"),
     ("foldhash", "follows hashbrown"),
     ("getrandom", "ring, rand and tempfile are on three majors"),

@@ -152,9 +152,9 @@ fn rewritten_rows_keep_their_sequences() -> Result<()> {
         shared.apply(&[up(2, 11, 2), del(4, 12)])?;
         let blind = BlindWriter::new(&shared.path);
         blind.replace(&shared.rows()?, data_change)?;
-        // Late, equal with a lesser payload, equal with a greater one, and a late one of a deleted key.
+        // A late event, two that tie and are later, and a late one of a deleted key.
         shared.apply(&[up(1, 9, 90), up(2, 11, 1), up(3, 10, 91), up(4, 11, 92)])?;
-        ensure!(numbers(&shared.rows()?) == [(1, 1), (2, 2), (3, 91)]);
+        ensure!(numbers(&shared.rows()?) == [(1, 1), (2, 1), (3, 91)]);
         shared.readers_agree()?;
     }
     Ok(())

@@ -184,7 +184,7 @@ fn run(seed: u64) -> Result<InProcess> {
             {"name": "n", "type": "long"},
         ],
         "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'D'",
-        "except_column_list": ["op", "seq"], "change_data_feed": feed,
+        "except_column_list": ["op", "seq"], "change_data_feed": feed, "ties": "greatest_value",
     });
     tidegate.create(&spec.to_string())?;
     let blind = BlindWriter::new(&tidegate.local().join("lake").join(TABLE));

@@ -97,7 +97,7 @@ fn few_positions_join_many_as_many_do() {
         let others = (0..count).map(|n| n * 2);
         let mut merged = many.clone();
         let joined = merged.merge(&DeletionVector::from_positions(others.clone()));
-        let fresh = others.clone().filter(|n| n % 3 != 0).count();
+        let fresh = others.filter(|n| n % 3 != 0).count();
         assert_eq!(joined, u64::try_from(fresh).unwrap());
         let all = (0..210_000).filter(|n| n % 3 == 0 || (n % 2 == 0 && *n < count * 2));
         assert_eq!(merged, DeletionVector::from_positions(all));

@@ -33,6 +33,10 @@ impl Bytes {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
+        // A fraction without a unit is a mistake, which the parser would round to a few bytes.
+        if text.contains('.') && !text.ends_with(char::is_alphabetic) {
+            return None;
+        }
         let bytes = text.parse::<bytesize::ByteSize>().ok()?.as_u64();
         // The parser saturates on overflow.
         (bytes < u64::MAX || text.trim_end_matches('B') == bytes.to_string()).then_some(Self(bytes))

@@ -15,11 +15,11 @@ use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableI
 use tidegate_cluster::{BatchRequest, Cancellation, Workers};
 use tidegate_decode::FileFormat;
 
+use crate::completeness::{FileSelection, require_parts};
 use crate::embedded::Embedded;
 use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::retry::lost_key_warning;
 use crate::input::DigestKeys;
-use crate::input::completeness::{FileSelection, require_parts};
 use crate::input::source::{SourceArgument, SourceSet};
 
 /// How to apply a batch.

@@ -12,7 +12,7 @@ use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_decode::{FileFormat, is_data_file, is_unfinished};
 use tokio::sync::oneshot;
 
-use crate::input::completeness::{FileSelection, is_evidence};
+use crate::completeness::{FileSelection, is_evidence};
 use crate::input::glob;
 use crate::spool::upload::Upload;
 use crate::spool::{Spool, SpoolDirectory};

@@ -12,7 +12,7 @@ use tidegate_delta::error::storage;
 
 use super::keys::{intended_name, key_of};
 use super::{Address, RemoteStores};
-use crate::input::completeness::{FileSelection, is_evidence};
+use crate::completeness::{FileSelection, is_evidence};
 
 /// Names the connections whose listings include keys that cannot be addressed.
 pub(super) const LISTING_POOL: &str = "source listings";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tidegate_capture::{Address, Dialect};
+use tidegate_change::quoting::{escape_controls, unicode_escape};
 use tidegate_change::{Code, Result, yaml};
 use tidegate_engine::CatalogKind;
 use tidegate_engine::config::SecretPlace;
@@ -77,7 +78,7 @@ fn flow_text(value: &Value) -> String {
         let key = if is_plain {
             name.clone()
         } else {
-            json!(name).to_string()
+            flow_text(&json!(name))
         };
         format!("{key}: {}", flow_text(value))
     };
@@ -90,7 +91,7 @@ fn flow_text(value: &Value) -> String {
             "[{}]",
             Vec::from_iter(items.iter().map(flow_text)).join(", ")
         ),
-        scalar => scalar.to_string(),
+        scalar => escape_controls(&scalar.to_string(), unicode_escape),
     }
 }
 

@@ -110,7 +110,8 @@ impl Raise {
 /// # Errors
 /// When the spec is none.
 pub fn spec(columns: usize) -> Result<TableSpec> {
-    let text = "name: ledger\nkeys: [id]\nsequence_by: seq\nschema:\n  - {name: id, type: long}\n  - {name: seq, type: long}\n";
+    // With other ties, a job may apply a later batch again. That changes no real row, but would raise the counters twice.
+    let text = "name: ledger\nkeys: [id]\nsequence_by: seq\nties: greatest_value\nschema:\n  - {name: id, type: long}\n  - {name: seq, type: long}\n";
     let mut spec = TableSpec::from_yaml(text)?;
     let further = (0..columns).map(|n| ColumnSpec {
         name: format!("note{n}"),

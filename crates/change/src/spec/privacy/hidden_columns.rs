@@ -415,7 +415,7 @@ mod tests {
             table("except_column_list: [ssn]\nmask: {email: hash}\nmask_secret: env:KEY").spec;
         let error = alter(&stored, edited.clone()).unwrap_err();
         let command =
-            "`tidegate table hide t --mask email=hash --exclude ssn --mask-secret env:KEY`";
+            "`tidegate table hide t --mask 'email=hash' --exclude ssn --mask-secret env:KEY`";
         assert!(error.hint().unwrap().contains(command), "{error:?}");
         let request = HideRequest::between(&stored, &edited).unwrap();
         let hidden = request.apply_to(&stored).unwrap();

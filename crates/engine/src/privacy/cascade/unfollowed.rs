@@ -57,16 +57,23 @@ impl Unfollowed {
                     "it has read a dropped table named {root_name}; if people had other keys there, the cascade erases \
                      the wrong rows and keeps the person's, so check {name}, or rebuild it with CREATE OR REPLACE"
                 );
-                self.warn(name, &finding);
+                self.warn(name, &remains(finding));
             }
         }
     }
 
-    fn warn(&mut self, table: &str, finding: &str) {
-        let message = format!("table {table}: {finding}");
-        self.warnings
-            .push(Warning::new(WarningCode::ErasureIncomplete, message));
+    fn warn(&mut self, table: &str, finding: &Warning) {
+        let message = format!("table {table}: {}", finding.message);
+        self.warnings.push(Warning {
+            message,
+            ..finding.clone()
+        });
     }
+}
+
+/// A finding that fails the erasure.
+fn remains(message: String) -> Warning {
+    Warning::new(WarningCode::ErasureIncomplete, message)
 }
 
 /// The search for what one condition misses.
@@ -151,9 +158,9 @@ impl<'a> Search<'a> {
                 Err(error) if error.code() == Code::TableNotFound => continue,
                 Err(error) => {
                     let code = error.code().as_str();
-                    vec![format!(
+                    vec![remains(format!(
                         "failed to search it for rows that {root_name} no longer has ({code})"
-                    )]
+                    ))]
                 }
             };
             for finding in findings {
@@ -184,7 +191,7 @@ impl<'a> Search<'a> {
         root_name: &str,
         step: &CascadeStep,
         condition_copies: &[ConditionCopy],
-    ) -> Result<Vec<String>> {
+    ) -> Result<Vec<Warning>> {
         let mut findings = Vec::new();
         if self.erased_keys.is_none() && condition_copies.is_empty() {
             return Ok(findings);
@@ -203,21 +210,27 @@ impl<'a> Search<'a> {
         let work = eraser.latest(table).await?;
         for warning in erasure::select_where(&work, &scan).await?.warnings {
             if warning.code == WarningCode::ErasureIncomplete.as_str() {
-                findings.push(warning.message);
+                findings.push(warning);
             }
         }
         if scan.has_matching_row.into_inner() {
-            findings.push(format!(
+            findings.push(remains(format!(
                 "it keeps current or former rows that match the condition, but that belong to no selected row of \
                  {root_name}; if they are the person's, erase their keys in {root_name} with --key and --cascade, or \
                  erase them in {table} with --where, by the values or hashes that it stores"
-            ));
+            )));
         }
         if scan.has_erased_key.into_inner() {
-            findings.push(format!(
+            // If the condition has found its person, and can be tested here, nothing links those keys to this request.
+            let code = match self.values.hashes.is_empty() || condition_copies.is_empty() {
+                true => WarningCode::ErasureIncomplete,
+                false => WarningCode::ErasureUnverified,
+            };
+            let message = format!(
                 "it keeps current or former rows of keys that were erased in {root_name} earlier; unless those keys \
                  belong to new records, repeat their erasures with --cascade"
-            ));
+            );
+            findings.push(Warning::new(code, message));
         }
         Ok(findings)
     }
