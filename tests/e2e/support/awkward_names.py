@@ -7,7 +7,8 @@ import subprocess
 
 from support.sample_seed import SEED
 
-QUOTES = ["'", '"', "`", "\\", "\\'", "''", "$$"]
+# A backslash never precedes a newline, where the mysql client would drop it from the names that a test creates.
+QUOTES = ["'", '"', "`", "\\n", "\\'", "''", "$$"]
 SYNTAX = ["$(touch ran)", "`touch ran`", "${x}", "{a,b}", "; ", "--", "/*", "#", "!", "*", "=", "%", "é"]
 CONTROLS = ["\n", "\r\n", "\nhint: ", "\t", "\x1b[2J", "\x07", "\x7f", "\x9b"]
 
