@@ -296,8 +296,8 @@ IS_ANN = f"name = '{ANN}'"
 RECREATE = "DROP TABLE people; CREATE TABLE people (id INT PRIMARY KEY, name STRING)"
 
 
-def warned_tables(receipt, text=""):
-    messages = [warning["message"] for warning in receipt["warnings"] if warning["code"] == "ERASURE_INCOMPLETE"]
+def warned_tables(receipt, text="", code="ERASURE_INCOMPLETE"):
+    messages = [warning["message"] for warning in receipt["warnings"] if warning["code"] == code]
     return {message.split(":")[0].removeprefix("table ") for message in messages if text in message}
 
 
@@ -310,7 +310,8 @@ def test_a_cascade_names_the_tables_that_an_earlier_erasure_left_out(any_cli, ea
     for flags in [["--dry-run"], []]:
         receipt = cli.json("erase", "people", "--where", IS_ANN, "--cascade", *flags, "--allow-remains")
         assert warned_tables(receipt, "match the condition") == {"wide"}
-        assert warned_tables(receipt, "erased in people earlier") == {"wide", "narrow"}
+        assert warned_tables(receipt, "erased in people earlier") == {"narrow"}
+        assert warned_tables(receipt, "erased in people earlier", "ERASURE_UNVERIFIED") == {"wide"}
     cli.run("erase", "people", *earlier, "--cascade")
     assert traces(cli) == []
     assert warned_tables(cli.json("erase", "people", "--where", "name = 'bob'", "--cascade")) == set()
@@ -327,13 +328,14 @@ def test_a_cascade_names_the_tables_with_rows_of_a_dropped_table(cli, reload):
     assert warned_tables(receipt, "dropped table") == {"wide", "narrow", "indirect"}
 
 
-@pytest.mark.parametrize("flags, expected", [([], {"wide", "narrow"}), (["--cascade"], set())])
+@pytest.mark.parametrize("flags, expected", [([], {"narrow"}), (["--cascade"], set())])
 def test_a_returned_key_causes_a_warning_only_if_its_erasure_had_no_cascade(cli, flags, expected):
     load(cli, COPIES)
     cli.run("erase", "people", "--where", IS_ANN, *flags, "--allow-remains")
     cli.run("sql", "INSERT INTO people VALUES (1, 'dee'); INSERT INTO narrow SELECT id FROM people WHERE id = 1")
     receipt = cli.json("erase", "people", "--where", "name = 'bob'", "--cascade", code=1 if expected else 0)
     assert warned_tables(receipt) == expected
+    assert warned_tables(receipt, code="ERASURE_UNVERIFIED") == ({"wide"} if expected else set())
 
 
 @pytest.mark.parametrize("condition, untested", [(IS_ANN, "narrow"), (f"{IS_ANN} OR phone = '1'", "narrow, wide")])
