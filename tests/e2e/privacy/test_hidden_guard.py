@@ -393,12 +393,8 @@ def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before:
 
 def test_rows_that_were_not_examined_are_reported(cli) -> None:
     rows = [person(key) | {f"c{bit}": 1 for bit in range(9) if not key >> bit & 1} for key in range(300)]
-    cli.create(FLAT)
+    cli.create(FLAT | LENIENT)
     cli.apply("t", rows)
     assert "POSSIBLE_RENAME" in codes(cli)
-    widened = cli.write("widened", [row | {"seq": 2, "town": "Oslo"} for row in rows])
-    assert "--allow-column town`" in cli.fails("apply", "t", widened, code=2)
-    cli.run("table", "alter", "t", "--allow-column", "town")
-    cli.apply("t", widened)
-    cli.create(FLAT | {"name": "strict", "properties": {"hiddenColumns.strict": "true"}})
+    cli.create(FLAT | {"name": "strict"})
     assert "lists of fields" in cli.fails("apply", "strict", cli.write("rows", rows), code=2)

@@ -65,9 +65,9 @@ impl Guard {
             .is_none_or(|value| value != "false")
     }
 
-    /// Whether the user has set the property. The table then distrusts unchecked rows even without any sign of a change.
+    /// Whether every poll of a view with untraced columns compares all rows, even without a sign of a change.
     #[must_use]
-    pub fn is_explicitly_strict(spec: &TableSpec) -> bool {
+    pub fn always_compares_rows(spec: &TableSpec) -> bool {
         spec.properties
             .get(STRICT)
             .is_some_and(|value| value == "true")

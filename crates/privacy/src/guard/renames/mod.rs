@@ -111,12 +111,8 @@ pub(super) fn check(
     check_forms(resolved, findings, added, &mut stored.forms)
 }
 
-/// Warns if some rows were not sampled. Fails instead if the batch has `added` a column, which those rows may fill.
-fn check_coverage(
-    resolved: &ResolvedSpec,
-    findings: &FieldFacts<'_>,
-    added: &[&str],
-) -> Result<Option<Warning>> {
+/// Warns if some rows were not sampled, or fails for a strict table.
+fn check_coverage(resolved: &ResolvedSpec, findings: &FieldFacts<'_>) -> Result<Option<Warning>> {
     if findings
         .samples
         .iter()
@@ -126,17 +122,14 @@ fn check_coverage(
     }
     let problem = "the batch has too many different lists of fields to check all of them for renamed hidden columns";
     let remedy = "send the same fields in every record, or smaller batches";
-    if let Some(name) = added.first().filter(|_| Guard::is_strict(&resolved.spec)) {
-        return Err(resolved.spec.uncertain_column(name, problem));
-    }
-    if Guard::is_explicitly_strict(&resolved.spec) {
+    if Guard::is_strict(&resolved.spec) {
         let message = format!("table {}: {problem}", resolved.spec.name);
         let hint = format!(
-            "{remedy}; to store such batches unchecked, remove the table property hiddenColumns.strict"
+            "{remedy}; to store such batches unchecked, set the table property hiddenColumns.strict to \"false\""
         );
         return Err(Error::new(Code::InvalidSpec, message).with_hint(hint));
     }
-    let message = format!("{problem}; {remedy}");
+    let message = format!("{problem}; {remedy}, or {}", Guard::STRICT_HINT);
     Ok(Some(Warning::new(WarningCode::PossibleRename, message)))
 }
 
@@ -148,7 +141,7 @@ fn check_forms(
     added: &[&str],
     known: &mut KnownForms,
 ) -> Verdict {
-    let mut warnings = Vec::from_iter(check_coverage(resolved, findings, added)?);
+    let mut warnings = Vec::from_iter(check_coverage(resolved, findings)?);
     let table = &resolved.spec;
     let hidden = resolved.hidden();
     for sample in known.checking_order(findings.samples) {

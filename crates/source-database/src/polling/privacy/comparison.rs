@@ -88,7 +88,7 @@ impl Polling {
             && watched.recomputed.is_empty()
             && emptied.is_empty()
             && source.column.is_some()
-            && !Guard::is_explicitly_strict(&stored.resolved.spec);
+            && !Guard::always_compares_rows(&stored.resolved.spec);
         let rows = if is_sample { SAMPLE_ROWS } else { PROBE_ROWS };
         let mut full_probes = if watched.relation.has_ranges {
             FULL_PROBES_MAX
