@@ -30,6 +30,23 @@ def test_no_migration_hides_a_truncate(db, migration):
     halts.assert_no_migration_hides_a_truncate(db, migration, RETYPE)
 
 
+@pytest.mark.parametrize("is_truncated", [True, False])
+def test_a_column_is_dropped_only_once_the_log_has_caught_up_with_the_catalog(db, cli, is_truncated):
+    db.sql(TABLE + "CREATE TABLE u (id int PRIMARY KEY)")
+    follow(db, "on_truncate: fail")
+    cli.write("shop.yaml", (cli.cwd / "shop.yaml").read_text().replace("interval: 100ms", "max_events: 2"))
+    db.sync()
+    backlog = "".join(f"INSERT INTO u VALUES ({id});" for id in range(10))
+    db.sql(backlog + "TRUNCATE t;" * is_truncated + "ALTER TABLE t DROP v; INSERT INTO t VALUES (9)")
+    if is_truncated:
+        assert_halted(db, "TRUNCATE_REFUSED")
+        assert rows(db) == [(1, 1), (2, 2)]
+        assert_recopy_continues(db)
+    else:
+        assert "copying" not in db.sync()
+        db.assert_mirrored("t")
+
+
 def test_a_source_that_returns_halts_its_table(db):
     halts.assert_a_source_that_returns_halts_its_table(db, RETYPE)
 

@@ -12,7 +12,7 @@ use super::driver::Driver;
 use super::members::MirrorName;
 use super::source::Database;
 use super::target::{Alteration, Altered, Checkpoint, MemberAlterations, Status, Tables};
-use crate::{CopyPlan, Rank, sleep};
+use crate::{CopyPlan, Lsn, Rank, sleep};
 
 /// How long all tables wait for one to be altered. After that it continues in the background.
 const ALTER_WAIT: Duration = Duration::from_secs(2);
@@ -24,6 +24,9 @@ pub(super) struct AlterQueue {
     waiting: VecDeque<Alteration>,
     /// The lowercase names that the changes remove.
     removed: BTreeSet<String>,
+    /// The position that the stream must reach before the next change starts. The catalog may be ahead of the stream,
+    /// and a truncate in between halts a table that must then still have the values of a dropped column.
+    pub(super) held_until: Option<Lsn>,
 }
 
 impl AlterQueue {
@@ -46,7 +49,12 @@ impl AlterQueue {
 
 impl<D: Database> Driver<'_, D> {
     /// Alters a table. A member of a merged table waits for [`Self::alter_merged_tables`].
-    pub(super) async fn alter(&mut self, table: &str, alteration: Alteration) -> Result<()> {
+    pub(super) async fn alter(
+        &mut self,
+        table: &str,
+        alteration: Alteration,
+        held_until: Option<Lsn>,
+    ) -> Result<()> {
         // A running comparison has the old columns.
         self.interrupt_read(table);
         self.cascades.keep_columns(table, &alteration.layout);
@@ -56,9 +64,10 @@ impl<D: Database> Driver<'_, D> {
         let complete = mirror.complete;
         // If the process ends among the alters, the table is copied again.
         mirror.is_altering = true;
-        self.goal = self.goal.max(complete);
+        self.goal = self.goal.max(complete).max(held_until.unwrap_or_default());
         self.cascades.note_copied(table, complete);
         let queue = self.alters.entry(table.to_owned()).or_default();
+        queue.held_until = queue.held_until.max(held_until);
         if !queue.push(alteration) {
             self.recopy(
                 table,
@@ -66,7 +75,10 @@ impl<D: Database> Driver<'_, D> {
             );
             return Ok(());
         }
-        if !queue.running.is_empty() || MirrorName::parse(table).is_member() {
+        if !queue.running.is_empty()
+            || queue.held_until.is_some()
+            || MirrorName::parse(table).is_member()
+        {
             tracing::debug!(table, "queued an alter");
             return Ok(());
         }
@@ -86,6 +98,7 @@ impl<D: Database> Driver<'_, D> {
     /// Starts a table's next change, if it has one.
     async fn start_alter(&mut self, table: &str) -> Result<()> {
         if let Some(queue) = self.alters.get_mut(table)
+            && queue.held_until.is_none()
             && let Some(alteration) = queue.waiting.pop_front()
         {
             queue
@@ -144,6 +157,23 @@ impl<D: Database> Driver<'_, D> {
             }
         }
         tables
+    }
+
+    /// Starts the changes that waited for the stream to reach `position`, unless it has halted their table.
+    pub(super) async fn release_alters(&mut self, position: Lsn) -> Result<()> {
+        let released = self.alters.iter_mut().filter_map(|(table, queue)| {
+            queue.held_until.take_if(|until| *until <= position)?;
+            Some((table.clone(), queue.running.is_empty()))
+        });
+        for (table, is_idle) in Vec::from_iter(released) {
+            if self.target.is_halted(&table) {
+                self.recopy(&table, "a column was dropped");
+            } else if is_idle && let Err(error) = self.start_alter(&table).await {
+                self.forget(&table);
+                self.fail(&table, error).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether an alter in the background has ended.

@@ -185,6 +185,8 @@ impl<D: Database> Driver<'_, D> {
         if source.is_partitioned() && self.target.has_kept_rows(table) != Some(false) {
             mirror.source.trust_partitions();
         }
+        let loses_values = matches!(&verdict, Verdict::Alter { renames, .. } if self.drops_column(table, source, renames))
+            && !self.target.profile(table).await?.keeps_history;
         let reason = match &verdict {
             _ if mirror.selection != self.target.selection(table) => {
                 Some("the pipeline file selects other columns, or changes its transform")
@@ -199,11 +201,7 @@ impl<D: Database> Driver<'_, D> {
                 Some("the columns that its transform reads changed")
             }
             // The column's values may be among those that the halt protects.
-            Verdict::Alter { renames, .. }
-                if self.target.is_halted(table)
-                    && self.drops_column(table, source, renames)
-                    && !self.target.profile(table).await?.keeps_history =>
-            {
+            Verdict::Alter { .. } if loses_values && self.target.is_halted(table) => {
                 Some("a column was dropped")
             }
             Verdict::Alter { .. } => None,
@@ -256,7 +254,15 @@ impl<D: Database> Driver<'_, D> {
                 renames,
                 fills,
             };
-            self.alter(table, alteration).await?;
+            let may_halt = D::HAS_LOG
+                && self.target.refuses_truncates(table)
+                && !MirrorName::parse(table).is_member();
+            let held_until = if loses_values && may_halt {
+                Some(self.database.mark().await?)
+            } else {
+                None
+            };
+            self.alter(table, alteration, held_until).await?;
         }
         self.store_text_comparisons(table).await;
         self.watch_activity(table, source).await

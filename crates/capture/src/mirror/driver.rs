@@ -275,6 +275,7 @@ impl<'a, D: Database> Driver<'a, D> {
             self.watch_losses();
         }
         self.yield_locks().await?;
+        self.release_alters(span.end).await?;
         let has_altered = self.finish_alters().await?;
         let mut chunks = self.take_chunks(span).await?;
         chunks.append(&mut self.take_joint_chunks());
@@ -383,6 +384,7 @@ impl<'a, D: Database> Driver<'a, D> {
         let awaited = (options.once.then_some(self.goal).into_iter())
             .chain(self.copies.awaited())
             .chain(self.reads.awaited())
+            .chain(self.alters.values().filter_map(|queue| queue.held_until))
             .chain(repairs);
         let awaited = awaited.filter(|until| *until > position).min();
         Wakeup { due, awaited }
