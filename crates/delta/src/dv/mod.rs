@@ -21,8 +21,8 @@ use object_store::ObjectStore;
 use roaring::{RoaringBitmap, RoaringTreemap};
 use tidegate_change::{AttemptId, Error, Result};
 
-pub(crate) use name::descriptor_file;
 pub use name::{attempt_of, file_name, file_uuid};
+pub(crate) use name::{descriptor_file, is_own_descriptor};
 
 use crate::actions::{AddFile, DeletionVectorDescriptor};
 use crate::error::storage;

@@ -55,11 +55,20 @@ pub fn file_name(uuid: Uuid) -> String {
     format!("deletion_vector_{uuid}.bin")
 }
 
-/// The file that a descriptor of storage type `u` names: an optional directory, then 20 characters.
+/// The parts of a descriptor of storage type `u`: an optional directory, then 20 characters.
+fn descriptor_parts(encoded: &str) -> Option<(&str, Uuid)> {
+    let (directory, uuid) = encoded.split_at_checked(encoded.len().checked_sub(20)?)?;
+    Some((directory, Uuid::from_slice(&z85::decode(uuid)?).ok()?))
+}
+
+/// Whether such a descriptor names a file that Tidegate wrote.
+pub(crate) fn is_own_descriptor(encoded: &str) -> bool {
+    descriptor_parts(encoded).is_some_and(|(_, uuid)| attempt_of(uuid).is_some())
+}
+
+/// The file that such a descriptor names.
 pub(crate) fn descriptor_file(encoded: &str) -> Option<String> {
-    let split = encoded.len().checked_sub(20)?;
-    let (directory, uuid) = encoded.split_at_checked(split)?;
-    let uuid = Uuid::from_slice(&z85::decode(uuid)?).ok()?;
+    let (directory, uuid) = descriptor_parts(encoded)?;
     let name = file_name(uuid);
     Some(if directory.is_empty() {
         name

@@ -60,7 +60,7 @@ pub struct CheckpointBudget {
 }
 
 impl Default for CheckpointBudget {
-    /// Enough to reconcile a few million new actions quickly.
+    /// Enough to reconcile the actions on 130,000 objects in one round.
     fn default() -> Self {
         Self {
             memory_bytes: 16 << 20,
@@ -148,20 +148,18 @@ async fn write_rows(
     keep_after_ms: i64,
     budget: &CheckpointBudget,
 ) -> Result<Hint> {
-    let mut reconciler = Reconciler::new(snapshot, segment.tail_bytes(), keep_after_ms, budget)?;
+    let mut reconciler = Reconciler::new(snapshot, keep_after_ms, budget);
     let mut writer = Writer::new(log.root(), path)?;
     writer.write_lines(state_rows(snapshot)).await?;
     let mut chunks = committed_removes(log, segment);
     while let Some(lines) = chunks.try_next().await? {
         let batch = encode(path, &writer.schema, &lines)?;
-        let kept = reconciler.add_committed(&RemoveRows(Arc::clone(&batch["remove"])))?;
-        writer.write_removes(&kept).await?;
+        reconciler.add(&RemoveRows(Arc::clone(&batch["remove"])))?;
     }
     for part in segment.parts() {
         let mut batches = RemoveRows::read(log.root(), part).await?;
         while let Some(rows) = batches.try_next().await? {
-            let kept = reconciler.add_checkpointed(&rows)?;
-            writer.write_removes(&kept).await?;
+            reconciler.add(&rows)?;
         }
     }
     reconciler.finish(&mut writer).await?;

@@ -1,197 +1,201 @@
-//! Chooses the `remove` actions of a new checkpoint in one pass over the log, within a memory budget.
+//! Chooses the `remove` actions of a new checkpoint, within a memory budget.
 //!
-//! Only the latest action on a file and deletion vector counts, so actions are visited latest first: the live files,
-//! the commits, and then the previous checkpoint. A Bloom filter proves for nearly every `remove` that no later action
-//! names its file. The others are deferred, and compared exactly at the end. A full filter costs time, never actions.
+//! Their only purpose there is to protect objects from vacuum. The protocol keeps one for each pair of a data file and
+//! a deletion vector, so a table that changes all its files in each commit would keep files times commits. But one file
+//! of vectors serves thousands of pairs. A checkpoint therefore keeps only the latest action on each object that is
+//! not live:
+//!
+//! ```text
+//! time   data file   file of vectors   kept
+//! 1      a                             no, because `a` is live
+//! 2      a           v1                no, because a later action names `v1`
+//! 3      b           v1                yes, for `v1`
+//! 4      b           v2                yes, for `b`, although `v2` is live
+//! ```
+//!
+//! Another writer's pair counts as one object, so its actions are kept as the protocol says.
+//!
+//! The actions come in any order. The objects that exceed the budget are deferred to a further round.
 //! Source: Delta protocol, "Action Reconciliation".
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, UInt64Array};
+use arrow::array::{AsArray, UInt64Array};
 use arrow::datatypes::UInt64Type;
+use roaring::RoaringTreemap;
 use tidegate_change::Result;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::removes::{RemoveRow, RemoveRows, VectorId};
-use super::spool::{self, Spool};
-use super::{BATCH_ROWS, CheckpointBudget, Writer};
+use super::spool::Spool;
+use super::{CheckpointBudget, Writer};
 use crate::log::TableSnapshot;
+use crate::{dv, names};
 
-/// A `remove` takes over 100 bytes of log, so it gets at least 25 bits of filter if the budget allows.
-const LOG_BYTES_PER_FILTER_BYTE: u64 = 32;
-/// The best number for 6 bits per action. With 25 bits, one action in 2,000 is deferred.
-const FILTER_PROBES: u64 = 4;
+/// The memory of one object in a round, with the spare capacity of a growing table.
+const OBJECT_BYTES: usize = 128;
 
-/// A 128-bit hash of a file's path and deletion vector.
-type FileId = [u64; 2];
+/// A 128-bit hash of an object's name.
+type ObjectHash = [u64; 2];
 
 pub(super) struct Reconciler<'a> {
     budget: &'a CheckpointBudget,
     keep_after_ms: i64,
-    /// The ids of the files whose latest action is known, and their filter.
-    decided: Spool,
-    filter: BloomFilter,
-    /// The actions that matched the filter, latest first.
-    deferred: Spool,
+    live: HashSet<ObjectHash>,
+    round: ObjectRound,
+    /// The actions that may be the latest on one of their objects, and their number.
+    candidates: Spool,
+    candidates_count: u64,
 }
 
 impl<'a> Reconciler<'a> {
     pub(super) fn new(
         snapshot: &TableSnapshot,
-        tail_bytes: u64,
         keep_after_ms: i64,
         budget: &'a CheckpointBudget,
-    ) -> Result<Self> {
-        let wanted = usize::try_from(tail_bytes / LOG_BYTES_PER_FILTER_BYTE).unwrap_or(usize::MAX);
-        let wanted = wanted.saturating_add(snapshot.files.len() * size_of::<u64>());
-        let mut filter = BloomFilter::new(wanted.min(budget.memory_bytes / 2));
-        let mut buffer = Vec::new();
-        let mut live = Vec::new();
+    ) -> Self {
+        let mut live = HashSet::new();
         for file in snapshot.files.iter() {
             let vector = file.deletion_vector.as_ref().map(VectorId::from);
-            let id = file_id(&file.path, vector, &mut buffer);
-            filter.insert(id);
-            live.push(id);
+            live.insert(data_hash(&file.path));
+            live.insert(pair_hash(&file.path, vector));
+            live.extend(vector.map(vector_hash));
         }
-        let mut decided = Spool::new(budget);
-        decided.push(id_array(&live))?;
-        Ok(Self {
+        Self {
             budget,
             keep_after_ms,
-            decided,
-            filter,
-            deferred: Spool::new(budget),
-        })
+            live,
+            round: ObjectRound::new(budget),
+            candidates: Spool::new(budget),
+            candidates_count: 0,
+        }
     }
 
-    /// Takes actions of commits, latest first, and returns those that can be written at once.
-    pub(super) fn add_committed(&mut self, rows: &RemoveRows) -> Result<RemoveRows> {
-        let mut buffer = Vec::new();
-        let mut ids = Vec::new();
-        let (latest, uncertain) = rows.partition(|row| {
-            let id = file_id(row.path, row.vector, &mut buffer);
-            let is_latest = !self.filter.may_contain(id);
-            if is_latest {
-                self.filter.insert(id);
-                ids.push(id);
+    /// Takes some actions. The fewest become candidates if the latest come first.
+    pub(super) fn add(&mut self, rows: &RemoveRows) -> Result<()> {
+        let candidates = rows.select(|row| {
+            // An action without a time never expires.
+            let removed_ms = row.removed_ms.unwrap_or(i64::MAX);
+            if removed_ms <= self.keep_after_ms {
+                return false;
             }
-            is_latest
+            let mut is_candidate = false;
+            for object in objects_of(row).filter(|object| !self.live.contains(object)) {
+                is_candidate |= self.round.offer(object, removed_ms, self.candidates_count);
+            }
+            self.candidates_count += u64::from(is_candidate);
+            is_candidate
         })?;
-        self.decided.push(id_array(&ids))?;
-        self.deferred.push(uncertain.0)?;
-        latest.select(|row| is_retained(row, self.keep_after_ms))
+        self.round.flush()?;
+        self.candidates.push(candidates.0)
     }
 
-    /// Takes actions of the previous checkpoint in the same way. They are distinct, so they need not be remembered.
-    pub(super) fn add_checkpointed(&mut self, rows: &RemoveRows) -> Result<RemoveRows> {
-        let mut buffer = Vec::new();
-        let retained = rows.select(|row| is_retained(row, self.keep_after_ms))?;
-        let (uncertain, latest) = retained.partition(|row| {
-            let id = file_id(row.path, row.vector, &mut buffer);
-            self.filter.may_contain(id)
-        })?;
-        self.deferred.push(uncertain.0)?;
-        Ok(latest)
-    }
-
-    /// Writes the deferred actions that count. Each group that fits in memory takes one pass over the decided ids.
+    /// Writes the actions that are the latest on an object.
     pub(super) async fn finish(self, writer: &mut Writer<'_>) -> Result<()> {
-        drop(self.filter);
-        let mut decided = self.decided;
-        let mut deferred = self.deferred.into_arrays()?;
-        let mut buffer = Vec::new();
-        loop {
-            let group = next_group(&mut deferred, self.budget.memory_bytes / 2)?;
-            if group.is_empty() {
-                return Ok(());
-            }
-            let mut undecided = HashSet::new();
-            for row in group.iter().flat_map(RemoveRows::iter) {
-                undecided.insert(file_id(row.path, row.vector, &mut buffer));
-            }
-            for ids in std::mem::replace(&mut decided, Spool::new(self.budget)).into_arrays()? {
-                let ids = ids?;
-                for id in ids.as_primitive::<UInt64Type>().values().as_chunks::<2>().0 {
-                    undecided.remove(id);
+        let (mut round, mut latest) = (self.round, RoaringTreemap::new());
+        while !round.latest.is_empty() {
+            latest.extend(round.latest.into_values().map(|(_, candidate)| candidate));
+            let deferred = round.deferred.into_arrays()?;
+            round = ObjectRound::new(self.budget);
+            for offers in deferred {
+                let offers = offers?;
+                let (offers, _) = offers.as_primitive::<UInt64Type>().values().as_chunks();
+                for &[low, high, removed_ms, candidate] in offers {
+                    round.offer([low, high], removed_ms.cast_signed(), candidate);
                 }
+                round.flush()?;
                 // Reading a temporary file never suspends.
-                if ids.len() >= BATCH_ROWS {
-                    tokio::task::yield_now().await;
-                }
-                decided.push(ids)?;
-            }
-            decided.push(id_array(&undecided))?;
-            for rows in group {
-                let kept = rows.select(|row| {
-                    undecided.remove(&file_id(row.path, row.vector, &mut buffer))
-                        && is_retained(row, self.keep_after_ms)
-                })?;
-                writer.write_removes(&kept).await?;
+                tokio::task::yield_now().await;
             }
         }
-    }
-}
 
-fn next_group(arrays: &mut spool::Arrays, bytes_max: usize) -> Result<Vec<RemoveRows>> {
-    let mut group = Vec::new();
-    let mut bytes = 0;
-    while bytes <= bytes_max
-        && let Some(rows) = arrays.next().transpose()?
-    {
-        bytes += spool::memory_bytes(&rows)?;
-        group.push(RemoveRows(rows));
-    }
-    Ok(group)
-}
-
-fn is_retained(row: RemoveRow<'_>, keep_after_ms: i64) -> bool {
-    row.removed_ms.is_none_or(|time| time > keep_after_ms)
-}
-
-fn file_id(path: &str, vector: Option<VectorId<'_>>, buffer: &mut Vec<u8>) -> FileId {
-    path.as_bytes().clone_into(buffer);
-    if let Some(vector) = vector {
-        for text in [vector.storage, vector.place] {
-            // UTF-8 never has this byte.
-            buffer.push(0xFF);
-            buffer.extend_from_slice(text.as_bytes());
+        let mut numbers = 0..;
+        for rows in self.candidates.into_arrays()? {
+            let is_latest =
+                |_: RemoveRow<'_>| numbers.next().is_some_and(|own| latest.contains(own));
+            let kept = RemoveRows(rows?).select(is_latest)?;
+            writer.write_removes(&kept).await?;
+            tokio::task::yield_now().await;
         }
-        buffer.extend_from_slice(&vector.offset.map_or(i64::MIN, i64::from).to_le_bytes());
+        Ok(())
     }
-    let hash = xxh3_128(buffer);
+}
+
+/// Finds the latest action on as many objects as fit into memory.
+struct ObjectRound {
+    /// The time of each object's latest action, and its number among the candidates.
+    latest: HashMap<ObjectHash, (i64, u64)>,
+    objects_max: usize,
+    /// The offers for other objects, as four words each, and those that are not spooled yet.
+    deferred: Spool,
+    pending: Vec<u64>,
+}
+
+impl ObjectRound {
+    fn new(budget: &CheckpointBudget) -> Self {
+        Self {
+            latest: HashMap::new(),
+            objects_max: (budget.memory_bytes / OBJECT_BYTES).max(1),
+            deferred: Spool::new(budget),
+            pending: Vec::new(),
+        }
+    }
+
+    /// Notes an action on an object, and returns whether it may be the latest.
+    fn offer(&mut self, object: ObjectHash, removed_ms: i64, candidate: u64) -> bool {
+        let known = self.latest.get(&object);
+        if known.is_some_and(|(known_ms, _)| *known_ms >= removed_ms) {
+            return false;
+        }
+        if known.is_some() || self.latest.len() < self.objects_max {
+            self.latest.insert(object, (removed_ms, candidate));
+        } else {
+            self.pending.extend(object);
+            self.pending.extend([removed_ms.cast_unsigned(), candidate]);
+        }
+        true
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        let offers = UInt64Array::from(std::mem::take(&mut self.pending));
+        self.deferred.push(Arc::new(offers))
+    }
+}
+
+/// What an action protects. The name of its vector, or else of its data file, tells whether Tidegate wrote it.
+fn objects_of(row: RemoveRow<'_>) -> impl Iterator<Item = ObjectHash> {
+    let is_own = match row.vector {
+        Some(vector) => vector.storage == "u" && dv::is_own_descriptor(vector.place),
+        None => names::attempt_of(row.path).is_some(),
+    };
+    let objects = if is_own {
+        [Some(data_hash(row.path)), row.vector.map(vector_hash)]
+    } else {
+        [Some(pair_hash(row.path, row.vector)), None]
+    };
+    objects.into_iter().flatten()
+}
+
+fn data_hash(path: &str) -> ObjectHash {
+    hash(&[b"data", path.as_bytes()])
+}
+
+fn vector_hash(vector: VectorId<'_>) -> ObjectHash {
+    hash(&[b"vectors", vector.place.as_bytes()])
+}
+
+fn pair_hash(path: &str, vector: Option<VectorId<'_>>) -> ObjectHash {
+    let Some(vector) = vector else {
+        return hash(&[b"pair", path.as_bytes()]);
+    };
+    let offset = vector.offset.map_or(i64::MIN, i64::from).to_le_bytes();
+    let [path, storage, place] = [path, vector.storage, vector.place].map(str::as_bytes);
+    hash(&[b"pair", path, storage, place, &offset])
+}
+
+fn hash(parts: &[&[u8]]) -> ObjectHash {
+    // UTF-8 never has this byte.
+    let hash = xxh3_128(&parts.join(&0xFF));
     [hash & u128::from(u64::MAX), hash >> 64].map(|half| u64::try_from(half).unwrap_or_default())
-}
-
-fn id_array<'a>(ids: impl IntoIterator<Item = &'a FileId>) -> ArrayRef {
-    let words: Vec<u64> = ids.into_iter().flatten().copied().collect();
-    Arc::new(UInt64Array::from(words))
-}
-
-struct BloomFilter(Vec<u8>);
-
-impl BloomFilter {
-    fn new(bytes: usize) -> Self {
-        Self(vec![0; bytes.max(1)])
-    }
-
-    /// The byte and the mask of each of an id's bits.
-    fn probes(&self, [first, step]: FileId) -> impl Iterator<Item = (usize, u8)> + use<> {
-        let bytes = u64::try_from(self.0.len()).unwrap_or(u64::MAX);
-        (0..FILTER_PROBES).map(move |probe| {
-            let hash = first.wrapping_add(step.wrapping_mul(probe));
-            let byte = usize::try_from(hash / 8 % bytes).unwrap_or_default();
-            (byte, 1_u8 << (hash % 8))
-        })
-    }
-
-    fn insert(&mut self, id: FileId) {
-        for (byte, mask) in self.probes(id) {
-            self.0[byte] |= mask;
-        }
-    }
-
-    fn may_contain(&self, id: FileId) -> bool {
-        self.probes(id).all(|(byte, mask)| self.0[byte] & mask != 0)
-    }
 }

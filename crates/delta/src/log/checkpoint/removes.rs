@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, RecordBatch, StructArray, new_null_array,
 };
-use arrow::compute::{filter, not};
+use arrow::compute::filter;
 use arrow::datatypes::{Int32Type, Int64Type, SchemaRef};
 use arrow::error::ArrowError;
 use futures::stream::BoxStream;
@@ -100,32 +100,16 @@ impl RemoveRows {
     }
 
     /// The actions that pass a test.
-    pub(super) fn select(&self, test: impl FnMut(RemoveRow<'_>) -> bool) -> Result<Self> {
-        self.filter(&self.mask(test))
-    }
-
-    /// The actions that pass a test, and all other rows.
-    pub(super) fn partition(
-        &self,
-        test: impl FnMut(RemoveRow<'_>) -> bool,
-    ) -> Result<(Self, Self)> {
-        let mask = self.mask(test);
-        let others = not(&mask).map_err(failed)?;
-        Ok((self.filter(&mask)?, self.filter(&others)?))
-    }
-
-    fn mask(&self, mut test: impl FnMut(RemoveRow<'_>) -> bool) -> BooleanArray {
+    pub(super) fn select(&self, mut test: impl FnMut(RemoveRow<'_>) -> bool) -> Result<Self> {
         let mut chosen = vec![false; self.0.len()];
         for row in self.iter() {
             if let Some(chosen) = chosen.get_mut(row.position) {
                 *chosen = test(row);
             }
         }
-        BooleanArray::from(chosen)
-    }
-
-    fn filter(&self, mask: &BooleanArray) -> Result<Self> {
-        filter(&self.0, mask).map(Self).map_err(failed)
+        filter(&self.0, &BooleanArray::from(chosen))
+            .map(Self)
+            .map_err(failed)
     }
 
     /// The actions as rows of a checkpoint.

@@ -12,7 +12,7 @@ use super::CheckpointBudget;
 /// The structs that describe a nested array, which outweigh the values of a short one.
 const ARRAY_OVERHEAD_BYTES: usize = 8 << 10;
 
-pub(super) type Arrays = Box<dyn Iterator<Item = Result<ArrayRef>> + Send>;
+type Arrays = Box<dyn Iterator<Item = Result<ArrayRef>> + Send>;
 
 pub(super) struct Spool {
     held: Vec<ArrayRef>,
@@ -60,7 +60,7 @@ impl Spool {
 }
 
 /// The size of an array. The members of a spilled one share an allocation, which counts once.
-pub(super) fn memory_bytes(array: &ArrayRef) -> Result<usize> {
+fn memory_bytes(array: &ArrayRef) -> Result<usize> {
     let bytes = array.to_data().get_slice_memory_size();
     Ok(bytes.map_err(temp_rows::failed)? + ARRAY_OVERHEAD_BYTES)
 }

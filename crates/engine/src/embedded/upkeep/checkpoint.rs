@@ -13,6 +13,8 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 const FOLLOWED_MAX: u64 = 16;
 /// Checkpoint bytes for each of the spec's intervals: a checkpoint of twice this size waits for two of them.
 const BYTES_PER_INTERVAL: u64 = 2 << 20;
+/// The same for the spec's bytes of log, whose default this is: the log after a larger checkpoint grows to its size.
+const BYTES_PER_LOG: u64 = 8 << 20;
 /// With the default interval, a small checkpoint is replaced after one commit for each of this many bytes: a reader pays
 /// far more for a commit than for that much checkpoint.
 const BYTES_PER_EARLY_COMMIT: u64 = 4 << 10;
@@ -37,10 +39,10 @@ pub(super) struct Backlog {
 impl Backlog {
     fn is_due(&self, spec: &CheckpointSpec) -> bool {
         let intervals = (self.checkpoint.bytes / BYTES_PER_INTERVAL).max(1);
+        let logs = (self.checkpoint.bytes / BYTES_PER_LOG).max(1);
         let commits = self.until.0.saturating_sub(self.checkpoint.version.0);
         commits > 0
-            && (commits / intervals >= self.interval(spec)
-                || self.bytes / intervals >= spec.log_bytes)
+            && (commits / intervals >= self.interval(spec) || self.bytes / logs >= spec.log_bytes)
     }
 
     fn interval(&self, spec: &CheckpointSpec) -> u64 {
@@ -214,7 +216,7 @@ mod tests {
         assert!(due(0, 6, 100));
         assert!(due(BYTES_PER_INTERVAL, 15, 0));
         let large = 8 * BYTES_PER_INTERVAL;
-        assert!(!due(large, 84, 799));
-        assert!(due(large, 85, 0) && due(large, 6, 800));
+        assert!(!due(large, 84, 199));
+        assert!(due(large, 85, 0) && due(large, 6, 200));
     }
 }
