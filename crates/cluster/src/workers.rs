@@ -119,6 +119,11 @@ pub trait Workers: Debug + Send + Sync {
         self.pool(job).await
     }
 
+    /// Whether a batch of so many bytes would run on workers now, rather than in this process.
+    fn takes_batch(&self, _bytes: u64) -> bool {
+        false
+    }
+
     /// The workers among which a table's key ranges are divided, in order.
     fn range_workers(&self, _table: &str) -> Vec<Peer> {
         Vec::new()

@@ -35,9 +35,9 @@ pub struct ActivityReport {
     pub finished_tasks: usize,
     /// The endpoints of the workers that are running its tasks.
     pub workers: BTreeSet<String>,
-    /// Whether it waits for another writer of its table.
-    pub waits_for_table: bool,
-    /// The number of the job that it then waits for, if that must finish first.
+    /// What it waits for on its coordinator.
+    pub waits_for: Option<WaitCause>,
+    /// The number of the job that must finish first, if it waits for its table.
     pub job_ahead: Option<u64>,
     /// The largest input of any step so far.
     pub input_bytes: u64,
@@ -47,6 +47,17 @@ pub struct ActivityReport {
     pub retried_tasks: u32,
     /// The latest restarts and repeated tasks, oldest first.
     pub recent_retries: VecDeque<Retry>,
+}
+
+/// What work can wait for on its coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitCause {
+    /// Another writer of its table.
+    Table,
+    /// A share of the node's memory, or one of its turns to run a batch.
+    Memory,
+    /// The compaction of a backlog of small files.
+    Compaction,
 }
 
 /// Why a task or the whole work was repeated.
@@ -126,24 +137,24 @@ impl Activity {
         });
     }
 
-    /// Reports that the calling task's job waits for another writer, until `wait` completes or is dropped.
-    pub async fn wait_for_table<T>(wait: impl Future<Output = T>) -> T {
+    /// Reports that the calling task's job waits, until `wait` completes or is dropped.
+    pub async fn wait_for<T>(cause: WaitCause, wait: impl Future<Output = T>) -> T {
         struct Waiting(Arc<Activity>);
 
         impl Drop for Waiting {
             fn drop(&mut self) {
                 let mut report = self.0.locked();
-                report.waits_for_table = false;
+                report.waits_for = None;
                 report.job_ahead = None;
             }
         }
 
-        Self::update(|report| report.waits_for_table = true);
+        Self::update(|report| report.waits_for = Some(cause));
         let _waiting = Self::current().map(Waiting);
         wait.await
     }
 
-    /// Reports the job that the current [`Self::wait_for_table`] waits for.
+    /// Reports the job that the current [`Self::wait_for`] waits for.
     pub fn note_job_ahead(job: u64) {
         Self::update(|report| report.job_ahead = Some(job));
     }

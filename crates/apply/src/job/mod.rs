@@ -27,7 +27,7 @@ mod scheduler;
 mod task;
 mod verify;
 
-pub use activity::{Activity, ActivityReport, Retry};
+pub use activity::{Activity, ActivityReport, Retry, WaitCause};
 pub use compact::{CompactionWork, compact};
 pub use copy::{Copied, CopyTask, copy};
 pub use erase::{Removal, erase, estimate_erasure, search_erased};

@@ -95,6 +95,19 @@ impl RemoteWorkers {
         }
     }
 
+    /// Whether a job is large enough for workers, and this node is not the only one.
+    fn is_worth_sending(&self, placement: &Placement, kind: JobKind, bytes: u64) -> bool {
+        let (seats, worth) = (placement.seats(), self.parts.bytes_per_worker);
+        let is_here = seats
+            .iter()
+            .any(|seat| seat.node == self.parts.local.node());
+        let is_small = match kind {
+            JobKind::Batch if !is_here => bytes < worth / TINY_PART,
+            _ => bytes <= worth,
+        };
+        !is_small && seats.len() > usize::from(is_here)
+    }
+
     /// The placement, once it holds a worker.
     async fn placement(&self) -> Result<Placement> {
         let mut placement = self.parts.placements.current().await?;
@@ -150,15 +163,7 @@ impl Workers for RemoteWorkers {
             JobKind::Batch => self.placement().await?,
             JobKind::Foreground | JobKind::Background => self.parts.placements.known(),
         };
-        let (seats, worth) = (placement.seats(), self.parts.bytes_per_worker);
-        let is_here = seats
-            .iter()
-            .any(|seat| seat.node == self.parts.local.node());
-        let is_small = match job.kind {
-            JobKind::Batch if !is_here => job.bytes < worth / TINY_PART,
-            _ => job.bytes <= worth,
-        };
-        if is_small || seats.len() == usize::from(is_here) {
+        if !self.is_worth_sending(&placement, job.kind, job.bytes) {
             return Ok(None);
         }
         Ok(Some(JobPool::start(self.clone(), job, placement)))
@@ -173,6 +178,10 @@ impl Workers for RemoteWorkers {
         }
         Activity::note_input(job.bytes);
         Ok(Some(JobPool::start(self.clone(), job, placement)))
+    }
+
+    fn takes_batch(&self, bytes: u64) -> bool {
+        self.is_worth_sending(&self.parts.placements.known(), JobKind::Batch, bytes)
     }
 
     fn range_workers(&self, table: &str) -> Vec<Peer> {

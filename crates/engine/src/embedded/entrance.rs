@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
-use tidegate_apply::job::Activity;
+use tidegate_apply::job::{Activity, WaitCause};
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::coordinator::PASSING_BYTES_MAX;
 use tidegate_cluster::metadata::{Passage, TableId};
@@ -259,7 +259,8 @@ impl Embedded {
         Box::pin(async move {
             let (id, _) = self.cluster().table_named(table).await?;
             let queued = self.entrance.queue_of(&id).lock_owned();
-            let queued = Box::pin(async { drop(Activity::wait_for_table(queued).await) });
+            let queued =
+                Box::pin(async { drop(Activity::wait_for(WaitCause::Table, queued).await) });
             let ordered = |context| work(self.with_context(context));
             self.coordinator
                 .writers
@@ -282,7 +283,7 @@ impl Embedded {
             let mut tables = Vec::new();
             for id in ids {
                 let queued = self.entrance.queue_of(id).lock_owned();
-                tables.push(Activity::wait_for_table(queued).await);
+                tables.push(Activity::wait_for(WaitCause::Table, queued).await);
             }
 
             // A job waits for the batches that were queued before it, but does not hold the queues while it runs. The
@@ -329,7 +330,21 @@ impl Embedded {
                 tables.any(|table| state.passing_key(table).is_some())
             });
 
+        // Edits and replacements run on this node. A small batch may too, beside a large one of the same commit.
+        let is_remote = |request: &BatchRequest| {
+            request.editor.is_none()
+                && request.replacement.is_none()
+                && self
+                    .cluster()
+                    .sends_to_workers(request.sources.iter().map(bytes).sum())
+        };
+        let (remote, local): (Vec<_>, Vec<_>) = requests.iter().partition(|own| is_remote(own));
+
         Demand {
+            runs_on_workers: !remote.is_empty()
+                && !local
+                    .iter()
+                    .any(|own| scans(own) || own.replacement.is_some()),
             input_bytes: if may_pass { 0 } else { input_bytes },
             scans_table: requests.iter().any(scans),
             is_from_pipeline: matches!(origin, BatchSubmitter::Pipeline { .. }),

@@ -3,10 +3,13 @@
 //! A batch needs a turn and a share of memory. Each resource has a first-come-first-served queue, and large
 //! batches first pass a narrower one. They therefore never hold all of it, and small batches wait only for
 //! each other. All batches acquire the resources in the same order.
+//!
+//! A large batch that runs on workers passes the narrow queues too, but with a small share, so several run together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tidegate_apply::job::{Activity, WaitCause};
 use tidegate_change::{Error, Result};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -26,6 +29,8 @@ pub struct Demand {
     pub input_bytes: u64,
     /// Whether its work may follow the size of the table, as that of a snapshot or a statement does.
     pub scans_table: bool,
+    /// Whether other nodes read and merge its events, so that this one only composes the commit.
+    pub runs_on_workers: bool,
     pub is_from_pipeline: bool,
 }
 
@@ -45,9 +50,18 @@ impl Pool {
         }
     }
 
-    fn of_memory(bytes: u64) -> Self {
-        Self::new(units(bytes), units(large_part(bytes)))
+    /// A budget of which large batches leave one small share.
+    fn of_memory(plan: &MemoryPlan, bytes: u64) -> Self {
+        Self::new(units(bytes), units(bytes) - units(small_share(plan, bytes)))
     }
+}
+
+/// The memory of a small batch, which is at most a quarter of the budget.
+fn small_share(plan: &MemoryPlan, budget: u64) -> u64 {
+    let even = budget / plan.concurrent_batches.max(1) as u64;
+    even.max(SMALL_SHARE_BYTES_MIN)
+        .min(budget / 4)
+        .min(plan.batch)
 }
 
 fn units(bytes: u64) -> u32 {
@@ -97,8 +111,10 @@ impl Admission {
         let turns = u32::try_from(plan.concurrent_batches.max(1)).unwrap_or(u32::MAX);
         Self {
             plan,
-            pipelines: plan.pipeline_batches.map(Pool::of_memory),
-            memory: Pool::of_memory(plan.batches),
+            pipelines: plan
+                .pipeline_batches
+                .map(|bytes| Pool::of_memory(&plan, bytes)),
+            memory: Pool::of_memory(&plan, plan.batches),
             turns: Pool::new(turns, (turns - 1).max(1)),
             waiting: Arc::default(),
             running: Arc::default(),
@@ -112,7 +128,7 @@ impl Admission {
         let small_input = (small / 4).min(SMALL_INPUT_BYTES_MAX);
         let is_large = demand.input_bytes > small_input;
         let wants_more = demand.scans_table || demand.input_bytes > small_input / 8;
-        if wants_more {
+        if wants_more && large > small {
             let steps = self.steps(demand, large, true).into_iter();
             let at_once = steps.map(|(queue, count)| queue.try_acquire_many_owned(count).ok());
             if let Some(permits) = at_once.collect() {
@@ -123,9 +139,9 @@ impl Admission {
         let share = if is_large { large } else { small };
         let mut permits = Vec::new();
         for (queue, count) in self.steps(demand, share, is_large) {
-            let permit = queue.acquire_many_owned(count).await;
+            let permit = Activity::wait_for(WaitCause::Memory, queue.acquire_many_owned(count));
             let closed = |e| Error::internal("the batch queue was closed").with_source(e);
-            permits.push(permit.map_err(closed)?);
+            permits.push(permit.await.map_err(closed)?);
         }
         Ok(self.grant(share, permits))
     }
@@ -135,9 +151,11 @@ impl Admission {
         let plan = &self.plan;
         let own = plan.pipeline_batches.filter(|_| demand.is_from_pipeline);
         let budget = own.map_or(plan.batches, |own| own.min(plan.batches));
-        let even = budget / plan.concurrent_batches.max(1) as u64;
-        let small = even.max(SMALL_SHARE_BYTES_MIN).min(budget / 4);
-        (small.min(plan.batch), large_part(budget).min(plan.batch))
+        let small = small_share(plan, budget);
+        if demand.runs_on_workers {
+            return (small, small);
+        }
+        (small, large_part(budget).min(plan.batch))
     }
 
     /// The permits that a batch needs, in the order in which all batches take them.
@@ -196,6 +214,7 @@ mod tests {
         Demand {
             input_bytes,
             scans_table: false,
+            runs_on_workers: false,
             is_from_pipeline: true,
         }
     }
@@ -223,6 +242,29 @@ mod tests {
             }
             drop(backfill);
             assert!(poll!(&mut next).is_ready());
+        }
+    }
+
+    #[tokio::test]
+    async fn backfills_on_workers_run_together_and_leave_room_for_a_small_batch() {
+        let remote = Demand {
+            runs_on_workers: true,
+            ..input(1 << 40)
+        };
+        for (has_local, expected) in [(false, 7), (true, 1)] {
+            let admission = admission(8, None);
+            let _local = has_local.then(|| at_once(&admission, input(1 << 40)).unwrap());
+            let grants: Vec<_> = std::iter::from_fn(|| at_once(&admission, remote)).collect();
+            assert_eq!(grants.len(), expected);
+            assert!(at_once(&admission, input(100)).is_some());
+
+            let activity = Arc::new(Activity::default());
+            let mut next = Box::pin(Arc::clone(&activity).scope(admission.admit(remote)));
+            assert!(poll!(&mut next).is_pending());
+            assert_eq!(activity.report().waits_for, Some(WaitCause::Memory));
+            drop(grants);
+            assert_eq!(next.await.unwrap().memory_bytes, 100 * MIB);
+            assert_eq!(activity.report().waits_for, None);
         }
     }
 

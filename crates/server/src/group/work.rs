@@ -423,6 +423,12 @@ impl Workers for LateWorkers {
         }
     }
 
+    fn takes_batch(&self, bytes: u64) -> bool {
+        self.0
+            .get()
+            .is_some_and(|workers| workers.takes_batch(bytes))
+    }
+
     fn range_workers(&self, table: &str) -> Vec<Peer> {
         self.0
             .get()

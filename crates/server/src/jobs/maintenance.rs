@@ -341,6 +341,7 @@ async fn verify(serving: &Serving, table: &str, with_index: bool) -> Result<v1::
     let demand = Demand {
         input_bytes: 0,
         scans_table: true,
+        runs_on_workers: false,
         is_from_pipeline: false,
     };
     let grant = embedded.memory().admit(demand).await?;

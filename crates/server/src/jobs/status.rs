@@ -176,9 +176,9 @@ pub(crate) async fn add_progress(
     }
     if let Some(run) = serving.records().run(job.number) {
         let report = run.claim.activity.report();
-        if report.waits_for_table && summary.waiting_for.is_empty() {
+        if summary.waiting_for.is_empty() {
             let describe =
-                |state: &State| Wait::describe_table(state, &job.request.table, report.job_ahead);
+                |state: &State| Wait::describe_reported(state, &job.request.table, &report);
             summary.waiting_for = serving.embedded.member().with_state(describe);
         }
         summary.activity = Some(activity_message(report, &serving.endpoint));

@@ -84,12 +84,9 @@ impl Submitted {
             Self::Local(record) => {
                 let mut batch = batch_message(record, &record.status());
                 let report = record.activity.report();
-                if report.waits_for_table {
-                    let describe = |state: &State| {
-                        Wait::describe_table(state, &record.table_id, report.job_ahead)
-                    };
-                    batch.waiting_for = serving.embedded.member().with_state(describe);
-                }
+                let describe =
+                    |state: &State| Wait::describe_reported(state, &record.table_id, &report);
+                batch.waiting_for = serving.embedded.member().with_state(describe);
                 batch
             }
             Self::Ended(batch) => v1::Batch::clone(batch),

@@ -1,5 +1,6 @@
 //! What an unfinished job waits for, as far as the replicated state shows. Pure.
 
+use tidegate_apply::job::{ActivityReport, WaitCause};
 use tidegate_cluster::metadata::{
     Arrival, CommitKind, Job, JobNumber, JobOutage, JobType, NodeId, Passage, State, TableId,
     WriterPlace,
@@ -60,12 +61,23 @@ impl<'a> Wait<'a> {
         ))
     }
 
-    /// Describes the wait of a job or an upload for its table. The state does not show a wait for a lock of its own node.
-    pub(crate) fn describe_table(
+    /// Describes what a job or an upload waits for on its own node, which the state does not show. Empty if it runs.
+    pub(crate) fn describe_reported(
         state: &'a State,
         table: &TableId,
-        job_ahead: Option<u64>,
+        report: &ActivityReport,
     ) -> String {
+        match report.waits_for {
+            None => String::new(),
+            Some(WaitCause::Table) => Self::describe_table(state, table, report.job_ahead),
+            Some(WaitCause::Memory) => {
+                "memory or a turn, which other batches of its coordinator hold".to_owned()
+            }
+            Some(WaitCause::Compaction) => "the compaction of its table's small files".to_owned(),
+        }
+    }
+
+    fn describe_table(state: &'a State, table: &TableId, job_ahead: Option<u64>) -> String {
         let earlier = job_ahead.and_then(|job| state.jobs.active(JobNumber(job)));
         earlier
             .map(|job| Self::EarlierJob(job))

@@ -41,6 +41,12 @@ pub struct ClusterAccess {
 }
 
 impl ClusterAccess {
+    /// Whether a batch of so many bytes of events would run on workers now, rather than in this process.
+    #[must_use]
+    pub fn sends_to_workers(&self, bytes: u64) -> bool {
+        self.workers.takes_batch(bytes)
+    }
+
     /// Whether every node has [`Feature::PROTECTED_READERS`].
     #[must_use]
     pub fn protects_readers(&self) -> bool {

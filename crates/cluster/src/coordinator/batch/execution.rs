@@ -168,8 +168,7 @@ impl Coordinator {
             Clearance::Blocked(place) => return Ok(Executed::Ended(Try::Blocked(Box::new(place)))),
         };
         let base = Box::pin(self.base_of(open, batch.request)).await?;
-        let mut work = self.work_of(open, Arc::clone(&base.snapshot), batch)?;
-        let job = self.passable_job(&work.resolved.spec);
+        let job = self.passable_job(&open.table.name, &base.snapshot)?;
         if let Some((job, writer)) = job.as_ref().zip(writer)
             && !batch.cannot_pass
         {
@@ -177,6 +176,9 @@ impl Coordinator {
                 .run_on_branch(open, batch, job, base.snapshot, writer)
                 .await;
         }
+        let mut work = self
+            .work_of(open, Arc::clone(&base.snapshot), batch)
+            .await?;
         if passing_key.is_some() {
             work.role = BatchRole::Passing;
         }
@@ -368,8 +370,8 @@ impl Coordinator {
         }
     }
 
-    /// The work of a batch on a version.
-    pub(crate) fn work_of(
+    /// The work of a batch on a version, once the batch has its memory.
+    pub(crate) async fn work_of(
         &self,
         open: &OpenTry<'_>,
         snapshot: Arc<TableSnapshot>,
@@ -377,7 +379,7 @@ impl Coordinator {
     ) -> Result<Work> {
         let request = batch.request;
         let mut limits = self.cluster.options.limits.clone();
-        limits.memory_bytes = batch.memory_bytes;
+        limits.memory_bytes = batch.acquire_memory().await?;
         Ok(Work {
             role: BatchRole::Ordinary,
             input_order: request.input_order,

@@ -113,8 +113,9 @@ pub(crate) enum Try {
 pub(crate) struct Submitted<'a> {
     pub(crate) id: TableId,
     pub(crate) request: &'a BatchRequest,
-    /// Memory that an execution may use.
-    pub(crate) memory_bytes: u64,
+    /// The memory of its commit, and the number of executions that share it.
+    memory: &'a dyn MemoryShare,
+    sharers_count: u64,
     /// The warnings of the commit that changed the table's columns for this batch.
     pub(crate) column_warnings: OnceLock<Vec<Warning>>,
     /// Whether the next try rebuilds the key index, because the index was found to be corrupt.
@@ -154,9 +155,15 @@ impl Submitted<'_> {
         }
     }
 
-    pub(crate) fn start_try(&mut self, memory_bytes: u64, now_ns: u64) {
-        self.memory_bytes = memory_bytes;
+    pub(crate) fn start_try(&mut self, sharers_count: u64, now_ns: u64) {
+        self.sharers_count = sharers_count;
         self.started_ns = Some(now_ns);
+    }
+
+    /// Waits for the memory that an execution may use, unless the batch holds it, and returns its size.
+    pub(crate) async fn acquire_memory(&self) -> Result<u64> {
+        let acquired = self.request.cancellation.guard(self.memory.acquire());
+        Ok(acquired.await? / self.sharers_count)
     }
 }
 
@@ -182,7 +189,7 @@ impl Coordinator {
         Box::pin(async move {
             let keyed_request = OnceLock::new();
             let mut batch = self
-                .accept(request, self.writers.arrival(request.arrival))
+                .accept(request, self.writers.arrival(request.arrival), memory)
                 .await?;
 
             let tables = BTreeSet::from([batch.id.clone()]);
@@ -192,16 +199,17 @@ impl Coordinator {
             writer.add_table(&batch.id);
 
             let result = loop {
-                // The try waits for the jobs that block it, and then for the lock, a turn if needed, and memory.
+                // The try waits for the jobs that block it, and then for the lock and a turn if needed. It acquires
+                // its memory later, so that a job can first release its table to the batches that may pass it.
                 let begun = async {
                     if let Some(place) = batch.blocked.take() {
                         writer.wait_for_jobs(&place).await?;
                     }
-                    writer.begin_try(&tables, batch.stake()).await
+                    writer.take_tables(&tables, batch.stake()).await
                 };
                 let tried = match request.cancellation.guard(begun).await {
-                    Ok(memory_bytes) => {
-                        batch.start_try(memory_bytes, self.cluster.clock.monotonic_ns());
+                    Ok(()) => {
+                        batch.start_try(1, self.cluster.clock.monotonic_ns());
                         self.try_batch(&batch, &mut writer).await
                     }
                     Err(error) => Err(error),
@@ -226,6 +234,7 @@ impl Coordinator {
         &self,
         request: &'a BatchRequest,
         arrival: Arrival,
+        memory: &'a dyn MemoryShare,
     ) -> Result<Submitted<'a>> {
         let (id, table) = self.cluster.known_table_named(&request.table).await?;
         if request.table_id.as_ref().is_some_and(|meant| *meant != id) {
@@ -239,7 +248,8 @@ impl Coordinator {
             rebuild_index: self.writers.background.take_damaged(&id),
             id,
             request,
-            memory_bytes: self.cluster.options.limits.memory_bytes,
+            memory,
+            sharers_count: 1,
             column_warnings: OnceLock::new(),
             arrival,
             cannot_pass: false,

@@ -45,7 +45,7 @@ impl Coordinator {
                 .writers
                 .arrival(requests.first().and_then(|request| request.arrival));
             for (position, request) in requests.iter().enumerate() {
-                match self.accept(request, arrival).await {
+                match self.accept(request, arrival, memory).await {
                     Ok(batch) if tables.contains_key(&batch.id) => {
                         let message =
                             format!("table {}: appears twice in one commit", request.table);
@@ -103,14 +103,13 @@ impl Coordinator {
                 .begin_try(&tables, stake.unwrap_or(Stake::None))
                 .await
         };
-        let memory_bytes = match begun.await {
-            Ok(bytes) => bytes,
-            Err(error) => return waiting.iter().map(|_| Err(error.duplicate())).collect(),
-        };
+        if let Err(error) = begun.await {
+            return waiting.iter().map(|_| Err(error.duplicate())).collect();
+        }
         let concurrency = waiting.len().clamp(1, CONCURRENT_EXECUTIONS) as u64;
         let now_ns = self.cluster.clock.monotonic_ns();
         for (_, batch) in waiting.iter_mut() {
-            batch.start_try(memory_bytes / concurrency, now_ns);
+            batch.start_try(concurrency, now_ns);
         }
         let batches = waiting.iter().map(|(_, batch)| batch).collect();
         self.try_all(batches).boxed().await

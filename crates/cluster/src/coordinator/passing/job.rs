@@ -11,9 +11,7 @@ use tidegate_apply::passing::{Branch, KeptInput};
 use tidegate_apply::{Manifest, OpenIndexes, Reshape, Work, is_index_damage};
 use tidegate_change::source::InputOrder;
 use tidegate_change::spec::ScdType;
-use tidegate_change::{
-    Code, Digest, Error, Kind, Result, TableSpec, TableVersion, Warning, WarningCode,
-};
+use tidegate_change::{Code, Digest, Error, Kind, Result, TableVersion, Warning, WarningCode};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::PASSING_BYTES_MAX;
@@ -111,16 +109,25 @@ struct CatchUp<'a> {
 }
 
 impl Coordinator {
-    pub(crate) fn passable_job(&self, spec: &TableSpec) -> Option<PassableJob> {
-        let run = self.writers.context.run().filter(|_| allows_branch(spec))?;
+    pub(crate) fn passable_job(
+        &self,
+        table: &str,
+        snapshot: &TableSnapshot,
+    ) -> Result<Option<PassableJob>> {
+        let Some(run) = self.writers.context.run() else {
+            return Ok(None);
+        };
+        let spec = resolved_spec(table, snapshot)?.spec;
         let state = self.cluster.known_state();
-        let job = state.jobs.active(run.job)?;
-        Some(PassableJob {
-            run: run.clone(),
-            key: job.request.passable.as_ref()?.key,
-            effect: OrderEffect::of(spec),
-            first_passed: job.order.first_passed,
-        })
+        let job = state.jobs.active(run.job).filter(|_| allows_branch(&spec));
+        Ok(job.and_then(|job| {
+            Some(PassableJob {
+                run: run.clone(),
+                key: job.request.passable.as_ref()?.key,
+                effect: OrderEffect::of(&spec),
+                first_passed: job.order.first_passed,
+            })
+        }))
     }
 
     /// Executes a job on a branch. A long job releases its table meanwhile, and has it again if its commit is ready.
@@ -207,7 +214,7 @@ impl Coordinator {
             Some(version) => Arc::new(open.log.snapshot(Some(version)).await?),
             None => head,
         };
-        let mut work = self.work_of(open, Arc::clone(&base), batch)?;
+        let mut work = self.work_of(open, Arc::clone(&base), batch).await?;
         // The job must not purge tombstones that the batches after it still had (R-G2).
         if let Some(first) = plan.batches.first() {
             work.now_ms = work.now_ms.min(first.note.now_ms);

@@ -238,6 +238,31 @@ async fn the_stream_continues_while_a_job_waits_for_the_memory_that_it_released(
     assert_eq!(counts(&scene.lake).await, (16, 0, 0));
 }
 
+#[tokio::test]
+async fn a_long_job_releases_its_table_before_it_waits_for_memory() {
+    let scene = Scene::new("").await;
+    scene.workers.resume.close();
+    let (id, _) = scene.owner.cluster.table_named(TABLE).await.unwrap();
+    let run = scene.submit_job("job").await;
+    let owner = scene.owner.with_context(WriterContext::of_job(run));
+    let lock = scene.owner.writers.locks.of(&id).lock_owned().await;
+
+    let share = ContendedShare::new();
+    let batch = request("job", &(events(5..15, 2) + &"\n".repeat(1 << 20)));
+    let stream = async {
+        share.released.notified().await;
+        drop(lock);
+        share.requested.notified().await;
+        let small = request("small", &events(20..21, 3));
+        let passed = scene.owner.submit(&small).await.unwrap();
+        share.other_table.close();
+        passed.version
+    };
+    let (result, passed) = tokio::join!(owner.submit_within(&batch, &share), stream);
+    assert_eq!(result.unwrap().version, passed.next());
+    assert_eq!(counts(&scene.lake).await, (16, 0, 0));
+}
+
 /// Runs a job that cannot replay the one event that passes it.
 async fn run_without_replay(scene: &Scene, event: &str) -> Result<BatchResult> {
     let job = scene.start_job().await;

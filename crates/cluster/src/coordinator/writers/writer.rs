@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::future::{BoxFuture, pending, ready};
-use tidegate_apply::job::Activity;
+use tidegate_apply::job::{Activity, WaitCause};
 use tidegate_change::{Code, Error, Kind, Result};
 use tokio::sync::OwnedMutexGuard;
 
@@ -282,15 +282,15 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Takes the locks, a turn if needed, and the memory for one try. Returns the size of that memory in bytes.
+    /// Takes the locks, a turn if needed, and the memory for one try.
     pub(crate) fn begin_try<'b>(
         &'b mut self,
         tables: &'b BTreeSet<TableId>,
         stake: Stake,
-    ) -> BoxFuture<'b, Result<u64>> {
+    ) -> BoxFuture<'b, Result<()>> {
         Box::pin(async move {
             self.take_tables(tables, stake).await?;
-            self.memory.acquire().await
+            self.memory.acquire().await.map(drop)
         })
     }
 
@@ -310,7 +310,7 @@ impl<'a> Writer<'a> {
                 break;
             }
             result = match self.begin_try(&tables, Stake::High).await {
-                Ok(_) => Box::pin(step()).await,
+                Ok(()) => Box::pin(step()).await,
                 Err(error) => Err(error),
             };
         }
@@ -400,7 +400,7 @@ impl<'a> Writer<'a> {
         self.memory.release();
         tokio::select! {
             biased;
-            waited = self.queue.context.guard(Activity::wait_for_table(wait)) => waited,
+            waited = self.queue.context.guard(Activity::wait_for(WaitCause::Table, wait)) => waited,
             error = self.memory.interrupted() => Err(error),
         }
     }

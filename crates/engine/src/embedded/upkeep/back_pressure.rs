@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use tidegate_apply::compaction::has_small_file_backlog;
+use tidegate_apply::job::{Activity, WaitCause};
 use tidegate_change::Result;
 use tidegate_cluster::BatchRequest;
 
@@ -26,7 +27,7 @@ impl Embedded {
         let caught_up = async {
             for BatchRequest { table, .. } in requests {
                 while background.has_short_job(table) && self.is_behind(table).await {
-                    pause(CHECK_INTERVAL).await;
+                    Activity::wait_for(WaitCause::Compaction, pause(CHECK_INTERVAL)).await;
                 }
             }
         };
