@@ -36,6 +36,7 @@ pub mod pipeline;
 pub mod position;
 pub mod quoting;
 pub mod row_digest;
+pub mod row_sizes;
 mod secret;
 pub mod sequence;
 pub mod shared_map;

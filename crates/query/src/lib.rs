@@ -21,6 +21,7 @@ mod expiry;
 #[cfg(test)]
 mod fixture;
 pub mod keyed;
+mod large_rows;
 mod memory;
 pub mod multiset;
 mod order;

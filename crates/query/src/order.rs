@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use arrow::array::{ArrayRef, BinaryArray, RecordBatch, UInt64Array};
+use arrow::array::{ArrayRef, RecordBatch, UInt64Array};
 use arrow::compute::{SortOptions, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use datafusion_common::DataFusionError;
 use datafusion_execution::config::SessionConfig;
@@ -20,8 +21,9 @@ use datafusion_physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_change::sequence::normalize_floats;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, row_sizes};
 
+use crate::large_rows::LargeRows;
 use crate::sort_pool::SortPool;
 use crate::{QueryMemory, Rows};
 
@@ -31,6 +33,10 @@ const SORT_BYTES_MIN: usize = 16 << 20;
 const BATCHES_PER_POOL: usize = 128;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 const BATCH_ROWS_MAX: usize = 8192;
+/// The number of rows of a batch follows the first rows. A later one that is this many times as large is set aside.
+const LARGE_ROW_FACTOR: usize = 16;
+/// Name of the column that tells where such a row is.
+const PLACE: &str = "__tidegate_place";
 /// Name of the column that holds the key as comparable bytes while rows are sorted.
 const ORDER: &str = "__tidegate_order";
 
@@ -49,27 +55,36 @@ pub(crate) fn by_columns(
         false => memory.clone(),
     };
     let visible = Arc::clone(rows.schema());
-    let mut fields: Vec<Arc<Field>> = visible.fields().iter().map(Arc::clone).collect();
+    let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
+    let mut fields: Vec<Field> = visible.fields().iter().map(nullable).collect();
+    fields.push(Field::new(PLACE, DataType::UInt64, true));
     let order = fields.len();
-    fields.push(Arc::new(Field::new(ORDER, DataType::Binary, false)));
+    fields.push(Field::new(ORDER, DataType::Binary, false));
     let schema: SchemaRef = Arc::new(Schema::new(fields));
 
     let encoder = KeyEncoder::new(&visible, keys)?;
-    let with_key = Arc::clone(&schema);
     let batch_bytes = (memory.bytes() / BATCHES_PER_POOL).min(BATCH_BYTES_MAX);
-    let mut keyed = rows
+    let mut input = rows
         .into_stream()
-        .map_ok(move |batch| stream::iter(pieces(batch, batch_bytes)))
+        .map_ok(move |batch| stream::iter(pieces(&batch, batch_bytes)))
         .try_flatten()
-        .and_then(move |batch| std::future::ready(encoder.append(&batch, &with_key)))
         .boxed();
+    let large = Arc::new(LargeRows::default());
+    let aside = Arc::clone(&large);
     let sorting = async move {
-        let first = keyed.try_next().await?;
+        let first = input.try_next().await?;
         let batch_rows = first
             .as_ref()
             .map_or(1, |first| rows_in(first, batch_bytes));
-        let rows = stream::iter(first.map(Ok)).chain(keyed);
-        let rows = rows.map_err(|e| DataFusionError::External(Box::new(e)));
+        let row_bytes_max = LARGE_ROW_FACTOR * batch_bytes / batch_rows;
+        let with_key = Arc::clone(&schema);
+        let keyed = stream::iter(first.map(Ok)).chain(input).map(move |batch| {
+            let batch = batch?;
+            let mut columns = aside.set_aside(&batch, row_bytes_max)?;
+            columns.push(encoder.encode(&batch)?);
+            RecordBatch::try_new(Arc::clone(&with_key), columns).map_err(unordered)
+        });
+        let rows = keyed.map_err(|e| DataFusionError::External(Box::new(e)));
         let source = Source {
             schema,
             rows: Mutex::new(Some(rows.boxed())),
@@ -77,35 +92,35 @@ pub(crate) fn by_columns(
         let sorted = sort(&memory, source, (order, limit), batch_rows).map_err(failed)?;
         Ok::<_, Error>(sorted.map_err(failed))
     };
-    let sorted = stream::once(sorting).try_flatten();
-    let kept: Vec<usize> = (0..order).collect();
-    let stream = sorted.and_then(move |batch| {
-        std::future::ready(
-            batch
-                .project(&kept)
-                .map_err(|e| Error::internal("sorted rows lost a column").with_source(e)),
-        )
-    });
-    Ok(Rows::new(visible, stream).limited(limit))
+
+    let columns = Arc::clone(&visible);
+    let restored =
+        move |batch| stream::iter(Arc::clone(&large).restore(batch, Arc::clone(&columns)));
+    let sorted = stream::once(sorting).try_flatten().map_ok(restored);
+    Ok(Rows::new(visible, sorted.try_flatten()).limited(limit))
 }
 
 /// How many rows like these fit in so many bytes.
 fn rows_in(batch: &RecordBatch, bytes: usize) -> usize {
     let row_bytes = batch.get_array_memory_size() / batch.num_rows().max(1);
-    (bytes / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX)
+    (bytes / row_bytes.max(1)).clamp(LARGE_ROW_FACTOR, BATCH_ROWS_MAX)
 }
 
 /// A batch as batches of about so many bytes. They are copies, because a slice would count as its whole batch.
-fn pieces(batch: RecordBatch, bytes: usize) -> impl Iterator<Item = Result<RecordBatch>> {
-    let (total, rows) = (batch.num_rows(), rows_in(&batch, bytes));
-    (0..total).step_by(rows).map(move |start| {
-        if rows >= total {
-            return Ok(batch.clone());
+fn pieces(batch: &RecordBatch, bytes: usize) -> impl Iterator<Item = Result<RecordBatch>> + use<> {
+    let slices = row_sizes::slices(batch, bytes);
+    let is_whole = slices.len() == 1;
+    slices.into_iter().map(move |slice| {
+        if is_whole {
+            return Ok(slice);
         }
-        let positions = start as u64..total.min(start + rows) as u64;
-        take_record_batch(&batch, &UInt64Array::from_iter_values(positions))
-            .map_err(|e| Error::internal("failed to split rows").with_source(e))
+        let positions = UInt64Array::from_iter_values(0..slice.num_rows() as u64);
+        take_record_batch(&slice, &positions).map_err(unordered)
     })
+}
+
+fn unordered(error: ArrowError) -> Error {
+    Error::internal("rows cannot be ordered by their key").with_source(error)
 }
 
 fn sort(
@@ -133,7 +148,7 @@ fn sort(
     plan.execute(0, Arc::new(context.with_runtime(runtime.build_arc()?)))
 }
 
-/// Appends the key of each row as bytes whose order is that of the key.
+/// Encodes the key of each row as bytes whose order is that of the key.
 struct KeyEncoder {
     converter: RowConverter,
     keys: Vec<usize>,
@@ -155,18 +170,14 @@ impl KeyEncoder {
         })
     }
 
-    fn append(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-        let internal = |e| Error::internal("rows cannot be ordered by their key").with_source(e);
+    fn encode(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let keys: Vec<ArrayRef> = self
             .keys
             .iter()
             .map(|key| normalize_floats(batch.column(*key)))
             .collect();
-        let rows = self.converter.convert_columns(&keys).map_err(internal)?;
-        let order = BinaryArray::from_iter_values(rows.iter().map(|row| row.data().to_vec()));
-        let mut columns = batch.columns().to_vec();
-        columns.push(Arc::new(order));
-        RecordBatch::try_new(Arc::clone(schema), columns).map_err(internal)
+        let rows = self.converter.convert_columns(&keys).map_err(unordered)?;
+        Ok(Arc::new(rows.try_into_binary().map_err(unordered)?))
     }
 }
 
@@ -261,6 +272,35 @@ mod tests {
             }
         }
         assert_eq!(count, 200_000);
+    }
+
+    #[tokio::test]
+    async fn large_rows_after_small_ones_come_alone_and_in_order() {
+        let length = |id: i64| {
+            if (5000..5040).contains(&id) {
+                1 << 20
+            } else {
+                3
+            }
+        };
+        let batches = (0..100_i64).rev().map(|part| {
+            let ids = || (part * 100..part * 100 + 100).rev();
+            let texts = StringArray::from_iter_values(ids().map(|id| "x".repeat(length(id))));
+            let ids: ArrayRef = Arc::new(Int64Array::from_iter_values(ids()));
+            RecordBatch::try_from_iter([("id", ids), ("v", Arc::new(texts))]).unwrap()
+        });
+        let mut sorted =
+            by_columns(rows(batches.collect()), &[0], None, &(16 << 20).into()).unwrap();
+        let mut next = 0;
+        while let Some(batch) = sorted.next_batch().await.unwrap() {
+            assert!(row_sizes::of_batch(&batch) < 2 << 20);
+            let ids = batch.column(0).as_primitive::<Int64Type>().values();
+            for (id, text) in ids.iter().zip(batch.column(1).as_string::<i32>()) {
+                assert_eq!((*id, text.unwrap().len()), (next, length(next)));
+                next += 1;
+            }
+        }
+        assert_eq!(next, 10_000);
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use tidegate_delta::cdc::change_type::{UPDATE_POSTIMAGE, UPDATE_PREIMAGE};
 use tidegate_merge::foreign::{ForeignRows, adopt};
 
 use super::{Pass, TargetRows, failed, needs_stored_values};
-use crate::merge::lookup::stored_rows::{Asked, read_together};
+use crate::merge::lookup::stored_rows::{Asked, ReadRoom, read_together};
 use crate::merge::writing::slice_output::Output;
 
 /// First byte of the position of a row that a statement wrote; sources use lower ones (`tidegate_change::position`).
@@ -80,7 +80,7 @@ impl Pass<'_> {
                 .into_iter()
                 .map(|(path, rows)| (Arc::clone(path), rows, new.schema()));
             let mut asked: Vec<Asked> = asked.collect();
-            let read = read_together(self.table, &mut asked).await?;
+            let read = read_together(self.table, &mut asked, &ReadRoom::default()).await?;
             let mut rows = asked
                 .iter()
                 .flat_map(|(_, rows, _)| rows)

@@ -14,7 +14,6 @@ use crate::events::backlog::{Backlog, Waiting};
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Slice, one_slice};
 use crate::events::ranges::queue::{Next, SliceQueue};
-use crate::merge::history;
 use crate::merge::slice::{SliceMeans, SliceOutput, Sliced};
 use crate::merge::writing::open_files::OpenFiles;
 use crate::merge::writing::slice_output::Output;
@@ -91,7 +90,11 @@ impl Lane {
                 Some(Some(own))
             }
             Some(Sliced::Cut(slices)) => {
-                self.cut.extend(slices);
+                // They come before the rest of an earlier cut, in key order.
+                slices
+                    .into_iter()
+                    .rev()
+                    .for_each(|slice| self.cut.push_front(slice));
                 Some(None)
             }
         })
@@ -115,7 +118,9 @@ impl Lane {
     async fn merge_next(&mut self) -> Result<Option<Sliced>> {
         let whole = |output| Some(Sliced::Merged(Box::new(output)));
         if let Some(slice) = self.cut.pop_front() {
-            return history::merge_whole(&self.means, slice).await.map(whole);
+            return dispatch::run(&self.means, slice, self.stored_bytes)
+                .await
+                .map(Some);
         }
         let joined_bytes = self.joined_bytes().min(self.slice_bytes);
         self.is_first_slice = false;

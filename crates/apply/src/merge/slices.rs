@@ -7,7 +7,7 @@ use tracing::Instrument;
 use super::merged::Merged;
 use super::slice::{self, SliceMeans, Sliced};
 use super::writing::slice_output::Output;
-use super::{dispatch, history, lanes};
+use super::{dispatch, lanes};
 use crate::events::backlog::{Backlog, Waiting};
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Cut, Slice, one_slice, slice_by_bucket};
@@ -143,13 +143,14 @@ impl Merging<'_> {
             Sliced::Merged(output) => return merged.take(*output).await,
             Sliced::Cut(parts) => parts,
         };
+        let stored_bytes = self.limits.stored_bytes(self.limits.at_once());
         let mut parts = parts.into_iter().enumerate();
         loop {
             let mut tasks = JoinSet::new();
             for (number, part) in parts.by_ref().take(self.limits.at_once()) {
                 let means = self.means.clone();
                 tasks.spawn(
-                    async move { (number, history::merge_whole(&means, part).await) }
+                    async move { (number, dispatch::run(&means, part, stored_bytes).await) }
                         .in_current_span(),
                 );
             }
@@ -157,8 +158,8 @@ impl Merging<'_> {
                 return Ok(());
             }
             // Others tell its share.
-            for output in self.in_order(tasks, 0).await? {
-                merged.take(output).await?;
+            for done in self.in_order(tasks, 0).await? {
+                Box::pin(self.take(done, merged)).await?;
             }
         }
     }

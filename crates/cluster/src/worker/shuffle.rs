@@ -3,10 +3,8 @@
 //! A stream tells its schema anew where it changes. Both ends work batch by batch: what was sent and not taken yet is
 //! bounded by the window of the connection and a few messages.
 
-use std::sync::Arc;
-
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 use arrow_flight::FlightData;
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::encode::{DictionaryHandling, FlightDataEncoderBuilder};
@@ -14,7 +12,7 @@ use arrow_flight::error::FlightError;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use tidegate_apply::job::{CallError, Called, Rows};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, row_sizes};
 use tidegate_rpc::status::status_of;
 use tonic::Status;
 
@@ -51,48 +49,6 @@ pub fn fetch_of(ticket: &[u8]) -> Result<Option<Fetch>> {
         .map_err(|e| Error::new(Code::InvalidArgument, "a ticket cannot be read").with_source(e))
 }
 
-/// Bytes of the rows of a batch, which may be a slice of larger buffers.
-fn bytes_of(batch: &RecordBatch) -> usize {
-    batch.columns().iter().map(bytes_of_column).sum()
-}
-
-/// Arrow tells lists by all of their items, however few of them a slice has.
-fn bytes_of_column(column: &ArrayRef) -> usize {
-    let items = |offsets: &[i32], items: ArrayRef| {
-        let ends = offsets.first().zip(offsets.last());
-        let (first, last) = ends.map_or((0, 0), |(first, last)| (*first, *last));
-        let range = usize::try_from(first)
-            .ok()
-            .zip(usize::try_from(last - first).ok());
-        let (first, count) = range.unwrap_or_default();
-        size_of_val(offsets) + bytes_of_column(&items.slice(first, count))
-    };
-    match column.data_type() {
-        DataType::Struct(_) => column
-            .as_struct()
-            .columns()
-            .iter()
-            .map(bytes_of_column)
-            .sum(),
-        DataType::List(_) => {
-            let list = column.as_list::<i32>();
-            items(list.value_offsets(), Arc::clone(list.values()))
-        }
-        DataType::Map(..) => {
-            let map = column.as_map();
-            items(map.value_offsets(), Arc::new(map.entries().clone()))
-        }
-        // Its values go with every message.
-        DataType::Dictionary(..) => size_of::<u32>() * column.len(),
-        _ => {
-            let data = column.to_data();
-            // What has no such size has that of its buffers.
-            let own = data.get_slice_memory_size();
-            own.unwrap_or_else(|_| data.get_buffer_memory_size())
-        }
-    }
-}
-
 /// Rows in batches of about the size of a message, so that no more are on their way than are taken.
 pub fn cut(rows: Rows) -> Rows {
     let pieces = rows.map_ok(|batch| {
@@ -105,7 +61,7 @@ pub fn cut(rows: Rows) -> Rows {
 
 /// Cuts rows until each piece fits into a message, however unlike each other they are.
 fn halve(piece: RecordBatch, cut: &mut Vec<Called<RecordBatch>>) {
-    let (rows, bytes) = (piece.num_rows(), bytes_of(&piece));
+    let (rows, bytes) = (piece.num_rows(), row_sizes::of_batch(&piece));
     if rows > 1 && bytes > 2 * MESSAGE_BYTES {
         let half = rows / 2;
         halve(piece.slice(0, half), cut);
@@ -163,8 +119,12 @@ fn broken(error: FlightError) -> CallError {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
-    use arrow::array::{ListArray, StringArray, StringDictionaryBuilder, UInt64Array};
+    use arrow::array::{
+        ArrayRef, AsArray, ListArray, StringArray, StringDictionaryBuilder, UInt64Array,
+    };
     use arrow::datatypes::{Int64Type, UInt32Type};
 
     fn batch(first: u64, rows: u64) -> RecordBatch {

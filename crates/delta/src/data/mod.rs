@@ -26,6 +26,7 @@ mod points;
 pub(crate) mod read_ahead;
 mod reader;
 mod row_groups;
+mod row_widths;
 mod scan;
 mod stats;
 mod writer;

@@ -15,7 +15,7 @@ use tidegate_change::by_name::field_positions;
 use super::chunks::{FileWriter, Layout};
 use super::compression::{compression, zstd_level};
 use super::metadata_cache::{has_room, is_asked_often};
-use super::reader::RowSelection;
+use super::reader::{RowSelection, USUAL_BATCH};
 use super::scan::{OpenFile, Scan};
 use super::writer::DICTIONARY_BYTES_MAX;
 use crate::error;
@@ -24,8 +24,6 @@ use crate::upload::Upload;
 
 /// Rows of a page at most: what reading one row decodes.
 const PAGE_ROWS_MAX: usize = 1024;
-/// Rows of a batch.
-const BATCH_ROWS: usize = 8192;
 
 /// Writes batches of one schema to a Parquet file; returns its bytes.
 ///
@@ -126,7 +124,7 @@ pub async fn read_rows(
         }
     };
     Ok(RowsFile {
-        scan: file.scan(places, rows, BATCH_ROWS)?,
+        scan: file.scan(places, rows, USUAL_BATCH)?,
     })
 }
 

@@ -13,6 +13,7 @@ use tidegate_change::by_name::field_positions;
 use tidegate_change::{Error, Result, hidden};
 
 use super::floors::{Floors, later_floors};
+use super::row_widths::{BatchLimit, decoded_bytes};
 use super::scan::{OpenFile, Scan};
 use crate::actions::AddFile;
 use crate::dv::{self, DeletionVector};
@@ -22,10 +23,11 @@ use crate::schema::{
 };
 use crate::table::TableRoot;
 
-/// Rows of a batch where the caller does not say.
-const BATCH_ROWS: usize = 8192;
-/// Rows of a batch however large they are, since each batch has a cost of its own.
-const BATCH_ROWS_MIN: usize = 64;
+/// The size of a batch where the caller does not say.
+pub(super) const USUAL_BATCH: BatchLimit = BatchLimit {
+    rows: 8192,
+    bytes: 16 << 20,
+};
 /// The memory of one column's decoder, most of which is its zstd context.
 const DECODER_BYTES: usize = 128 << 10;
 /// The least memory assumed for a decoded row, because a footer understates the size of repeated values.
@@ -55,8 +57,8 @@ pub struct ReadOptions {
     pub apply_deletion_vector: bool,
     /// Rows of a batch at most.
     pub batch_rows: usize,
-    /// Bytes of memory that a batch takes at most, about, where that matters; large rows come in smaller batches then.
-    pub batch_bytes: Option<usize>,
+    /// Bytes of memory that a batch takes at most, approximately. A larger row is a batch of its own.
+    pub batch_bytes: usize,
 }
 
 impl ReadOptions {
@@ -67,8 +69,8 @@ impl ReadOptions {
             projection,
             rows: RowSelection::All,
             apply_deletion_vector: true,
-            batch_rows: BATCH_ROWS,
-            batch_bytes: None,
+            batch_rows: USUAL_BATCH.rows,
+            batch_bytes: USUAL_BATCH.bytes,
         }
     }
 
@@ -79,19 +81,9 @@ impl ReadOptions {
             projection,
             rows: RowSelection::Positions(positions),
             apply_deletion_vector: false,
-            batch_rows: BATCH_ROWS,
-            batch_bytes: None,
+            batch_rows: USUAL_BATCH.rows,
+            batch_bytes: USUAL_BATCH.bytes,
         }
-    }
-
-    /// Rows of a batch at most, where a row takes so many bytes.
-    #[must_use]
-    pub fn rows_at_once(&self, row_bytes: usize) -> usize {
-        let Some(batch_bytes) = self.batch_bytes else {
-            return self.batch_rows;
-        };
-        let fit = batch_bytes / row_bytes.max(1);
-        fit.max(BATCH_ROWS_MIN).min(self.batch_rows)
     }
 }
 
@@ -220,11 +212,13 @@ impl FileStream {
                 })?;
             }
         }
-        let row_bytes = options.batch_bytes.map(|_| file.row_bytes(&columns));
-        let batch_rows = options.rows_at_once(row_bytes.unwrap_or_default());
+        let limit = BatchLimit {
+            rows: options.batch_rows,
+            bytes: options.batch_bytes,
+        };
         let has_pages = file.has_pages();
         let footer = Arc::clone(file.metadata.metadata());
-        let scan = file.scan(columns, rows, batch_rows)?;
+        let scan = file.scan(columns, rows, limit)?;
         let projection = Arc::clone(&options.projection);
         Ok(Self {
             scan,
@@ -266,7 +260,7 @@ impl FileStream {
             let mut decoded = 0_usize;
             for chunk in leaves.iter().filter_map(|leaf| group.columns().get(*leaf)) {
                 fetched = fetched.saturating_add(unsigned(chunk.compressed_size()));
-                decoded = decoded.saturating_add(unsigned(chunk.uncompressed_size()));
+                decoded = decoded.saturating_add(decoded_bytes(chunk));
             }
             let row_bytes = decoded / unsigned(group.num_rows()).max(1);
             row_bytes
@@ -431,24 +425,4 @@ fn origin(
             physical_type,
         ),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use arrow::datatypes::Schema;
-
-    use super::*;
-
-    #[test]
-    fn large_rows_come_in_small_batches_and_small_ones_as_ever() {
-        let mut options = ReadOptions::live(Arc::new(Schema::empty()));
-        assert_eq!(options.rows_at_once(usize::MAX), BATCH_ROWS);
-        options.batch_bytes = Some(8 << 20);
-        assert_eq!(options.rows_at_once(0), BATCH_ROWS);
-        assert_eq!(options.rows_at_once(1 << 10), BATCH_ROWS);
-        assert_eq!(options.rows_at_once(20 << 10), 409);
-        assert_eq!(options.rows_at_once(1 << 30), BATCH_ROWS_MIN);
-        options.batch_rows = 10;
-        assert_eq!(options.rows_at_once(1 << 30), 10);
-    }
 }

@@ -17,6 +17,7 @@ use tidegate_change::{Error, Result, leaf_types};
 use super::object::ObjectReader;
 use super::points::PointReader;
 use super::reader::RowSelection;
+use super::row_widths::{BatchLimit, ReadPart, RowWidths, has_oversized_chunk};
 use crate::error;
 use crate::table::TableRoot;
 
@@ -53,8 +54,11 @@ fn with_whole_timestamps(
 
 /// Rows with their positions.
 pub(crate) struct Scan {
-    name: String,
+    file: OpenFile,
+    columns: Vec<usize>,
     source: Source,
+    /// The parts after that of `source`.
+    parts: std::vec::IntoIter<ReadPart>,
 }
 
 enum Source {
@@ -91,7 +95,7 @@ enum Wanted {
 }
 
 impl OpenFile {
-    /// Opens a file and reads its metadata; unless all rows are to be read, the offset index as well.
+    /// Opens a file and reads its metadata; the offset index as well, unless all rows are read and none is large.
     pub(crate) async fn open(
         root: &TableRoot,
         relative: &str,
@@ -129,6 +133,9 @@ impl OpenFile {
                 read
             }
         };
+        if !is_indexed && has_oversized_chunk(metadata.metadata()) {
+            return Box::pin(Self::open(root, relative, size, &RowSelection::Range(0..0))).await;
+        }
         let name = format!("file {relative}");
         Ok(Self {
             reader,
@@ -152,46 +159,43 @@ impl OpenFile {
         usize::try_from(self.metadata.metadata().file_metadata().num_rows()).unwrap_or_default()
     }
 
-    /// What a row takes in these root columns, bytes, about: their mean before compression.
-    pub(crate) fn row_bytes(&self, columns: &[usize]) -> usize {
-        let mask = ProjectionMask::roots(self.metadata.parquet_schema(), columns.iter().copied());
-        let groups = self.metadata.metadata().row_groups().iter();
-        let chunks = groups.flat_map(|group| group.columns().iter().enumerate());
-        let bytes = chunks
-            .filter(|(leaf, _)| mask.leaf_included(*leaf))
-            .filter_map(|(_, chunk)| usize::try_from(chunk.uncompressed_size()).ok())
-            .fold(0, usize::saturating_add);
-        bytes.checked_div(self.rows()).unwrap_or_default()
-    }
-
     /// Reads the root columns at these places of some rows.
     pub(crate) fn scan(
         self,
         mut columns: Vec<usize>,
         rows: RowSelection,
-        batch_rows: usize,
+        limit: BatchLimit,
     ) -> Result<Scan> {
         columns.sort_unstable();
         columns.dedup();
-        let source = match rows {
-            RowSelection::Positions(positions) => {
-                self.at_positions(columns, positions, batch_rows)?
-            }
-            rows => Source::General(self.general(columns, rows, batch_rows)?),
+        check_selection(&self.name, &rows, self.rows())?;
+
+        let stored = self.metadata.parquet_schema();
+        let is_read = |leaf: &usize| {
+            columns
+                .binary_search(&stored.get_column_root_idx(*leaf))
+                .is_ok()
         };
+        let widths = RowWidths {
+            footer: self.metadata.metadata(),
+            leaves: (0..stored.num_columns()).filter(is_read).collect(),
+        };
+        let mut parts = widths.parts(rows, limit).into_iter();
+        let first = parts
+            .next()
+            .ok_or_else(|| Error::internal("a read has no part"))?;
         Ok(Scan {
-            name: self.name,
-            source,
+            source: self.source(columns.clone(), first)?,
+            file: self,
+            columns,
+            parts,
         })
     }
 
-    fn at_positions(
-        &self,
-        mut columns: Vec<usize>,
-        mut positions: Vec<u32>,
-        batch_rows: usize,
-    ) -> Result<Source> {
-        check_positions(&self.name, &positions, self.rows())?;
+    fn source(&self, mut columns: Vec<usize>, part: ReadPart) -> Result<Source> {
+        let RowSelection::Positions(mut positions) = part.rows else {
+            return self.general(columns, part).map(Source::General);
+        };
         let (reader, read) = PointReader::new(self.reader.clone(), &self.metadata, &columns);
         let schema = self.schema().project(&columns);
         let schema = schema.map_err(|e| error::arrow_internal("failed to project a file", e))?;
@@ -201,7 +205,7 @@ impl OpenFile {
         let mut others = None;
         if !columns.is_empty() {
             let rows = RowSelection::Positions(std::mem::take(&mut positions));
-            let general = self.general(columns, rows, batch_rows)?;
+            let general = self.general(columns, ReadPart { rows, ..part })?;
             if read.is_empty() {
                 return Ok(Source::General(general));
             }
@@ -213,16 +217,16 @@ impl OpenFile {
             is_point,
             others,
             positions: positions.into_iter(),
-            batch_rows,
+            batch_rows: part.batch_rows,
         })))
     }
 
-    fn general(
-        &self,
-        columns: Vec<usize>,
-        rows: RowSelection,
-        batch_rows: usize,
-    ) -> Result<GeneralScan> {
+    fn general(&self, columns: Vec<usize>, part: ReadPart) -> Result<GeneralScan> {
+        let ReadPart {
+            rows,
+            batch_rows,
+            is_wide,
+        } = part;
         let (total, name) = (self.rows(), &self.name);
         let mask = ProjectionMask::roots(self.metadata.parquet_schema(), columns);
         let (reader, metadata) = (self.reader.clone(), self.metadata.clone());
@@ -233,9 +237,6 @@ impl OpenFile {
         let wanted = match rows {
             RowSelection::All => Wanted::All(0),
             RowSelection::Range(range) => {
-                if range.start > range.end || at(range.end) > total {
-                    return Err(misplaced(name, total));
-                }
                 let selected = std::iter::once(at(range.start)..at(range.end));
                 let selection = PageSelection::from_consecutive_ranges(selected, total);
                 builder = builder.with_row_selection(selection);
@@ -243,7 +244,8 @@ impl OpenFile {
             }
             RowSelection::Positions(positions) => {
                 let runs = || positions.chunk_by(|a, b| a + 1 == *b);
-                if runs().count().saturating_mul(DENSE_ONE_OF) < total && self.is_indexed {
+                let is_sparse = runs().count().saturating_mul(DENSE_ONE_OF) < total;
+                if (is_sparse || is_wide) && self.is_indexed {
                     let ranges = runs().map(|run| at(run[0])..at(run[0]) + run.len());
                     let selection = PageSelection::from_consecutive_ranges(ranges, total);
                     // A batch reserves memory for all the rows that it may have, column by column.
@@ -264,31 +266,39 @@ impl OpenFile {
     }
 }
 
-fn check_positions(name: &str, positions: &[u32], total: usize) -> Result<()> {
-    let is_ascending = positions
-        .windows(2)
-        .all(|pair| matches!(pair, [a, b] if a < b));
-    let is_inside = positions
-        .last()
-        .is_none_or(|last| usize::try_from(*last).is_ok_and(|p| p < total));
-    if is_ascending && is_inside {
+fn check_selection(name: &str, rows: &RowSelection, total: usize) -> Result<()> {
+    let at = |position: u32| usize::try_from(position).unwrap_or(usize::MAX);
+    let is_valid = match rows {
+        RowSelection::All => true,
+        RowSelection::Range(range) => range.start <= range.end && at(range.end) <= total,
+        RowSelection::Positions(positions) => {
+            positions.is_sorted_by(|a, b| a < b)
+                && positions.last().is_none_or(|last| at(*last) < total)
+        }
+    };
+    if is_valid {
         return Ok(());
     }
-    Err(misplaced(name, total))
-}
-
-fn misplaced(name: &str, total: usize) -> Error {
-    Error::internal(format!(
+    Err(Error::internal(format!(
         "{name}: row positions are not ascending or behind its {total} rows"
-    ))
+    )))
 }
 
 impl Scan {
     /// The next rows with their positions; None behind the last.
     pub(crate) async fn next(&mut self) -> Result<Option<(RecordBatch, Vec<u32>)>> {
-        match &mut self.source {
-            Source::General(scan) => scan.next(&self.name).await,
-            Source::Points(scan) => Box::pin(scan.next(&self.name)).await,
+        loop {
+            let rows = match &mut self.source {
+                Source::General(scan) => scan.next(&self.file.name).await?,
+                Source::Points(scan) => Box::pin(scan.next(&self.file.name)).await?,
+            };
+            if rows.is_some() {
+                return Ok(rows);
+            }
+            let Some(part) = self.parts.next() else {
+                return Ok(None);
+            };
+            self.source = self.file.source(self.columns.clone(), part)?;
         }
     }
 }
@@ -378,7 +388,7 @@ impl GeneralScan {
 impl std::fmt::Debug for Scan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Scan")
-            .field("name", &self.name)
+            .field("name", &self.file.name)
             .finish_non_exhaustive()
     }
 }

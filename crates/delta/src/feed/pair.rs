@@ -1,7 +1,7 @@
 //! Deletes and inserts of one commit as updates, by the rows' identity.
 //!
 //! Memory holds the deleted rows of one pass: a commit of more is read in several passes, each over a
-//! slice of the identities' hash.
+//! slice of the identities' hash. A pass whose rows turn out to be too large is divided again.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -11,7 +11,7 @@ use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::compute::{filter_record_batch, interleave_record_batch};
 use arrow::row::{OwnedRow, RowConverter, Rows, SortField};
 use tidegate_change::sequence::normalize_floats;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, cache_budget, row_sizes};
 
 use super::FeedReader;
 use super::rows::Stamp;
@@ -22,6 +22,32 @@ use crate::schema::TableSchema;
 
 /// Rows of an emitted batch of deletes.
 const BATCH_ROWS: usize = 8192;
+/// The bytes of deleted rows that a pass may hold however small the memory limit is.
+const HELD_BYTES_MIN: usize = 64 << 20;
+/// The number of passes that replace one that is too large.
+const DIVISOR: u64 = 4;
+
+/// The identities whose hash has a remainder.
+#[derive(Clone, Copy, Debug)]
+struct HashSlice {
+    modulus: u64,
+    remainder: u64,
+}
+
+impl HashSlice {
+    const WHOLE: Self = Self {
+        modulus: 1,
+        remainder: 0,
+    };
+
+    /// Its parts, the last one first.
+    fn divided(self, parts: u64) -> impl Iterator<Item = Self> {
+        (0..parts).rev().map(move |part| Self {
+            modulus: self.modulus * parts,
+            remainder: self.remainder + part * self.modulus,
+        })
+    }
+}
 
 /// The paired changes of one commit.
 #[derive(Debug)]
@@ -29,8 +55,8 @@ pub(super) struct Pairing {
     identity: Arc<[String]>,
     deletes: Vec<ChangedRows>,
     inserts: Vec<ChangedRows>,
-    passes: u64,
-    next_pass: u64,
+    /// The passes to come, the next one last.
+    pending: Vec<HashSlice>,
     pass: Option<Pass>,
 }
 
@@ -38,7 +64,7 @@ pub(super) struct Pairing {
 #[derive(Debug)]
 struct Pass {
     converter: RowConverter,
-    number: u64,
+    slice: HashSlice,
     batches: Vec<RecordBatch>,
     /// Places of the deleted rows by identity.
     open: HashMap<OwnedRow, VecDeque<(usize, usize)>>,
@@ -58,8 +84,7 @@ impl Pairing {
             identity,
             deletes,
             inserts,
-            passes,
-            next_pass: 0,
+            pending: HashSlice::WHOLE.divided(passes).collect(),
             pass: None,
         }
     }
@@ -71,22 +96,21 @@ impl Pairing {
     ) -> Result<Option<RecordBatch>> {
         loop {
             if let Some(pass) = &mut self.pass {
-                if let Some(batch) = pass
-                    .next(reader, &self.identity, self.passes, stamp)
-                    .await?
-                {
+                if let Some(batch) = pass.next(reader, &self.identity, stamp).await? {
                     return Ok(Some(batch));
                 }
                 self.pass = None;
             }
-            if self.next_pass == self.passes {
+            let Some(slice) = self.pending.pop() else {
                 return Ok(None);
-            }
+            };
             let inserts = reader.read(self.inserts.clone());
             let deletes = reader.read(self.deletes.clone());
-            let pass = Pass::begin(reader, &self.identity, self.next_pass, inserts)?;
-            self.pass = Some(pass.load(&self.identity, self.passes, deletes).await?);
-            self.next_pass += 1;
+            let pass = Pass::begin(reader, &self.identity, slice, inserts)?;
+            self.pass = pass.load(&self.identity, deletes).await?;
+            if self.pass.is_none() {
+                self.pending.extend(slice.divided(DIVISOR));
+            }
         }
     }
 }
@@ -95,12 +119,12 @@ impl Pass {
     fn begin(
         reader: &FeedReader,
         identity: &[String],
-        number: u64,
+        slice: HashSlice,
         inserts: ChangeReader,
     ) -> Result<Self> {
         Ok(Self {
             converter: converter(&reader.schema, identity.iter().map(String::as_str))?,
-            number,
+            slice,
             batches: Vec::new(),
             open: HashMap::new(),
             inserts,
@@ -108,15 +132,16 @@ impl Pass {
         })
     }
 
-    /// Reads the deleted rows of the pass.
+    /// Reads the deleted rows of the pass. Returns None if they are too large, and can be divided.
     async fn load(
         mut self,
         identity: &[String],
-        passes: u64,
         mut deletes: ChangeReader,
-    ) -> Result<Self> {
+    ) -> Result<Option<Self>> {
+        let bytes_max = cache_budget::read_ahead_bytes().max(HELD_BYTES_MIN);
+        let mut bytes = 0;
         while let Some((rows, _)) = deletes.next_batch().await? {
-            let (rows, identities) = self.slice(&rows, identity, passes)?;
+            let (rows, identities) = self.slice(&rows, identity)?;
             let place = self.batches.len();
             for (row, identity) in identities.iter().enumerate() {
                 self.open
@@ -124,26 +149,27 @@ impl Pass {
                     .or_default()
                     .push_back((place, row));
             }
+            bytes += row_sizes::of_batch(&rows);
+            if bytes > bytes_max && self.open.len() > 1 {
+                return Ok(None);
+            }
             self.batches.push(rows);
         }
-        Ok(self)
+        Ok(Some(self))
     }
 
     /// The rows of this pass, with their identities.
-    fn slice(
-        &self,
-        rows: &RecordBatch,
-        identity: &[String],
-        passes: u64,
-    ) -> Result<(RecordBatch, Rows)> {
+    fn slice(&self, rows: &RecordBatch, identity: &[String]) -> Result<(RecordBatch, Rows)> {
         let identities = self.identities(rows, identity)?;
-        if passes == 1 {
+        if self.slice.modulus == 1 {
             return Ok((rows.clone(), identities));
         }
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let mine: BooleanArray = identities
             .iter()
-            .map(|row| Some(hasher.hash_one(row.data()) % passes == self.number))
+            .map(|row| {
+                Some(hasher.hash_one(row.data()) % self.slice.modulus == self.slice.remainder)
+            })
             .collect();
         let rows = filter_record_batch(rows, &mine)
             .map_err(|e| error::arrow_internal("rows of a pass cannot be chosen", e))?;
@@ -169,13 +195,12 @@ impl Pass {
         &mut self,
         reader: &FeedReader,
         identity: &[String],
-        passes: u64,
         stamp: Stamp,
     ) -> Result<Option<RecordBatch>> {
         while self.leftover.is_none() {
             match self.inserts.next_batch().await? {
                 Some((rows, _)) => {
-                    let (rows, identities) = self.slice(&rows, identity, passes)?;
+                    let (rows, identities) = self.slice(&rows, identity)?;
                     if let Some(batch) = self.pair(reader, &rows, &identities, stamp)? {
                         return Ok(Some(batch));
                     }

@@ -87,7 +87,7 @@ pub(super) async fn sweep_file(
     let path: Arc<str> = file.path.as_str().into();
     let mut options = ReadOptions::live(Arc::clone(&table.file_schema));
     options.batch_rows = BATCH_ROWS;
-    options.batch_bytes = Some(BATCH_BYTES);
+    options.batch_bytes = BATCH_BYTES;
     let mut rows = read_file(&table.root, &table.schema, file, &options).await?;
     let files = OpenFiles::default();
     while let Some(batch) = rows.next_batch().await? {

@@ -65,6 +65,8 @@ pub(super) struct FileRun {
     stream: Option<FileStream>,
     /// Positions that are not opened yet.
     rest: Range<u32>,
+    /// The position after the last row that was read.
+    read_until: u32,
     /// How many of them are opened at once.
     at_once: u32,
     /// The number of the next live row of the file.
@@ -85,6 +87,10 @@ impl FileRun {
                 && let Some(batch) = stream.next_batch().await?
             {
                 let first = self.next;
+                self.read_until = batch
+                    .positions
+                    .last()
+                    .map_or(self.read_until, |last| last + 1);
                 let rows = u32::try_from(batch.positions.len()).map_err(|_| too_many())?;
                 self.next = first.checked_add(rows).ok_or_else(too_many)?;
                 return Ok(Some((batch.rows, first..self.next)));
@@ -94,6 +100,12 @@ impl FileRun {
             }
             self.open_next(table).await?;
         }
+    }
+
+    /// Frees the pages that it holds. The next batch opens the file again.
+    pub(super) fn pause(&mut self) {
+        self.stream = None;
+        self.rest.start = self.read_until;
     }
 
     async fn open_next(&mut self, table: &TableView) -> Result<()> {
@@ -120,8 +132,7 @@ pub(super) async fn find(
     let count = ranges.len().max(1);
     let mut options = options.clone();
     // Each run has a batch in memory.
-    let batch_bytes = options.batch_bytes.map(|bytes| bytes / count);
-    options.batch_bytes = batch_bytes.map(|bytes| bytes.max(BATCH_BYTES_MIN));
+    options.batch_bytes = (options.batch_bytes / count).max(BATCH_BYTES_MIN);
     let held = HELD_BYTES_MAX / (count as u64);
     let bytes = u64::try_from(file.file.size).unwrap_or_default().max(1);
     let at_once = match count {
@@ -135,6 +146,7 @@ pub(super) async fn find(
     }
     let run = |rest: Range<u32>| {
         Ok(FileRun {
+            read_until: rest.start,
             next: file.live_row(rest.start)?,
             file: file.clone(),
             options: options.clone(),

@@ -8,7 +8,7 @@ use arrow::error::ArrowError;
 use tidegate_change::{Error, Result};
 use tidegate_index::IndexHash;
 
-use super::sorted::Cursor;
+use super::sorted::{Cursor, CursorRoom};
 use crate::table::TableView;
 
 /// Rows that follow each other in their input, on average, from which on they are copied together.
@@ -41,6 +41,7 @@ impl MergedRows {
 #[derive(Debug)]
 pub(super) struct RowMerger {
     cursors: Vec<Cursor>,
+    room: CursorRoom,
 }
 
 /// A row of a cursor's current batch.
@@ -52,8 +53,8 @@ struct Picked {
 }
 
 impl RowMerger {
-    pub(super) fn new(cursors: Vec<Cursor>) -> Self {
-        Self { cursors }
+    pub(super) fn new(cursors: Vec<Cursor>, room: CursorRoom) -> Self {
+        Self { cursors, room }
     }
 
     /// The next rows; None behind the last.
@@ -63,13 +64,19 @@ impl RowMerger {
     /// # Errors
     /// Failures of storage.
     pub(super) async fn next(&mut self, table: &TableView) -> Result<Option<MergedRows>> {
+        let mut bytes: usize = self.cursors.iter().map(|cursor| cursor.bytes).sum();
         for cursor in &mut self.cursors {
-            cursor.fill(table).await?;
+            let others_bytes = bytes - cursor.bytes;
+            cursor.fill(table, &self.room, others_bytes).await?;
+            bytes = others_bytes + cursor.bytes;
         }
         self.cursors.retain(|cursor| cursor.current().is_some());
         let Some(ends) = self.ends() else {
             return Ok(None);
         };
+        for (cursor, end) in self.cursors.iter_mut().zip(&ends) {
+            cursor.load(table, *end)?;
+        }
         let merged = self.gather(&ends)?;
         for (cursor, end) in self.cursors.iter_mut().zip(ends) {
             cursor.advance_to(end);

@@ -257,7 +257,7 @@ impl Rewriting<'_> {
             cursors.extend(sorted::open(table, (self.inputs, &file), &options, means).await?);
             self.inputs += 1;
         }
-        let mut rows = RowMerger::new(cursors);
+        let mut rows = RowMerger::new(cursors, sorted::CursorRoom::new(&options, means));
 
         let physical_name =
             |(column, _): (&Field, u64)| table.schema.physical_name(column.name()).to_owned();

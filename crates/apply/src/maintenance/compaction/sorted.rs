@@ -2,8 +2,12 @@
 //!
 //! Compacted files are in that order already. Other files consist of sorted runs, one per slice or, in the layout of
 //! format 1, per bucket. A file with too many runs is sorted in pieces first.
+//!
+//! A merge has a batch of each input in memory, and a row can have many megabytes. When such batches do not fit together,
+//! they wait in temporary files, and only the key of a large row stays in memory until that row is next.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt32Array};
@@ -11,7 +15,7 @@ use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
 use arrow::row::Rows;
 use tidegate_change::key::{CanonicalKeys, IndexHash};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, row_sizes};
 use tidegate_delta::data::ReadOptions;
 
 use super::file_runs::{self, FileRun, InputFile};
@@ -26,6 +30,10 @@ use crate::table::TableView;
 pub(super) const BATCH_ROWS: usize = 8192;
 /// Bytes that these may take however many inputs share the memory: what the plan reckons with.
 const BATCH_BYTES_MIN: usize = 1 << 20;
+/// The bytes that the batches of a merge may take together however little memory there is.
+const HELD_BYTES_MIN: usize = 64 << 20;
+/// A smaller batch always stays in memory.
+const PARKED_BYTES_MIN: usize = 4 << 20;
 /// Bytes of a key that are compared before the rest of it.
 const PREFIX_BYTES: usize = 16;
 /// Column that holds, in sorted pieces, which live row of its file each row is.
@@ -105,35 +113,50 @@ pub(super) struct SortedRows {
     pub(super) ordinals: Vec<u32>,
 }
 
-/// Where rows come from.
+/// The memory for the batches of a merge, and the place for those beyond it.
 #[derive(Debug)]
-enum Source {
-    /// Rows of a file that are in order there.
-    Run(Box<FileRun>),
-    /// A sorted piece; the number of its next batch.
-    Piece(KeptBatches, usize),
+pub(super) struct CursorRoom {
+    /// The bytes of one batch, and of all together.
+    batch_bytes: usize,
+    bytes_max: usize,
+    directory: Arc<SpillDirectory>,
 }
 
-/// Rows in order, batch by batch.
-#[derive(Debug)]
+impl CursorRoom {
+    pub(super) fn new(
+        options: &ReadOptions,
+        (limits, directory): (&Limits, &Arc<SpillDirectory>),
+    ) -> Self {
+        Self {
+            batch_bytes: options.batch_bytes,
+            bytes_max: limits.held_bytes().max(HELD_BYTES_MIN),
+            directory: Arc::clone(directory),
+        }
+    }
+
+    /// Whether a batch may stay in memory, beside so many bytes of the other cursors.
+    fn holds(&self, bytes: usize, others_bytes: usize) -> bool {
+        bytes <= PARKED_BYTES_MIN.max(2 * self.batch_bytes)
+            || others_bytes + bytes <= self.bytes_max
+    }
+}
+
+/// Rows in order, batch by batch: those of a piece, and then those of a run.
+#[derive(Debug, Default)]
 pub(super) struct Cursor {
     /// The input that the rows are of.
     pub(super) input: usize,
-    source: Source,
+    /// Sorted batches with their ordinals, and the number of the next.
+    piece: Option<(KeptBatches, usize)>,
+    run: Option<Box<FileRun>>,
+    /// It has keys but no rows while those are parked in the piece.
     current: Option<SortedRows>,
+    /// The size of its rows.
+    pub(super) bytes: usize,
     at: usize,
 }
 
 impl Cursor {
-    fn new(input: usize, source: Source) -> Self {
-        Self {
-            input,
-            source,
-            current: None,
-            at: 0,
-        }
-    }
-
     /// The rows that wait; None behind the last.
     pub(super) fn current(&self) -> Option<(&SortedRows, usize)> {
         self.current.as_ref().map(|rows| (rows, self.at))
@@ -144,34 +167,82 @@ impl Cursor {
         self.at = row;
     }
 
-    /// Reads the next batch if the current one is used up.
+    /// Reads the next batch if the current one is used up. The other cursors hold so many bytes.
     ///
     /// # Errors
     /// Failures of storage.
-    pub(super) async fn fill(&mut self, table: &TableView) -> Result<()> {
+    pub(super) async fn fill(
+        &mut self,
+        table: &TableView,
+        room: &CursorRoom,
+        others_bytes: usize,
+    ) -> Result<()> {
         let is_used_up = |rows: &SortedRows| self.at >= rows.keys.len();
         if self.current.as_ref().is_some_and(|rows| !is_used_up(rows)) {
             return Ok(());
         }
-        self.at = 0;
-        self.current = match &mut self.source {
-            Source::Run(run) => match run.next_batch(table).await? {
-                Some((rows, ordinals)) => Some(SortedRows {
+        (self.at, self.bytes, self.current) = (0, 0, None);
+
+        loop {
+            if let Some((batches, next)) = &mut self.piece
+                && let Some(batch) = batches.get(*next)?
+            {
+                *next += 1;
+                let mut sorted = without_ordinals(table, &batch)?;
+                if !room.holds(row_sizes::of_batch(&sorted.rows), others_bytes) {
+                    sorted.rows = RecordBatch::new_empty(sorted.rows.schema());
+                }
+                self.hold(sorted);
+                return Ok(());
+            }
+            self.piece = None;
+
+            let Some(run) = &mut self.run else {
+                return Ok(());
+            };
+            let Some((rows, ordinals)) = run.next_batch(table).await? else {
+                return Ok(());
+            };
+            if room.holds(row_sizes::of_batch(&rows), others_bytes) {
+                self.hold(SortedRows {
                     keys: SortKeys::of(table, &rows)?,
                     rows,
                     ordinals: ordinals.collect(),
-                }),
-                None => None,
-            },
-            Source::Piece(batches, next) => {
-                let batch = batches.get(*next)?;
-                *next += 1;
-                batch
-                    .map(|batch| without_ordinals(table, &batch))
-                    .transpose()?
+                });
+                return Ok(());
             }
-        };
+            run.pause();
+            let mut parked = KeptBatches::new(&room.directory, 0);
+            parked.extend(row_sizes::slices(
+                &with_ordinals(&rows, ordinals)?,
+                room.batch_bytes,
+            ))?;
+            self.piece = Some((parked, 0));
+        }
+    }
+
+    /// Makes sure that the rows before `end` are in memory.
+    ///
+    /// A parked batch has one row. Its key is thus its last, so that a merge loads one such batch at a time.
+    ///
+    /// # Errors
+    /// What the disk says.
+    pub(super) fn load(&mut self, table: &TableView, end: usize) -> Result<()> {
+        let is_parked = self
+            .current
+            .as_ref()
+            .is_some_and(|own| own.rows.num_rows() == 0);
+        if let Some((batches, next)) = self.piece.as_ref().filter(|_| is_parked && end > self.at)
+            && let Some(batch) = batches.get(next - 1)?
+        {
+            self.hold(without_ordinals(table, &batch)?);
+        }
         Ok(())
+    }
+
+    fn hold(&mut self, sorted: SortedRows) {
+        self.bytes = row_sizes::of_batch(&sorted.rows);
+        self.current = Some(sorted);
     }
 }
 
@@ -180,7 +251,7 @@ pub(super) fn read_options(projection: SchemaRef, limits: &Limits, inputs: usize
     let batch_bytes = limits.stored_bytes(1) / inputs.max(1);
     ReadOptions {
         batch_rows: BATCH_ROWS,
-        batch_bytes: Some(batch_bytes.max(BATCH_BYTES_MIN)),
+        batch_bytes: batch_bytes.max(BATCH_BYTES_MIN),
         ..ReadOptions::live(projection)
     }
 }
@@ -196,11 +267,19 @@ pub(super) async fn open(
     means: (&Limits, &Arc<SpillDirectory>),
 ) -> Result<Vec<Cursor>> {
     if let Some(runs) = file_runs::find(table, file, options).await? {
-        let cursor = |run| Cursor::new(input, Source::Run(Box::new(run)));
+        let cursor = |run| Cursor {
+            input,
+            run: Some(Box::new(run)),
+            ..Cursor::default()
+        };
         return Ok(runs.into_iter().map(cursor).collect());
     }
     let pieces = sorted_pieces(table, file, options, means).await?;
-    let cursor = |piece| Cursor::new(input, Source::Piece(piece, 0));
+    let cursor = |piece| Cursor {
+        input,
+        piece: Some((piece, 0)),
+        ..Cursor::default()
+    };
     Ok(pieces.into_iter().map(cursor).collect())
 }
 
@@ -226,11 +305,7 @@ async fn sorted_pieces(
             let rows = sorted_piece(table, &std::mem::take(&mut held), &file.keys, &mut next)?;
             bytes = 0;
             let mut piece = KeptBatches::new(directory, limits.list_bytes());
-            let row_bytes = rows.get_array_memory_size() / rows.num_rows().max(1);
-            let at_once = options.rows_at_once(row_bytes).max(1);
-            let starts = (0..rows.num_rows()).step_by(at_once);
-            let batch = |start| rows.slice(start, at_once.min(rows.num_rows() - start));
-            piece.extend(starts.map(batch).collect())?;
+            piece.extend(row_sizes::slices(&rows, options.batch_bytes))?;
             pieces.push(piece);
         }
         if is_last {
@@ -256,13 +331,18 @@ fn sorted_piece(
     let mut order: Vec<u32> = (0..count).collect();
     order.retain(|row| range.contains(keys.key(*row as usize)));
     order.sort_unstable_by(|a, b| keys.compare(*a as usize, &keys, *b as usize));
-    let numbers: ArrayRef = Arc::new(UInt32Array::from_iter_values(*next..*next + count));
+    let rows = with_ordinals(&rows, *next..*next + count)?;
     *next += count;
+    take_record_batch(&rows, &UInt32Array::from(order)).map_err(failed)
+}
+
+fn with_ordinals(rows: &RecordBatch, ordinals: Range<u32>) -> Result<RecordBatch> {
+    let numbers: ArrayRef = Arc::new(UInt32Array::from_iter_values(ordinals));
     let mut fields: Vec<Arc<Field>> = rows.schema_ref().fields().iter().cloned().collect();
     fields.push(Arc::new(Field::new(ORDINAL, DataType::UInt32, false)));
     let columns = rows.columns().iter().cloned().chain([numbers]).collect();
-    let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(failed)?;
-    take_record_batch(&rows, &UInt32Array::from(order)).map_err(failed)
+    RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)
+        .map_err(|e| Error::internal("rows cannot be numbered").with_source(e))
 }
 
 fn without_ordinals(table: &TableView, batch: &RecordBatch) -> Result<SortedRows> {

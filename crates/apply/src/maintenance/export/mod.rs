@@ -5,11 +5,11 @@ mod sink;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, BooleanArray, RecordBatch};
+use arrow::array::{BooleanArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use futures::{TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, row_sizes};
 use tidegate_query::output::plain_parquet;
 use tidegate_query::{ReadOptions, Rows, ScanUnit, Share, read_share};
 
@@ -112,11 +112,7 @@ async fn next_file(rows: &mut Rows, bytes_max: u64) -> Result<Vec<RecordBatch>> 
     while bytes < bytes_max
         && let Some(batch) = rows.next_batch().await?
     {
-        // Sorted batches can be slices of one large batch.
-        for column in batch.columns() {
-            let own = column.to_data().get_slice_memory_size();
-            bytes += own.unwrap_or_else(|_| column.get_array_memory_size()) as u64;
-        }
+        bytes += row_sizes::of_batch(&batch) as u64;
         batches.push(batch);
     }
     Ok(batches)

@@ -440,7 +440,7 @@ impl Reshape {
         row_ids: &mut RowIdRewrite,
     ) -> Result<Option<AddFile>> {
         let options = ReadOptions {
-            batch_bytes: Some(limits.stored_bytes(1)),
+            batch_bytes: limits.stored_bytes(1),
             ..ReadOptions::live(self.plan.before.file_schema())
         };
         let mut stream = read_file(&table.root, self.snapshot.schema(), file, &options).await?;

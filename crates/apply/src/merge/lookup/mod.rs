@@ -15,7 +15,7 @@ use arrow::datatypes::{FieldRef, Int64Type};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::mutants::{Mutant, is_on};
-use tidegate_change::{Error, Result, hidden};
+use tidegate_change::{Error, Result, hidden, row_sizes};
 use tidegate_delta::data::read_floors;
 use tidegate_index::{IndexHash, Located, Location};
 use tidegate_merge::StoredRef;
@@ -25,7 +25,7 @@ use crate::merge::lookup::holder::Holder;
 use crate::merge::lookup::known_keys::KnownKeys;
 use crate::merge::lookup::need::{Need, Positions, set};
 use crate::merge::lookup::stored_rows::{
-    Asked, READS_AT_ONCE, check_count, download_bytes, read_together,
+    Asked, READS_AT_ONCE, ReadRoom, check_count, download_bytes, read_together,
 };
 use crate::resources::limits;
 use crate::table::state_files::arrivals;
@@ -95,14 +95,14 @@ impl Sought {
         table: &TableView,
         bytes_max: usize,
     ) -> Result<Option<Vec<Range<usize>>>> {
-        let bytes_max = u64::try_from(bytes_max).unwrap_or(u64::MAX);
         let mut row_bytes = Vec::with_capacity(self.wanted.len());
-        let mut bytes = 0u64;
+        let mut bytes = 0_usize;
         for (path, positions) in &self.wanted {
             let file = table.file(path)?;
             // Who needs the number of rows to be right asks for it again.
             let own = limits::row_bytes(file.size, file.num_records().unwrap_or_default());
-            bytes = bytes.saturating_add(own.saturating_mul(positions.len() as u64));
+            let own = usize::try_from(own).unwrap_or(usize::MAX);
+            bytes = bytes.saturating_add(own.saturating_mul(positions.len()));
             row_bytes.push(own);
         }
         if bytes <= bytes_max {
@@ -116,7 +116,7 @@ impl Sought {
                 }
             }
         }
-        let ranges = ranges_of(&by_key, bytes_max);
+        let ranges = row_sizes::ranges_of(&by_key, bytes_max);
         Ok((ranges.len() > 1).then_some(ranges))
     }
 
@@ -128,7 +128,7 @@ impl Sought {
         need: Need<'_>,
     ) -> Result<()> {
         for some in asked.chunks_mut(READS_AT_ONCE) {
-            let read = read_together(table, some).await?;
+            let read = read_together(table, some, &ReadRoom::default()).await?;
             for (pieces, (path, positions, columns)) in read.iter().zip(some) {
                 let read = &concat_batches(columns, pieces)
                     .map_err(|e| Error::internal("heads cannot be joined").with_source(e))?;
@@ -155,10 +155,10 @@ impl Sought {
     /// Reads what is needed.
     ///
     /// # Errors
-    /// Failures of storage; `CORRUPT` when index and files contradict each other.
-    pub(crate) async fn read(self, table: &TableView) -> Result<Found> {
+    /// Failures of storage; `CORRUPT` when index and files contradict each other; `RESOURCE_EXHAUSTED` beyond the room.
+    pub(crate) async fn read(self, table: &TableView, room: &ReadRoom) -> Result<Found> {
         let mut refs = self.refs;
-        let rows = read_live(table, self.wanted, &self.keys, &mut refs).await?;
+        let rows = read_live(table, self.wanted, &self.keys, &mut refs, room).await?;
         let tombstones = read_tombstones(table, self.tombstones, &mut refs).await?;
         let tombstones = with_floors(tombstones, self.floors, &mut refs)?;
         Ok(Found {
@@ -173,26 +173,15 @@ impl Sought {
     }
 }
 
-/// Neighbours in ranges of which each has so many bytes at most; what alone has more is a range too.
-fn ranges_of(bytes: &[u64], bytes_max: u64) -> Vec<Range<usize>> {
-    let (mut ranges, mut start, mut held) = (Vec::new(), 0, 0u64);
-    for (at, own) in bytes.iter().enumerate() {
-        held = held.saturating_add(*own);
-        if held > bytes_max && at > start {
-            ranges.push(start..at);
-            (start, held) = (at, *own);
-        }
-    }
-    ranges.push(start..bytes.len());
-    ranges
-}
-
 /// Finds keys and reads what is needed of the rows that they have.
 ///
 /// # Errors
 /// Failures of storage; `CORRUPT` when index and files contradict each other.
 pub(crate) async fn find(table: &TableView, keys: &[ArrayRef], need: Need<'_>) -> Result<Found> {
-    seek(table, keys, need).await?.read(table).await
+    seek(table, keys, need)
+        .await?
+        .read(table, &ReadRoom::default())
+        .await
 }
 
 /// Finds keys, and which of their rows are needed.
@@ -321,6 +310,7 @@ async fn read_live(
     wanted: Positions,
     known: &KnownKeys,
     refs: &mut [StoredRef],
+    room: &ReadRoom,
 ) -> Result<RecordBatch> {
     for (path, rows) in &wanted {
         table.count_download(download_bytes(table, path, rows.len())?);
@@ -330,7 +320,12 @@ async fn read_live(
     let wanted = wanted.map(|(path, rows)| (path, rows, Arc::clone(&known.projection)));
     let mut wanted: Vec<Asked> = wanted.collect();
     for some in wanted.chunks_mut(READS_AT_ONCE) {
-        parts.extend(read_together(table, some).await?.into_iter().flatten());
+        parts.extend(
+            read_together(table, some, room)
+                .await?
+                .into_iter()
+                .flatten(),
+        );
     }
     let keys = wanted.iter().flat_map(|(_, positions, _)| positions);
     let keys = keys.map(|(_, key)| *key);
@@ -393,17 +388,4 @@ fn path_of(located: &Located, file: u32) -> Result<&Arc<str>> {
 
 fn no_file() -> Error {
     Error::internal("a location names no file")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_hold_what_fits_and_never_nothing() {
-        assert_eq!(ranges_of(&[4, 0, 4, 4, 8], 8), [0..3, 3..4, 4..5]);
-        assert_eq!(ranges_of(&[9, 9, 1, 9], 8), [0..1, 1..2, 2..3, 3..4]);
-        assert_eq!(ranges_of(&[0, 9, 0], 8), [0..1, 1..2, 2..3]);
-        assert_eq!(ranges_of(&[1, 2], 8).len(), 1);
-    }
 }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Code, Error, Result, row_sizes};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_delta::{TableRoot, TableSchema};
@@ -21,6 +22,48 @@ const PIECE_ROWS_MIN: usize = 512;
 /// What one whole row costs to download. It has a page in each column, and a store reads through the gaps between them.
 const ROW_DOWNLOAD_BYTES: u64 = 4 << 20;
 
+/// The most bytes of stored rows that are read together. They become one Arrow array, which ends at 2 GiB.
+const ROOM_BYTES_MAX: usize = 3 << 29;
+
+/// Counts the stored rows that some reads have decoded. A file's size does not tell how large its rows are.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadRoom {
+    bytes: Arc<AtomicUsize>,
+    bytes_max: usize,
+}
+
+impl Default for ReadRoom {
+    fn default() -> Self {
+        Self::new(ROOM_BYTES_MAX)
+    }
+}
+
+impl ReadRoom {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes: Arc::default(),
+            bytes_max: bytes_max.min(ROOM_BYTES_MAX),
+        }
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) > self.bytes_max
+    }
+
+    fn take(&self, rows: &RecordBatch) -> Result<()> {
+        self.bytes
+            .fetch_add(row_sizes::of_batch(rows), Ordering::Relaxed);
+        if !self.is_exceeded() {
+            return Ok(());
+        }
+        let limit = self.bytes_max >> 20;
+        let message =
+            format!("the stored rows that one step of the batch needs exceed {limit} MiB");
+        Err(Error::new(Code::ResourceExhausted, message)
+            .with_hint("change fewer large rows in each batch"))
+    }
+}
+
 /// Rows of a file, with the key that has each, and the columns to read of them.
 pub(crate) type Asked = (Arc<str>, Vec<(u32, usize)>, SchemaRef);
 
@@ -31,6 +74,7 @@ pub(crate) type Asked = (Arc<str>, Vec<(u32, usize)>, SchemaRef);
 pub(crate) async fn read_together(
     table: &TableView,
     files: &mut [Asked],
+    room: &ReadRoom,
 ) -> Result<Vec<Vec<RecordBatch>>> {
     let mut pieces = Vec::new();
     for (number, (path, positions, columns)) in files.iter_mut().enumerate() {
@@ -51,8 +95,14 @@ pub(crate) async fn read_together(
             let (root, schema) = (table.root.clone(), table.schema.clone());
             let (file, columns) = (Arc::clone(file), Arc::clone(columns));
             let rows = some.iter().map(|(row, _)| *row).collect();
-            tasks
-                .spawn(async move { (place, read_at(&root, &schema, &file, columns, rows).await) });
+            let (options, room) = (ReadOptions::at(columns, rows), room.clone());
+            let wanted = some.len();
+            tasks.spawn(async move {
+                (
+                    place,
+                    read_at(&root, &schema, &file, (&options, wanted), &room).await,
+                )
+            });
         }
         let Some(joined) = tasks.join_next().await else {
             break;
@@ -64,7 +114,7 @@ pub(crate) async fn read_together(
     let mut by_file = vec![Vec::new(); files.len()];
     for ((number, _), rows) in read {
         if let Some(own) = by_file.get_mut(number) {
-            own.push(rows);
+            own.extend(rows);
         }
     }
     Ok(by_file)
@@ -86,20 +136,26 @@ pub(crate) fn download_bytes(table: &TableView, path: &str, rows: usize) -> Resu
     Ok(bytes.min(file.size.unsigned_abs()))
 }
 
-/// These columns of rows of a file, in order.
+/// So many rows of a file, in order.
 async fn read_at(
     root: &TableRoot,
     schema: &TableSchema,
     file: &AddFile,
-    columns: SchemaRef,
-    rows: Vec<u32>,
-) -> Result<RecordBatch> {
-    let wanted = rows.len();
-    let options = ReadOptions::at(columns, rows);
-    let stream = read_file(root, schema, file, &options).await?;
-    let part = stream.collect().await?.rows;
-    check_count(&file.path, part.num_rows(), wanted)?;
-    Ok(part)
+    (options, wanted): (&ReadOptions, usize),
+    room: &ReadRoom,
+) -> Result<Vec<RecordBatch>> {
+    let mut stream = read_file(root, schema, file, options).await?;
+    let mut parts = Vec::new();
+    while let Some(batch) = stream.next_batch().await? {
+        room.take(&batch.rows)?;
+        parts.push(batch.rows);
+    }
+    check_count(
+        &file.path,
+        parts.iter().map(RecordBatch::num_rows).sum(),
+        wanted,
+    )?;
+    Ok(parts)
 }
 
 /// # Errors

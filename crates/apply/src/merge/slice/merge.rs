@@ -14,8 +14,15 @@ use super::{
 use crate::events::event_part::Places;
 use crate::events::partition::Slice;
 use crate::merge::lookup::need::Need;
+use crate::merge::lookup::stored_rows::ReadRoom;
 use crate::merge::lookup::{self, Found};
 use crate::read::constraints::enforces_key;
+
+/// How far stored rows may exceed their limit before a slice is cut, so that ordinary errors of the estimate cost nothing.
+const ROOM_FACTOR: usize = 3;
+const ROOM_BYTES_MIN: usize = 48 << 20;
+/// The number of slices that then replace it.
+const CUT_PARTS: usize = 4;
 
 /// Merges one slice whatever stored rows it needs.
 ///
@@ -54,7 +61,30 @@ pub(crate) async fn merge_slice(
     if let Some(ranges) = sought.ranges(table, stored_bytes_max)? {
         return cut(&grouped, &slice.places, &ranges).map(Sliced::Cut);
     }
-    let found = sought.read(table).await?;
+
+    // The estimate misses rows that compress far better than usual, so such a slice is cut when they are read.
+    let keys = grouped
+        .key_columns()
+        .first()
+        .map_or(0, |column| column.len());
+    let room = match keys {
+        0 | 1 => ReadRoom::default(),
+        _ => ReadRoom::new(
+            stored_bytes_max
+                .saturating_mul(ROOM_FACTOR)
+                .max(ROOM_BYTES_MIN),
+        ),
+    };
+    let found = match sought.read(table, &room).await {
+        Err(_) if keys > 1 && room.is_exceeded() => {
+            let step = keys.div_ceil(CUT_PARTS);
+            let ranges = (0..keys)
+                .step_by(step)
+                .map(|first| first..keys.min(first + step));
+            return cut(&grouped, &slice.places, &Vec::from_iter(ranges)).map(Sliced::Cut);
+        }
+        found => found?,
+    };
     let resolved = merge(means, (&grouped, &slice.places), found)?;
     Ok(Sliced::Merged(Box::new(resolved)))
 }

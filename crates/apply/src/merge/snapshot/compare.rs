@@ -58,7 +58,7 @@ pub(super) async fn changed(
             .or_default()
             .extend(&positions);
         let mut options = ReadOptions::at(Arc::clone(&columns), positions);
-        options.batch_bytes = Some(means.limits.stored_bytes(means.limits.at_once()));
+        options.batch_bytes = means.limits.stored_bytes(means.limits.at_once());
         let mut stored = read_file(
             &table.root,
             &table.schema,

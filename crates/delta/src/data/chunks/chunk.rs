@@ -23,6 +23,8 @@ pub(super) struct Chunk {
     pub(super) zstd_level: Option<i32>,
     pub(super) has_few_matches: bool,
     pub(super) has_statistics: bool,
+    /// The total length of its values, if they are byte arrays. A dictionary hides it from readers.
+    pub(super) value_bytes: Option<i64>,
     /// Which rows of the open page have a value.
     valid: NullBufferBuilder,
     bytes: Vec<u8>,
@@ -46,6 +48,7 @@ impl Chunk {
             zstd_level,
             has_few_matches: false,
             has_statistics: properties.statistics_enabled(column.path()) != EnabledStatistics::None,
+            value_bytes: None,
             valid: NullBufferBuilder::new(0),
             bytes: Vec::new(),
             locations: Vec::new(),
@@ -183,6 +186,7 @@ impl Chunk {
             .set_num_values(self.rows as i64)
             .set_total_compressed_size(self.bytes.len() as i64)
             .set_total_uncompressed_size(self.uncompressed_bytes as i64)
+            .set_unencoded_byte_array_data_bytes(self.value_bytes)
             .set_dictionary_page_offset((self.dictionary_bytes > 0).then_some(0))
             .set_data_page_offset(self.dictionary_bytes as i64);
         if self.has_statistics {

@@ -31,7 +31,9 @@ use parquet::file::properties::{WriterProperties, WriterPropertiesPtr};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::SchemaDescriptor;
 use rayon::iter::{IndexedParallelIterator, IntoParallelIterator, ParallelIterator};
-use tidegate_change::HIDDEN_PREFIX;
+use tidegate_change::{HIDDEN_PREFIX, row_sizes};
+
+use super::row_widths::DECODED_BYTES_MAX;
 
 use general::GeneralColumn;
 use integers::IntegerColumn;
@@ -78,6 +80,7 @@ pub(super) struct FileWriter {
     /// The open row group; empty if there is none.
     columns: Vec<Column>,
     rows: usize,
+    decoded_bytes: usize,
 }
 
 enum Column {
@@ -114,24 +117,30 @@ impl FileWriter {
             layout,
             columns: Vec::new(),
             rows: 0,
+            decoded_bytes: 0,
         })
     }
 
-    /// Appends rows, and ends each row group that is full.
+    /// Appends rows, and ends each row group that is full of rows, of encoded bytes or of decoded ones.
     pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        let sizes = batch
-            .columns()
-            .iter()
-            .map(|c| c.to_data().get_slice_memory_size());
-        let row_bytes = sizes.sum::<Result<usize, _>>()? / batch.num_rows().max(1);
-        let step = (self.layout.row_group_bytes_max / 4 / row_bytes.max(1)).clamp(1, STEP_ROWS);
         let mut start = 0;
         while start < batch.num_rows() {
+            let room = self.layout.row_group_rows_max.saturating_sub(self.rows);
+            let mut rows = (batch.num_rows() - start).min(room.clamp(1, STEP_ROWS));
+            let mut bytes = row_sizes::of_batch(&batch.slice(start, rows));
+            while rows > 1 && bytes > self.layout.row_group_bytes_max / 4 {
+                rows /= 2;
+                bytes = row_sizes::of_batch(&batch.slice(start, rows));
+            }
+            if self.rows > 0 && self.decoded_bytes + bytes > DECODED_BYTES_MAX {
+                self.end_row_group()?;
+                continue;
+            }
+
             if self.columns.is_empty() {
                 self.columns = self.new_columns()?;
             }
-            let room = self.layout.row_group_rows_max.saturating_sub(self.rows);
-            let rows = (batch.num_rows() - start).min(room.clamp(1, step));
+            self.decoded_bytes += bytes;
             let write = |(column, values): (&mut Column, &ArrayRef)| {
                 column.write(&values.slice(start, rows))
             };
@@ -178,7 +187,7 @@ impl FileWriter {
         if self.columns.is_empty() {
             return Ok(());
         }
-        self.rows = 0;
+        (self.rows, self.decoded_bytes) = (0, 0);
         let bytes = self.open_bytes();
         self.output().reserve(bytes);
         let columns = std::mem::take(&mut self.columns);

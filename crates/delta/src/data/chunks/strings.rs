@@ -118,6 +118,8 @@ impl StringColumn {
 
     fn push(&mut self, values: &BinaryArray) -> Result<()> {
         self.chunk.add_rows(values)?;
+        let offsets = values.value_offsets();
+        *self.chunk.value_bytes.get_or_insert(0) += i64::from(offsets[values.len()] - offsets[0]);
         let valid = ByteValue::all(values);
         match &mut self.dictionary {
             Some(dictionary) => {

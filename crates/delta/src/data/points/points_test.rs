@@ -197,7 +197,11 @@ async fn read(
 ) -> Result<RecordBatch> {
     let file = open(file.clone()).await?;
     let schema = Arc::new(file.schema().project(columns).unwrap());
-    let (mut scan, mut batches) = (file.scan(columns.to_vec(), rows, batch_rows)?, Vec::new());
+    let limit = crate::data::row_widths::BatchLimit {
+        rows: batch_rows,
+        bytes: usize::MAX,
+    };
+    let (mut scan, mut batches) = (file.scan(columns.to_vec(), rows, limit)?, Vec::new());
     while let Some((batch, positions)) = scan.next().await? {
         assert!(batch.num_rows() == positions.len() && positions.len() <= batch_rows);
         batches.push(batch);

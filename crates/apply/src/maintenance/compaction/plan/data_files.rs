@@ -18,8 +18,6 @@ use crate::resources::limits;
 const CLUSTERED_FRACTION: u64 = 128;
 /// What an input takes in memory however small it is: its reader and some decoded rows.
 const OPEN_BYTES: u64 = 2 << 20;
-/// Rows that are decoded at once however large they are.
-const OPEN_ROWS: u64 = 64;
 
 /// A file by what rewriting it costs and saves.
 #[derive(Clone, Copy, Debug)]
@@ -43,14 +41,13 @@ impl<'a> Size<'a> {
     /// What it takes in memory while it is read.
     fn held_bytes(&self) -> u64 {
         let row_bytes = limits::row_bytes(self.file.size, self.rows);
-        let decoded = row_bytes.saturating_mul(self.rows.min(OPEN_ROWS));
         // A sorted file is read one row group at a time.
         let groups = self
             .file
             .key_range()
             .map_or(1, |_| self.rows / ROW_GROUP_ROWS as u64);
         OPEN_BYTES
-            .max(decoded)
+            .max(row_bytes)
             .saturating_add((self.bytes / groups.max(1)).min(HELD_BYTES_MAX))
     }
 

@@ -117,7 +117,7 @@ async fn replace_data(
         .filter(|row| !dead.contains(u64::from(**row)))
         .count() as u64;
     let options = ReadOptions {
-        batch_bytes: Some(limits.stored_bytes(1)),
+        batch_bytes: limits.stored_bytes(1),
         ..ReadOptions::live(Arc::clone(&table.file_schema))
     };
     let mut batches = read_file(&table.root, &table.schema, file, &options).await?;
