@@ -1,5 +1,11 @@
 //! Where plans run: threads of their own, a memory pool and a deadline.
+//!
+//! A timer or a dropped future stops a task only when it yields, and a join or a planner can compute for minutes without
+//! that. A few such tasks would also occupy all threads, including the one that fires the timers. Long loops therefore
+//! call [`check_running`], and planning runs in [`aside`].
 
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -7,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::Rows;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -35,13 +41,76 @@ fn threads() -> Result<&'static Handle> {
     THREADS.as_ref().map(Runtime::handle).map_err(failed)
 }
 
+/// How long a busy thread may keep other statements waiting, and how long it then gives another thread to take over.
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(200);
+const HANDOVER_PAUSE: Duration = Duration::from_millis(1);
+
+tokio::task_local! {
+    /// Whether the caller of [`spawn`] has left.
+    static IS_ABANDONED: Arc<AtomicBool>;
+    static DEADLINE: Instant;
+}
+
+thread_local! {
+    static LAST_HANDOVER: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Sets a flag when it is dropped, for work that cannot be dropped while it computes.
+#[derive(Debug, Default)]
+pub(crate) struct EndSignal(pub(crate) Arc<AtomicBool>);
+
+impl Drop for EndSignal {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Runs a computation that may be long, while another thread takes over the tasks and timers of this one.
+pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|threads| threads.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// Fails if the statement has ended, and otherwise lets other statements run if its plan started long ago.
+///
+/// DataFusion's own tasks belong to no caller, so `has_ended` tells them that their plan was dropped.
+pub(crate) fn check_running(started: Instant, has_ended: &AtomicBool) -> Result<()> {
+    let now = Instant::now();
+    if DEADLINE.try_with(|deadline| *deadline <= now) == Ok(true) {
+        return Err(timed_out());
+    }
+    let is_abandoned = IS_ABANDONED.try_with(|flag| flag.load(Ordering::Relaxed));
+    if is_abandoned == Ok(true) || has_ended.load(Ordering::Relaxed) {
+        return Err(Error::new(Code::Cancelled, "the statement was cancelled"));
+    }
+
+    let latest = LAST_HANDOVER
+        .get()
+        .map_or(started, |last| last.max(started));
+    if now >= latest + HANDOVER_INTERVAL {
+        LAST_HANDOVER.set(Some(now));
+        aside(|| std::thread::sleep(HANDOVER_PAUSE));
+    }
+    Ok(())
+}
+
+fn timed_out() -> Error {
+    Error::new(Code::TimedOut, "the statement exceeded its deadline")
+        .with_hint("raise limits.query_timeout or the client's timeout")
+}
+
 /// Starts work on the SQL threads. Dropping the returned future cancels it.
 pub(crate) fn spawn<T: Send + 'static>(
     work: BoxFuture<'static, Result<T>>,
 ) -> BoxFuture<'static, Result<T>> {
     let mut task = JoinSet::new();
+    let signal = EndSignal::default();
+    let work = IS_ABANDONED.scope(Arc::clone(&signal.0), work);
     let started = threads().map(|threads| task.spawn_on(work.in_current_span(), threads));
     Box::pin(async move {
+        let _signal = signal;
         started?;
         let ended = task
             .join_next()
@@ -69,13 +138,12 @@ impl Deadline {
         let Some(deadline) = self.0 else {
             return work.await;
         };
-        tokio::time::timeout_at(deadline, work).await.map_err(|_| {
-            Error::new(Code::TimedOut, "the statement exceeded its deadline")
-                .with_hint("raise limits.query_timeout or the client's timeout")
-        })?
+        let bounded = tokio::time::timeout_at(deadline, DEADLINE.scope(deadline, work));
+        bounded.await.map_err(|_| timed_out())?
     }
 
-    /// Computes rows on the SQL threads. The deadline frees their memory even if the client stops reading.
+    /// Computes rows on the SQL threads. The deadline frees their memory even if the client stops reading,
+    /// and answers the client even if they are busy.
     pub(crate) fn stream(self, mut rows: Rows) -> Rows {
         let schema = Arc::clone(rows.schema());
         let (sender, receiver) = mpsc::channel(1);
@@ -88,12 +156,13 @@ impl Deadline {
             Ok(())
         };
         let task = spawn(self.bound(forward.boxed()).boxed());
-        let batches = stream::try_unfold((receiver, task), |(mut receiver, task)| async move {
-            match receiver.recv().await {
-                Some(batch) => Ok(Some((batch, (receiver, task)))),
-                None => task.await.map(|()| None),
-            }
-        });
+        let batches =
+            stream::try_unfold((receiver, task), move |(mut receiver, task)| async move {
+                match self.bound(receiver.recv().map(Ok).boxed()).await? {
+                    Some(batch) => Ok(Some((batch, (receiver, task)))),
+                    None => task.await.map(|()| None),
+                }
+            });
         Rows::new(schema, batches)
     }
 }

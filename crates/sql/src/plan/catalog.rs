@@ -27,6 +27,7 @@ use super::comparisons::NumericText;
 use super::from_items::FromItems;
 use super::operators::SparkOperators;
 use crate::error::from_datafusion;
+use crate::execution::aside;
 use crate::functions::Function;
 use crate::syntax::types::arrow_type;
 
@@ -90,20 +91,23 @@ impl<'a> Catalog<'a> {
             return Err(Error::internal("expected a query"));
         };
         let statement = ast::Statement::Query(query);
-        let plan = self
-            .planner()
-            .sql_statement_to_plan_with_context(statement.clone(), &mut context.clone())
-            .map_err(from_datafusion)?;
+        let plan = aside(|| {
+            self.planner()
+                .sql_statement_to_plan_with_context(statement.clone(), &mut context.clone())
+        })
+        .map_err(from_datafusion)?;
         let Some(numbers) = NumericText::of(&plan, self.ansi)? else {
             return Ok(plan);
         };
         let mut catalog = self.clone();
         catalog.planners.insert(0, Arc::new(numbers));
         // `HAVING coalesce(n, 0) > 1` cannot read `n` if the query groups by that call. The first plan then warns.
-        Ok(catalog
-            .planner()
-            .sql_statement_to_plan_with_context(statement, &mut context)
-            .unwrap_or(plan))
+        let again = aside(|| {
+            catalog
+                .planner()
+                .sql_statement_to_plan_with_context(statement, &mut context)
+        });
+        Ok(again.unwrap_or(plan))
     }
 
     pub(super) fn expression(&self, mut tree: ast::Expr, schema: &DFSchema) -> Result<Expr> {

@@ -24,9 +24,11 @@ use super::size;
 use super::streams::outside_of_flow;
 use crate::corrections::{correct_optimized, physical_plan};
 use crate::error::{from_arrow, from_datafusion};
+use crate::execution::aside;
 use crate::functions::{convert, sql_type};
 use crate::outcome::rows_of;
 use crate::repetition;
+use crate::subqueries::split_exclusion;
 
 /// What running the plans of one statement needs.
 #[derive(Clone, Debug)]
@@ -43,19 +45,19 @@ impl Executor {
         optimizer: &Optimizer,
     ) -> Result<LogicalPlan> {
         size::check(plan)?;
-        let analyzed = self.state.analyzer().execute_and_check(
-            plan.clone(),
-            self.state.config_options(),
-            |_, _| {},
-        );
-        let optimized = analyzed.and_then(|plan| optimizer.optimize(plan, &*self.state, |_, _| {}));
+        let optimized = aside(|| {
+            let analyzer = self.state.analyzer();
+            let plan =
+                analyzer.execute_and_check(plan.clone(), self.state.config_options(), |_, _| {})?;
+            optimizer.optimize(plan, &*self.state, |_, _| {})
+        });
         optimized.map_err(from_datafusion)
     }
 
     /// Runs a result of [`Self::optimize`], in which operators may have been replaced by ones with nullable columns.
     pub(crate) fn execute_optimized(&self, plan: LogicalPlan) -> BoxFuture<'_, Result<Rows>> {
         Box::pin(async move {
-            let plan = correct_optimized(plan).map_err(from_datafusion)?;
+            let plan = runnable(plan).map_err(from_datafusion)?;
             repetition::execute(self.state.clone(), plan, self.is_restartable).await
         })
     }
@@ -96,9 +98,8 @@ impl Planner<'_> {
     /// The plan with its final types: those of `UNION` and `CASE` are only known after type coercion.
     pub(crate) fn coerced(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         size::check(&plan)?;
-        self.state
-            .analyzer()
-            .execute_and_check(plan, self.state.config_options(), |_, _| {})
+        let analyzer = self.state.analyzer();
+        aside(|| analyzer.execute_and_check(plan, self.state.config_options(), |_, _| {}))
             .map_err(from_datafusion)
     }
 
@@ -173,6 +174,11 @@ impl Planner<'_> {
 
 pub(super) fn optimized(state: &SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
     size::check(plan)?;
-    let optimized = state.optimize(plan).and_then(correct_optimized);
+    let optimized = aside(|| state.optimize(plan).and_then(runnable));
     optimized.map_err(from_datafusion)
+}
+
+/// An optimized plan with the changes that must not affect the state of a view.
+fn runnable(plan: LogicalPlan) -> datafusion::common::Result<LogicalPlan> {
+    correct_optimized(plan.transform_up_with_subqueries(split_exclusion)?.data)
 }

@@ -1,14 +1,16 @@
 //! How large the batches of one execution may become, and what happens beyond that.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::execution::memory_pool::MemoryLimit;
 use tidegate_change::{Code, Error};
+use tokio::time::Instant;
 
 use crate::error::{MEMORY_HINT, to_datafusion};
+use crate::execution::check_running;
 
 /// A plan is restarted if a batch would be larger.
 pub(super) const BATCH_BYTES: usize = 32 << 20;
@@ -42,6 +44,9 @@ pub(super) struct Budget {
     pub(super) window_result_bytes: AtomicUsize,
     /// The most rows that a window has held.
     pub(super) window_rows: AtomicUsize,
+    started: Instant,
+    /// Whether the execution was dropped.
+    pub(super) has_ended: Arc<AtomicBool>,
 }
 
 impl Budget {
@@ -63,7 +68,14 @@ impl Budget {
             }),
             window_result_bytes: AtomicUsize::new(0),
             window_rows: AtomicUsize::new(0),
+            started: Instant::now(),
+            has_ended: Arc::default(),
         }
+    }
+
+    /// Fails if the statement has ended.
+    pub(super) fn check_running(&self) -> Result<()> {
+        check_running(self.started, &self.has_ended).map_err(to_datafusion)
     }
 
     /// The rows per batch of a requested restart. After this call, none can be requested.
@@ -96,8 +108,13 @@ impl Budget {
             return Ok(());
         }
         let limit = self.limit_bytes >> 20;
-        let message = format!("a window function holds more than {limit} MiB of rows or results");
-        Err(exhausted(message, "use GROUP BY and a join"))
+        let message = format!(
+            "a window function holds more than {limit} MiB of rows or results, because it needs a whole partition in memory"
+        );
+        Err(exhausted(
+            message,
+            "add keys to PARTITION BY, use GROUP BY and a join",
+        ))
     }
 
     pub(super) fn add_window_result(&self, bytes: usize) -> Result<()> {

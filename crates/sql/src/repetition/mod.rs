@@ -5,7 +5,7 @@
 //! which predicts the copies (`joins`, `generators`, `constants`), or they count what they produce (`windows`).
 //!
 //! A plan that has returned no rows yet starts again with fewer rows per batch. Otherwise it fails if the copies
-//! exceed the `budget`.
+//! exceed the `budget`. The operators that multiply rows can also run for long, so they get `stops`.
 
 mod budget;
 mod constants;
@@ -13,6 +13,7 @@ mod generators;
 mod joins;
 mod lambdas;
 mod sizes;
+mod stops;
 mod watch;
 mod window_functions;
 mod windows;
@@ -37,6 +38,7 @@ use tidegate_query::Rows;
 
 use crate::corrections::physical_plan;
 use crate::error::from_datafusion;
+use crate::execution::EndSignal;
 use crate::spilling::{spilling_join, with_declared_schema};
 use budget::{Budget, Growth};
 use constants::Constants;
@@ -49,6 +51,7 @@ struct Run {
     plan: LogicalPlan,
     budget: Arc<Budget>,
     batches: SendableRecordBatchStream,
+    signal: EndSignal,
 }
 
 /// The rows of an optimized plan. It is restartable if all its relations can be read again.
@@ -76,10 +79,13 @@ impl Run {
             let restricted = lambdas::planning_state(&state, &counted)?;
             let planning: &SessionState = restricted.as_ref().unwrap_or(&state);
             let physical = physical_plan(planning, &counted).await?;
-            let physical =
-                physical.transform_up(|node| watched(node, &budget).map(Transformed::yes))?;
+            let physical = physical.transform_up(|node| {
+                let watched = stops::stoppable(node, &budget, |node| watched(node, &budget));
+                watched.map(Transformed::yes)
+            })?;
             Ok(Self {
                 batches: execute_stream(physical.data, state.task_ctx())?,
+                signal: EndSignal(Arc::clone(&budget.has_ended)),
                 state,
                 plan,
                 budget,
@@ -97,7 +103,7 @@ impl Run {
                 let Some(rows) = self.budget.take_restart() else {
                     return Ok(next?.map(|batch| (batch, self)));
                 };
-                drop((next, self.batches));
+                drop((next, self.batches, self.signal));
                 let config = self.state.config_mut();
                 *config = config.clone().with_batch_size(rows);
                 self = Self::start(self.state, self.plan, true).await?;

@@ -24,7 +24,10 @@ use datafusion::physical_plan::PhysicalExpr;
 use super::budget::Budget;
 use super::sizes;
 
-/// Wraps the window functions whose results have a variable size. Their names stay the same.
+/// The aggregates whose result for a moving frame takes a constant time.
+const QUICK_AGGREGATES: [&str; 5] = ["count", "sum", "avg", "min", "max"];
+
+/// Wraps the window functions whose results have a variable size, or may each take long. Their names stay the same.
 pub(super) fn counted(plan: LogicalPlan, budget: &Arc<Budget>) -> Result<LogicalPlan> {
     let counted = plan.transform_up_with_subqueries(|mut node| {
         let LogicalPlan::Window(window) = &mut node else {
@@ -35,8 +38,10 @@ pub(super) fn counted(plan: LogicalPlan, budget: &Arc<Budget>) -> Result<Logical
             while let Expr::Alias(alias) = expression {
                 expression = &mut alias.expr;
             }
-            if let (Expr::WindowFunction(call), true) = (expression, is_variable) {
-                call.fun = counting(call, budget);
+            if let Expr::WindowFunction(call) = expression
+                && (is_variable || may_be_slow(call))
+            {
+                call.fun = counting(call, is_variable, budget);
             }
         }
         Ok(Transformed::yes(node))
@@ -44,9 +49,20 @@ pub(super) fn counted(plan: LogicalPlan, budget: &Arc<Budget>) -> Result<Logical
     Ok(counted?.data)
 }
 
-fn counting(call: &WindowFunction, budget: &Arc<Budget>) -> WindowFunctionDefinition {
+fn may_be_slow(call: &WindowFunction) -> bool {
+    matches!(call.fun, WindowFunctionDefinition::AggregateUDF(_))
+        && !QUICK_AGGREGATES.contains(&call.fun.name())
+        && !covers_partition(&call.params)
+}
+
+fn counting(
+    call: &WindowFunction,
+    is_variable: bool,
+    budget: &Arc<Budget>,
+) -> WindowFunctionDefinition {
     let counter = Counter {
         budget: Arc::clone(budget),
+        is_variable,
         is_broadcast: covers_partition(&call.params),
         is_filtered: call.params.filter.is_some(),
         rows: 0,
@@ -77,6 +93,7 @@ fn covers_partition(call: &WindowFunctionParams) -> bool {
 #[derive(Clone, Debug)]
 struct Counter {
     budget: Arc<Budget>,
+    is_variable: bool,
     /// Whether an aggregate is evaluated once and copied into each of its `rows`.
     is_broadcast: bool,
     /// Whether a `FILTER` hides some of the partition from `rows`.
@@ -86,6 +103,10 @@ struct Counter {
 
 impl Counter {
     fn count(&self, result: ScalarValue, copies: usize) -> Result<ScalarValue> {
+        self.budget.check_running()?;
+        if !self.is_variable {
+            return Ok(result);
+        }
         let bytes = sizes::of_scalar(&result)?;
         if self.is_broadcast && self.is_filtered {
             let rows = self.budget.window_rows.load(Ordering::Relaxed);

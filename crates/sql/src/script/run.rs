@@ -196,7 +196,12 @@ impl Context {
             return Err(Error::new(Code::Unavailable, message)
                 .with_hint("use another node; `tidegate cluster status` shows the broken link"));
         }
-        let work = spawn(self.run_all(script).boxed());
+        let deadline = if writes {
+            Deadline::default()
+        } else {
+            self.deadline
+        };
+        let work = deadline.bound(spawn(self.run_all(script).boxed()));
         match node {
             Some(node) => node.run(work).await,
             None => work.await,

@@ -17,11 +17,13 @@
 //! - `quantifiers` reduces the subqueries of `ANY` and `ALL`.
 //! - `keyed` computes a subquery for each key, with `aggregates`. `outer` joins the result to the outer rows.
 //! - `materialized` evaluates a plan once if two evaluations could differ.
+//! - `exclusion` makes a hash join of `NOT IN` with several columns, after the optimizer.
 //!
 //! An operator is rewritten after its inputs, and before the subqueries that are nested in its own. It therefore never
 //! refers to a query around it.
 
 mod aggregates;
+mod exclusion;
 mod keyed;
 mod materialized;
 mod membership;
@@ -42,6 +44,7 @@ use datafusion::optimizer::rewrite_set_comparison::RewriteSetComparison;
 use datafusion::optimizer::{AnalyzerRule, OptimizerContext, OptimizerRule};
 
 use crate::corrections::any_node;
+pub(crate) use exclusion::split_exclusion;
 pub(crate) use materialized::{SharedCtes, is_shared_cte};
 use native::Position;
 use operators::{COPIED_OPERATORS_MAX, columns_of, filter, project, size_of, too_large};

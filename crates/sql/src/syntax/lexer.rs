@@ -18,6 +18,8 @@ pub(crate) const HISTORY: &str = "__history__";
 /// queries and joins of one statement.
 const CHAIN_TOKENS_MAX: usize = 2_000;
 const QUERIES_MAX: usize = 500;
+/// Planning takes about 3 KiB for each value of a `VALUES` list, outside the memory of statements.
+const VALUES_MAX: usize = 100_000;
 
 pub(super) fn raw_tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
     let tokens = syntax::tokenize(text);
@@ -65,6 +67,7 @@ pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan
         }
     }
     check_depth(&tokens)?;
+    check_values(&tokens)?;
     Ok(tokens)
 }
 
@@ -177,6 +180,32 @@ fn check_depth(tokens: &[TokenWithSpan]) -> Result<()> {
             let error = invalid("the statement is too complex")
                 .with_hint("use IN (...) or VALUES instead of long OR or UNION chains");
             return Err(at(span.start, error));
+        }
+    }
+    Ok(())
+}
+
+/// Counts the values of each statement's `VALUES` lists, by their commas. A list ends with a word after a row.
+fn check_values(tokens: &[TokenWithSpan]) -> Result<()> {
+    let (mut list_depth, mut values, mut follows_row) = (None, 0, false);
+    for TokenWithSpan { token, span } in tokens {
+        list_depth = list_depth.map(|depth| depth + nesting(token));
+        match (token, list_depth) {
+            (Token::Whitespace(_), _) => continue,
+            (Token::SemiColon, _) => (list_depth, values) = (None, 0),
+            (_, None) if is_word(token, "VALUES") => (list_depth, values) = (Some(0), values + 1),
+            (Token::Comma, Some(_)) => values += 1,
+            (Token::Word(_), Some(0)) if follows_row => list_depth = None,
+            (_, Some(..0)) => list_depth = None,
+            _ => {}
+        }
+        follows_row = *token == Token::RParen;
+        if values > VALUES_MAX {
+            let message = format!(
+                "the VALUES lists of the statement have more than the limit of {VALUES_MAX} values"
+            );
+            let hint = "divide the rows among several statements, or load them from a file with `tidegate apply` or COPY INTO";
+            return Err(at(span.start, invalid(message).with_hint(hint)));
         }
     }
     Ok(())
