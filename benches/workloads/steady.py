@@ -63,6 +63,7 @@ def argument_parser() -> argparse.ArgumentParser:
     add("--width", type=positive, default=0, help="add a column of this many random characters to the four integers")
     add("--facts", choices=LAYOUTS, help="30 columns over 365 days in this layout, with mostly recent changes")
     add("--key", choices=KEY_COLUMNS, help="ascending integers (default), UUIDs (with --facts), or a tenant and an id")
+    add("--ascending", action="store_true", help="80%% inserts at the end, and 20%% updates of recent rows")
     add("--recent", type=float, default=0, help="share of the changes in the latest 1%% of the keys (default: uniform)")
     add("--events", type=positive, default=50_000, help="changes in a batch (default: 50,000)")
     add("--batches", type=positive, help="default: changes for a fifth of the rows; with --until-rewritten, twice all")
@@ -95,7 +96,7 @@ def argument_parser() -> argparse.ArgumentParser:
     add = parser.add_argument_group("results").add_argument
     add("--settle", type=float, help="idle seconds after which maintenance has ended (default: 3; with --endpoint, 30)")
     add("--no-verify-index", action="store_true", help="skip `verify --index`; the rows are still compared")
-    add("--paimon", action="store_true", help="apply the same stream to Apache Paimon; needs JDK 17 and Maven")
+    add("--paimon", action="store_true", help="apply the same stream to Apache Paimon; needs a JDK and Maven")
     add("--delta-rs", action="store_true", help="apply the same stream with the MERGE of delta-rs")
     add("--out", type=Path, default=Path("steady-report"), help="directory of the results (default: steady-report)")
     add("--name", default="steady", help="name of the result files, and of the section that --record replaces")
@@ -107,7 +108,7 @@ def arguments() -> argparse.Namespace:
     parser = argument_parser()
     options = parser.parse_args()
     options.bin = options.bin.absolute()
-    options.key = options.key or ("uuid" if options.facts else "int")
+    options.key = options.key or ("uuid" if options.facts and not options.ascending else "int")
     changes = options.rows * 2 if options.until_rewritten else options.rows / 5
     options.batches = options.batches or math.ceil(changes / options.events)
     if options.settle is None:
@@ -118,8 +119,8 @@ def arguments() -> argparse.Namespace:
         parser.error(f"--recent: expected a share from 0 to 1, found {options.recent}")
     if options.events > options.rows // 2 or options.events * options.recent > options.rows // 100:
         parser.error("a batch can change at most half of the keys, and each recent key once; lower --events")
-    if options.facts and options.recent:
-        parser.error("--recent cannot be used with --facts")
+    if (options.facts or options.ascending) and options.recent:
+        parser.error("--recent cannot be used with --facts or --ascending")
     if options.restore_at and (options.paimon or options.delta_rs):
         parser.error("--restore-at cannot be used with a peer")
     if options.metrics and not options.endpoint:

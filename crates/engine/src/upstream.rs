@@ -57,7 +57,7 @@ impl Reader {
         caller: &Caller,
         feeds: FeedPositions<'_>,
     ) -> Result<Vec<LineageEdge>> {
-        let snapshot = self.log(table)?.snapshot(None).await?;
+        let snapshot = self.scan(table, None).await?.snapshot;
         let Some(mut lineage) = Lineage::of(&snapshot)? else {
             return Ok(Vec::new());
         };

@@ -104,7 +104,7 @@ class Paimon(Peer):
 
     def install(self) -> list[str]:
         if not all(map(shutil.which, ["java", "javac", "mvn"])):
-            sys.exit("--paimon needs JDK 17 and Maven on PATH")
+            sys.exit("--paimon needs a JDK and Maven on PATH")
         libraries = self.directory / "lib"
         maven = ["mvn", "-q", "-B", "-f", str(PEERS / "paimon/pom.xml"), f"-Dmaven.repo.local={TARGET}/tools/maven"]
         subprocess.run([*maven, "dependency:copy-dependencies", f"-DoutputDirectory={libraries}"], check=True)

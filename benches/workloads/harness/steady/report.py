@@ -112,6 +112,8 @@ def summary(run: Measurements) -> str:
     skew = f"{shape.recent:.0%} of them in the latest 1% of the keys" if shape.recent else "spread uniformly"
     if shape.facts:
         skew = f"mostly of recent days, on a {shape.facts} fact table"
+    if shape.ascending:
+        skew = "four fifths of them inserts at the end, and the others updates of recent rows"
     heading = (
         f"{shape.rows:,} rows of {shown(run.row_bytes)} stored bytes with `{shape.key}` keys. "
         f"{last.batches:,} batches of {shape.events:,} changes, {skew}."

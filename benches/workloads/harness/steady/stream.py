@@ -40,14 +40,18 @@ class Shape:
     seed: int
     # The layout, if it is a fact table.
     facts: str | None = None
+    # Whether most changes are inserts at the end, and the others reach rows of the last few batches.
+    ascending: bool = False
 
     @property
     def inserts(self) -> int:
+        if self.ascending:
+            return self.events * 4 // 5
         return self.events // (2 if self.facts else 20)
 
     @property
     def deletes(self) -> int:
-        return self.events // (50 if self.facts else 20)
+        return 0 if self.ascending else self.events // (50 if self.facts else 20)
 
     def columns(self) -> dict[str, str]:
         """The type of each stored column."""
@@ -145,13 +149,17 @@ class Stream:
             yield self.batch_of(np.arange(start, min(self.shape.rows, start + step)), deletes=0)
 
     def next_batch(self) -> Batch:
-        """90% updates, 5% inserts and 5% deletes, or 48%, 50% and 2% of facts. Updating a deleted key inserts it."""
+        """The shape's inserts and deletes, and otherwise updates. Updating a deleted key inserts it."""
         inserts = self.shape.inserts
         numbers = np.concatenate([self.changed_keys(self.shape.events - inserts), self.keys + np.arange(inserts)])
         self.keys += inserts
         return self.batch_of(numbers, deletes=self.shape.deletes)
 
     def changed_keys(self, count: int) -> Integers:
+        if self.shape.ascending:
+            # Ages fall off exponentially, with a mean of two batches. An age that is drawn twice counts once.
+            ages = self.random.exponential(self.shape.events * 2, count * 3).astype(np.int64) % self.keys
+            return np.asarray(self.keys - 1 - ages[np.sort(np.unique(ages, return_index=True)[1])][:count], np.int64)
         if self.shape.facts:
             return facts.updated_keys(self.random, count, self.shape.rows, self.keys)
         recent = int(count * self.shape.recent)

@@ -1,6 +1,7 @@
 //! A compaction as a job. A large partition is divided by key range, so that the files of its tasks do not overlap.
 //!
-//! In a divided table, each task runs on the owner of its keys, however small it is.
+//! In a divided table, each task runs on the owner of its keys, however small it is. Only a tail of ascending keys
+//! moves among the workers, because one owner would otherwise do all maintenance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use super::task::{Outcome, Task};
 use crate::events::ranges::key::KeyRange;
 use crate::maintenance::compaction::homes::{FileHomes, middle};
 use crate::maintenance::compaction::rewrite::{RewriteGroup, RewriteTask};
+use crate::maintenance::compaction::tails::{tail_ranges, tail_start};
 use crate::maintenance::compaction::{CompactionPlan, FileGroup, Rewritten};
 use crate::maintenance::key_map::FileRows;
 use crate::resources::limits::Limits;
@@ -29,6 +31,8 @@ use crate::work::PhaseMeans;
 const OVERLAPPING_TASKS_MAX: u64 = 8;
 /// Tasks of a job at most.
 const TASKS_MAX: u64 = 256;
+/// A tail is divided into parts of at least this fraction of the target size.
+const TAIL_PART_FRACTION: u64 = 32;
 /// Opening a file takes as long as merging this many bytes.
 const OPEN_FILE_BYTES: u64 = 16 << 10;
 
@@ -147,7 +151,7 @@ async fn owned_tasks(
     let owner_of = |range: usize| owners.as_ref().map(|owners| owners.of(range));
     let homes = FileHomes::new(&view.ranges)?;
     let mut shares: BTreeMap<Option<Peer>, Vec<&FileGroup>> = BTreeMap::new();
-    let mut tasks = Vec::new();
+    let (mut tasks, mut tails) = (Vec::new(), Vec::new());
     for (task, range) in interval_tasks(job, work, view, &homes).await? {
         tasks.push((task, owner_of(range)));
     }
@@ -156,7 +160,12 @@ async fn owned_tasks(
         // The groups of a full rewrite span all shares.
         let file = group.files.first().filter(|_| !work.prefers_speed);
         let owner = file.and_then(|file| owner_of(homes.home(file)));
-        shares.entry(owner).or_default().push(group);
+        let Some((older, tail)) = tail_tasks(job, work, group).await? else {
+            shares.entry(owner).or_default().push(group);
+            continue;
+        };
+        tasks.extend(older.map(|task| (task, owner)));
+        tails.extend(tail);
     }
     for (owner, groups) in shares {
         for task in file_tasks(job, work, &groups).await? {
@@ -166,6 +175,12 @@ async fn owned_tasks(
     if work.plan.may_merge_runs {
         permit_merges(&mut tasks, &work.plan, view, &homes);
     }
+
+    // A tail merges no runs, so its worker needs little of the index. Each job starts with another worker.
+    for (turn, task) in (work.table.snapshot.version.0..).zip(tails) {
+        tasks.push((task, owners.as_ref().map(|owners| owners.in_turn(turn))));
+    }
+
     let is_one_task = job.width()?.is_none() && !view.ranges.is_divided();
     for states in &work.plan.states {
         if is_one_task && let Some((only, _)) = tasks.first_mut() {
@@ -181,6 +196,41 @@ async fn owned_tasks(
         tasks.push((task, owner_of(range)));
     }
     Ok(tasks)
+}
+
+/// Divides a group that mostly has new, ascending keys: into a task for the older keys if it has any, and those of its tail.
+async fn tail_tasks(
+    job: &Job,
+    work: &CompactionWork,
+    group: &FileGroup,
+) -> Result<Option<(Option<RewriteTask>, Vec<RewriteTask>)>> {
+    if !work.plan.may_cut_tails || work.table.resolved.spec.keys.is_empty() {
+        return Ok(None);
+    }
+    let Some(start) = tail_start(work.table.snapshot.files.iter(), group, work.target_bytes) else {
+        return Ok(None);
+    };
+    let bytes: u64 = group.files.iter().map(live_bytes).sum();
+    let parts = bytes / (work.target_bytes / TAIL_PART_FRACTION).max(1);
+    let parts = usize::try_from(parts)
+        .unwrap_or(usize::MAX)
+        .clamp(1, job.worker_count()?);
+    let map = index::key_map(job, &group.files, parts).await?;
+    let Some(ranges) = tail_ranges(&map.live_keys(), start, parts) else {
+        return Ok(None);
+    };
+
+    let mut tasks = ranges.into_iter().map(|keys| {
+        let inputs = map.rows_in(&keys);
+        (!inputs.is_empty()).then(|| RewriteTask {
+            groups: vec![part(group, inputs)],
+            keys,
+            target_bytes: work.target_bytes,
+            is_shard: true,
+            ..RewriteTask::default()
+        })
+    });
+    Ok(Some((tasks.next().flatten(), tasks.flatten().collect())))
 }
 
 /// The tasks of the groups that are cut into intervals, each with its key range. Intervals must not span ranges, and a

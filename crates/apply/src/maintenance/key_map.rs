@@ -211,6 +211,11 @@ impl KeyMap {
 
     /// At most so many ranges with about equal numbers of live rows, which together have all keys.
     pub(crate) fn ranges(&self, count: usize) -> Vec<KeyRange> {
+        KeyRange::between(&self.live_keys().bounds(count, &[]))
+    }
+
+    /// The sampled keys, each with the live rows that it represents.
+    pub(crate) fn live_keys(&self) -> KeySample {
         let mut keys = Vec::new();
         for SampledFile { whole, sample, .. } in &self.0 {
             let rows = u64::from(whole.rows.end);
@@ -224,7 +229,7 @@ impl KeyMap {
             }
         }
         let size = keys.len();
-        KeyRange::between(&KeySample::of(keys, 4 * size).bounds(count, &[]))
+        KeySample::of(keys, 4 * size)
     }
 
     /// The positions that may have keys of a range.

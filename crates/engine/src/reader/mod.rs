@@ -180,7 +180,7 @@ impl Reader {
         caller: &'a Caller,
     ) -> BoxFuture<'a, Result<TableDescription>> {
         Box::pin(async move {
-            let snapshot = self.snapshot(name, None).await?;
+            let snapshot = self.scan(name, None).await?.snapshot;
             let mut described = self.describe_snapshot(name, &snapshot).await?;
             described.key_ranges = KeyRangeInfo::list(name, &snapshot, workers, caller)?;
             Ok(described)

@@ -35,6 +35,13 @@ impl Owners {
         self.shares[self.share_of_range(range)].1.clone()
     }
 
+    /// Each owner in turn, for work that needs none of them.
+    pub(in crate::job) fn in_turn(&self, turn: u64) -> Peer {
+        self.shares[(turn % self.shares.len() as u64) as usize]
+            .1
+            .clone()
+    }
+
     /// The owner of a key.
     pub(in crate::job) fn of_key(&self, key: &[u8]) -> Peer {
         self.of(self.range_of_key(key))

@@ -153,6 +153,14 @@ impl<W: Clone + Ord> Queue<W> {
                     if *busy >= level.min(*slots) {
                         continue;
                     }
+                    // An overloaded owner takes a second task only in turn with the workers that help it.
+                    let is_helped = self
+                        .keepers
+                        .as_ref()
+                        .is_some_and(|keepers| !keepers.contains(worker));
+                    if is_own && level > 1 && is_helped && !self.is_pinned {
+                        continue;
+                    }
                     let task = if is_own || self.is_pinned {
                         self.shares.get_mut(worker).and_then(VecDeque::pop_front)
                     } else {
@@ -369,6 +377,14 @@ mod tests {
     #[test]
     fn an_idle_worker_helps_an_overloaded_owner() {
         let started = owned([4, 4, 2]).assign(&THREE, 0);
+        assert_eq!(started, [(0, 'a'), (2, 'b'), (1, 'c')]);
+    }
+
+    #[test]
+    fn an_overloaded_owner_does_not_fill_its_slots_while_others_are_idle() {
+        let mut queue = Queue::new(vec![1; 3], &['a']);
+        queue.keep_balanced_shares(3);
+        let started = queue.assign(&[('a', 2), ('b', 2), ('c', 2)], 0);
         assert_eq!(started, [(0, 'a'), (2, 'b'), (1, 'c')]);
     }
 

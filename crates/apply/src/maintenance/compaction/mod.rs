@@ -2,7 +2,7 @@
 //! document, "Compaction").
 //!
 //! 1. [`plan`] chooses files of a version, a pure function; `clustering` adds those whose key ranges overlap. In a
-//!    divided table, `homes` assigns each file to the owner of a key range.
+//!    divided table, `homes` assigns each file to the owner of a key range. `tails` sets new, ascending keys apart.
 //! 2. Tasks (`rewrite`) merge their live rows as of that version, with bounded memory and without the table's lock:
 //!    `inputs` fetches small files ahead, `file_runs` and `sorted` read a file in order, `merged_rows` merges files,
 //!    `intervals` cuts the rows by the `cluster_by` column, `tombstones` merges hidden state,
@@ -26,6 +26,7 @@ mod plan;
 pub(crate) mod rewrite;
 mod rewritten;
 mod sorted;
+pub(crate) mod tails;
 mod tombstones;
 
 pub use dead_rows::has_backlog;

@@ -1,7 +1,7 @@
 //! The live rows of one file in key order.
 //!
 //! Compacted files are in that order already. Other files consist of sorted runs, one per slice or, in the layout of
-//! format 1, per bucket. A file with too many runs is sorted in pieces first.
+//! format 1, per bucket. A small file, or one with too many runs, is sorted in pieces first.
 //!
 //! A merge has a batch of each input in memory, and a row can have many megabytes. When such batches do not fit together,
 //! they wait in temporary files, and only the key of a large row stays in memory until that row is next.
@@ -34,6 +34,8 @@ const BATCH_BYTES_MIN: usize = 1 << 20;
 const HELD_BYTES_MIN: usize = 64 << 20;
 /// A smaller batch always stays in memory.
 const PARKED_BYTES_MIN: usize = 4 << 20;
+/// Sorting so few rows costs less than opening their file once for its keys, and again for each run.
+const SORTED_ROWS_MAX: usize = 2048;
 /// Bytes of a key that are compared before the rest of it.
 const PREFIX_BYTES: usize = 16;
 /// Column that holds, in sorted pieces, which live row of its file each row is.
@@ -266,7 +268,9 @@ pub(super) async fn open(
     options: &ReadOptions,
     means: (&Limits, &Arc<SpillDirectory>),
 ) -> Result<Vec<Cursor>> {
-    if let Some(runs) = file_runs::find(table, file, options).await? {
+    if file.rows.len() > SORTED_ROWS_MAX
+        && let Some(runs) = file_runs::find(table, file, options).await?
+    {
         let cursor = |run| Cursor {
             input,
             run: Some(Box::new(run)),
@@ -333,6 +337,9 @@ fn sorted_piece(
     order.sort_unstable_by(|a, b| keys.compare(*a as usize, &keys, *b as usize));
     let rows = with_ordinals(&rows, *next..*next + count)?;
     *next += count;
+    if order.len() == rows.num_rows() && order.is_sorted() {
+        return Ok(rows);
+    }
     take_record_batch(&rows, &UInt32Array::from(order)).map_err(failed)
 }
 

@@ -16,6 +16,9 @@ use crate::resources::limits;
 
 /// Files below this fraction of the target size are left to size classes: reading them whole is cheap.
 const CLUSTERED_FRACTION: u64 = 128;
+/// Disjoint files from this fraction of the target size count as one attempt. Those of ascending keys then wait until
+/// they fill a large file, instead of passing through each size class.
+const JOINED_FRACTION: u64 = 1024;
 /// What an input takes in memory however small it is: its reader and some decoded rows.
 const OPEN_BYTES: u64 = 2 << 20;
 
@@ -144,7 +147,7 @@ fn joined_attempts(sizes: &[Size<'_>], bounds: CompactionBounds) -> Vec<Option<A
     let mut large: Vec<_> = sizes
         .iter()
         .enumerate()
-        .filter(|(_, size)| size.bytes >= bounds.target_bytes / CLUSTERED_FRACTION)
+        .filter(|(_, size)| size.bytes >= bounds.target_bytes / JOINED_FRACTION)
         .filter_map(|(position, size)| Some((size.file.key_range()?, position)))
         .collect();
     large.sort_unstable_by_key(|((_, last), _)| *last);

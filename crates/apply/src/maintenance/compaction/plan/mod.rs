@@ -136,6 +136,8 @@ pub struct CompactionPlan {
     pub index: Option<IndexJob>,
     /// Whether a task that moves much of a range may merge its entries with that range's runs.
     pub may_merge_runs: bool,
+    /// Whether a group's new keys may get files of their own. A request must leave as few files as possible.
+    pub may_cut_tails: bool,
 }
 
 /// Data files of one partition, and what they become.
@@ -213,6 +215,7 @@ pub fn plan(
         None => Vec::new(),
     };
     let by_key = column.is_none() && scope != CompactionScope::Young;
+    plan.may_cut_tails = column.is_none() && scope.is_automatic();
 
     let mut states = StateManifest::default();
     if scope != CompactionScope::Young {
