@@ -5,9 +5,12 @@
 //! which predicts the copies (`joins`, `generators`, `constants`), or they count what they produce (`windows`).
 //!
 //! A plan that has returned no rows yet starts again with fewer rows per batch. Otherwise it fails if the copies
-//! exceed the `budget`. The operators that multiply rows can also run for long, so they get `stops`.
+//! exceed the `budget`. Stored values only need `collecting`.
+//!
+//! The operators that multiply rows can also run for long, so they get `stops`.
 
 mod budget;
+mod collecting;
 mod constants;
 mod generators;
 mod joins;
@@ -146,6 +149,7 @@ fn watched(node: Plan, budget: &Arc<Budget>) -> PlanResult<Plan> {
     let computed = node.downcast_ref::<ProjectionExec>();
     let computed = computed.map(sizes::computed_columns).unwrap_or_default();
     let node = replace_children_if_necessary(node, inputs)?;
+    let node = collecting::collecting_by_bytes(node, budget.batch_rows)?;
     Ok(metered(node, computed, growth, budget))
 }
 

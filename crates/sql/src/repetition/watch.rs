@@ -12,6 +12,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties,
     SendableRecordBatchStream,
 };
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::budget::{Budget, Growth, Meter};
@@ -20,11 +21,11 @@ use super::sizes;
 pub(super) type Plan = Arc<dyn ExecutionPlan>;
 /// The batches that replace one.
 pub(super) type Pieces = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
-type Check = Box<dyn FnMut(RecordBatch) -> Result<Pieces> + Send>;
+pub(super) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 struct Watch {
     input: Plan,
-    start: Arc<dyn Fn(usize) -> Check + Send + Sync>,
+    start: Arc<dyn Fn(usize, Batches) -> Batches + Send + Sync>,
 }
 
 /// Passes the batches of each partition through the check that `start` returns for it.
@@ -32,7 +33,19 @@ pub(super) fn watch<C>(input: Plan, start: impl Fn(usize) -> C + Send + Sync + '
 where
     C: FnMut(RecordBatch) -> Result<Pieces> + Send + 'static,
 {
-    let start = Arc::new(move |partition| -> Check { Box::new(start(partition)) });
+    rebatched(input, move |partition, batches| {
+        let mut check = start(partition);
+        let pieces = batches.map(move |batch| check(batch?).map(stream::iter));
+        pieces.try_flatten().boxed()
+    })
+}
+
+/// Replaces the batches of each partition by others with the same rows, in the same order.
+pub(super) fn rebatched(
+    input: Plan,
+    start: impl Fn(usize, Batches) -> Batches + Send + Sync + 'static,
+) -> Plan {
+    let start = Arc::new(start);
     Arc::new(Watch { input, start })
 }
 
@@ -116,12 +129,10 @@ impl ExecutionPlan for Watch {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        let mut check = (self.start)(partition);
-        let batches = self.input.execute(partition, context)?;
-        let pieces = batches.map(move |batch| check(batch?).map(stream::iter));
+        let batches = (self.start)(partition, self.input.execute(partition, context)?.boxed());
         Ok(Box::pin(RecordBatchStreamAdapter::new(
             self.schema(),
-            pieces.try_flatten(),
+            batches,
         )))
     }
 }
