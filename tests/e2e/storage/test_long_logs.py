@@ -2,7 +2,10 @@
 
 from pathlib import Path
 
+import deltalake
+import pyarrow
 import pytest
+from support.aged_table import AgedTable
 from support.long_log import LongLog
 
 
@@ -12,6 +15,20 @@ def test_a_checkpoint_has_the_latest_unexpired_remove_of_each_file(cli):
     cli.apply("t", table.rows[-1:])
     assert table.check_next_checkpoint() == 14_400
     assert cli.rows("t") == table.rows
+
+
+def test_a_checkpoint_protects_each_object_once_from_the_vacuum_of_delta_rs(cli):
+    table = AgedTable(cli, partition_by=["part"])
+    assert table.count_removes() <= len(table.objects)
+    feed = cli.json("changes", "t", "--from", 1)
+    deltalake.DeltaTable(table.location).vacuum(dry_run=False, full=True)
+    table.assert_only_the_orphan_is_gone()
+
+    assert cli.json("changes", "t", "--from", 1) == feed
+    for version, expected in table.versions.items():
+        query = deltalake.QueryBuilder().register("t", deltalake.DeltaTable(table.location, version=version))
+        rows = pyarrow.table(query.execute("SELECT id, seq FROM t ORDER BY id").read_all()).to_pylist()
+        assert [tuple(row.values()) for row in rows] == expected
 
 
 def test_a_new_worker_gets_the_snapshot_from_the_coordinator(start_cluster, other_readers):

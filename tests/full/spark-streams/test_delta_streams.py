@@ -3,9 +3,11 @@
 import re
 
 import pytest
+import readers
 from open_tables_rig import events, spec
 from pyspark.errors import StreamingQueryException
 from session import start_spark
+from support.aged_table import AgedTable
 
 
 @pytest.fixture(scope="module")
@@ -142,3 +144,22 @@ def test_a_stream_receives_the_deletes_that_empty_a_file(spark, cli):
         consumer.apply([key], 2, "d")
     consumer.stream()
     consumer.assert_complete()
+
+
+def test_sparks_vacuum_spares_every_version_and_the_feed(spark, cli):
+    table = AgedTable(cli)
+
+    def feed():
+        reader = spark.read.format("delta").options(readChangeFeed="true", startingVersion=1)
+        return sorted(reader.load(table.location).select("_commit_version", "_change_type", "id", "seq").collect())
+
+    before = feed()
+    spark.sql(f"VACUUM delta.`{table.location}`").collect()
+    table.assert_only_the_orphan_is_gone()
+    assert feed() == before
+    duckdb = readers.open_duckdb()
+    for version, expected in table.versions.items():
+        rows = spark.read.format("delta").option("versionAsOf", version).load(table.location)
+        assert sorted(map(tuple, rows.select("id", "seq").collect())) == expected
+        rows = readers.duckdb_rows(duckdb, table.location, version).to_pylist()
+        assert sorted((row["id"], row["seq"]) for row in rows) == expected

@@ -1,9 +1,12 @@
 """Trino's Delta Lake connector, with its default settings, returns the rows that the events determine."""
 
+import json
 import random
+import shutil
 from pathlib import Path
 
 import pytest
+from support.aged_table import AgedTable
 from trino_rig import running_trino
 
 ROWS = 40_000
@@ -95,3 +98,20 @@ def test_day_filters_find_rows_that_moved(cli, trino, layout):
         # Trino 434 fails to select a partition column of any table with deletion vectors, but it can filter on one.
         found = trino.sql(f"SELECT id, n FROM {layout} WHERE day BETWEEN {first} AND {last} ORDER BY id")
         assert found == sorted([key, version] for key, (version, day) in rows.items() if first <= day <= last)
+
+
+def test_a_checkpoint_with_one_remove_for_each_object_is_read(cli, trino):
+    """This release of Trino has no time travel, so each version is registered as a table whose log ends there."""
+    table = AgedTable(cli)
+    for version, expected in table.versions.items():
+        copy = shutil.copytree(table.location, cli.cwd / f"version-{version}")
+        log = copy / "_delta_log"
+        (log / "_last_checkpoint").unlink()
+        for path in log.glob("0*"):
+            if int(path.name[:20]) > version:
+                path.unlink()
+        if checkpoints := sorted(log.glob("*.checkpoint.parquet")):
+            hint = {"version": int(checkpoints[-1].name[:20]), "size": 1}
+            (log / "_last_checkpoint").write_text(json.dumps(hint))
+        trino.sql(f"CALL system.register_table('lake', 'aged_{version}', '{copy.as_uri()}')")
+        assert trino.sql(f"SELECT id, seq FROM aged_{version} ORDER BY id") == [list(row) for row in expected]

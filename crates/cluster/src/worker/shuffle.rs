@@ -123,7 +123,7 @@ mod tests {
 
     use super::*;
     use arrow::array::{
-        ArrayRef, AsArray, ListArray, StringArray, StringDictionaryBuilder, UInt64Array,
+        ArrayRef, ListArray, StringArray, StringDictionaryBuilder, UInt64Array,
     };
     use arrow::datatypes::{Int64Type, UInt32Type};
 

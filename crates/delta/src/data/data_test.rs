@@ -490,3 +490,66 @@ mod counting {
         }
     }
 }
+
+/// 80 of 3,000 rows have 1 MiB: all neighbours, or one in 37.
+#[tokio::test]
+async fn large_values_are_read_in_small_batches_whatever_their_row_group() {
+    let directory = tempfile::tempdir().unwrap();
+    let (root, schema) = (TableRoot::local(directory.path()), plain_table());
+    let (partition, options) = (
+        PartitionValues::default(),
+        WriterOptions::new(vec!["id".into()], 5),
+    );
+    for large in [
+        Vec::from_iter(1000..1080_u32),
+        Vec::from_iter((0..80).map(|n| n * 37)),
+    ] {
+        let length = |row: u32| if large.contains(&row) { 1 << 20 } else { 9 };
+        let text = |row: u32| format!("{row:09}") + &"x".repeat(length(row) - 9);
+        let mut columns = batch(&schema, 0..3000, None).columns().to_vec();
+        columns[1] = Arc::new(StringArray::from_iter_values((0..3000).map(text)));
+        let rows = RecordBatch::try_new(file_schema(&schema), columns).unwrap();
+
+        let name = format!("{}.parquet", large[0]);
+        let mut writer =
+            DataFileWriter::new(&root, &schema, &partition, &name, options.clone()).unwrap();
+        writer.write(&rows).await.unwrap();
+        let bounded = writer.finish().await.unwrap().unwrap();
+        let groups = row_group_bounds(&root, &bounded, "id").await.unwrap();
+        assert_eq!(groups.unwrap().rows.len(), 2);
+        // Earlier releases put all these rows into one group, as this function does.
+        let whole = encode_file(
+            &schema,
+            &partition,
+            &format!("whole-{name}"),
+            &options,
+            &[rows],
+        );
+        let whole = whole.unwrap().unwrap();
+        whole.put(&root).await.unwrap();
+
+        let projection = || Arc::clone(schema.arrow());
+        for add in [&bounded, &whole.add] {
+            for (options, expected, mib_max) in [
+                (ReadOptions::live(projection()), Vec::from_iter(0..3000), 64),
+                (
+                    ReadOptions::at(projection(), large.clone()),
+                    large.clone(),
+                    32,
+                ),
+            ] {
+                let mut stream = read_file(&root, &schema, add, &options).await.unwrap();
+                let mut positions = Vec::new();
+                while let Some(batch) = stream.next_batch().await.unwrap() {
+                    assert!(tidegate_change::row_sizes::of_batch(&batch.rows) <= mib_max << 20);
+                    let texts = batch.rows.column(1).as_string::<i32>();
+                    for (row, found) in batch.positions.iter().zip(texts.iter().flatten()) {
+                        assert_eq!((found[..9].parse(), found.len()), (Ok(*row), length(*row)));
+                    }
+                    positions.extend(batch.positions);
+                }
+                assert_eq!(positions, expected);
+            }
+        }
+    }
+}

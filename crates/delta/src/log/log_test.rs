@@ -343,6 +343,62 @@ async fn a_checkpoint_reconciles_the_removes_of_the_previous_one_even_if_that_is
 }
 
 #[tokio::test]
+async fn a_checkpoint_keeps_the_latest_remove_of_each_own_object_within_any_budget() {
+    let attempt = |index| tidegate_change::AttemptId {
+        writer: tidegate_change::WriterId(1),
+        index,
+    };
+    let path = |number| names::data_file(names::FileLevel::Fresh, attempt(0), number);
+    // The vectors of one commit share a file, and their offset is the commit's version.
+    let file = |number, version: i32| AddFile {
+        deletion_vector: (version > 1).then(|| {
+            let uuid = crate::dv::file_uuid(attempt(version.try_into().unwrap()), 0).unwrap();
+            DeletionVectorDescriptor {
+                path_or_inline_dv: z85::encode(uuid.as_bytes()),
+                ..vector(version)
+            }
+        }),
+        ..add(&path(number))
+    };
+    let fixture = Fixture::new(1).await;
+    let first = (0..3).map(|number| Action::Add(file(number, 1)));
+    fixture
+        .commit(1, &Vec::from_iter([info(1)].into_iter().chain(first)))
+        .await;
+    // Version 4 has the greatest time, and version 5 removes file 2 and leaves file 0 alone.
+    for (version, time, changed) in [(2, 20, 0..3), (3, 30, 0..3), (4, 90, 0..3), (5, 50, 1..3)] {
+        let mut actions = vec![info(time)];
+        for number in changed {
+            actions.push(Action::Remove(
+                file(number, version - 1).to_remove(time + i64::from(number), true),
+            ));
+            actions.extend((version < 5 || number < 2).then(|| Action::Add(file(number, version))));
+        }
+        fixture.commit(version.try_into().unwrap(), &actions).await;
+        if version == 3 {
+            fixture.checkpoint(0).await;
+        }
+    }
+
+    let snapshot = fixture.log.snapshot(None).await.unwrap();
+    for memory_bytes in [0, 1 << 20] {
+        let spill_directory = Some(fixture.directory.path().join("spill"));
+        let budget = CheckpointBudget {
+            memory_bytes,
+            spill_directory,
+        };
+        let paths = checkpoint::published_paths(snapshot.version);
+        checkpoint::write(&fixture.log, &snapshot, (0, None), paths, &budget)
+            .await
+            .unwrap();
+        assert_eq!(
+            fixture.checkpointed_removes(5),
+            [(path(2), Some(2), 32), (path(2), Some(3), 92)]
+        );
+    }
+}
+
+#[tokio::test]
 async fn the_ends_of_a_long_log_are_found() {
     let fixture = Fixture::new(1).await;
     fixture.remove("00000000000000000000.json");
