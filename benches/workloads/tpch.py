@@ -42,19 +42,17 @@ def report(scale: float, results: dict[str, Comparison], mirror: MirrorRuns) -> 
 
 
 def headline(scale: float, results: dict[str, Comparison], mirror: MirrorRuns) -> str:
-    return "\n".join(
-        [
-            f"On TPC-H at scale {scale:g}, with {machine()}:\n",
-            f"- A small batch takes **{results[BATCH].ratio:.1%} of the CPU time** of a `MERGE` in delta-rs,"
-            " the Rust library for Delta Lake.",
-            f"- A PostgreSQL mirror copies **{round(mirror.copy.rate, -3):,.0f} rows a second**, and applies a backlog at"
-            f" **{round(mirror.backlog.rate, -3):,.0f} changes a second**.",
-            f"  The copy takes {results[COPY].ratio:.1f} times the CPU time of apitap, a database extraction library,"
-            " writing through delta-rs.",
-            f"- DuckDB's queries take {results[QUERIES].ratio:.2f} times the CPU time that they take on delta-rs's tables,"
-            f" and {results[QUERIES_AFTER_BATCHES].ratio:.2f} times after {BATCHES} batches.",
-        ]
-    )
+    return "\n".join([
+        f"On TPC-H at scale {scale:g}, with {machine()}:\n",
+        f"- A small batch takes **{results[BATCH].ratio:.1%} of the CPU time** of a `MERGE` in delta-rs,"
+        " the Rust library for Delta Lake.",
+        f"- A PostgreSQL mirror copies **{round(mirror.copy.rate, -3):,.0f} rows a second**, and applies a backlog at"
+        f" **{round(mirror.backlog.rate, -3):,.0f} changes a second**.",
+        f"  The copy takes {results[COPY].ratio:.1f} times the CPU time of apitap, a database extraction library,"
+        " writing through delta-rs.",
+        f"- DuckDB's queries take {results[QUERIES].ratio:.2f} times the CPU time that they take on delta-rs's tables,"
+        f" and {results[QUERIES_AFTER_BATCHES].ratio:.2f} times after {BATCHES} batches.",
+    ])
 
 
 def main() -> None:
