@@ -52,7 +52,7 @@ impl Pool {
 
     /// A budget of which large batches leave one small share.
     fn of_memory(plan: &MemoryPlan, bytes: u64) -> Self {
-        Self::new(units(bytes), units(bytes) - units(small_share(plan, bytes)))
+        Self::new(units(bytes), units(bytes - small_share(plan, bytes)))
     }
 }
 
