@@ -14,6 +14,8 @@ ENDLESS = {
     "hash": f"SELECT count(*) FROM {ROWS} a JOIN {ROWS} b ON a.id % 2 = b.id % 2 AND a.id * b.id % 1000003 = -1",
     "cross": f"SELECT max(a.id + b.id + c.id) FROM {ROWS} a, {ROWS} b, range(2) c",
     "window": f"SELECT max(m) FROM (SELECT median(id) OVER (ORDER BY id ROWS 200000 PRECEDING) AS m FROM {ROWS})",
+    "nulls": f"SELECT max(m) FROM (SELECT lead(nullif(id, id)) IGNORE NULLS OVER (ORDER BY id) AS m FROM {ROWS})",
+    "distance": f"SELECT max(levenshtein(repeat(string(id), 200), repeat('ab', 1000))) FROM {ROWS}",
 }
 
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::array::{Array, ArrayRef};
+use arrow::compute::concat;
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::expr::{WindowFunction, WindowFunctionParams};
+use datafusion::logical_expr::expr::{NullTreatment, WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::function::{
     AccumulatorArgs, ExpressionArgs, PartitionEvaluatorArgs, WindowUDFFieldArgs,
 };
@@ -23,6 +24,7 @@ use datafusion::physical_plan::PhysicalExpr;
 
 use super::budget::Budget;
 use super::sizes;
+use super::stops::SLOW_ROWS;
 
 /// The aggregates whose result for a moving frame takes a constant time.
 const QUICK_AGGREGATES: [&str; 5] = ["count", "sum", "avg", "min", "max"];
@@ -50,9 +52,15 @@ pub(super) fn counted(plan: LogicalPlan, budget: &Arc<Budget>) -> Result<Logical
 }
 
 fn may_be_slow(call: &WindowFunction) -> bool {
-    matches!(call.fun, WindowFunctionDefinition::AggregateUDF(_))
-        && !QUICK_AGGREGATES.contains(&call.fun.name())
-        && !covers_partition(&call.params)
+    match call.fun {
+        WindowFunctionDefinition::AggregateUDF(_) => {
+            !QUICK_AGGREGATES.contains(&call.fun.name()) && !covers_partition(&call.params)
+        }
+        // Each row searches the NULLs beside it.
+        WindowFunctionDefinition::WindowUDF(_) => {
+            call.params.null_treatment == Some(NullTreatment::IgnoreNulls)
+        }
+    }
 }
 
 fn counting(
@@ -256,9 +264,28 @@ impl PartitionEvaluator for Counted<Box<dyn PartitionEvaluator>> {
         self.1.count(self.0.evaluate(values, range)?, 1)
     }
 
+    fn evaluate_ranges(
+        &mut self,
+        values: &[ArrayRef],
+        ranges: &[Range<usize>],
+    ) -> Result<ArrayRef> {
+        if self.1.is_variable {
+            let results = ranges.iter().map(|range| self.evaluate(values, range));
+            return ScalarValue::iter_to_array(results.collect::<Result<Vec<_>>>()?);
+        }
+        let mut results = Vec::new();
+        for ranges in ranges.chunks(SLOW_ROWS) {
+            self.1.budget.check_running()?;
+            results.push(self.0.evaluate_ranges(values, ranges)?);
+        }
+        Ok(concat(&Vec::from_iter(results.iter().map(AsRef::as_ref)))?)
+    }
+
     fn evaluate_all(&mut self, values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
         let results = self.0.evaluate_all(values, rows)?;
-        self.1.budget.add_window_result(sizes::of_array(&results))?;
+        if self.1.is_variable {
+            self.1.budget.add_window_result(sizes::of_array(&results))?;
+        }
         Ok(results)
     }
 
