@@ -3,7 +3,6 @@
 //! DataFusion's sort returns a fixed number of rows in each batch, however large they are. A large row therefore waits in
 //! a temporary file, and the sort gets a stand-in with its key, its place in that file, and NULL in all other columns.
 
-use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -12,14 +11,20 @@ use arrow::compute::take;
 use arrow::datatypes::{SchemaRef, UInt64Type};
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
+use tempfile::SpooledTempFile;
 use tidegate_change::temp_rows::failed;
 use tidegate_change::{Error, Result, row_sizes};
 
 /// The large rows of one sort, each as an Arrow stream of its own.
-#[derive(Debug, Default)]
-pub(crate) struct LargeRows(Mutex<Option<File>>);
+#[derive(Debug)]
+pub(crate) struct LargeRows(Mutex<SpooledTempFile>);
 
 impl LargeRows {
+    /// The file is created only when the rows exceed so many bytes.
+    pub(crate) fn new(memory_bytes: usize) -> Self {
+        Self(Mutex::new(SpooledTempFile::new(memory_bytes)))
+    }
+
     /// Returns the columns of a batch with stand-ins for its rows above so many bytes, followed by their places.
     pub(crate) fn set_aside(&self, batch: &RecordBatch, bytes_max: usize) -> Result<Vec<ArrayRef>> {
         let sizes = row_sizes::of_rows(batch.columns(), batch.num_rows());
@@ -70,10 +75,7 @@ impl LargeRows {
 
     fn put(&self, row: &RecordBatch) -> Result<u64> {
         let mut file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let file = match &mut *file {
-            Some(file) => file,
-            slot => slot.insert(tempfile::tempfile().map_err(failed)?),
-        };
+        let file = &mut *file;
         let place = file.seek(SeekFrom::End(0)).map_err(failed)?;
         let mut writer = StreamWriter::try_new_buffered(file, row.schema_ref()).map_err(failed)?;
         writer
@@ -86,7 +88,7 @@ impl LargeRows {
     fn get(&self, place: u64) -> Result<RecordBatch> {
         let lost = || Error::internal("a sort lost a large row");
         let mut file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let file = file.as_mut().ok_or_else(lost)?;
+        let file = &mut *file;
         file.seek(SeekFrom::Start(place)).map_err(failed)?;
         let mut reader = StreamReader::try_new_buffered(file, None).map_err(failed)?;
         reader.next().ok_or_else(lost)?.map_err(failed)

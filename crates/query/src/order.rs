@@ -69,7 +69,7 @@ pub(crate) fn by_columns(
         .map_ok(move |batch| stream::iter(pieces(&batch, batch_bytes)))
         .try_flatten()
         .boxed();
-    let large = Arc::new(LargeRows::default());
+    let large = Arc::new(LargeRows::new(memory.bytes() / 4));
     let aside = Arc::clone(&large);
     let sorting = async move {
         let first = input.try_next().await?;
