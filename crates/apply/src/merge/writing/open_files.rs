@@ -20,6 +20,8 @@ use crate::table::{TableView, state_files};
 const PIECE_ROWS: usize = 64 << 10;
 /// Bytes in memory of rows that are encoded at once, whatever their number: larger files go to the store in parts.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
+/// A file with this many bytes in memory is compressed, however few its rows are.
+const COMPRESSED_BYTES_MIN: usize = 4 << 20;
 /// A partition gets an open writer if it has at least one of this many rows of a slice. The rows of the others are pending.
 const OPEN_ONE_IN: usize = 8;
 
@@ -211,8 +213,10 @@ impl OpenFiles {
     /// How a file is written that begins with these rows.
     fn options(&self, table: &TableView, file: &PendingFile) -> WriterOptions {
         let rows_expected = match self.held_bytes_max {
-            Some(_) => usize::MAX,
-            None => usize::try_from(file.rows.rows()).unwrap_or(usize::MAX),
+            None if file.bytes < COMPRESSED_BYTES_MIN => {
+                usize::try_from(file.rows.rows()).unwrap_or(usize::MAX)
+            }
+            _ => usize::MAX,
         };
         WriterOptions {
             is_sparse: file.is_sparse,
