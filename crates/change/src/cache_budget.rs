@@ -32,6 +32,12 @@ pub fn lookup_bytes() -> usize {
     (BYTES.load(Ordering::Relaxed) / 4).max(16 << 20)
 }
 
+/// What a change feed may hold of one commit's deleted rows while it looks for their updates, in addition to the caches.
+#[must_use]
+pub fn pairing_bytes() -> usize {
+    BYTES.load(Ordering::Relaxed)
+}
+
 /// What views, change feeds and point reads may together read ahead. It is held only while they read, in addition to the caches.
 #[must_use]
 pub fn read_ahead_bytes() -> usize {

@@ -541,7 +541,8 @@ async fn large_values_are_read_in_small_batches_whatever_their_row_group() {
                 let mut stream = read_file(&root, &schema, add, &options).await.unwrap();
                 let mut positions = Vec::new();
                 while let Some(batch) = stream.next_batch().await.unwrap() {
-                    assert!(tidegate_change::row_sizes::of_batch(&batch.rows) <= mib_max << 20);
+                    let mib = tidegate_change::row_sizes::of_batch(&batch.rows) >> 20;
+                    assert!(mib <= mib_max, "{mib} MiB of {}", add.path);
                     let texts = batch.rows.column(1).as_string::<i32>();
                     for (row, found) in batch.positions.iter().zip(texts.iter().flatten()) {
                         assert_eq!((found[..9].parse(), found.len()), (Ok(*row), length(*row)));

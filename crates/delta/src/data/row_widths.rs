@@ -21,6 +21,8 @@ use super::writer::DICTIONARY_BYTES_MAX;
 pub(super) const DECODED_BYTES_MAX: usize = 64 << 20;
 /// The pages of a smaller column chunk are not worth a look, because no row of it can be larger.
 const EVEN_CHUNK_BYTES: usize = 1 << 20;
+/// In a chunk that compresses better than this, the page of a large value is no larger than the others.
+const TELLING_RATIO_MAX: usize = 32;
 /// The writer cuts the bounds of a column to about this length.
 const LONG_BOUND_BYTES: usize = 60;
 
@@ -160,12 +162,19 @@ impl RowWidths<'_> {
     fn widths(
         &self,
         group: usize,
-        rows: impl Iterator<Item = usize>,
+        rows: impl ExactSizeIterator<Item = usize>,
     ) -> impl Iterator<Item = usize> {
         let details = self.footer.row_group(group);
         let (mut even_bytes, mut uneven) = (0_usize, Vec::new());
+        let mut hidden_bytes = 0_usize;
         for leaf in &self.leaves {
-            let bytes = decoded_bytes(details.column(*leaf));
+            let chunk = details.column(*leaf);
+            let (bytes, encoded) = (decoded_bytes(chunk), size(chunk.uncompressed_size()));
+            let telling_max = size(chunk.compressed_size()).saturating_mul(TELLING_RATIO_MAX);
+            if encoded > telling_max.max(EVEN_CHUNK_BYTES) {
+                // The wanted rows may have all of its bytes.
+                hidden_bytes = hidden_bytes.saturating_add(encoded);
+            }
             let pages = (bytes > EVEN_CHUNK_BYTES).then(|| self.pages(group, *leaf));
             match pages.filter(|pages| !pages.is_empty()) {
                 Some(pages) => uneven.push(pages),
@@ -173,12 +182,13 @@ impl RowWidths<'_> {
             }
         }
         let mean = even_bytes / size(details.num_rows()).max(1);
+        let hidden = hidden_bytes / rows.len().max(1);
         rows.map(move |row| {
             let in_page = |pages: &Vec<PageSize>| {
                 let page = &pages[pages.partition_point(|page| page.first <= row).max(1) - 1];
                 page.bytes / page.rows.max(1)
             };
-            mean + uneven.iter().map(in_page).sum::<usize>()
+            mean + uneven.iter().map(in_page).sum::<usize>().max(hidden)
         })
     }
 

@@ -23,9 +23,9 @@ use crate::schema::TableSchema;
 /// Rows of an emitted batch of deletes.
 const BATCH_ROWS: usize = 8192;
 /// The bytes of deleted rows that a pass may hold however small the memory limit is.
-const HELD_BYTES_MIN: usize = 64 << 20;
-/// The number of passes that replace one that is too large.
-const DIVISOR: u64 = 4;
+const HELD_BYTES_MIN: usize = 96 << 20;
+/// The most passes that replace one that is too large. Its first rows may be the only large ones.
+const DIVISOR_MAX: u64 = 16;
 
 /// The identities whose hash has a remainder.
 #[derive(Clone, Copy, Debug)]
@@ -106,10 +106,15 @@ impl Pairing {
             };
             let inserts = reader.read(self.inserts.clone());
             let deletes = reader.read(self.deletes.clone());
-            let pass = Pass::begin(reader, &self.identity, slice, inserts)?;
-            self.pass = pass.load(&self.identity, deletes).await?;
-            if self.pass.is_none() {
-                self.pending.extend(slice.divided(DIVISOR));
+            let mut pass = Pass::begin(reader, &self.identity, slice, inserts)?;
+            match pass.load(&self.identity, deletes).await? {
+                None => self.pass = Some(pass),
+                Some(read) => {
+                    let deleted: u64 = self.deletes.iter().map(ChangedRows::count).sum();
+                    // Each pass reads the whole commit, so there are few; one more allows for uneven hashing.
+                    let parts = (deleted.div_ceil(read) + 1).min(DIVISOR_MAX);
+                    self.pending.extend(slice.divided(parts));
+                }
             }
         }
     }
@@ -132,15 +137,17 @@ impl Pass {
         })
     }
 
-    /// Reads the deleted rows of the pass. Returns None if they are too large, and can be divided.
+    /// Reads the deleted rows of the pass. If they are too large and can be divided, returns how many rows of the
+    /// commit filled the memory.
     async fn load(
-        mut self,
+        &mut self,
         identity: &[String],
         mut deletes: ChangeReader,
-    ) -> Result<Option<Self>> {
-        let bytes_max = cache_budget::read_ahead_bytes().max(HELD_BYTES_MIN);
-        let mut bytes = 0;
+    ) -> Result<Option<u64>> {
+        let bytes_max = cache_budget::pairing_bytes().max(HELD_BYTES_MIN);
+        let (mut bytes, mut read) = (0, 0);
         while let Some((rows, _)) = deletes.next_batch().await? {
+            read += u64::try_from(rows.num_rows()).unwrap_or_default();
             let (rows, identities) = self.slice(&rows, identity)?;
             let place = self.batches.len();
             for (row, identity) in identities.iter().enumerate() {
@@ -151,11 +158,11 @@ impl Pass {
             }
             bytes += row_sizes::of_batch(&rows);
             if bytes > bytes_max && self.open.len() > 1 {
-                return Ok(None);
+                return Ok(Some(read));
             }
             self.batches.push(rows);
         }
-        Ok(Some(self))
+        Ok(None)
     }
 
     /// The rows of this pass, with their identities.

@@ -551,8 +551,8 @@ async fn every_budget_keeps_exactly_the_latest_unexpired_removes() {
                 ..add(&format!("f{}", number / 2))
             };
             // Forgetting time 0 also drops the following millisecond.
-            let time = i64::from((number + version) % 7);
-            if offset.is_none() && time == 1 {
+            let time = i64::from(number % 7 * version / 3);
+            if offset.is_none() && (number + version) % 7 == 1 {
                 model.remove(&(file.path.clone(), offset));
                 actions.push(Action::Add(file));
             } else {
