@@ -122,9 +122,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use arrow::array::{
-        ArrayRef, ListArray, StringArray, StringDictionaryBuilder, UInt64Array,
-    };
+    use arrow::array::{ArrayRef, ListArray, StringArray, StringDictionaryBuilder, UInt64Array};
     use arrow::datatypes::{Int64Type, UInt32Type};
 
     fn batch(first: u64, rows: u64) -> RecordBatch {
