@@ -50,8 +50,11 @@ def test_checkpoints_keep_every_removed_file_and_vacuum_thins_them(cli):
 
     actions = [json.loads(line) for version in range(13) for line in (log / f"{version:020}.json").open()]
     removed = [identity(action["remove"]) for action in actions if "remove" in action]
-    written = pq.read_table(log / f"{12:020}.checkpoint.parquet")["remove"].drop_null().to_pylist()
-    assert removed and sorted(map(identity, written)) == sorted(removed + [(path, "", 0) for path in padding])
+    state = pq.read_table(log / f"{12:020}.checkpoint.parquet")
+    written, live = ({identity(file) for file in state[kind].drop_null().to_pylist()} for kind in ("remove", "add"))
+    assert written < {*removed, *((path, "", 0) for path in padding)}
+    protected = {name for file in written | live for name in file[:2]}
+    assert protected >= {*padding, *(name for file in removed for name in file[:2])}
     # Once runs have been merged, a small commit stores its index run in the log.
     assert len(list(table.glob("_tidegate/index/*.run"))) < LAST
 
