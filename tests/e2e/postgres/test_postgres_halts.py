@@ -155,7 +155,7 @@ def test_an_append_table_replays_or_discards_its_parked_changes(db, cli, keeps_r
     db.sql(TABLE)
     follow(db, "mode: append")
     db.sync()
-    db.sql("INSERT INTO t VALUES (3, 3); TRUNCATE t; INSERT INTO t VALUES (4, 4)")
+    db.sql("BEGIN; INSERT INTO t VALUES (3, 3); TRUNCATE t; COMMIT; INSERT INTO t VALUES (4, 4)")
     outlast_the_log(db)
     assert rows(db) == [(1, 1), (2, 2)]
     if keeps_rows:
