@@ -45,12 +45,15 @@ pub fn slices(batch: &RecordBatch, bytes_max: usize) -> Vec<RecordBatch> {
 /// Groups neighbouring items into ranges of at most so many bytes. A larger item is a range of its own.
 #[must_use]
 pub fn ranges_of(bytes: &[usize], bytes_max: usize) -> Vec<Range<usize>> {
-    let (mut ranges, mut start, mut held) = (Vec::new(), 0, 0_usize);
-    for (at, own) in bytes.iter().enumerate() {
-        held = held.saturating_add(*own);
-        if held > bytes_max && at > start {
-            ranges.push(start..at);
-            (start, held) = (at, *own);
+    let mut ranges = Vec::new();
+    let mut start = 0;
+    let mut held = 0_usize;
+    for (position, item_bytes) in bytes.iter().enumerate() {
+        held = held.saturating_add(*item_bytes);
+        if held > bytes_max && position > start {
+            ranges.push(start..position);
+            start = position;
+            held = *item_bytes;
         }
     }
     ranges.push(start..bytes.len());

@@ -151,7 +151,8 @@ async fn owned_tasks(
     let owner_of = |range: usize| owners.as_ref().map(|owners| owners.of(range));
     let homes = FileHomes::new(&view.ranges)?;
     let mut shares: BTreeMap<Option<Peer>, Vec<&FileGroup>> = BTreeMap::new();
-    let (mut tasks, mut tails) = (Vec::new(), Vec::new());
+    let mut tasks = Vec::new();
+    let mut tails = Vec::new();
     for (task, range) in interval_tasks(job, work, view, &homes).await? {
         tasks.push((task, owner_of(range)));
     }

@@ -21,7 +21,7 @@ use super::writer::DICTIONARY_BYTES_MAX;
 pub(super) const DECODED_BYTES_MAX: usize = 64 << 20;
 /// The pages of a smaller column chunk are not worth a look, because no row of it can be larger.
 const EVEN_CHUNK_BYTES: usize = 1 << 20;
-/// In a chunk that compresses better than this, the page of a large value is no larger than the others.
+/// Above this compression ratio, the compressed size of a page no longer shows whether it holds a large value.
 const TELLING_RATIO_MAX: usize = 32;
 /// The writer cuts the bounds of a column to about this length.
 const LONG_BOUND_BYTES: usize = 60;
@@ -165,16 +165,19 @@ impl RowWidths<'_> {
         rows: impl ExactSizeIterator<Item = usize>,
     ) -> impl Iterator<Item = usize> {
         let details = self.footer.row_group(group);
-        let (mut even_bytes, mut uneven) = (0_usize, Vec::new());
+        let mut uneven = Vec::new();
+        let mut even_bytes = 0_usize;
         let mut hidden_bytes = 0_usize;
         for leaf in &self.leaves {
             let chunk = details.column(*leaf);
-            let (bytes, encoded) = (decoded_bytes(chunk), size(chunk.uncompressed_size()));
+            let encoded = size(chunk.uncompressed_size());
             let telling_max = size(chunk.compressed_size()).saturating_mul(TELLING_RATIO_MAX);
             if encoded > telling_max.max(EVEN_CHUNK_BYTES) {
                 // The wanted rows may have all of its bytes.
                 hidden_bytes = hidden_bytes.saturating_add(encoded);
             }
+
+            let bytes = decoded_bytes(chunk);
             let pages = (bytes > EVEN_CHUNK_BYTES).then(|| self.pages(group, *leaf));
             match pages.filter(|pages| !pages.is_empty()) {
                 Some(pages) => uneven.push(pages),

@@ -338,13 +338,14 @@ impl Embedded {
                     .cluster()
                     .sends_to_workers(request.sources.iter().map(bytes).sum())
         };
-        let (remote, local): (Vec<_>, Vec<_>) = requests.iter().partition(|own| is_remote(own));
+        let (remote, local): (Vec<_>, Vec<_>) =
+            requests.iter().partition(|request| is_remote(request));
+        let needs_memory_here = local
+            .iter()
+            .any(|request| scans(request) || request.replacement.is_some());
 
         Demand {
-            runs_on_workers: !remote.is_empty()
-                && !local
-                    .iter()
-                    .any(|own| scans(own) || own.replacement.is_some()),
+            runs_on_workers: !remote.is_empty() && !needs_memory_here,
             input_bytes: if may_pass { 0 } else { input_bytes },
             scans_table: requests.iter().any(scans),
             is_from_pipeline: matches!(origin, BatchSubmitter::Pipeline { .. }),

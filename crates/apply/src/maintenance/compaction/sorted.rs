@@ -233,7 +233,7 @@ impl Cursor {
         let is_parked = self
             .current
             .as_ref()
-            .is_some_and(|own| own.rows.num_rows() == 0);
+            .is_some_and(|sorted| sorted.rows.num_rows() == 0);
         if let Some((batches, next)) = self.piece.as_ref().filter(|_| is_parked && end > self.at)
             && let Some(batch) = batches.get(next - 1)?
         {
