@@ -15,6 +15,7 @@ use datafusion_expr::{
     Volatility,
 };
 
+use super::shortcuts::{self, ArrayShortcut};
 use super::value::size::{self, Budget};
 use super::value::{Value, build, null_on_error, read};
 
@@ -70,6 +71,7 @@ pub(super) struct Kernel {
     pub(super) name: String,
     pub(super) result: DataType,
     pub(super) body: Body,
+    shortcut: Option<ArrayShortcut>,
     signature: Signature,
     /// The column that a cast of text reads, for its errors.
     parsed_column: Option<String>,
@@ -83,9 +85,9 @@ impl Kernel {
         };
         let parsed = arguments.first().filter(|_| name.starts_with("parse<"));
         let parsed_column = parsed.and_then(only_column);
-        let name = name.to_owned();
         ScalarUDF::new_from_impl(Self {
-            name,
+            name: name.to_owned(),
+            shortcut: shortcuts::find(name),
             result,
             body,
             signature,
@@ -178,12 +180,12 @@ impl ScalarUDFImpl for Kernel {
                     }
                     _ => function(row)?.fit(&row.result),
                 };
-                by_row(
-                    &compact.collect::<Result<Vec<_>>>()?,
-                    rows,
-                    &self.result,
-                    &evaluate,
-                )?
+                let compact = compact.collect::<Result<Vec<_>>>()?;
+                let shortcut = self.shortcut.filter(|_| rows > 1);
+                match shortcut.and_then(|shortcut| shortcut(&compact, &self.result)) {
+                    Some(values) if values.len() == rows => values,
+                    _ => by_row(&compact, rows, &self.result, &evaluate)?,
+                }
             }
         };
         if is_constant && rows == 1 {

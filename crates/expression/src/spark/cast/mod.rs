@@ -16,6 +16,7 @@ use tidegate_change::variant::VARIANT;
 use super::json::convert::to_variant;
 use super::json::variant;
 use super::kernel::by_row;
+use super::shortcuts;
 use super::time::{self, DAY, SECOND};
 use super::types::{DAYS, can_cast, display, is_interval, map_parts, working_type};
 use super::value::{Value, null_on_error, overflow};
@@ -72,6 +73,11 @@ pub fn convert(values: &ArrayRef, to: &DataType, mode: CastMode) -> Result<Array
             && std::mem::discriminant(from) == std::mem::discriminant(to));
     if arrow_agrees || !is_spark_cast {
         return Ok(cast_with_options(values, to, &options)?);
+    }
+    if values.len() > 1
+        && let Some(converted) = shortcuts::cast(values, to)
+    {
+        return Ok(converted);
     }
     let plain = working_type(to);
     let converted = by_row(std::slice::from_ref(values), values.len(), &plain, &|row| {

@@ -85,14 +85,14 @@ pub(super) const FUNCTIONS: &[Definition] = &[
         timestamp_diff,
     ),
     strict("date_trunc(string, timestamp) timestamp", |a| {
-        Ok(truncate(a[1].int(), a[0].text())?
+        Ok(truncate(a[1].int(), unit(a[0].text()))?
             .map(Value::Timestamp)
             .into())
     }),
     strict("trunc(date, string) date", |a| {
         let is_date_unit =
             unit(a[1].text()).is_some_and(|(months, micros)| months > 0 || micros > DAY);
-        Ok(truncate(time::midnight(a[0].int())?, a[1].text())?
+        Ok(truncate(time::midnight(a[0].int())?, unit(a[1].text()))?
             .filter(|_| is_date_unit)
             .map(time::date_of)
             .into())
@@ -231,11 +231,11 @@ fn required_unit(name: &str) -> Result<(i64, i64)> {
     }
 }
 
-fn truncate(micros: i64, name: &str) -> Result<Option<i64>> {
+pub(in crate::spark) fn truncate(micros: i64, unit: Option<(i64, i64)>) -> Result<Option<i64>> {
     /// The first Monday of 1970.
     const MONDAY: i64 = 4 * DAY;
     let date = time::datetime(micros)?.date();
-    Ok(unit(name).and_then(|unit| match unit {
+    Ok(unit.and_then(|unit| match unit {
         (0, length) => Some(micros - (micros - MONDAY).rem_euclid(length)),
         (months, _) => {
             let first = time::from_fields(

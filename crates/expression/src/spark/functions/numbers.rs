@@ -270,6 +270,18 @@ pub(in crate::spark) fn round(a: &Row, mode: RoundingMode) -> Result<Value> {
     value.ok_or_else(overflow)
 }
 
+/// Rounds a double half up, as [`round`] does.
+pub(in crate::spark) fn round_double(value: f64, digits: i32) -> Option<f64> {
+    let Some(exact) = number::exact(&Value::Double(value)) else {
+        return Some(value);
+    };
+    exact
+        .with_scale_round(digits.into(), RoundingMode::HalfUp)
+        .to_string()
+        .parse()
+        .ok()
+}
+
 /// Shifts within the width of the result, by the count modulo that width.
 pub(in crate::spark) fn shift(
     a: &Row,
