@@ -29,6 +29,7 @@ use crate::functions::{convert, sql_type};
 use crate::outcome::rows_of;
 use crate::repetition;
 use crate::subqueries::split_exclusion;
+use crate::tuning::tune;
 
 /// What running the plans of one statement needs.
 #[derive(Clone, Debug)]
@@ -180,5 +181,6 @@ pub(super) fn optimized(state: &SessionState, plan: &LogicalPlan) -> Result<Logi
 
 /// An optimized plan with the changes that must not affect the state of a view.
 fn runnable(plan: LogicalPlan) -> datafusion::common::Result<LogicalPlan> {
-    correct_optimized(plan.transform_up_with_subqueries(split_exclusion)?.data)
+    let plan = plan.transform_up_with_subqueries(split_exclusion)?.data;
+    correct_optimized(tune(plan)?)
 }

@@ -31,10 +31,10 @@ const SELECTING_AGGREGATES: [&str; 4] = ["min", "max", "bool_and", "bool_or"];
 
 /// Rows that are computed once, and spill to disk if they must.
 #[derive(Clone)]
-pub(super) struct SharedRows(MaterializedCteScan);
+pub(crate) struct SharedRows(MaterializedCteScan);
 
 impl SharedRows {
-    pub(super) fn new(body: &LogicalPlan) -> Self {
+    pub(crate) fn new(body: &LogicalPlan) -> Self {
         let schema = Arc::clone(body.schema());
         Self(MaterializedCteScan::new(
             MaterializedCteId::next(),
@@ -43,12 +43,12 @@ impl SharedRows {
         ))
     }
 
-    pub(super) fn scan(&self) -> LogicalPlan {
+    pub(crate) fn scan(&self) -> LogicalPlan {
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(self.0.clone()))
     }
 
     /// Computes the rows for the scans in a plan.
-    pub(super) fn around(self, body: LogicalPlan, plan: LogicalPlan) -> Result<LogicalPlan> {
+    pub(crate) fn around(self, body: LogicalPlan, plan: LogicalPlan) -> Result<LogicalPlan> {
         let shared =
             MaterializedCte::try_new(self.0.id, self.0.name, Arc::new(body), Arc::new(plan));
         Ok(LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(

@@ -45,7 +45,7 @@ use datafusion::optimizer::{AnalyzerRule, OptimizerContext, OptimizerRule};
 
 use crate::corrections::any_node;
 pub(crate) use exclusion::split_exclusion;
-pub(crate) use materialized::{SharedCtes, is_shared_cte};
+pub(crate) use materialized::{SharedCtes, SharedRows, is_shared_cte};
 use native::Position;
 use operators::{COPIED_OPERATORS_MAX, columns_of, filter, project, size_of, too_large};
 use outer::OuterRows;
