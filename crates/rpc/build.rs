@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use prost::Message;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "tidegate/v1/diagnostics.proto",
     "tidegate/v1/job.proto",
     "tidegate/v1/pipeline.proto",
@@ -17,6 +17,7 @@ const FILES: [&str; 10] = [
     "tidegate/internal/v1/raft.proto",
     "tidegate/internal/v1/work.proto",
     "tidegate/internal/v1/group.proto",
+    "tidegate/internal/v1/compute.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -28,6 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .btree_map(".")
+        .bytes(".tidegate.internal.v1.RunStatementResponse")
         .enum_attribute(".tidegate.v1.SubmitJobRequest.work", "#[non_exhaustive]")
         .compile_fds(descriptors)?;
     Ok(())

@@ -141,9 +141,20 @@ class Cluster:
         self.nodes[number] = node
         return node
 
-    def start_worker(self, name, lake="lake", env=None, **options):
-        arguments = [*self.arguments, "--lake", lake, "--roles", "worker"]
+    def start_worker(self, name, lake="lake", env=None, roles="worker", **options):
+        arguments = [*self.arguments, "--lake", lake, "--roles", roles]
         return self.serve(*arguments, data=name, env=self.env | (env or {}), **options)
+
+    def start_compute(self, name, **options):
+        """Starts or restarts a compute node, and waits until it takes statements."""
+        node = self.start_worker(name, roles="coordinator,worker", **options)
+        self.eventually(lambda: node.endpoint in self.compute_nodes())
+        return node
+
+    def compute_nodes(self):
+        """The ids of the live compute nodes, by endpoint."""
+        live = [node for node in self.status().get("nodes", []) if node["state"] == "live"]
+        return {node["endpoint"]: node["node_id"] for node in live if node["roles"] == ["coordinator", "worker"]}
 
     def status(self, number=0):
         """The members as a metadata node reports them; empty while it cannot."""

@@ -145,6 +145,12 @@ impl Feature {
         protocol: 12,
     };
 
+    /// An older leader would give a compute node a vote.
+    pub const COMPUTE_NODES: Self = Self {
+        name: "compute nodes",
+        protocol: 12,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

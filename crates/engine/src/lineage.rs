@@ -254,6 +254,9 @@ pub struct RefreshRecord {
     /// Why no refresh with this plan can be incremental.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,
+    /// Whether the query reads a path, which may mean other files on another node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reads_files: bool,
     /// The inputs that an incremental refresh scanned in full.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub scanned: BTreeSet<String>,
@@ -298,6 +301,14 @@ impl RefreshRecord {
 }
 
 impl Lineage {
+    /// Whether the query of a view may read a path. Earlier releases did not tell that from reading the clock.
+    #[must_use]
+    pub fn may_read_files(&self) -> bool {
+        let last = self.refresh.as_ref();
+        self.has_other_inputs
+            && last.is_some_and(|last| last.reads_files || !last.is_planner_current())
+    }
+
     /// The lineage of a version, if it has one.
     ///
     /// # Errors

@@ -57,6 +57,10 @@ impl Source for FileSource {
         Box::pin(crate::inventory(host, spec, &self.0))
     }
 
+    fn reach<'a>(&'a self, host: &'a Host, spec: &'a StreamSpec) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { crate::listing::list(host, spec, &self.0).await.map(drop) })
+    }
+
     fn measure<'a>(
         &'a self,
         session: &'a mut Session,

@@ -147,6 +147,13 @@ impl Source for KafkaSource {
         Box::pin(async move { self.connect(host, spec).await?.sample().await })
     }
 
+    fn reach<'a>(&'a self, host: &'a Host, spec: &'a StreamSpec) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let broker = self.connect(host, spec).await?.into_broker();
+            kafka::probe(host, &broker).await.map(drop)
+        })
+    }
+
     fn measure<'a>(
         &'a self,
         session: &'a mut Session,

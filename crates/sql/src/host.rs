@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::Epoch;
 use tidegate_engine::statements::QueryFiles;
 use tidegate_engine::{Embedded, OpenOptions, Reader, RemoteStores};
 use tidegate_pipeline::ExternalTable;
@@ -157,5 +158,53 @@ impl Host for Reader {
             Err(unsupported("delta.`path` as the lookup side of a flow")
                 .with_hint("copy it into a materialized view"))
         })
+    }
+}
+
+/// A node that works for another one. It reads no path, because the two may have different files there.
+#[derive(Debug)]
+pub(crate) struct DelegateHost {
+    pub(crate) node: NodeHandle,
+    /// The only epoch under which the statement may commit.
+    pub(crate) epoch: Option<Epoch>,
+}
+
+fn path_on_delegate() -> Error {
+    unsupported("reading a path for another node").with_hint(
+        "run the statement again; for a view with a trigger, run REFRESH MATERIALIZED VIEW once",
+    )
+}
+
+impl Host for DelegateHost {
+    /// Every attempt to commit opens a reader after it has taken its epoch. A node that lost its epoch would otherwise take a
+    /// new one, and commit a statement that its sender has given up.
+    fn reader(&self) -> BoxFuture<'_, Result<Reader>> {
+        Box::pin(async move {
+            let reader = self.node.reader().await?;
+            let state = self.node.embedded().member().state();
+            if self.epoch.is_some_and(|epoch| !state.is_current(&epoch)) {
+                return Err(Error::new(
+                    Code::Fenced,
+                    "another node has taken over the statement",
+                ));
+            }
+            Ok(reader)
+        })
+    }
+
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+        self.node.writer()
+    }
+
+    fn files<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<QueryFiles>> {
+        Box::pin(async move { Err(path_on_delegate()) })
+    }
+
+    fn delta<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<ExternalTable>> {
+        Box::pin(async move { Err(path_on_delegate()) })
+    }
+
+    fn node(&self) -> Option<&NodeHandle> {
+        Some(&self.node)
     }
 }

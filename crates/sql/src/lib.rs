@@ -4,8 +4,9 @@
 //!
 //! - `names`, `wording`, `planner_messages`, `error`, `warnings` and `outcome` are what statements report, and `syntax` parses them;
 //! - `corrections` keep DataFusion's planner from giving wrong results, and `subqueries` become joins;
-//! - `settings`, a `session`, a `host` and the threads of `execution` make up a statement's `context`;
-//! - `catalog` finds and alters tables, and `sources` reads tables, feeds and files;
+//! - `settings`, a `session`, a `host`, the threads of `execution` and `delegation` to compute nodes make up a statement's
+//!   `context`;
+//! - `catalog` finds and alters tables, and `sources` reads tables, feeds and files, by whose sizes `tuning` improves plans;
 //! - `functions` adds casts and parameters, and `spilling` and `repetition` keep a running plan within the memory limit;
 //! - `plan` turns queries into DataFusion plans with Spark's semantics, and `dml` computes row edits;
 //! - `versions` chooses what a refresh reads, `views` are stored in tables, and `privacy` takes part in erasures;
@@ -25,6 +26,7 @@ mod catalog;
 mod context;
 mod corrections;
 mod ddl;
+mod delegation;
 mod dml;
 mod error;
 mod execution;
@@ -47,6 +49,7 @@ mod spilling;
 mod subqueries;
 mod syntax;
 mod triggers;
+mod tuning;
 mod versions;
 mod views;
 mod warnings;

@@ -44,6 +44,11 @@ pub trait Source: Section {
         self.discover(host, spec)
     }
 
+    /// Checks that this process can reach the source and log in. A source whose [`Self::discover`] is costly does less.
+    fn reach<'a>(&'a self, host: &'a Host, spec: &'a StreamSpec) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.discover(host, spec).await.map(drop) })
+    }
+
     /// Measures the lag of a paused pipeline, without reading any records.
     ///
     /// It sets each table's lag in the session, which is read-only. `updated` is the checkpoint that will be saved, and

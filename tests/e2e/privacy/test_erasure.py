@@ -362,3 +362,23 @@ def test_a_table_with_erased_keys_keeps_its_key(cli):
         assert "erased keys" in cli.fails("sql", f"CREATE OR REPLACE TABLE t ({columns})", code=2)
     cli.run("sql", "CREATE OR REPLACE TABLE t (id BIGINT PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
     assert ids(cli) == [2]
+
+
+def test_an_erasure_reaches_the_raft_logs_of_compute_nodes(start_cluster, eventually):
+    cluster = start_cluster(voters=1)
+    cli = cluster.nodes[0]
+    nodes = [cluster.start_compute(name) for name in ("running", "stopped")]
+    stopped_id = cluster.compute_nodes()[nodes[1].endpoint]
+    people = People(cli, "plain").load()
+
+    def traces(name):
+        return holders(people.markers, files_below(cli.cwd / name))
+
+    eventually(lambda: traces("running") and traces("stopped"))
+    nodes[1].process.kill()
+    eventually(lambda: len(cluster.compute_nodes()) == 1)
+    receipt = cli.json("erase", "plain", *people.selection())
+    assert (receipt["nodes_pending"], receipt["workers_absent"]) == ([], [stopped_id])
+    assert traces("running") == [] != traces("stopped")
+    cluster.start_compute("stopped", port=nodes[1].port)
+    eventually(lambda: traces("stopped") == [])

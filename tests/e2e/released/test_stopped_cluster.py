@@ -21,7 +21,10 @@ def test_tables_views_pipelines_and_jobs_continue(cli, start_cluster, eventually
         archive.extractall(cli.cwd)
     cluster = start_cluster(ports=PORTS, env={"TIDEGATE_SOURCES_DIRECTORIES": str(cli.cwd / "landing")})
     node = cluster.nodes[0]
-    cluster.wait(workers=3)
+    compute = cluster.start_worker("compute", roles="coordinator,worker")
+    cluster.wait(workers=4)
+    [worker] = [listed for listed in cluster.status()["nodes"] if listed["endpoint"] == compute.endpoint]
+    assert worker["roles"] == ["worker"], "an older leader would give it a vote"
     assert cluster.status()["protocol"] == 11, "a rollback is still possible"
     assert [(job["kind"], job["state"]) for job in node.json("job", "list")] == [("verify", "succeeded")]
     assert node.apply("orders", "2.csv", "--batch-id", "b2")["version"] == 2
@@ -32,6 +35,7 @@ def test_tables_views_pipelines_and_jobs_continue(cli, start_cluster, eventually
     eventually(lambda: node.rows("revenue") == [{"total": 40}])
 
     assert node.json("cluster", "upgrade") == {"previous_protocol": 11, "protocol": 12}
+    eventually(lambda: cluster.compute_nodes() == {compute.endpoint: worker["node_id"]})
     for table in ("customers", "suppliers"):
         path = cli.write(f"landing/depot/{table}/2.csv", "id,seq,Op,city\n2,2,D,Lima\n3,2,I,Quito\n")
         os.utime(path, (1e9, 1e9))

@@ -20,7 +20,7 @@ pub(crate) enum Noun {
     Status,
     /// Add a metadata node.
     Add(AddArguments),
-    /// Permanently remove a metadata node, or forget a dead worker.
+    /// Permanently remove a metadata node, or forget a stopped worker or compute node.
     Remove(NodeArguments),
     /// Stop assigning work and pipelines to a node, so that it can be shut down.
     Drain(DrainArguments),

@@ -62,7 +62,7 @@ pub(crate) struct NodeOptions {
 pub(crate) enum RoleWord {
     /// Replicates the metadata log.
     Meta,
-    /// Coordinates and commits batches.
+    /// Runs SQL and pipelines, and commits batches.
     Coordinator,
     /// Executes parts of batches.
     Worker,
@@ -121,7 +121,8 @@ pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) 
     let notice = check_variables(&config)?;
     let stopped = stop_signal()?;
     let (warnings, extensions) = (config.warnings(), [EXTENSIONS, extra].concat());
-    let mut node = Node::start_with(config, context.open_options(), &extensions).await?;
+    let start = || Node::start_with(config.clone(), context.open_options(), &extensions);
+    let mut node = start().await?;
     context.say(&format!("serving on {}", node.endpoint()));
     if let Some(url) = node.http_url() {
         context.say(&format!("console on {url}"));
@@ -131,12 +132,18 @@ pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) 
         tracing::info!(target: "tidegate::node", "{notice}");
     }
 
-    tokio::select! {
-        () = stopped => {}
-        end = node.failed() => return match end {
-            NodeEnd::Failed(error) => Ok(Served::Failed(error)),
-            NodeEnd::Refused(error) => Err(error),
-        },
+    let mut stopped = std::pin::pin!(stopped);
+    loop {
+        let end = tokio::select! {
+            () = &mut stopped => break,
+            end = node.failed() => end,
+        };
+        match end {
+            NodeEnd::Failed(error) => return Ok(Served::Failed(error)),
+            NodeEnd::Refused(error) => return Err(error),
+            NodeEnd::Outdated => node.stop().await?,
+        }
+        node = start().await?;
     }
     context.say("stopping");
     node.stop().await.map(|()| Served::Stopped)

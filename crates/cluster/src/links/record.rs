@@ -209,7 +209,7 @@ impl RecordState {
         node == self.identity.node || self.heard.contains_key(&node)
     }
 
-    /// A coordinator's probation ends early if no other one takes work.
+    /// A coordinator's probation ends early if no metadata node takes work.
     fn may_return(&self, node: NodeId) -> bool {
         let roster = &self.roster;
         let takes_work = |voter: &NodeId| {
@@ -334,6 +334,7 @@ impl LinkRecord {
                 .roster
                 .members
                 .keys()
+                .chain(&state.roster.compute)
                 .filter_map(|node| state.presence_change(*node))
                 .collect(),
         }
@@ -420,6 +421,16 @@ impl LinkRecord {
                     .insert(live.report.node, live.report.endpoint.clone());
             }
             message.peers.extend(state.roster.members.clone());
+        }
+
+        // A compute node chooses workers and notices its own isolation, for which only the failing links count.
+        if to.is_some_and(|node| state.roster.compute.contains(&node)) {
+            let recent = state.heard.values().filter(|heard| heard.is_first_hand());
+            message.report = state.report();
+            message.relayed = recent.map(|heard| heard.report.clone()).collect();
+            for report in message.relayed.iter_mut().chain([&mut message.report]) {
+                report.links.retain(|link| link.probe.missed > 0);
+            }
         }
         message
     }

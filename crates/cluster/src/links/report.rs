@@ -87,7 +87,7 @@ pub struct LinkMessage {
     /// None while a worker knows only the URLs of `cluster.peers`.
     pub(super) to: Option<NodeId>,
     pub(super) report: Report,
-    /// Between metadata nodes: the reports that the sender has just received from their authors.
+    /// To a metadata or compute node: the reports that the sender has just received from their authors.
     pub(super) relayed: Vec<Report>,
     /// To a worker: the nodes that it should keep calling.
     pub(super) peers: BTreeMap<NodeId, String>,

@@ -18,6 +18,8 @@ pub struct Roster {
     /// The metadata nodes with their endpoints.
     pub(super) members: BTreeMap<NodeId, String>,
     pub(super) voters: BTreeSet<NodeId>,
+    /// The compute nodes. They are called like workers, so that the calls grow only linearly with their number.
+    pub(super) compute: BTreeSet<NodeId>,
     /// Nodes that are drained or stopping, and so can take over no work.
     pub(super) draining: BTreeSet<NodeId>,
     /// Coordinators that are recorded as absent because of their links.
@@ -35,6 +37,10 @@ impl Roster {
             ..Self::default()
         };
         for member in &status.members {
+            if member.peer.is_compute {
+                roster.compute.insert(member.node);
+                continue;
+            }
             roster.voters.extend(member.is_voter.then_some(member.node));
             roster
                 .members
@@ -218,6 +224,13 @@ pub(super) fn decide(reports: &[Report], roster: &Roster, doubt_rounds: u32) -> 
         if Some(fitness) < best {
             verdicts.insert(Verdict::Relieve(*voter));
             verdicts.extend((fitness == Fitness::CutOff).then_some(Verdict::TakeOver(*voter)));
+        }
+    }
+
+    // The leader can always stand in for a compute node, and such a node is its own worker.
+    for node in &roster.compute {
+        if !broken.can_serve(*node, leader) && best > Some(Fitness::CutOff) {
+            verdicts.extend([Verdict::Relieve(*node), Verdict::TakeOver(*node)]);
         }
     }
 

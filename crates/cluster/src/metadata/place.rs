@@ -80,9 +80,10 @@ impl Place {
             });
         }
         state.note_stopped_workers(&self.workers.keys().copied().collect());
+        let metadata_nodes = &state.metadata_nodes() | &state.removed;
         let placement = &mut state.placement;
         if placement.workers != self.workers {
-            placement.note_deaths(&self.workers, &(&state.members | &state.removed));
+            placement.note_deaths(&self.workers, &metadata_nodes);
             placement.workers.clone_from(&self.workers);
             placement.excluded.retain(|node, exclusion| {
                 let worker = self.workers.get(node);

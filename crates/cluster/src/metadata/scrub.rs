@@ -31,8 +31,15 @@ impl Scrubbing {
     }
 
     /// Whether a node has yet to follow the last request.
-    pub(crate) fn expects(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn expects(&self, node: NodeId) -> bool {
         self.pending.contains(&node) || self.absent.contains(&node)
+    }
+
+    pub(super) fn note_stopped(&mut self, node: NodeId) {
+        if self.stopped.len() < NODES_MAX {
+            self.stopped.insert(node);
+        }
     }
 }
 
@@ -51,20 +58,21 @@ impl State {
         if !Feature::STOPPED_WORKERS.is_in(self.protocol) {
             return;
         }
+        let metadata_nodes = self.metadata_nodes();
         let is_stopped = |node: &NodeId| {
-            !running.contains(node) && !self.members.contains(node) && !self.removed.contains(node)
+            !running.contains(node)
+                && !metadata_nodes.contains(node)
+                && !self.removed.contains(node)
         };
-        let stopped = &mut self.scrubbing.stopped;
-        stopped.retain(is_stopped);
-        // A worker may have died before the cluster was upgraded.
-        for node in self
-            .placement
-            .workers
-            .keys()
+        self.scrubbing.stopped.retain(is_stopped);
+        // A worker may have died before the cluster was upgraded, and a compute node before its first heartbeat.
+        let workers = self.placement.workers.keys();
+        for node in workers
             .chain(self.placement.dead.keys())
+            .chain(&self.compute)
         {
-            if is_stopped(node) && stopped.len() < NODES_MAX {
-                stopped.insert(*node);
+            if is_stopped(node) {
+                self.scrubbing.note_stopped(*node);
             }
         }
     }
@@ -96,7 +104,7 @@ impl Scrub {
                 let running = BTreeSet::from_iter(state.placement.workers.keys().copied());
                 state.note_stopped_workers(&running);
                 state.scrubbing.index = at;
-                state.scrubbing.pending = &state.members | &running;
+                state.scrubbing.pending = &state.metadata_nodes() | &running;
                 state.scrubbing.absent = state.scrubbing.stopped.clone();
             }
             Self::Done { node, index } if *index >= state.scrubbing.index => {
@@ -125,7 +133,7 @@ mod tests {
     #[test]
     fn a_report_for_an_earlier_request_does_not_count() {
         let mut state = State::new(WriterId(1));
-        state.set_members([NodeId(1), NodeId(2)].into());
+        state.set_members([NodeId(1), NodeId(2)].into(), [].into());
         Scrub::Request.apply(&mut state, 5);
         Scrub::Request.apply(&mut state, 6);
         Scrub::Done {
@@ -146,6 +154,22 @@ mod tests {
                 ..Scrubbing::default()
             }
         );
+    }
+
+    #[test]
+    fn a_compute_node_that_leaves_stays_in_the_receipts_and_may_return() {
+        let (meta, compute) = (NodeId(1), NodeId(2));
+        let mut state = State::new(WriterId(1));
+        state.protocol = crate::format::PROTOCOL;
+        state.set_members([meta, compute].into(), [compute].into());
+        state.set_members([meta].into(), [].into());
+        Scrub::Request.apply(&mut state, 5);
+        assert_eq!(state.scrubbing.pending, [meta].into());
+        assert_eq!(state.absent_workers(), [compute]);
+        assert!(state.removed.is_empty());
+
+        state.set_members([meta, compute].into(), [compute].into());
+        assert!(state.scrubbing.expects(compute));
     }
 
     #[test]

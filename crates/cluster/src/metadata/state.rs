@@ -391,9 +391,12 @@ pub struct State {
     /// Added to a log index to give an attempt number. It only rises.
     #[serde(default)]
     pub attempt_offset: u64,
-    /// Metadata nodes of the group, voters and learners.
+    /// The members of the group, voters and learners.
     pub members: BTreeSet<NodeId>,
-    /// Nodes that once were members: their ids are never taken again.
+    /// The members that are compute nodes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub compute: BTreeSet<NodeId>,
+    /// Former metadata nodes, whose ids are never taken again.
     pub removed: BTreeSet<NodeId>,
     /// Removed nodes whose endpoint another member had taken over.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -440,6 +443,7 @@ impl State {
             last_applied: 0,
             attempt_offset: 0,
             members: BTreeSet::new(),
+            compute: BTreeSet::new(),
             removed: BTreeSet::new(),
             replaced: BTreeSet::new(),
             epochs: BTreeMap::new(),
@@ -466,15 +470,49 @@ impl State {
         Ok(Digest::of(&bytes))
     }
 
-    /// Takes over the metadata nodes of a membership; those that are gone never come back.
-    pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>) {
+    /// Takes over the nodes of a membership. A metadata node that is gone never comes back. A compute node may, because
+    /// it has cast no vote.
+    pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>, compute: BTreeSet<NodeId>) {
         for gone in self.members.difference(&members) {
-            self.removed.insert(*gone);
+            if !self.compute.contains(gone) {
+                self.removed.insert(*gone);
+            } else if !self.placement.workers.contains_key(gone) {
+                self.scrubbing.note_stopped(*gone);
+            }
             // Its work is that of a dead epoch from here on, and it takes no room among the living.
             self.epochs.remove(gone);
             self.absent.remove(gone);
         }
+        // One that returns may have missed an erasure, even if an operator has removed it from the receipts.
+        if self.scrubbing.index > 0 {
+            self.scrubbing.pending.extend(&compute - &self.members);
+        }
         self.members = members;
+        self.compute = compute;
+    }
+
+    /// The members that are not compute nodes.
+    #[must_use]
+    pub fn metadata_nodes(&self) -> BTreeSet<NodeId> {
+        &self.members - &self.compute
+    }
+
+    /// The compute nodes that are alive and take new work, in the order of their ids.
+    #[must_use]
+    pub fn available_compute(&self) -> Vec<NodeId> {
+        let takes_work = |node: &NodeId| {
+            let worker = self.placement.workers.get(node);
+            worker.is_some_and(|worker| !worker.is_draining) && !self.absent.contains_key(node)
+        };
+        self.compute.iter().copied().filter(takes_work).collect()
+    }
+
+    /// A node's current epoch as a coordinator, if it has ever asked for one.
+    #[must_use]
+    pub fn coordinator_epoch(&self, node: NodeId) -> Option<Epoch> {
+        let role = Role::Coordinator;
+        let number = *self.epochs.get(&node)?.get(&role)?;
+        Some(Epoch { node, role, number })
     }
 
     /// The number of an attempt opened at a log index.

@@ -286,9 +286,10 @@ fn a_grant_kills_older_epochs_of_its_node_only() {
 fn a_removed_node_takes_its_epochs_along() {
     let mut m = Machine::new();
     let a = m.open(CommitKind::Batch, vec![batch(1, 1)]).unwrap();
-    m.state.set_members([NodeId(0), NodeId(1)].into());
+    m.state
+        .set_members([NodeId(0), NodeId(1)].into(), [].into());
     assert!(m.state.is_current(&m.epoch));
-    m.state.set_members([NodeId(1)].into());
+    m.state.set_members([NodeId(1)].into(), [].into());
     assert!(m.state.epochs.is_empty(), "{:?}", m.state.epochs);
     assert_eq!(
         m.prepare(a, Some(0), 11),

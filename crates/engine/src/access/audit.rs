@@ -101,7 +101,7 @@ pub struct AuditedRequest {
 /// The audit records of one request, or of one of its SQL statements.
 #[derive(Debug)]
 pub struct Trail {
-    request: Arc<AuditedRequest>,
+    pub(super) request: Arc<AuditedRequest>,
     statement: Option<&'static str>,
     /// Objects that it was allowed to change, until its end is recorded.
     changing: Mutex<Vec<String>>,

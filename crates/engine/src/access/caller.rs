@@ -1,19 +1,21 @@
 //! The identity behind a request.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::status::status_of;
 use tonic::Extensions;
 
-use super::audit::Trail;
+use super::audit::{AuditLog, AuditedRequest, Trail};
 use super::role::{Permission, Role};
 
 /// The principal of the user who runs the process.
 pub const LOCAL: &str = "local";
 
 /// An authenticated client and its roles.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Principal {
     /// Prefixed with the method, as in `token:airflow`, so that names from different sources never collide.
     pub name: String,
@@ -34,6 +36,34 @@ impl Principal {
 pub struct Caller {
     principal: Arc<Principal>,
     trail: Option<Arc<Trail>>,
+}
+
+/// A caller as one node describes it to another, which then acts with its roles, and audits under the same request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DelegatedCaller {
+    principal: Principal,
+    request: String,
+    address: Option<SocketAddr>,
+    operation: String,
+}
+
+impl DelegatedCaller {
+    /// The caller on the node that received this description in a call of a peer.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the call was not admitted as that of a peer.
+    pub fn admit(self, extensions: &Extensions) -> Result<Caller> {
+        let denied = || Error::new(Code::PermissionDenied, "the caller is not a node");
+        let request = AuditedRequest {
+            log: Arc::clone(extensions.get::<Arc<AuditLog>>().ok_or_else(denied)?),
+            id: self.request,
+            principal: self.principal.name.clone(),
+            address: self.address,
+            operation: self.operation,
+        };
+        let trail = Trail::new(Arc::new(request), None);
+        Ok(Caller::new(self.principal, trail))
+    }
 }
 
 impl Caller {
@@ -60,6 +90,31 @@ impl Caller {
     pub fn of(extensions: &Extensions) -> Result<Self> {
         let caller = extensions.get::<Self>().cloned();
         caller.ok_or_else(|| Error::new(Code::PermissionDenied, "the request is not authenticated"))
+    }
+
+    /// Describes the caller to another node.
+    #[must_use]
+    pub fn delegate(&self) -> DelegatedCaller {
+        let request = self.trail.as_deref().map(|trail| &trail.request);
+        DelegatedCaller {
+            principal: Principal::clone(&self.principal),
+            request: request
+                .map(|request| request.id.clone())
+                .unwrap_or_default(),
+            address: request.and_then(|request| request.address),
+            operation: request
+                .map(|request| request.operation.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// The same client without an audit trail, for a trial whose checks are repeated.
+    #[must_use]
+    pub fn unaudited(&self) -> Self {
+        Self {
+            principal: Arc::clone(&self.principal),
+            trail: None,
+        }
     }
 
     /// The name that the audit log shows.

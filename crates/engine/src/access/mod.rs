@@ -6,5 +6,5 @@ mod caller;
 mod role;
 
 pub use audit::{AuditLog, AuditedRequest, Trail};
-pub use caller::{Caller, LOCAL, Principal};
+pub use caller::{Caller, DelegatedCaller, LOCAL, Principal};
 pub use role::{Permission, Role, TablePattern};

@@ -26,6 +26,8 @@ pub enum ProcessKind {
     Coordinator,
     /// A cluster node with all roles.
     CoordinatorAndWorker,
+    /// A cluster node that coordinates and works, but does not vote.
+    Compute,
     /// A cluster node with only the worker role.
     Worker,
 }
@@ -38,6 +40,7 @@ impl ProcessKind {
             Self::Embedded => [13, 3, 3, 5, 10, 0, 0],
             Self::Coordinator => [13, 5, 4, 5, 5, 2, 0],
             Self::CoordinatorAndWorker => [13, 5, 4, 5, 5, 2, 8],
+            Self::Compute => [13, 4, 4, 4, 18, 2, 9],
             Self::Worker => [0, 0, 1, 0, 0, 0, 3],
         }
     }
@@ -193,8 +196,8 @@ mod tests {
 
     #[test]
     fn an_explicit_limit_holds_whatever_else_is_set() {
-        use ProcessKind::{Coordinator, CoordinatorAndWorker, Embedded, Worker};
-        for kind in [Embedded, Coordinator, CoordinatorAndWorker, Worker] {
+        use ProcessKind::{Compute, Coordinator, CoordinatorAndWorker, Embedded, Worker};
+        for kind in [Embedded, Coordinator, CoordinatorAndWorker, Compute, Worker] {
             for limit in [LIMIT_BYTES_MIN, 3 * GIB + 7, 500 * GIB] {
                 for setting in [None, Some(0), Some(64 * MIB), Some(u64::MAX)] {
                     let settings = MemorySettings {

@@ -18,11 +18,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const MARK_FILE: &str = "scrubbed";
 
 fn due(state: &State, node: NodeId) -> Option<u64> {
-    state
-        .scrubbing
-        .pending
-        .contains(&node)
-        .then_some(state.scrubbing.index)
+    let scrubbing = &state.scrubbing;
+    scrubbing.expects(node).then_some(scrubbing.index)
 }
 
 impl Embedded {

@@ -1,7 +1,7 @@
 //! Pipelines on a cluster.
 //!
 //! The leader's `placer` assigns each stored pipeline to a coordinator, whose `supervisor` starts a `job` for it.
-//! `presence` tells the leader when a node should get none. `service` and `diagnostics` are the gRPC API, and `monitor`
+//! `suitability` finds the compute nodes that can run it, and `presence` tells the leader when a node should get none. `service` and `diagnostics` are the gRPC API, and `monitor`
 //! serves metrics and the console, with the `samples` of past lag and the `setup` of mirrors. `mirrors` serves reads that
 //! wait for a database.
 
@@ -15,11 +15,13 @@ mod presence;
 mod samples;
 mod service;
 mod setup;
+mod suitability;
 mod supervisor;
 
 use std::sync::Arc;
 
 use tidegate_change::Result;
+use tidegate_rpc::internal::suitability_service_server::SuitabilityServiceServer;
 use tidegate_rpc::v1::diagnostics_service_server::DiagnosticsServiceServer;
 use tidegate_rpc::v1::pipeline_service_server::PipelineServiceServer;
 use tidegate_server::extension::{Extensions, NodeHandle};
@@ -44,6 +46,12 @@ pub fn install(node: &NodeHandle, host: Host, extensions: &mut Extensions) {
         .services
         .add_service(DiagnosticsServiceServer::new(diagnostics))
         .add_service(PipelineServiceServer::new(api));
+    if node.config().is_compute() {
+        let checks = suitability::SuitabilityApi(host.clone());
+        extensions
+            .services
+            .add_service(SuitabilityServiceServer::new(checks));
+    }
     let monitor = Arc::new(Monitor::new(host.clone()));
     let sampling = Arc::clone(&monitor).sample();
     extensions.pipelines = Some(monitor);

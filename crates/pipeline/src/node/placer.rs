@@ -16,6 +16,8 @@ use tidegate_stream::checkpoint::parts::table_names;
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::status::stored;
 
+use super::suitability::SuitabilityChecks;
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often loads and targets are compared while nodes and pipelines stay the same.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,6 +29,7 @@ pub(super) async fn place(node: NodeHandle, host: Host) {
     let mut leads_since = None;
     // The nodes at the last placement, and when it is due again.
     let (mut placed, mut due) = (None, Duration::ZERO);
+    let mut checks = SuitabilityChecks::default();
     loop {
         sleep(CHECK_INTERVAL).await;
         let (group, now) = (node.group(), host.elapsed());
@@ -42,17 +45,18 @@ pub(super) async fn place(node: NodeHandle, host: Host) {
         // A node that is cut off may be unable to release its pipelines.
         nodes.retain(|id, _| !(state.absent.contains_key(id) && node.is_cut_off(*id)));
         let is_unassigned = stored(&state).any(|(_, record)| record.assigned.is_none());
-        if placed.as_ref() == Some(&nodes) && now < due && !is_unassigned {
+        let has_answers = checks.update(&state, now);
+        if placed.as_ref() == Some(&nodes) && now < due && !is_unassigned && !has_answers {
             continue;
         }
-        match rebalance(&host, &state, &nodes).await {
+        match rebalance(&node, &host, &state, &nodes, &mut checks).await {
             Ok(()) => (placed, due) = (Some(nodes), now + BALANCE_INTERVAL),
             Err(error) => tracing::debug!(%error, "failed to place pipelines"),
         }
     }
 }
 
-/// The voters that are not dead. None without a majority, because then this node is the one that is cut off.
+/// The coordinators that are not dead. None without a majority of the voters, because then this node is the one that is cut off.
 fn live_nodes(
     group: &GroupStatus,
     state: &State,
@@ -71,10 +75,32 @@ fn live_nodes(
         };
         nodes.insert(member.node, availability);
     }
-    (2 * nodes.len() > voters.count()).then_some(nodes)
+    if 2 * nodes.len() <= voters.count() {
+        return None;
+    }
+
+    // A compute node lives as long as it is placed as a worker, and takes work while it also receives the log.
+    let available = state.available_compute();
+    for member in group.members.iter().filter(|member| member.peer.is_compute) {
+        let availability = match member.silence {
+            _ if !state.placement.workers.contains_key(&member.node) => continue,
+            Some(silence) if silence >= timeout => continue,
+            _ if !available.contains(&member.node) => Availability::Absent,
+            Some(_) => Availability::Available,
+            None => Availability::Unknown,
+        };
+        nodes.insert(member.node, availability);
+    }
+    Some(nodes)
 }
 
-async fn rebalance(host: &Host, state: &State, nodes: &Nodes) -> Result<()> {
+async fn rebalance(
+    leader: &NodeHandle,
+    host: &Host,
+    state: &State,
+    nodes: &Nodes,
+    checks: &mut SuitabilityChecks,
+) -> Result<()> {
     let demand = |(name, record): (&String, &PipelineRecord)| PipelineDemand {
         name: name.clone(),
         node: record.assigned.or(record.owner),
@@ -83,13 +109,20 @@ async fn rebalance(host: &Host, state: &State, nodes: &Nodes) -> Result<()> {
             1 => BTreeSet::new(),
             _ => targets(record),
         },
+        unsuitable: checks.unsuitable(state, name, record),
     };
     let demands: Vec<_> = stored(state).map(demand).collect();
-    let moves = pipeline_moves(&demands, nodes);
+    let moves = pipeline_moves(&demands, nodes, &state.compute);
     for (name, record) in stored(state) {
         // A pipeline of an earlier release has an owner but no assignment.
         let inherited = record.owner.filter(|_| record.assigned.is_none());
-        if let Some(node) = moves.get(name).copied().or(inherited) {
+        let moved = moves.get(name).copied().or(inherited);
+        // A pipeline that stays is checked too, because its file or its node's process may be new.
+        let compute = moved
+            .or(record.assigned)
+            .filter(|node| state.compute.contains(node));
+        let is_confirmed = compute.is_none_or(|node| checks.confirm(leader, host, name, node));
+        if let Some(node) = moved.filter(|_| is_confirmed) {
             host.sink.change(name, PipelineChange::Assign(node)).await?;
         }
         if let Some(owner) = record.owner.filter(|owner| !nodes.contains_key(owner)) {
@@ -104,7 +137,7 @@ async fn rebalance(host: &Host, state: &State, nodes: &Nodes) -> Result<()> {
 
 /// The tables that a pipeline has routed to, and those that its file names without placeholders.
 /// A record that cannot be parsed has none; its owner reports that.
-fn targets(record: &PipelineRecord) -> BTreeSet<String> {
+pub(super) fn targets(record: &PipelineRecord) -> BTreeSet<String> {
     #[derive(Default, Deserialize)]
     struct Tables<T> {
         tables: T,

@@ -20,7 +20,7 @@ use crate::transport::tls::NodeTls;
 pub(crate) struct Gate {
     authenticator: Authenticator,
     peers: Peers,
-    audit: Arc<AuditLog>,
+    pub(super) audit: Arc<AuditLog>,
     quotas: Quotas,
     random: Arc<dyn Random>,
     pub(super) message_bytes: Bytes,

@@ -32,10 +32,12 @@ pub(crate) async fn guard_grpc(
 ) -> Response {
     let (mut parts, body) = request.into_parts();
     let rule = parts.uri.path().strip_prefix('/').and_then(grpc_rule);
-    if matches!(rule, Some(Rule::Peer))
-        && let Err(error) = gate.require_peer(&parts)
-    {
-        return status_of(&error).into_http();
+    if matches!(rule, Some(Rule::Peer)) {
+        if let Err(error) = gate.require_peer(&parts) {
+            return status_of(&error).into_http();
+        }
+        // Only a peer may name the client for which it calls, and the handler needs this log to admit that client.
+        parts.extensions.insert(Arc::clone(&gate.audit));
     }
     if matches!(rule, Some(Rule::Public | Rule::Peer)) {
         return next.run(Request::from_parts(parts, body)).await;

@@ -59,6 +59,12 @@ impl Config {
         self.roles.contains(&role)
     }
 
+    /// Whether the node coordinates without a vote.
+    #[must_use]
+    pub fn is_compute(&self) -> bool {
+        self.has_role(NodeRole::Coordinator) && !self.has_role(NodeRole::Meta)
+    }
+
     /// Whether the node is one of a cluster of several.
     #[must_use]
     pub fn is_clustered(&self) -> bool {
@@ -69,16 +75,17 @@ impl Config {
         if self.roles.is_empty() {
             return Err(invalid("roles", "expected at least one role"));
         }
-        let [meta, coordinator] = [NodeRole::Meta, NodeRole::Coordinator].map(|r| self.has_role(r));
-        if meta != coordinator {
-            let message = "roles: meta and coordinator cannot be used separately";
-            return Err(Error::new(Code::Unsupported, message)
-                .with_hint("specify both meta and coordinator, or only worker"));
+        let [meta, coordinator, worker] = NodeRole::ALL.map(|role| self.has_role(role));
+        if (meta && !coordinator) || !(meta || worker) {
+            let message = "roles: meta needs coordinator, and coordinator needs meta or worker";
+            return Err(Error::new(Code::Unsupported, message).with_hint(
+                "use meta,coordinator for a metadata node, and coordinator,worker for a compute node",
+            ));
         }
         if !meta && !self.is_clustered() {
             return Err(invalid(
                 "roles",
-                "a worker-only node requires cluster.peers",
+                "a node without the role meta requires cluster.peers",
             ));
         }
         Ok(())
@@ -187,6 +194,7 @@ mod tests {
         config(|config| encrypt(config, "https", Some("c"))).unwrap();
         config(|config| config.roles = vec![NodeRole::Worker]).unwrap();
         config(|config| config.roles = vec![NodeRole::Coordinator, NodeRole::Meta]).unwrap();
+        config(|config| config.roles = vec![NodeRole::Coordinator, NodeRole::Worker]).unwrap();
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl Default for Config {
 pub enum NodeRole {
     /// It votes on the metadata log.
     Meta,
-    /// It drives batches.
+    /// It runs SQL and pipelines, and drives batches.
     Coordinator,
     /// It executes parts of batches.
     Worker,
@@ -305,6 +305,7 @@ impl Config {
         let works = self.is_clustered() && self.has_role(NodeRole::Worker);
         MemorySettings {
             kind: match (self.has_role(NodeRole::Meta), works) {
+                (false, _) if self.is_compute() => ProcessKind::Compute,
                 (false, _) => ProcessKind::Worker,
                 (true, false) => ProcessKind::Coordinator,
                 (true, true) => ProcessKind::CoordinatorAndWorker,

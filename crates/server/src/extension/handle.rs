@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_change::Result;
+use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::Consensus;
 use tidegate_cluster::links::Verdict;
 use tidegate_cluster::metadata::replicated::GroupStatus;
@@ -10,11 +10,12 @@ use tidegate_cluster::metadata::{Entry, NodeId, Outcome, Presence, SetPresence};
 use tidegate_engine::privacy::Eraser;
 use tidegate_engine::spool::{Spool, Staging};
 use tidegate_engine::{Embedded, HostNode, Reader};
+use tonic::transport::Channel;
 
 use crate::config::{Config, Sources};
 use crate::serving::Serving;
 
-/// A handle to a running metadata node.
+/// A handle to a running metadata or compute node.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     pub(crate) serving: Serving,
@@ -61,6 +62,26 @@ impl NodeHandle {
     #[must_use]
     pub fn group(&self) -> GroupStatus {
         self.embedded().member().status()
+    }
+
+    /// The connection to another member of the group.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if it is no longer a member.
+    pub fn channel_to(&self, node: NodeId) -> Result<Channel> {
+        let gone = || {
+            Error::new(
+                Code::Unavailable,
+                format!("node {node} has left the cluster"),
+            )
+        };
+        self.serving.elsewhere.node(node)?.ok_or_else(gone)
+    }
+
+    /// Whether the node has begun to shut down.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.serving.is_stopping()
     }
 
     /// Whether a coordinator has lost the store or the leader, while another has both.

@@ -22,7 +22,7 @@ pub use views::{
     SourceTableView,
 };
 
-/// Installs an extension. Runs once on each metadata node, before it serves and before a leader is known.
+/// Installs an extension. Runs once on each metadata or compute node, before it serves and before a leader is known.
 pub type Install = fn(&NodeHandle, &mut Extensions) -> Result<()>;
 
 /// What extensions add to a node.

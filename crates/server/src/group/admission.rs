@@ -31,6 +31,7 @@ pub(super) struct Candidate {
     /// The cluster that it belongs to already.
     pub(super) cluster: Option<ClusterId>,
     pub(super) endpoint: String,
+    pub(super) is_compute: bool,
 }
 
 impl Admission {
@@ -61,8 +62,38 @@ impl Admission {
             return Err(Error::new(Code::InvalidArgument, message)
                 .with_hint("a node joins with a new, empty data directory"));
         }
-        self.add(candidate.node, &candidate.endpoint).await?;
+        if candidate.is_compute {
+            self.add_compute(candidate.node, candidate.endpoint).await?;
+        } else {
+            self.add(candidate.node, &candidate.endpoint).await?;
+        }
         Ok(cluster)
+    }
+
+    /// Makes a compute node a learner, in place of any earlier one at its endpoint.
+    async fn add_compute(&self, node: NodeId, endpoint: String) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        self.require_leader()?;
+        let status = self.member.status();
+        let peer = Peer {
+            endpoint,
+            is_compute: true,
+        };
+        for earlier in &status.members {
+            if earlier.peer == peer && earlier.node != node {
+                self.member.remove(earlier.node).await?;
+            }
+        }
+
+        match status.member(node) {
+            Some(known) if !known.peer.is_compute => Err(super::compute::not_for_metadata()),
+            Some(known) if known.peer == peer => Ok(()),
+            Some(_) => self.member.move_member(node, peer).await,
+            None => {
+                tracing::info!(%node, endpoint = peer.endpoint, "adding a compute node");
+                self.member.add_learner(node, peer).await
+            }
+        }
     }
 
     /// Makes a node a voter, or notes where it is reached.
@@ -88,9 +119,7 @@ impl Admission {
     /// Returns the voter that has the same endpoint, if the node remains a learner until it replaces that voter.
     async fn try_add(&self, node: NodeId, endpoint: &str) -> Result<Option<NodeId>> {
         let _turn = self.turn.lock().await;
-        let peer = Peer {
-            endpoint: endpoint.to_owned(),
-        };
+        let peer = Peer::at(endpoint);
         let status = self.member.status();
         self.require_leader()?;
         match status.member(node) {
@@ -140,7 +169,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Removes a node for ever.
+    /// Removes a node; a metadata node for ever.
     ///
     /// # Errors
     /// `NOT_LEADER`, `NOT_FOUND`, `INVALID_ARGUMENT` for the last voter or a loss of quorum, what the log says.
@@ -154,7 +183,12 @@ impl Admission {
         {
             return Ok(());
         }
-        self.require_quorum_without(node).await?;
+        if !self
+            .member
+            .with_state(|state| state.compute.contains(&node))
+        {
+            self.require_quorum_without(node).await?;
+        }
         tracing::info!(%node, "removing a node");
         self.member.remove(node).await
     }

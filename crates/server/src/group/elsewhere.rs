@@ -55,6 +55,10 @@ impl Elsewhere {
             return Ok(());
         }
         let (answer, _) = identify(self.channels.to(endpoint)?).await?;
+        if answer.is_compute {
+            let message = format!("endpoint {endpoint}: is a compute node, which never votes");
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
         if answer.node == node {
             return Ok(());
         }

@@ -5,6 +5,7 @@
 //! - `link_checks`: calls peers and the store, and moves roles to better connected nodes.
 //! - `admission`: the leader's side of joining and leaving; `service`: both sides' messages.
 //! - `channels`: connections to other nodes; `elsewhere`: calls that another node answers.
+//! - `compute`: what differs for a compute node, which is a member without a vote.
 //! - `lake_check`: whether a node has the same lake and protocol as its peers.
 //! - `outside`: what a node without the log says to callers.
 //! - `work`: the node's worker, and its heartbeats.
@@ -15,6 +16,7 @@
 
 mod admission;
 mod channels;
+pub(crate) mod compute;
 mod elsewhere;
 mod lake_check;
 mod link_checks;

@@ -1,7 +1,7 @@
 //! The messages of joining: `tidegate.internal.v1.GroupService`.
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::{Protocols, Release};
+use tidegate_cluster::format::{Feature, Protocols, Release};
 use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 use tidegate_engine::Lake;
@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 use super::admission::{Admission, Candidate};
 use super::lake_check::sees_probe;
 use super::step::Answer;
+use crate::config::Config;
 
 /// Answers for this node.
 #[derive(Debug)]
@@ -23,6 +24,7 @@ pub(crate) struct GroupEndpoint {
     admission: Admission,
     lake: Lake,
     peers: Peers,
+    is_compute: bool,
 }
 
 /// The service of a node, for a server to add.
@@ -30,11 +32,13 @@ pub(crate) fn group_service(
     admission: Admission,
     lake: Lake,
     peers: Peers,
+    config: &Config,
 ) -> GroupServiceServer<GroupEndpoint> {
     GroupServiceServer::new(GroupEndpoint {
         admission,
         lake,
         peers,
+        is_compute: config.is_compute(),
     })
 }
 
@@ -57,6 +61,8 @@ impl GroupEndpoint {
             protocol_min: Protocols::from_active(member.protocol()).min,
             program_version: Release::own().version,
             sees_probe,
+            is_compute: self.is_compute,
+            is_unfounded: member.with_state(|state| state.cluster.is_none()),
             is_lake_confirmed: self.lake.is_confirmed(),
             node_id: member.node().0,
             cluster_id: cluster.unwrap_or_default(),
@@ -106,9 +112,13 @@ fn candidate_of(request: JoinRequest, active: u32) -> Result<Candidate> {
         max: request.protocol,
     };
     Protocols::from_active(active).check_peer(&request.endpoint, theirs)?;
+    if request.is_compute {
+        Feature::COMPUTE_NODES.require(active)?;
+    }
     Ok(Candidate {
         node: NodeId(request.node_id),
         cluster,
+        is_compute: request.is_compute,
         endpoint: request.endpoint,
     })
 }
@@ -122,9 +132,14 @@ pub(super) async fn identify(channel: Channel) -> Result<(Answer, Option<String>
         "" => None,
         text => Some(text.parse::<ClusterId>()?),
     };
-    let node = NodeId(answer.node_id);
     let leader = Some(answer.leader_endpoint).filter(|endpoint| !endpoint.is_empty());
-    Ok((Answer { node, cluster }, leader))
+    let answer = Answer {
+        node: NodeId(answer.node_id),
+        cluster,
+        protocol: (!answer.is_unfounded).then_some(answer.protocol_min),
+        is_compute: answer.is_compute,
+    };
+    Ok((answer, leader))
 }
 
 /// Asks a metadata node what it runs; None if it fails to respond.
@@ -142,7 +157,7 @@ pub(crate) async fn release_at(channel: Channel) -> Option<Release> {
 
 /// What became of asking to join.
 pub(super) enum Joined {
-    /// The node is a voter.
+    /// The node is a member.
     Yes,
     /// Another node decides.
     Leader(String),
@@ -160,6 +175,7 @@ pub(super) async fn join(channel: Channel, candidate: &Candidate) -> Joined {
         node_id: candidate.node.0,
         cluster_id: cluster.unwrap_or_default(),
         endpoint: candidate.endpoint.clone(),
+        is_compute: candidate.is_compute,
     };
     match client.join(request).await {
         Ok(_) => Joined::Yes,

@@ -1,5 +1,6 @@
 //! What a node does next to belong to its cluster: decided from who it is and what its peers answer.
 
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 
 /// Who the node is.
@@ -10,7 +11,8 @@ pub(super) struct Own {
     pub(super) cluster: Option<ClusterId>,
     /// Whether it began to found that cluster and did not come to the end.
     pub(super) is_about_to_found: bool,
-    /// Whether the cluster has it as a voter at its address, as far as it knows.
+    pub(super) is_compute: bool,
+    /// Whether the cluster has it in its role and at its address, as far as it knows.
     pub(super) is_settled: bool,
     /// How it is reached.
     pub(super) endpoint: String,
@@ -21,6 +23,9 @@ pub(super) struct Own {
 pub(super) struct Answer {
     pub(super) node: NodeId,
     pub(super) cluster: Option<ClusterId>,
+    /// The active protocol, unless its cluster is still being founded.
+    pub(super) protocol: Option<u32>,
+    pub(super) is_compute: bool,
 }
 
 /// A peer of the configuration, and what it answers, if it does.
@@ -50,7 +55,16 @@ pub(super) fn next(own: &Own, peers: &[Peer]) -> Step {
     if let Some(why) = contradiction(own, peers) {
         return Step::Refuse(why);
     }
-    let members = peers.iter().filter(|peer| cluster_of(peer).is_some());
+    // An older leader would ignore that a node is a compute node, and give it a vote.
+    let admits = |answer: Answer| {
+        !own.is_compute
+            || answer
+                .protocol
+                .is_some_and(|active| Feature::COMPUTE_NODES.is_in(active))
+    };
+    let members = peers
+        .iter()
+        .filter(|peer| cluster_of(peer).is_some() && peer.answer.is_some_and(admits));
     let members: Vec<String> = members.map(|peer| peer.endpoint.clone()).collect();
     if own.is_about_to_found {
         return Step::Found;
@@ -58,6 +72,7 @@ pub(super) fn next(own: &Own, peers: &[Peer]) -> Step {
     if own.cluster.is_some() {
         return match (own.is_settled, members.is_empty()) {
             (true, _) => Step::Stay,
+            (false, true) if own.is_compute => Step::Wait,
             // Only its members know where it belongs; the node itself may be one of them.
             (false, true) => Step::Ask(vec![own.endpoint.clone()]),
             (false, false) => Step::Ask(members),
@@ -69,7 +84,7 @@ pub(super) fn next(own: &Own, peers: &[Peer]) -> Step {
     // Whoever does not answer may belong to a cluster.
     let all_answer = peers.iter().all(|peer| peer.answer.is_some());
     let comes_first = peers.iter().all(|peer| own.endpoint < peer.endpoint);
-    match all_answer && comes_first {
+    match all_answer && comes_first && !own.is_compute {
         true => Step::Found,
         false => Step::Wait,
     }
@@ -117,6 +132,7 @@ mod tests {
             node: NodeId(1),
             cluster: cluster.map(ClusterId),
             is_about_to_found: false,
+            is_compute: false,
             is_settled: false,
             endpoint: "http://a:1".into(),
         }
@@ -128,6 +144,8 @@ mod tests {
             answer: answer.map(|(node, cluster)| Answer {
                 node: NodeId(node),
                 cluster: cluster.map(ClusterId),
+                protocol: Some(tidegate_cluster::format::PROTOCOL),
+                is_compute: false,
             }),
         }
     }
@@ -158,6 +176,22 @@ mod tests {
             peer("http://c:1", None),
         ];
         assert_eq!(next(&own(None), &peers), ask(&["http://b:1"]));
+    }
+
+    #[test]
+    fn a_compute_node_neither_founds_nor_joins_an_older_cluster() {
+        let compute = Own {
+            is_compute: true,
+            ..own(None)
+        };
+        assert_eq!(
+            next(&compute, &[peer("http://b:1", Some((2, None)))]),
+            Step::Wait
+        );
+        let mut peers = [peer("http://b:1", Some((2, Some(7))))];
+        assert_eq!(next(&compute, &peers), ask(&["http://b:1"]));
+        peers[0].answer.as_mut().unwrap().protocol = Some(11);
+        assert_eq!(next(&compute, &peers), Step::Wait);
     }
 
     #[test]

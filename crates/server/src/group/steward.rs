@@ -11,8 +11,9 @@ use tidegate_cluster::metadata::replicated::{GroupStatus, Member, Peer as Member
 use tidegate_engine::Embedded;
 use tidegate_engine::runtime::{pause, within};
 
-use super::admission::Candidate;
+use super::admission::{Admission, Candidate};
 use super::channels::Channels;
+use super::compute::departed;
 use super::lake_check::LakeCheck;
 use super::service::{Joined, identify, join};
 use super::step::{Own, Peer, Step, next};
@@ -37,10 +38,12 @@ const CONFIRM: Duration = Duration::from_secs(2);
 pub(crate) struct StewardParts {
     pub(crate) embedded: Arc<Embedded>,
     pub(crate) channels: Channels,
+    pub(crate) admission: Admission,
     pub(crate) record: Arc<LinkRecord>,
     pub(crate) random: Arc<dyn Random>,
     /// How this node is reached.
     pub(crate) endpoint: String,
+    pub(crate) is_compute: bool,
     /// All peers of the configuration.
     pub(crate) peers: Vec<String>,
     /// Silence after which a node's work is taken over.
@@ -68,7 +71,7 @@ impl Steward {
     /// Brings the node into its cluster, tells when it is there, and watches for ever.
     ///
     /// Returns why the node must stop: it was removed, or belongs to another cluster.
-    pub(crate) async fn run(mut self, settled: impl AsyncFnOnce()) -> Error {
+    pub(crate) async fn run(mut self, settled: impl AsyncFnOnce() -> Result<()>) -> Error {
         if let Err(error) = self.settle().await {
             return error;
         }
@@ -82,9 +85,14 @@ impl Steward {
                 return error;
             }
             tracing::warn!(%error, "failed to fence this node's previous process");
+            if let Err(error) = self.rejoin().await {
+                return error;
+            }
             pause(WATCH_PAUSE).await;
         }
-        settled().await;
+        if let Err(error) = settled().await {
+            return error;
+        }
 
         // Separate loops, because all work but the release of turns can wait for the store.
         let release_turns = async {
@@ -122,8 +130,7 @@ impl Steward {
             looks = looks.wrapping_add(1);
             if !status.leads()
                 && looks.is_multiple_of(CONFIRM_LOOKS)
-                && let Some(Err(error)) = within(CONFIRM, self.member().confirm()).await
-                && error.code() == Code::Fenced
+                && let Err(error) = self.rejoin().await
             {
                 return error;
             }
@@ -135,11 +142,26 @@ impl Steward {
         }
     }
 
+    /// Whether the leader confirms that this node has the whole log. Otherwise a compute node asks to join, because one that was
+    /// dropped hears nothing of that.
+    async fn rejoin(&self) -> Result<bool> {
+        match within(CONFIRM, self.member().confirm()).await {
+            Some(Ok(())) => return Ok(true),
+            Some(Err(error)) if error.code() == Code::Fenced => return Err(error),
+            _ if self.parts.is_compute => {
+                self.ask_to_join(&self.own(), self.parts.peers.clone())
+                    .await?;
+            }
+            _ => {}
+        }
+        Ok(false)
+    }
+
     fn member(&self) -> &Arc<Member> {
         self.parts.embedded.member()
     }
 
-    /// Founds or joins the cluster; returns when this node is a voter and has caught up.
+    /// Founds or joins the cluster; returns when this node has its place and has caught up.
     async fn settle(&self) -> Result<()> {
         let parts = &self.parts;
         let mut lake = LakeCheck::new(
@@ -156,6 +178,11 @@ impl Steward {
             let peers = self.ask_peers().await;
             match next(&own, &peers) {
                 Step::Stay | Step::Found | Step::Ask(_) if !has_lake => {}
+                Step::Stay if own.is_compute => {
+                    if self.rejoin().await? {
+                        return Ok(());
+                    }
+                }
                 Step::Stay => {
                     let has_leader = self.member().status().leader.is_some();
                     if has_leader && self.member().ready(SETTLE_PAUSE).await.is_ok() {
@@ -164,9 +191,7 @@ impl Steward {
                     self.require_membership(&own, &peers).await?;
                 }
                 Step::Found => {
-                    let peer = MemberPeer {
-                        endpoint: own.endpoint.clone(),
-                    };
+                    let peer = MemberPeer::at(&own.endpoint);
                     let random = self.parts.random.as_ref();
                     if let Err(error) = self.member().found(&peer, random).await {
                         tracing::warn!(%error, "failed to initialize the cluster");
@@ -189,6 +214,7 @@ impl Steward {
             node: member.node(),
             cluster: member.cluster(),
             is_about_to_found: member.is_about_to_found(),
+            is_compute: self.parts.is_compute,
             is_settled: is_settled(&member.status(), &self.parts),
             endpoint: self.parts.endpoint.clone(),
         }
@@ -235,6 +261,7 @@ impl Steward {
             node: own.node,
             cluster: own.cluster,
             endpoint: own.endpoint.clone(),
+            is_compute: own.is_compute,
         };
         let mut tries_left = members.len() + 2;
         members.reverse();
@@ -276,6 +303,15 @@ impl Steward {
         // Whoever began the change has it done by the second look, or is gone.
         if *changing_looks > 1 {
             finish_change(parts.embedded.member()).await;
+        }
+        let placement = parts
+            .embedded
+            .member()
+            .with_state(|state| state.placement.clone());
+        for node in departed(status, &placement, leads_for, parts.node_timeout) {
+            if let Some(Err(error)) = within(FINISH_CHANGE, parts.admission.remove(node)).await {
+                tracing::debug!(%node, %error, "failed to drop a compute node");
+            }
         }
         // Without the store nothing can be ended.
         if !parts.record.misses_store() {
@@ -333,8 +369,8 @@ async fn take_over(
     }
 }
 
-/// Whether the group has this node as a voter at its address.
+/// Whether the group has this node at its address, and as a voter unless it is a compute node.
 fn is_settled(status: &GroupStatus, parts: &StewardParts) -> bool {
     let own = status.member(status.node);
-    own.is_some_and(|own| own.is_voter && own.peer.endpoint == parts.endpoint)
+    own.is_some_and(|own| own.is_voter != parts.is_compute && own.peer.endpoint == parts.endpoint)
 }

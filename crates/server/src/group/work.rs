@@ -111,7 +111,7 @@ impl NodeWork {
             endpoint.clone(),
             config.cluster.peers.clone(),
         );
-        let cache = (!config.has_role(NodeRole::Meta))
+        let cache = (!config.has_role(NodeRole::Coordinator))
             .then(|| WorkerCache::new(Lake::clone(&stores), &config.data));
         let staged = StagedFiles::new(&stores, &options.stores)?;
         let worker = Worker::new(WorkerParts {
@@ -232,7 +232,7 @@ impl NodeWork {
             pause: config.cluster.node_timeout.duration() / BEATS,
         };
         let (lake_check, random) = (self.lake_check.clone(), Arc::clone(&self.random));
-        let has_steward = config.has_role(NodeRole::Meta);
+        let has_steward = config.has_role(NodeRole::Coordinator);
         Some(tokio::spawn(async move {
             match lake_check.wait(has_steward, random.as_ref()).await {
                 Ok(()) => beats.run().await,
@@ -365,23 +365,44 @@ pub(crate) fn start_keeping(keeper: Arc<PlacementKeeper>, config: &Config) -> Jo
     })
 }
 
-/// The id of a node without the log, issued once for its directory.
+/// The id that a directory got as a plain worker, if any.
 ///
 /// # Errors
 /// What the disk says; `CORRUPT` for a file that holds no id.
-pub(crate) fn node_without_log(data: &Path, random: &dyn Random) -> Result<NodeId> {
+pub(crate) fn worker_id(data: &Path) -> Result<Option<NodeId>> {
     let path = data.join(NODE_FILE);
-    let failed = |e| Error::io(path.display(), e);
     match fs::read(&path) {
         Ok(bytes) => {
             let file: NodeFile = serde_json::from_slice(&bytes).map_err(|e| {
                 Error::corrupt(format!("{}: invalid node id", path.display())).with_source(e)
             })?;
-            return Ok(NodeId(file.node_id));
+            Ok(Some(NodeId(file.node_id)))
         }
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-        Err(e) => return Err(failed(e)),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(Error::io(path.display(), e)),
     }
+}
+
+/// Leaves a worker's id to the Raft log beside it. A plain worker cannot clean that log after an erasure, so it must never
+/// report under this id again.
+pub(crate) fn retire_worker_id(data: &Path) -> Result<()> {
+    let path = data.join(NODE_FILE);
+    match fs::remove_file(&path) {
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::io(path.display(), e)),
+        _ => Ok(()),
+    }
+}
+
+/// The id of a node without the log, issued once for its directory.
+///
+/// # Errors
+/// As [`worker_id`].
+pub(crate) fn node_without_log(data: &Path, random: &dyn Random) -> Result<NodeId> {
+    if let Some(node) = worker_id(data)? {
+        return Ok(node);
+    }
+    let path = data.join(NODE_FILE);
+    let failed = |e| Error::io(path.display(), e);
     let node = NodeFile {
         node_id: random.next_u64(),
     };

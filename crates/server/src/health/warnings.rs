@@ -267,9 +267,7 @@ mod tests {
         });
         let members = reports.iter().map(|report| MemberStatus {
             node: report.node,
-            peer: Peer {
-                endpoint: report.endpoint.clone(),
-            },
+            peer: Peer::at(report.endpoint.clone()),
             is_voter: true,
             matched_index: None,
             silence: None,

@@ -117,17 +117,20 @@ fn start(serving: &Serving, job: Arc<Job>, claim: JobRun) {
 }
 
 /// Whether a node should run a job: it is the node's own, or has no live owner. A drained node leaves those to others.
+/// So does a compute node, which may lack the settings with which a metadata node accepted the job.
 fn is_for(state: &State, job: &Job, node: NodeId) -> bool {
     match job.owner.filter(|owner| state.is_current(owner)) {
         Some(owner) => owner.node == node,
-        None => !leaves_jobs_to_others(state, node),
+        None => !state.compute.contains(&node) && !leaves_jobs_to_others(state, node),
     }
 }
 
-/// Whether a node is drained or otherwise absent, and another is not.
+/// Whether a metadata node is drained or otherwise absent, and another is not.
 fn leaves_jobs_to_others(state: &State, node: NodeId) -> bool {
     let is_absent = |node: &NodeId| state.absent.contains_key(node);
-    is_absent(&node) && !state.members.iter().all(is_absent)
+    is_absent(&node)
+        && !state.compute.contains(&node)
+        && !state.metadata_nodes().iter().all(is_absent)
 }
 
 /// Starts this node's jobs and claims orphans, until the node stops.

@@ -83,7 +83,7 @@ impl HostedNode {
         let startup =
             Startup::new(config, embedded.options.clone(), private.endpoint(), &tls).await?;
         let serving = Serving::open(&startup, Some(Arc::clone(&embedded))).await?;
-        let parts = startup.metadata_node(serving, install, &mut tasks)?;
+        let parts = startup.coordinator(serving, install, &mut tasks)?;
         let (incoming, socket_error) = match private.listen() {
             Ok(incoming) => (incoming, None),
             Err(error) => (futures::stream::pending().boxed(), Some(error)),
@@ -104,8 +104,10 @@ impl HostedNode {
 
     /// Waits until the node cannot continue.
     pub async fn failed(&mut self) -> Error {
-        let (NodeEnd::Failed(error) | NodeEnd::Refused(error)) = self.node.failed().await;
-        error
+        match self.node.failed().await {
+            NodeEnd::Failed(error) | NodeEnd::Refused(error) => error,
+            NodeEnd::Outdated => Error::internal("a hosted node has no roles to change"),
+        }
     }
 
     /// Removes the socket, and drains the running work.

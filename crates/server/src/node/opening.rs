@@ -16,7 +16,8 @@ use tokio::sync::{Semaphore, watch};
 
 use super::startup::Startup;
 use crate::config::Config;
-use crate::group::work::{LateWorkers, NodeWork, keeper_of};
+use crate::group::compute::not_for_metadata;
+use crate::group::work::{LateWorkers, NodeWork, keeper_of, worker_id};
 use crate::group::{Admission, Channels, Elsewhere};
 use crate::serving::{CONCURRENT_EXPORTS, Parts, ServedWork, Serving};
 
@@ -108,7 +109,11 @@ async fn open_among_others(
     channels: &Channels,
     (endpoint, threads): (String, Arc<WorkThreads>),
 ) -> Result<(Embedded, ServedWork)> {
-    let member = member_options(config, &options, channels);
+    let mut member = member_options(config, &options, channels);
+    if config.is_compute() {
+        // It keeps the id that it has as a plain worker, under which erasures know its disk.
+        member.new_node = worker_id(&config.data)?;
+    }
     let late = Arc::new(LateWorkers::default());
     let options = OpenOptions {
         workers: Arc::clone(&late) as Arc<dyn Workers>,
@@ -117,6 +122,13 @@ async fn open_among_others(
     };
     let embedded = Embedded::open_member(&config.data, options.clone(), &member).await?;
     let member = embedded.member();
+    let status = member.status();
+    let is_metadata = status
+        .member(status.node)
+        .is_some_and(|known| !known.peer.is_compute);
+    if config.is_compute() && is_metadata {
+        return Err(not_for_metadata());
+    }
     let stores = Arc::new(embedded.lake().clone());
     let seat = (member.node(), endpoint);
     let own = NodeWork::new(config, &options, (stores, channels), seat, threads)?;

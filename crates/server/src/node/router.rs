@@ -83,6 +83,7 @@ pub(super) fn metadata_routes(serving: &Serving, extensions: &Extensions) -> Rou
             serving.elsewhere.admission.clone(),
             serving.embedded.lake().clone(),
             peers.clone(),
+            &serving.config,
         ))
         .add_service(placement_service(Arc::clone(&work.keeper), peers.clone()))
         .add_service(work.own.service())

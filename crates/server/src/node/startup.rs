@@ -1,4 +1,4 @@
-//! Assembles the parts of a metadata node or of a worker.
+//! Assembles the parts of a node with the log, or of a plain worker.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -51,16 +51,19 @@ impl Startup {
         endpoint: String,
         tls: &NodeTls,
     ) -> Result<Self> {
-        let (is_alone, is_meta) = (!config.is_clustered(), config.has_role(NodeRole::Meta));
-        // A metadata node does not start without its lake.
+        let (is_alone, has_log) = (
+            !config.is_clustered(),
+            config.has_role(NodeRole::Coordinator),
+        );
+        // A node with the log does not start without its lake.
         let readiness = Readiness {
             has_joined: is_alone,
             has_quorum: is_alone,
-            reaches_lake: is_meta,
+            reaches_lake: has_log,
             is_stopping: false,
         };
         let mut services = Vec::new();
-        if is_meta {
+        if has_log {
             services = public_services()?;
             services.push("arrow.flight.protocol.FlightService".to_owned());
         }
@@ -76,7 +79,7 @@ impl Startup {
         })
     }
 
-    pub(super) fn metadata_node(
+    pub(super) fn coordinator(
         &self,
         serving: Serving,
         install: impl FnOnce(&NodeHandle, &mut Extensions) -> Result<()>,

@@ -45,7 +45,11 @@ impl ClusterApi {
         let member = self.serving.embedded.member();
         let (status, state) = (member.status(), member.state());
         let node_timeout = self.serving.config.cluster.node_timeout.duration();
-        let nodes = status.members.iter().map(|known| {
+        // A compute node is listed like a worker: while it is placed, or is remembered as dead.
+        let is_listed = |known: &&MemberStatus| {
+            !known.peer.is_compute || state.placement.workers.contains_key(&known.node)
+        };
+        let nodes = status.members.iter().filter(is_listed).map(|known| {
             let mut node = node_of(known, &status, &state, node_timeout);
             if known.node == status.node {
                 node.endpoint.clone_from(&self.serving.endpoint);
@@ -230,14 +234,13 @@ fn node_of(
 ) -> v1::Node {
     let epochs = state.epochs.get(&known.node);
     let epoch = epochs.and_then(|epochs| epochs.get(&Role::Coordinator));
-    let vote = match known.is_voter {
-        true => "voter",
-        false => "learner",
-    };
-    let mut roles = vec![vote.to_owned()];
-    roles.extend(epoch.map(|_| "coordinator".to_owned()));
+    let is_compute = known.peer.is_compute;
+    let vote = if known.is_voter { "voter" } else { "learner" };
+    let mut roles = Vec::from_iter((!is_compute).then(|| vote.to_owned()));
+    roles.extend((is_compute || epoch.is_some()).then(|| "coordinator".to_owned()));
     let is_drained = state.absent.get(&known.node) == Some(&Absence::Drained);
     let life = match life_of(known, status, node_timeout) {
+        "unknown" if is_compute && !is_drained => "live",
         "live" | "unknown" if is_drained => "draining",
         life => life,
     };
@@ -333,6 +336,16 @@ impl ClusterApi {
         let (node, serving) = (NodeId(node), &self.serving);
         let work = async {
             let member = serving.embedded.member();
+            let state = member.state();
+            if state.compute.contains(&node) {
+                // It would join again at once.
+                if state.placement.workers.contains_key(&node) {
+                    let message = format!("compute node {node} is still running");
+                    return Err(Error::new(Code::InvalidArgument, message)
+                        .with_hint("drain it and stop it first"));
+                }
+                serving.elsewhere.admission.remove(node).await?;
+            }
             if member.with_state(|state| state.scrubbing.stopped.contains(&node)) {
                 return serving
                     .embedded

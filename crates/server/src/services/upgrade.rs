@@ -28,13 +28,17 @@ pub(crate) async fn releases(
         )
     };
     let mut releases: BTreeMap<_, _> = workers.into_iter().map(reported).collect();
-    let calls = member.status().members.into_iter().map(|peer| async move {
-        let release = match serving.elsewhere.node(peer.node) {
-            Ok(Some(channel)) => within(timeout, release_at(channel)).await.flatten(),
-            _ => (peer.node == member.node()).then(Release::own),
-        };
-        (peer.node, release)
-    });
+    // A compute node counts as a worker, so one that is down prevents no upgrade.
+    let members = member.status().members.into_iter();
+    let calls = members
+        .filter(|known| !known.peer.is_compute)
+        .map(|peer| async move {
+            let release = match serving.elsewhere.node(peer.node) {
+                Ok(Some(channel)) => within(timeout, release_at(channel)).await.flatten(),
+                _ => (peer.node == member.node()).then(Release::own),
+            };
+            (peer.node, release)
+        });
     releases.extend(futures::future::join_all(calls).await);
     releases
 }

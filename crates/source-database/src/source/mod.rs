@@ -58,6 +58,13 @@ impl Source for DatabaseSpec {
         Box::pin(inventory(host, spec, self))
     }
 
+    fn reach<'a>(&'a self, _: &'a Host, _: &'a StreamSpec) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            Reader::open(&self.address()?).await?.close().await;
+            Ok(())
+        })
+    }
+
     fn measure<'a>(
         &'a self,
         session: &'a mut Session,

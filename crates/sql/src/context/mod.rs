@@ -9,15 +9,17 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
 use tidegate_change::{Digest, ReadConsistency, Result};
+use tidegate_cluster::metadata::Epoch;
 use tidegate_engine::Embedded;
 use tidegate_engine::access::Caller;
 use tidegate_engine::lineage::RefreshStart;
 use tidegate_engine::statements::ViewCounts;
 use tidegate_pipeline::derived::ConsistentRead;
-use tidegate_server::extension::Mirrors;
+use tidegate_server::extension::{Mirrors, NodeHandle};
 
+use crate::delegation::StatementLoads;
 use crate::execution::Deadline;
-use crate::host::Host;
+use crate::host::{DelegateHost, Host};
 use crate::session::Session;
 use crate::warnings::StatementWarnings;
 pub(crate) use views::{Comparison, ViewOperations};
@@ -44,6 +46,8 @@ pub(crate) struct Context {
     pub(crate) skips_wait: bool,
     /// Set on a node.
     pub(crate) mirrors: Option<Arc<dyn Mirrors>>,
+    /// Set if large statements may go to compute nodes.
+    pub(crate) loads: Option<Arc<StatementLoads>>,
     /// Whether queries return their columns without running.
     pub(crate) plans_only: bool,
     /// The batch id and content by which a retried statement commits once.
@@ -72,6 +76,15 @@ impl Engine {
         self.host.writer().await
     }
 
+    /// The same engine, for work that must not depend on the node where it runs.
+    pub(crate) fn as_delegate(&self, node: &NodeHandle, epoch: Option<Epoch>) -> Self {
+        let node = node.clone();
+        Self {
+            host: Arc::new(DelegateHost { node, epoch }),
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn context(&self, caller: Caller) -> Context {
         Context {
             engine: self.clone(),
@@ -83,6 +96,7 @@ impl Engine {
             consistency: None,
             skips_wait: false,
             mirrors: None,
+            loads: None,
             retry_key: None,
             plans_only: false,
             assumed: BTreeMap::new(),

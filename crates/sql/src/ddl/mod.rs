@@ -9,7 +9,8 @@ mod schema;
 use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_change::{BatchId, Result, TableSpec, TableVersion};
+use tidegate_cluster::metadata::BatchKey;
 use tidegate_engine::access::Permission;
 use tidegate_engine::{Embedded, Reader};
 
@@ -36,6 +37,24 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
     context.caller.require(Permission::Write(&table))?;
     if statement.definition.location.is_some() {
         context.caller.require_on(Permission::Admin, &table)?;
+    }
+    if let Some((id, input_digest)) = context
+        .retry_key
+        .clone()
+        .filter(|_| exists(&reader, &table))
+    {
+        let key = BatchKey {
+            id: BatchId(id),
+            input_digest,
+            sequence: None,
+            logical_time_ms: None,
+        };
+        // `CREATE OR REPLACE` can have a second commit, which a repetition must still make.
+        if !statement.replace
+            && let Some(first) = writer.coordinator.answer_to(&table, &key).await?
+        {
+            return dml::summary(&table, &first);
+        }
     }
     if exists(&reader, &table) && statement.if_not_exists {
         return Outcome::status(format!("table {table} already exists"));

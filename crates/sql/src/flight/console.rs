@@ -20,10 +20,10 @@ impl ConsoleSql for Service {
     ) -> BoxFuture<'a, Result<(RecordBatch, Vec<Warning>)>> {
         Box::pin(async move {
             let script = parse(sql, 0).await?;
-            if let Some(write) = script.iter().find(|located| located.statement.writes()) {
+            if let Some(write) = script.iter().find(|step| step.part.writes) {
                 let error = Error::new(Code::PermissionDenied, "the console is read-only")
                     .with_hint("run the statement with `tidegate sql`");
-                return Err(at(write.start, error));
+                return Err(at(write.located.start, error));
             }
             let call = SqlCall {
                 caller: caller.clone(),

@@ -20,8 +20,9 @@ use crate::context::Context;
 use crate::error::{from_arrow, from_datafusion, unsupported};
 use crate::functions::{convert, sql_type, table_type};
 use crate::outcome::single;
+use crate::script::Step;
 use crate::script::run::parse;
-use crate::syntax::{Fragment, Located};
+use crate::syntax::Fragment;
 
 /// A script and its parameters; without a script, the result of one that has run.
 #[derive(Clone, PartialEq, Message)]
@@ -222,11 +223,11 @@ impl Handle {
         Ok(if has_columns { bound } else { vec![self] })
     }
 
-    async fn script(&self, context: &mut Context) -> Result<Vec<Located>> {
+    async fn script(&self, context: &mut Context) -> Result<Vec<Step>> {
         let script = parse(self.sql.as_deref().unwrap_or_default(), 0).await?;
         if script
             .last()
-            .is_some_and(|last| last.statement.is_session_only())
+            .is_some_and(|last| last.located.statement.is_session_only())
         {
             return Err(
                 unsupported("keeping USE or a temporary view between Flight SQL calls").with_hint(
@@ -257,7 +258,7 @@ impl Handle {
     /// The columns of the result; None for a script that writes.
     pub(super) async fn describe(&self, mut context: Context) -> Result<Option<SchemaRef>> {
         let script = self.script(&mut context).await?;
-        if script.iter().any(|located| located.statement.writes()) {
+        if script.iter().any(|step| step.part.writes) {
             return Ok(None);
         }
         context.plans_only = true;

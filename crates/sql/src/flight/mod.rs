@@ -1,9 +1,10 @@
 //! SQL on a node: Flight SQL, SQL tickets, and the console's queries.
 //!
 //! The node keeps no state between calls. Tickets and prepared statements carry their SQL (`handle`), which is
-//! planned and authorized again whenever it runs.
+//! planned and authorized again whenever it runs. A compute node also runs the work that is `delegated` to it.
 
 mod console;
+mod delegated;
 mod handle;
 mod metadata;
 mod parameters;
@@ -31,6 +32,7 @@ use prost::Message;
 use tidegate_change::Result;
 use tidegate_query::Rows;
 use tidegate_rpc::flight::from_json;
+use tidegate_rpc::internal::statement_service_server::StatementServiceServer;
 use tidegate_rpc::sql::{KIND, MESSAGE, SESSION};
 use tidegate_rpc::status::status_of;
 use tidegate_server::extension::{
@@ -38,12 +40,14 @@ use tidegate_server::extension::{
 };
 
 use crate::context::{Context, Engine};
+use crate::delegation::StatementLoads;
 use crate::dml::AFFECTED_ROWS;
 use crate::error::{from_arrow, unsupported};
 use crate::execution::Deadline;
 use crate::plan::session_state;
-use crate::triggers::schedule;
+use crate::triggers::{RefreshLanes, schedule};
 use crate::views::MaterializedViews;
+use delegated::DelegationApi;
 use handle::{Handle, command_of};
 
 /// Adds SQL to a node.
@@ -63,10 +67,19 @@ pub fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
         }),
         node: node.clone(),
         mirrors: extensions.mirrors.clone(),
+        loads: Arc::default(),
+        lanes: Arc::default(),
     });
+    if node.config().is_compute() {
+        let api = StatementServiceServer::new(DelegationApi(Arc::clone(&service)));
+        extensions
+            .services
+            .add_service(api.max_decoding_message_size(usize::MAX));
+    }
     extensions.tasks.push(Box::pin(schedule(
         Engine::clone(&service.engine),
         node.clone(),
+        Arc::clone(&service.lanes),
     )));
     node.eraser().refresh_views_with(&service.engine);
     extensions.queries = Some(Arc::<Service>::clone(&service));
@@ -79,6 +92,8 @@ struct Service {
     engine: Arc<Engine>,
     node: NodeHandle,
     mirrors: Option<Arc<dyn Mirrors>>,
+    loads: Arc<StatementLoads>,
+    lanes: Arc<RefreshLanes>,
 }
 
 impl Service {
@@ -87,6 +102,7 @@ impl Service {
             deadline: Deadline::after(Some(call.timeout)),
             consistency: call.consistency,
             mirrors: self.mirrors.clone(),
+            loads: Some(Arc::clone(&self.loads)),
             ..self.engine.context(call.caller)
         }
     }

@@ -204,7 +204,7 @@ impl Planner<'_> {
         Ok(table)
     }
 
-    pub(super) async fn latest(&mut self, table: &str) -> Result<Scan> {
+    pub(crate) async fn latest(&mut self, table: &str) -> Result<Scan> {
         if let Some(scan) = self.pinned.get(table) {
             return Ok(scan.clone());
         }

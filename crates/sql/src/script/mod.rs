@@ -1,15 +1,18 @@
 //! A script as the statements to run, in their order.
 //!
 //! `scanner` cuts the text into statements and substitutes the parameters of the session, and `order` moves
-//! definitions before their readers. `run` executes the statements, and `check` lists what cannot run.
+//! definitions before their readers. `run` executes the statements, and `check` lists what cannot run. `placement` sends a
+//! statement to a compute node if its `workload` is large.
 
 mod alternatives;
 pub(crate) mod check;
 mod order;
+mod placement;
 pub(crate) mod run;
 mod scanner;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::{Error, Result};
@@ -70,6 +73,8 @@ impl ScriptPart {
 pub(crate) struct Step {
     pub(crate) part: ScriptPart,
     pub(crate) located: Located,
+    /// Its position in the order of execution.
+    pub(crate) number: usize,
     /// The namespace in which it was written.
     namespace: Namespace,
     /// The settings where it was written, after its own effect.
@@ -77,6 +82,11 @@ pub(crate) struct Step {
 }
 
 impl Step {
+    /// The id of the batch that it commits in the script with this id.
+    fn batch_id(&self, script: &str) -> String {
+        format!("sql-{script}-{}", self.number)
+    }
+
     fn implicit(sql: String, statement: Statement, namespace: &Namespace) -> Self {
         Self {
             part: ScriptPart {
@@ -89,6 +99,7 @@ impl Step {
                 statement,
                 start: Location::empty(),
             },
+            number: 0,
             namespace: namespace.clone(),
             settings: DefinitionSettings::new(),
         }
@@ -141,6 +152,9 @@ impl Script {
         for key in script.implied_flags(initial) {
             let step = Step::setting(key, "true".to_owned(), &initial.namespace);
             script.steps.insert(0, step);
+        }
+        for (number, step) in script.steps.iter_mut().enumerate() {
+            step.number = number;
         }
         script
     }
@@ -202,6 +216,7 @@ impl Script {
             self.steps.push(Step {
                 part: part.clone(),
                 located,
+                number: 0,
                 namespace,
                 settings: session.definition_settings(),
             });

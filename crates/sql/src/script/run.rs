@@ -15,17 +15,20 @@ use tidegate_rpc::sql::SqlTicket;
 use tokio::sync::OnceCell;
 
 use super::check::{CheckReport, check};
-use super::{Script, ScriptFile, ScriptPart};
+use super::placement::{Placed, place};
+use super::{Script, ScriptFile, ScriptPart, Step};
 use crate::context::{Context, Engine};
+use crate::delegation::DelegatedStatement;
 use crate::error::{at, invalid};
 use crate::execution::{Deadline, spawn};
 use crate::host::Directory;
 use crate::outcome::{Outcome, expectation_notes};
 use crate::plan::session_state;
 use crate::plan::{Planner, assign};
+use crate::session::settings::SUBSTITUTES;
 use crate::session::{Session, known_settings};
+use crate::syntax::Fragment;
 use crate::syntax::statement::Statement;
-use crate::syntax::{Fragment, Located};
 use crate::views::MaterializedViews;
 use crate::warnings::StatementWarnings;
 use crate::wording::in_sql_terms;
@@ -97,9 +100,23 @@ pub async fn split(files: Vec<ScriptFile>, session: Option<&str>) -> Result<Pars
 }
 
 /// Parses a script in a new session.
-pub(crate) async fn parse(script: &str, line_offset: u64) -> Result<Vec<Located>> {
-    let script = parse_in(script, line_offset, Session::default()).await?;
-    Ok(script.steps.into_iter().map(|step| step.located).collect())
+pub(crate) async fn parse(script: &str, line_offset: u64) -> Result<Vec<Step>> {
+    Ok(parse_in(script, line_offset, Session::default())
+        .await?
+        .steps)
+}
+
+/// Parses a statement that another node has cut from a script.
+pub(crate) async fn parse_delegated(statement: &DelegatedStatement) -> Result<Step> {
+    let mut session = statement.session.clone();
+    session.set(SUBSTITUTES, Some("false"));
+    let script = parse_in(&statement.sql, statement.line_offset, session).await?;
+    let written = script.steps.into_iter().find(|step| !step.part.is_implicit);
+    let step = written.ok_or_else(|| Error::internal("another node sent no statement"))?;
+    Ok(Step {
+        number: statement.number,
+        ..step
+    })
 }
 
 fn parse_in(
@@ -179,14 +196,13 @@ impl Context {
             .clone()
             .map(|id| (id, Digest::of(ticket.sql.as_bytes())));
         let script = parse_in(&ticket.sql, ticket.line_offset, self.session.clone()).await?;
-        let statements = script.steps.into_iter().map(|step| step.located);
-        let outcome = self.run(statements.collect()).await?;
+        let outcome = self.run(script.steps).await?;
         Ok(outcome.with_notes(script.warnings))
     }
 
     /// A query stops when its caller leaves. A script that writes runs on, so that no commit is left half done.
-    pub(crate) async fn run(self, script: Vec<Located>) -> Result<Outcome> {
-        let writes = script.iter().any(|located| located.statement.writes());
+    pub(crate) async fn run(self, script: Vec<Step>) -> Result<Outcome> {
+        let writes = script.iter().any(|step| step.part.writes);
         let node = self.engine.host.node().filter(|_| writes).cloned();
         // The script would wait for the link, and commit long after its client has given up.
         if let Some(node) = &node
@@ -208,32 +224,32 @@ impl Context {
         }
     }
 
-    async fn run_all(mut self, script: Vec<Located>) -> Result<Outcome> {
+    async fn run_all(mut self, script: Vec<Step>) -> Result<Outcome> {
         let (retry_key, deadline) = (self.retry_key.take(), self.deadline);
         let mut last: Option<Outcome> = None;
         // The client receives only the last statement's message.
         let mut warnings = Vec::new();
-        for (number, Located { statement, start }) in script.into_iter().enumerate() {
+        for step in script {
             if let Some(earlier) = last.take() {
                 let mut rows = deadline.stream(earlier.rows);
                 while rows.next_batch().await?.is_some() {}
                 warnings.extend(self.warnings.all());
             }
-            self.retry_key = retry_key
-                .as_ref()
-                .map(|(id, digest)| (format!("sql-{id}-{number}"), *digest));
-            let bound = if statement.writes() {
+            let bound = if step.part.writes {
                 Deadline::default()
             } else {
                 deadline
             };
-            self.caller = self.caller.for_statement(statement.kind());
+            self.caller = self.caller.for_statement(step.located.statement.kind());
             self.view_counts = ViewCounts::default();
             self.warnings = match self.engine.host.node() {
                 Some(node) if !node.is_hosted() => StatementWarnings::logged(),
                 _ => StatementWarnings::default(),
             };
-            let outcome = bound.bound(self.execute(statement)).await;
+            let start = step.located.start;
+            let outcome = bound
+                .bound(self.run_step(step, retry_key.clone()).boxed())
+                .await;
             self.caller.conclude(outcome.as_ref().err());
             let outcome = outcome.map_err(|error| at(start, in_sql_terms(error)))?;
             let outcome = outcome.with_warnings(&self.warnings);
@@ -248,6 +264,22 @@ impl Context {
             warnings: last.warnings,
             session: Some(self.session.encode()?),
         })
+    }
+
+    /// Runs a statement of the script with this retry key, on a compute node if it is large.
+    async fn run_step(
+        &mut self,
+        step: Step,
+        mut retry_key: Option<(String, Digest)>,
+    ) -> Result<Outcome> {
+        if let Placed::Ran(mut outcome) = place(self, &step, &mut retry_key).boxed().await? {
+            if let Some(session) = outcome.session.take() {
+                self.session = Session::decode(Some(&session))?;
+            }
+            return Ok(outcome);
+        }
+        self.retry_key = retry_key.map(|(id, digest)| (step.batch_id(&id), digest));
+        self.execute(step.located.statement).await
     }
 
     pub(crate) fn execute(&mut self, statement: Statement) -> BoxFuture<'_, Result<Outcome>> {

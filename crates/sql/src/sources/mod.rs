@@ -5,6 +5,7 @@ pub(crate) mod lookup;
 mod partitions;
 mod streamed;
 mod table;
+mod tally;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use crate::error::from_datafusion;
 pub(crate) use files::{FileOptions, Files, Inference};
 pub(crate) use streamed::{FEED_COLUMNS, StreamedRows, inserts_only};
 pub(crate) use table::{Located, ROW_ID, Subset, TableRows, file_numbers, row_id, with_variants};
+pub(crate) use tally::ScanTally;
 
 fn lowercase(schema: &Schema) -> SchemaRef {
     let fields = schema.fields().iter().map(|field| {

@@ -26,8 +26,8 @@ use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::data::FileBatch;
 use tidegate_query::{Scan, ScanUnit};
 
-use super::lowercase;
 use super::partitions::{Part, Partitions};
+use super::{ScanTally, lowercase};
 use crate::error::{from_arrow, from_datafusion, to_datafusion};
 
 /// Identifies a row of a DML target: the number of its file in the snapshot's order, then 32 bits of its position.
@@ -193,6 +193,17 @@ impl TableRows {
             columns: Arc::new(Schema::new(fields)),
             subset,
         }
+    }
+
+    /// The size of the table's files, unless only some rows are read.
+    pub(crate) fn stored_bytes(&self) -> Option<u64> {
+        let sizes = self
+            .scan
+            .snapshot
+            .files
+            .iter()
+            .map(|file| file.size.unsigned_abs());
+        matches!(self.subset, Subset::All).then(|| sizes.sum())
     }
 
     /// The filters as one predicate over the columns in their original spelling. Statistics say nothing about variants.
@@ -376,6 +387,9 @@ impl TableRows {
                         .await?
                 }
             };
+            if let Some(tally) = state.config().get_extension::<ScanTally>() {
+                tally.add(selected.rows).map_err(to_datafusion)?;
+            }
             let rows = usize::try_from(selected.rows).unwrap_or(usize::MAX);
             let partitions = Partitions {
                 description: format!(

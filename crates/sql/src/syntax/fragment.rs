@@ -47,6 +47,16 @@ impl Fragment {
         self.0.iter().any(|token| matches!(&token.token, Token::Word(word) if word.value.eq_ignore_ascii_case(name)))
     }
 
+    /// Whether it has a column without a qualifier, or with that of this relation.
+    pub(crate) fn mentions_column(&self, relation: &str, column: &str) -> bool {
+        let is = |token: &Token, name: &str| matches!(token, Token::Word(word) if word.value.eq_ignore_ascii_case(name));
+        let tokens = Vec::from_iter(self.0.iter().map(|token| &token.token));
+        (0..tokens.len()).any(|end| match tokens[..=end] {
+            [.., qualifier, Token::Period, name] => is(qualifier, relation) && is(name, column),
+            _ => is(tokens[end], column),
+        })
+    }
+
     pub(crate) fn has_parameters(&self) -> bool {
         self.0
             .iter()

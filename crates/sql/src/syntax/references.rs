@@ -9,7 +9,7 @@ use tidegate_change::Result;
 use super::lexer::{STREAM, is_word, nesting};
 use super::statement::Name;
 use super::tokens::Tokens;
-use super::{Fragment, quote_text};
+use super::{Fragment, quote_name, quote_text};
 
 /// The hidden column of a file source, and the argument that asks for it.
 pub(crate) const METADATA: &str = "_metadata";
@@ -194,6 +194,22 @@ impl Fragment {
             _ => Some(reference.name.clone()).filter(|name| !is_cte(&name.join("."))),
         };
         outline.references.iter().filter_map(name).collect()
+    }
+
+    /// A query of all rows of each table, view and table function that an expression reads.
+    pub(crate) fn relations(&self) -> Result<Vec<Self>> {
+        let tables = self.tables().into_iter().map(|name| {
+            let parts: Vec<_> = name.iter().map(|part| quote_name(part)).collect();
+            Self::of(&parts.join("."))
+        });
+        let functions = self
+            .calls()
+            .into_iter()
+            .filter_map(|call| call.relation.map(Ok));
+        let relations = tables.chain(functions);
+        relations
+            .map(|relation| relation?.between("SELECT 1 FROM ", ""))
+            .collect()
     }
 
     /// The calls of table functions, and of other functions whose name is not a keyword.

@@ -5,15 +5,26 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, SharedMap};
 use tidegate_cluster::metadata::{State, TableId, TableState, TableStatus};
-use tidegate_engine::lineage::{VIEW_DEFINITION, trigger};
+use tidegate_engine::lineage::{Lineage, VIEW_DEFINITION, trigger};
 use tidegate_engine::views::may_be_view;
 use tidegate_pipeline::Host;
 
+/// A view as of its last refresh.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KnownView {
+    pub(super) name: String,
+    /// It rises with the time of creation.
+    pub(super) incarnation: u64,
+    pub(super) has_trigger: bool,
+    /// The names of the tables and views that it reads.
+    pub(super) inputs: Vec<String>,
+    pub(super) reads_files: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Discovery {
-    /// The names of the views that have a trigger.
-    pub(super) triggered: BTreeMap<TableId, String>,
-    /// The views that have none, and were read by the last update.
+    pub(super) views: BTreeMap<TableId, KnownView>,
+    /// The views that have no trigger, and were read by the last update.
     pub(super) untriggered: Vec<String>,
     seen: SharedMap<TableId, Arc<TableState>>,
     /// An ordinary table never becomes a view.
@@ -30,7 +41,7 @@ impl Discovery {
         self.untriggered.clear();
         let mut errors = Vec::new();
         for id in std::mem::take(&mut self.unread) {
-            self.triggered.remove(&id);
+            self.views.remove(&id);
             let Some(table) = state
                 .tables
                 .get(&id)
@@ -42,14 +53,25 @@ impl Discovery {
             if self.ordinary.contains(&id) {
                 continue;
             }
-            match host.sink.latest(&table.name).await {
+            let latest = host.sink.latest(&table.name).await;
+            match latest.and_then(|(snapshot, spec)| {
+                Ok((Lineage::of(&snapshot)?.unwrap_or_default(), spec))
+            }) {
                 Ok((_, spec)) if !spec.properties.contains_key(VIEW_DEFINITION) => {
                     self.ordinary.insert(id);
                 }
-                Ok((_, spec)) if trigger(&spec).is_some() => {
-                    self.triggered.insert(id, table.name.clone());
+                Ok((lineage, spec)) => {
+                    let view = KnownView {
+                        name: table.name.clone(),
+                        incarnation: table.incarnation,
+                        has_trigger: trigger(&spec).is_some(),
+                        reads_files: lineage.may_read_files(),
+                        inputs: lineage.inputs.into_iter().map(|input| input.name).collect(),
+                    };
+                    self.untriggered
+                        .extend((!view.has_trigger).then(|| table.name.clone()));
+                    self.views.insert(id, view);
                 }
-                Ok(_) => self.untriggered.push(table.name.clone()),
                 Err(error) => {
                     errors.push(error.context(format!("table {}", table.name)));
                     self.unread.insert(id);

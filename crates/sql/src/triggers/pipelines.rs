@@ -11,7 +11,9 @@ use tidegate_pipeline::{Host, Transformer};
 use tidegate_server::extension::NodeHandle;
 use tidegate_stream::host::{ViewReport, Views};
 
+use super::concurrently::visit_all;
 use super::discovery::Discovery;
+use super::groups::view_groups;
 use super::status;
 use crate::error::{invalid, without_value};
 use crate::flows::{JoinedViewRefresher, SqlTransformer, detached, engine_of};
@@ -70,13 +72,16 @@ async fn catch_up(host: Host, tables: BTreeSet<String>) -> Result<Vec<ViewReport
     for error in discovery.update(&host, &host.sink.local_state()).await {
         tracing::warn!(%error, "failed to check whether a table is a view with a trigger");
     }
-    if discovery.triggered.is_empty() {
+    let groups = view_groups(&discovery.views, &[]);
+    if groups.is_empty() {
         return Ok(Vec::new());
     }
-    let mut pass = Pass::start(&engine_of(&host)?).await?;
+    let engine = engine_of(&host)?;
+    let mut pass = Pass::start(&engine).await?;
     let mut related = BTreeSet::new();
-    for view in discovery.triggered.values() {
-        let upstream = pass.upstream(view).await?;
+    let mut views = Vec::new();
+    for view in groups.into_iter().flat_map(|group| group.views) {
+        let upstream = pass.upstream(&view.name).await?;
         // A dropped input hides whether the view was derived from these tables.
         let lacks_input = upstream.iter().any(|table| pass.head(table).is_err());
         if !upstream.is_disjoint(&tables) {
@@ -84,7 +89,13 @@ async fn catch_up(host: Host, tables: BTreeSet<String>) -> Result<Vec<ViewReport
         } else if !lacks_input {
             continue;
         }
-        pass.visit(view).await?;
+        views.push(view);
+    }
+    if let Some(error) = visit_all(&mut pass, &engine, &Arc::default(), views)
+        .await
+        .pop()
+    {
+        return Err(error);
     }
     // On a node, the scheduler stores the status.
     if host.is_embedded && host.foreground.is_none() {

@@ -98,6 +98,54 @@ pub(crate) struct Pass {
     start_ms: i64,
 }
 
+/// The beginning of a table's visit.
+pub(crate) enum VisitStart {
+    Done(Input),
+    /// The caller must refresh the view, and then call [`Pass::finish`]. It may begin other views meanwhile.
+    Due(Box<DueRefresh>),
+}
+
+/// A view whose inputs are ready, and that is behind them.
+pub(crate) struct DueRefresh {
+    pub(crate) report: ViewReport,
+    pub(crate) choice: Choice,
+    /// How long its last refresh took.
+    pub(crate) last_duration: Duration,
+    input: Input,
+    started: Duration,
+}
+
+/// What a view with a trigger needs in a pass.
+enum ViewNeed {
+    /// It has the versions of this pass, or is only postponed.
+    Nothing,
+    /// It must wait for an input.
+    Input,
+    Refresh(Choice),
+}
+
+/// Refreshes a view without a caller. In a task of its own, a panic fails only this view.
+pub(crate) fn refresh_triggered(
+    engine: &Engine,
+    view: String,
+    versions: Versions,
+) -> BoxFuture<'static, Result<Option<String>>> {
+    tracing::debug!(view, ?versions, "refreshing a view");
+    let context = triggered_context(engine);
+    let work = async move {
+        let views = context.engine.views;
+        Ok(views.refresh_at(&context, &view, versions).await?.message)
+    };
+    spawn(work.boxed())
+}
+
+fn triggered_context(engine: &Engine) -> Context {
+    Context {
+        is_triggered: true,
+        ..engine.context(Caller::unrestricted())
+    }
+}
+
 pub(crate) fn versions_of(lineage: &Lineage) -> Versions {
     lineage
         .inputs
@@ -117,10 +165,14 @@ fn query_warnings(lineage: &Lineage) -> Vec<Warning> {
 impl Pass {
     pub(crate) async fn start(engine: &Engine) -> Result<Self> {
         let host = Host::embedded(engine.host.writer().await?);
-        let mut context = engine.context(Caller::unrestricted());
-        context.is_triggered = true;
-        Ok(Self {
-            state: host.sink.state().await?,
+        let state = host.sink.state().await?;
+        Ok(Self::at(engine, host, state))
+    }
+
+    /// A pass over a state that includes every acknowledged commit.
+    pub(crate) fn at(engine: &Engine, host: Host, state: Arc<State>) -> Self {
+        Self {
+            state,
             start_ms: host.now_ms(),
             host,
             is_scheduled: false,
@@ -133,8 +185,8 @@ impl Pass {
             path: Vec::new(),
             cyclic: BTreeSet::new(),
             retried: BTreeSet::new(),
-            context,
-        })
+            context: triggered_context(engine),
+        }
     }
 
     /// Visits the inputs of a view.
@@ -156,20 +208,58 @@ impl Pass {
 
     pub(crate) fn visit<'a>(&'a mut self, table: &'a str) -> BoxFuture<'a, Result<Input>> {
         Box::pin(async move {
-            if let Some(start) = self.path.iter().position(|view| view == table) {
-                self.cyclic.extend(self.path[start..].iter().cloned());
-                return Ok(Input::default());
+            match self.begin(table).await? {
+                VisitStart::Done(input) => Ok(input),
+                VisitStart::Due(due) => {
+                    let versions = due.choice.versions.clone();
+                    let outcome =
+                        refresh_triggered(&self.context.engine, table.to_owned(), versions).await;
+                    Ok(self.finish(*due, outcome).await)
+                }
             }
-            if let Some(input) = self.visited.get(table) {
-                return Ok(input.clone());
-            }
-            let input = match mirrored_table(&self.state, table)? {
-                Some(mirrored) => self.mirrored(table, mirrored)?,
-                None => self.unmirrored(table).await?,
-            };
-            self.visited.insert(table.to_owned(), input.clone());
-            Ok(input)
         })
+    }
+
+    /// Visits a table, except for its own refresh.
+    pub(crate) async fn begin(&mut self, table: &str) -> Result<VisitStart> {
+        if let Some(start) = self.path.iter().position(|view| view == table) {
+            self.cyclic.extend(self.path[start..].iter().cloned());
+            return Ok(VisitStart::Done(Input::default()));
+        }
+        if let Some(input) = self.visited.get(table) {
+            return Ok(VisitStart::Done(input.clone()));
+        }
+        let start = match mirrored_table(&self.state, table)? {
+            Some(mirrored) => VisitStart::Done(self.mirrored(table, mirrored)?),
+            None => self.unmirrored(table).await?,
+        };
+        if let VisitStart::Done(input) = &start {
+            self.visited.insert(table.to_owned(), input.clone());
+        }
+        Ok(start)
+    }
+
+    /// Ends the visit of a view with the message or the error of its refresh.
+    pub(crate) async fn finish(
+        &mut self,
+        mut due: DueRefresh,
+        outcome: Result<Option<String>>,
+    ) -> Input {
+        // The error is stored where callers who may not read the inputs can see it.
+        let is_ready = match outcome.map_err(without_value) {
+            Ok(summary) => {
+                due.report.summary = summary;
+                self.note_refresh(&mut due).await
+            }
+            Err(error) => {
+                self.note_failure(&due, &error);
+                Err(error)
+            }
+        };
+        let view = due.report.view.clone();
+        let input = self.conclude(due.report, due.input, is_ready);
+        self.visited.insert(view, input.clone());
+        input
     }
 
     /// A table and all that it is derived from.
@@ -230,7 +320,7 @@ impl Pass {
         Ok(input)
     }
 
-    async fn unmirrored(&mut self, table: &str) -> Result<Input> {
+    async fn unmirrored(&mut self, table: &str) -> Result<VisitStart> {
         let (snapshot, spec) = self.host.sink.latest(table).await?;
         let mut input = Input {
             id: snapshot.metadata.id.clone(),
@@ -248,10 +338,13 @@ impl Pass {
                         .extend(mirrored_table(&self.state, &source)?.map(|found| found.pipeline));
                 }
             }
-            return Ok(input);
+            return Ok(VisitStart::Done(input));
         }
         if trigger(&spec).is_none() {
-            return self.untriggered(table, input, recorded).await;
+            return self
+                .untriggered(table, input, recorded)
+                .await
+                .map(VisitStart::Done);
         }
         let recorded = recorded.unwrap_or_default();
         let mut report = ViewReport {
@@ -260,7 +353,30 @@ impl Pass {
             query_warnings: query_warnings(&recorded),
             ..ViewReport::default()
         };
-        let is_ready = self.update(&mut report, &mut input, &recorded, &spec).await;
+        let is_ready = match self.need(&mut report, &mut input, &recorded, &spec).await {
+            Ok(ViewNeed::Refresh(choice)) => {
+                let last_ms = recorded.refresh.and_then(|last| last.duration_ms);
+                return Ok(VisitStart::Due(Box::new(DueRefresh {
+                    report,
+                    choice,
+                    last_duration: Duration::from_millis(last_ms.unwrap_or_default()),
+                    input,
+                    started: self.host.elapsed(),
+                })));
+            }
+            other => other.map(|need| matches!(need, ViewNeed::Nothing)),
+        };
+        Ok(VisitStart::Done(self.conclude(report, input, is_ready)))
+    }
+
+    /// Reports on a view with a trigger, and returns what it offers to the views that read it.
+    fn conclude(
+        &mut self,
+        mut report: ViewReport,
+        mut input: Input,
+        is_ready: Result<bool>,
+    ) -> Input {
+        let table = &report.view;
         if !matches!(is_ready, Ok(true)) {
             input.not_ready = Some(format!("view {table} is behind its inputs"));
         }
@@ -271,7 +387,7 @@ impl Pass {
             .err()
             .map(|error| Failure::from(&error.context(format!("view {table}"))));
         self.reports.push(report);
-        Ok(input)
+        input
     }
 
     /// A view that only statements refresh is read as it is.
@@ -328,15 +444,14 @@ impl Pass {
         })
     }
 
-    /// Refreshes a view if that is needed and possible. Returns whether it then has the versions of this pass, or is
-    /// only postponed.
-    async fn update(
+    /// Visits the inputs of a view, and decides whether a refresh is needed and possible.
+    async fn need(
         &mut self,
         report: &mut ViewReport,
         input: &mut Input,
         recorded: &Lineage,
         spec: &TableSpec,
-    ) -> Result<bool> {
+    ) -> Result<ViewNeed> {
         let view = report.view.clone();
         let has_same_tables = recorded.refresh.is_some()
             && self.has_tables_of(recorded)
@@ -361,7 +476,7 @@ impl Pass {
                 .cloned()
         };
         if choice.not_ready.is_some() {
-            return Ok(false);
+            return Ok(ViewNeed::Input);
         }
         let read = versions_of(recorded);
         let is_modified = self.is_modified(&view, &input.id).await?;
@@ -381,12 +496,12 @@ impl Pass {
             // A mirror can offer an earlier version again, and having read that says nothing about the later failure.
             report.has_caught_up =
                 !last.is_some_and(|last| last.error.is_some() && choice.is_before(&last.failed_at));
-            return Ok(true);
+            return Ok(ViewNeed::Nothing);
         }
         if choice.is_before(&read) {
             report.waits_for =
                 Some("its mirror has not completed the changes that the view has read".to_owned());
-            return Ok(false);
+            return Ok(ViewNeed::Input);
         }
         if let Some(last) = last.filter(|last| last.failed_after == report.last_refresh)
             && let Some(error) = &last.error
@@ -402,16 +517,26 @@ impl Pass {
         if (choice.is_postponed && choice.combines_mirrored) || !is_due {
             self.has_postponed = true;
             input.is_postponed = true;
-            return Ok(true);
+            return Ok(ViewNeed::Nothing);
         }
         self.attempts
             .entry(input.id.clone())
             .or_default()
             .failed_after = report.last_refresh;
-        report.summary = self.refresh(&view, &input.id, &choice.versions).await?;
+        Ok(ViewNeed::Refresh(choice))
+    }
+
+    /// Records a refresh that succeeded. Returns whether the view has the versions of this pass.
+    async fn note_refresh(&mut self, due: &mut DueRefresh) -> Result<bool> {
+        let DueRefresh {
+            report,
+            choice,
+            input,
+            ..
+        } = due;
         report.has_caught_up = true;
         // A concurrent refresh may have gone further, so the version and its inputs are read together.
-        let (snapshot, _) = self.host.sink.latest(&view).await?;
+        let (snapshot, _) = self.host.sink.latest(&report.view).await?;
         let lineage = Lineage::of(&snapshot)?.unwrap_or_default();
         report.query_warnings = query_warnings(&lineage);
         let recorded = versions_of(&lineage);
@@ -420,7 +545,7 @@ impl Pass {
             return Ok(false);
         }
         let attempt = Attempt {
-            given: choice.versions,
+            given: choice.versions.clone(),
             recorded,
             ..Attempt::default()
         };
@@ -450,36 +575,20 @@ impl Pass {
             || last.is_none_or(|batch| next_period_ms(batch.time_ms, interval) <= self.start_ms)
     }
 
-    async fn refresh(
-        &mut self,
-        view: &str,
-        id: &str,
-        versions: &Versions,
-    ) -> Result<Option<String>> {
-        tracing::debug!(view, ?versions, "refreshing a view");
-        let start = self.host.elapsed();
-        let context = self.context.clone();
-        let view = view.to_owned();
-        let given = versions.clone();
-        // In a task of its own, a panic fails only this view.
-        let work = async move {
-            let views = context.engine.views;
-            Ok(views.refresh_at(&context, &view, given).await?.message)
-        };
-        // The error is stored where callers who may not read the inputs can see it.
-        let outcome = spawn(work.boxed()).await.map_err(without_value);
-        if let Err(error) = &outcome {
-            let now = self.host.elapsed();
-            let attempt = self.attempts.entry(id.to_owned()).or_default();
-            attempt.failures = attempt.failures.saturating_add(1);
-            let (retry, repeat) = pauses(error.code(), attempt.failures, now.saturating_sub(start));
-            attempt.retry_at = now + retry;
-            attempt.repeat_at = now + repeat;
-            attempt.failed_at.clone_from(versions);
-            attempt.error = Some(error.into());
-            self.note_retry(id, versions);
-        }
-        outcome
+    fn note_failure(&mut self, due: &DueRefresh, error: &Error) {
+        let now = self.host.elapsed();
+        let attempt = self.attempts.entry(due.input.id.clone()).or_default();
+        attempt.failures = attempt.failures.saturating_add(1);
+        let (retry, repeat) = pauses(
+            error.code(),
+            attempt.failures,
+            now.saturating_sub(due.started),
+        );
+        attempt.retry_at = now + retry;
+        attempt.repeat_at = now + repeat;
+        attempt.failed_at.clone_from(&due.choice.versions);
+        attempt.error = Some(error.into());
+        self.note_retry(&due.input.id, &due.choice.versions);
     }
 
     /// Makes a pass due when a failed view may be refreshed again.

@@ -56,6 +56,7 @@ pub(crate) struct Planned {
     pub(super) stream: Option<StreamShape>,
     /// For each permanent view, the digest of its definition, and an id and version at which it had that definition.
     pub(super) view_origins: Vec<(String, String)>,
+    pub(super) reads_files: bool,
 }
 
 impl Planned {
@@ -200,6 +201,7 @@ impl ViewQuery {
             };
             Ok(Planned {
                 view_origins: view_origins(&planner)?,
+                reads_files: planner.reads_files,
                 executor,
                 query: plan,
                 strategy,

@@ -354,6 +354,7 @@ impl PreparedRefresh {
             .view
             .record(&self.planned.strategy.plan, &self.planned)?;
         record.view_origins = self.planned.view_origins.iter().cloned().collect();
+        record.reads_files = self.planned.reads_files;
         record.obstacle = self.planned.obstacle();
         record.fingerprint = self.fingerprint.take();
         record.warnings.clone_from(&self.planned.columns.warnings);

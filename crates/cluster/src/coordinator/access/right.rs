@@ -39,7 +39,10 @@ impl ClusterAccess {
     }
 
     /// The epoch, or a new one if the leader has revoked it.
-    pub(crate) async fn live_epoch(&self) -> Result<Epoch> {
+    ///
+    /// # Errors
+    /// When the log cannot be read or written.
+    pub async fn live_epoch(&self) -> Result<Epoch> {
         let epoch = self.epoch().await?;
         if self.state().await?.is_current(&epoch) {
             return Ok(epoch);

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
-use tidegate_change::{Result, TableVersion};
+use tidegate_change::{Code, Result, TableVersion};
 
 use super::{Recovery, is_settled};
 use crate::metadata::{Entry, Epoch, Grant, NodeId, Role, State, TableId, TableState, TableStatus};
@@ -158,6 +158,32 @@ impl Recovery {
             let mut epochs = epochs.chain(queued_epochs(&state));
             if epochs.any(|epoch| epoch.node == self.cluster.node && state.is_current(&epoch)) {
                 self.cluster.epoch().await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Ends an epoch of another node, so that nothing more is prepared under it, and recovers the tables that it was writing.
+    ///
+    /// # Errors
+    /// When the log cannot be read or written, or a storage error.
+    pub fn revoke(&self, epoch: Epoch) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.cluster.state().await?.is_current(&epoch) {
+                let Epoch { node, role, .. } = epoch;
+                let grant = Entry::Grant(Grant { node, role });
+                self.cluster.propose_idempotent(grant).await?;
+            }
+
+            let state = self.cluster.state().await?;
+            for (id, table) in &state.tables {
+                if epochs_of(table).contains(&epoch)
+                    && let Err(error) = self.recover_table(id, table).await
+                    // The leader may have forgotten an unborn table first.
+                    && error.code() != Code::TableNotFound
+                {
+                    return Err(error);
+                }
             }
             Ok(())
         })

@@ -590,7 +590,8 @@ fn is_stranger(error: &Error) -> bool {
 fn new_identity(options: &MemberOptions) -> Identity {
     // Zero stands for no node in messages.
     let id = |random: &dyn Random| random.next_u64().max(1);
-    let node = NodeId(id(options.random.as_ref()));
+    let random_node = || NodeId(id(options.random.as_ref()));
+    let node = options.new_node.unwrap_or_else(random_node);
     match &options.new_directory {
         NewDirectory::Found(_) => Identity {
             node,

@@ -51,7 +51,7 @@ impl Member {
     /// [`Self::add_learner`].
     pub fn promote(&self, node: NodeId, limit: Duration) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            require_member(&self.membership_basis().await?, node)?;
+            require_electable(&self.membership_basis().await?, node)?;
             self.wait_caught_up(node, limit).await?;
             let basis = self.membership_basis().await?;
             let members = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
@@ -72,7 +72,7 @@ impl Member {
     ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let basis = self.membership_basis().await?;
-            require_member(&basis, successor)?;
+            require_electable(&basis, successor)?;
             require_room_to_remove(&basis, predecessors.len())?;
             if is_changing(&basis.membership) {
                 return Err(members_change());
@@ -92,7 +92,7 @@ impl Member {
         })
     }
 
-    /// Removes a node for ever: its id is never taken again. Only the leader does it, also to itself.
+    /// Removes a node. Only a compute node can join again under its id. Only the leader does it, also to itself.
     ///
     /// # Errors
     /// `NOT_FOUND` when it is no member, `INVALID_ARGUMENT` for the last voter, or as
@@ -101,7 +101,7 @@ impl Member {
         Box::pin(async move {
             let basis = self.membership_basis().await?;
             require_member(&basis, node)?;
-            require_room_to_remove(&basis, 1)?;
+            require_room_to_remove(&basis, usize::from(!basis.state.compute.contains(&node)))?;
             let voters: BTreeSet<_> = basis.membership.voter_ids().collect();
             let gone = BTreeSet::from([node]);
             let members = if voters == gone {
@@ -236,6 +236,14 @@ fn require_member(basis: &AppliedState, node: NodeId) -> Result<()> {
     }
     let message = format!("node {node} is not a member of the metadata group");
     Err(Error::new(Code::NotFound, message))
+}
+
+fn require_electable(basis: &AppliedState, node: NodeId) -> Result<()> {
+    if basis.state.compute.contains(&node) {
+        let message = format!("node {node} is a compute node, which never votes");
+        return Err(Error::new(Code::InvalidArgument, message));
+    }
+    require_member(basis, node)
 }
 
 fn require_room_to_remove(basis: &AppliedState, count: usize) -> Result<()> {

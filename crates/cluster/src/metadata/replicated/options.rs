@@ -59,6 +59,8 @@ pub struct MemberOptions {
     /// openraft counts it in two parts: nobody may be elected while a leader's lease may last, which is its
     /// greatest election time; then a random election time passes.
     pub election: Duration,
+    /// The id that a new directory gets. By default it is random.
+    pub new_node: Option<crate::metadata::NodeId>,
     /// Verify every page of the file when it is opened, not only what is read.
     pub check_integrity: bool,
     /// Where writes are made.
@@ -86,6 +88,7 @@ impl MemberOptions {
             timeout: Duration::from_secs(10),
             heartbeat: HEARTBEAT,
             election: ELECTION,
+            new_node: None,
             check_integrity: true,
             write_mode: WriteMode::default(),
             cache_bytes: 16 << 20,

@@ -15,11 +15,25 @@ openraft::declare_raft_types!(
         Node = Peer,
 );
 
-/// How a metadata node is reached.
+/// How a member of the group is reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Peer {
     /// `http://host:port`, or what the transport calls an address; empty for a node that is alone.
     pub endpoint: String,
+    /// Whether it is a compute node, which stays a learner.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_compute: bool,
+}
+
+impl Peer {
+    /// A metadata node at this endpoint.
+    #[must_use]
+    pub fn at(endpoint: impl Into<String>) -> Self {
+        Self {
+            endpoint: endpoint.into(),
+            is_compute: false,
+        }
+    }
 }
 
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;

@@ -1,6 +1,7 @@
 //! Which coordinator runs which pipeline: a pure function of their loads, their targets and where they run now.
 //!
 //! A move costs warm caches, so a pipeline moves only if it must, or if that clearly improves the balance.
+//! Compute nodes are preferred, so a metadata node runs a pipeline only if none of them can.
 //! Placement never affects correctness: the pipeline's epoch fences its former owner.
 
 #[cfg(test)]
@@ -25,6 +26,8 @@ pub struct PipelineDemand {
     pub load: u32,
     /// The tables that it writes.
     pub targets: BTreeSet<String>,
+    /// The compute nodes that cannot run it.
+    pub unsuitable: BTreeSet<NodeId>,
 }
 
 /// Whether a coordinator takes pipelines. A dead one has no value.
@@ -43,6 +46,8 @@ struct Group<'a> {
     members: Vec<&'a PipelineDemand>,
     weight: u64,
     node: Option<NodeId>,
+    /// The nodes to which it may move.
+    destinations: BTreeSet<NodeId>,
 }
 
 /// The pipelines that must move, each with its new node.
@@ -50,21 +55,15 @@ struct Group<'a> {
 pub fn pipeline_moves(
     pipelines: &[PipelineDemand],
     nodes: &BTreeMap<NodeId, Availability>,
+    compute: &BTreeSet<NodeId>,
 ) -> BTreeMap<String, NodeId> {
-    let with = |wanted| -> BTreeMap<NodeId, u64> {
-        let matching = nodes.iter().filter(|(_, own)| **own == wanted);
-        matching.map(|(node, _)| (*node, 0)).collect()
-    };
-    let unknown = with(Availability::Unknown);
-    let mut loads = with(Availability::Available);
-    if loads.is_empty() && unknown.is_empty() {
-        loads = with(Availability::Absent);
-    }
+    let mut loads: BTreeMap<NodeId, u64> = nodes.keys().map(|node| (*node, 0)).collect();
     let mut groups = groups(pipelines);
     for group in &mut groups {
-        group.node = home(group, |node| {
-            loads.contains_key(node) || unknown.contains_key(node)
-        });
+        let eligible = eligible_nodes(group, nodes, compute);
+        group.node = home(group, |node| eligible.contains(node));
+        let is_known = |node: &NodeId| nodes[node] != Availability::Unknown;
+        group.destinations = eligible.into_iter().filter(is_known).collect();
         if let Some(load) = group.node.and_then(|node| loads.get_mut(&node)) {
             *load += group.weight;
         }
@@ -83,6 +82,30 @@ pub fn pipeline_moves(
         moves.extend(moved.filter_map(|own| Some((own.name.clone(), group.node?))));
     }
     moves
+}
+
+/// The suitable compute nodes, or else the metadata nodes that take pipelines, or else those that are absent.
+fn eligible_nodes(
+    group: &Group<'_>,
+    nodes: &BTreeMap<NodeId, Availability>,
+    compute: &BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
+    let preference = |node: &NodeId, availability: Availability| {
+        let mut members = group.members.iter();
+        match (compute.contains(node), availability) {
+            (true, Availability::Absent) => None,
+            (true, _) if members.any(|pipeline| pipeline.unsuitable.contains(node)) => None,
+            (true, _) => Some(2),
+            (false, Availability::Absent) => Some(0),
+            (false, _) => Some(1),
+        }
+    };
+    let ranked = nodes
+        .iter()
+        .filter_map(|(node, availability)| Some((*node, preference(node, *availability)?)));
+    let best = ranked.clone().map(|(_, rank)| rank).max();
+    let preferred = ranked.filter(|(_, rank)| Some(*rank) == best);
+    preferred.map(|(node, _)| node).collect()
 }
 
 fn weight(pipeline: &PipelineDemand) -> u64 {
@@ -112,6 +135,7 @@ fn groups(pipelines: &[PipelineDemand]) -> Vec<Group<'_>> {
                 weight: members.iter().copied().map(weight).sum(),
                 members,
                 node: None,
+                destinations: BTreeSet::new(),
             });
         }
     }
@@ -134,7 +158,10 @@ fn move_to_lightest(group: &mut Group<'_>, loads: &mut BTreeMap<NodeId, u64>) {
     if let Some(load) = group.node.and_then(|node| loads.get_mut(&node)) {
         *load -= group.weight;
     }
-    if let Some((node, load)) = loads.iter_mut().min_by_key(|(_, load)| **load) {
+    let open = loads
+        .iter_mut()
+        .filter(|(node, _)| group.destinations.contains(node));
+    if let Some((node, load)) = open.min_by_key(|(_, load)| **load) {
         *load += group.weight;
         group.node = Some(*node);
     }
@@ -145,11 +172,12 @@ fn best_move<'a, 'b>(
     groups: &'a mut [Group<'b>],
     loads: &BTreeMap<NodeId, u64>,
 ) -> Option<&'a mut Group<'b>> {
-    let lightest = *loads.values().min()?;
     let gains = groups.iter_mut().filter_map(|group| {
-        let gain = loads
-            .get(&group.node?)?
-            .checked_sub(lightest + group.weight)?;
+        let node = group
+            .node
+            .filter(|node| group.destinations.contains(node))?;
+        let lightest = group.destinations.iter().map(|node| loads[node]).min()?;
+        let gain = loads[&node].checked_sub(lightest + group.weight)?;
         (gain >= IDLE_WEIGHT).then_some((gain * group.weight, group))
     });
     gains.max_by_key(|(gain, _)| *gain).map(|(_, group)| group)

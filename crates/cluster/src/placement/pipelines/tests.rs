@@ -9,18 +9,20 @@ fn pipelines(loads: &[u32]) -> Vec<PipelineDemand> {
         node: None,
         load: *load,
         targets: BTreeSet::from([format!("t{n}")]),
+        unsuitable: BTreeSet::new(),
     };
     loads.iter().enumerate().map(pipeline).collect()
 }
 
-/// Applies the moves, checks that they are final, and returns their number.
+/// The nodes above 3 are compute nodes. Applies the moves, checks that they are final, and returns their number.
 fn settle(pipelines: &mut [PipelineDemand], nodes: &[(u64, Availability)]) -> usize {
     let nodes = nodes.iter().map(|(id, own)| (NodeId(*id), *own)).collect();
-    let moves = pipeline_moves(pipelines, &nodes);
+    let compute = BTreeSet::from([NodeId(4), NodeId(5)]);
+    let moves = pipeline_moves(pipelines, &nodes, &compute);
     for pipeline in pipelines.iter_mut() {
         pipeline.node = moves.get(&pipeline.name).copied().or(pipeline.node);
     }
-    assert_eq!(pipeline_moves(pipelines, &nodes), BTreeMap::new());
+    assert_eq!(pipeline_moves(pipelines, &nodes, &compute), BTreeMap::new());
     moves.len()
 }
 
@@ -79,4 +81,25 @@ fn pipelines_that_share_a_target_stay_together_also_through_a_third() {
             [true, true, true, false, false, false]
         );
     }
+}
+
+#[test]
+fn a_pipeline_runs_on_a_metadata_node_only_if_no_compute_node_can_run_it() {
+    let mut three = pipelines(&[0; 3]);
+    three[0].unsuitable = [NodeId(4), NodeId(5)].into();
+    three[1].unsuitable = [NodeId(4)].into();
+    let mut placed = |nodes: &[(u64, Availability)]| {
+        settle(&mut three, nodes);
+        Vec::from_iter(three.iter().map(|pipeline| pipeline.node.unwrap().0))
+    };
+    assert_eq!(placed(&[(1, Available)]), [1, 1, 1]);
+    assert_eq!(
+        placed(&[(1, Available), (4, Available), (5, Available)]),
+        [1, 5, 4]
+    );
+    assert_eq!(
+        placed(&[(1, Available), (4, Available), (5, Absent)]),
+        [1, 1, 4]
+    );
+    assert_eq!(placed(&[(1, Absent), (4, Absent)]), [1, 1, 1]);
 }

@@ -79,6 +79,9 @@ impl Succession {
             // Nobody has taken the endpoint over yet.
             return Ok(());
         };
+        if answer.is_compute {
+            return Ok(());
+        }
         let select =
             |status: &GroupStatus| self.predecessors(status, endpoint, answer.node, led_for);
         admission.replace(answer.node, &select).await
@@ -124,9 +127,7 @@ mod tests {
     fn voter(node: u64, endpoint: &str, silent_seconds: Option<u64>) -> MemberStatus {
         MemberStatus {
             node: NodeId(node),
-            peer: Peer {
-                endpoint: endpoint.to_owned(),
-            },
+            peer: Peer::at(endpoint),
             is_voter: true,
             matched_index: None,
             silence: silent_seconds.map(Duration::from_secs),

@@ -117,6 +117,7 @@ async fn a_node_takes_no_place_at_the_address_of_another() {
     let elsewhere = connect(&node, "peer-elsewhere");
     let join = async |endpoint: &str| {
         let request = JoinRequest {
+            is_compute: false,
             protocol: tidegate_cluster::format::PROTOCOL,
             protocol_min: tidegate_cluster::format::PROTOCOL_MIN,
             node_id: 7,

@@ -71,7 +71,7 @@ pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> 
 
 async fn tour(context: &Context, arguments: &Arguments, is_verified: &Cell<bool>) -> Result<()> {
     context.say(&format!(
-        "1. Starting {METADATA_NODES} metadata nodes and {WORKERS} workers."
+        "1. Starting {METADATA_NODES} metadata nodes and {WORKERS} compute nodes."
     ));
     let mut source = Source::default();
     let export = source.add_old_rows(arguments.rows.into(), &SystemRandom);

@@ -130,7 +130,7 @@ impl Cluster {
                 config["roles"] = json!(["meta", "coordinator"]);
                 format!("meta-{}", index + 1)
             } else {
-                config["roles"] = json!(["worker"]);
+                config["roles"] = json!(["coordinator", "worker"]);
                 format!("worker-{}", index + 1 - METADATA_NODES)
             };
             if index == 0 {

@@ -79,13 +79,14 @@ impl Published {
                     EntryPayload::Normal(entry) => apply(state, index, entry),
                     EntryPayload::Membership(membership) => {
                         let members = membership.nodes().map(|(id, _)| *id).collect();
-                        state.set_members(members);
+                        let compute = membership.nodes().filter(|(_, peer)| peer.is_compute);
+                        state.set_members(members, compute.map(|(id, _)| *id).collect());
                         if Feature::VOTER_REPLACEMENT.is_in(state.protocol) {
                             for (id, peer) in current.membership.nodes() {
                                 let is_taken = membership
                                     .nodes()
                                     .any(|(_, other)| other.endpoint == peer.endpoint);
-                                if is_taken && !state.members.contains(id) {
+                                if is_taken && state.removed.contains(id) {
                                     state.replaced.insert(*id);
                                 }
                             }

@@ -94,6 +94,8 @@ pub(crate) struct StateHead {
     #[serde(default)]
     attempt_offset: u64,
     members: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    compute: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     replaced: BTreeSet<NodeId>,
@@ -131,6 +133,7 @@ impl StateHead {
             last_applied: state.last_applied,
             attempt_offset: state.attempt_offset,
             members: state.members.clone(),
+            compute: state.compute.clone(),
             removed: state.removed.clone(),
             replaced: state.replaced.clone(),
             epochs: state.epochs.clone(),
@@ -177,6 +180,7 @@ impl StateHead {
             last_applied: self.last_applied,
             attempt_offset: self.attempt_offset,
             members: self.members,
+            compute: self.compute,
             removed: self.removed,
             replaced: self.replaced,
             epochs: self.epochs,

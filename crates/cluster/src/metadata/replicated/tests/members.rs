@@ -177,9 +177,7 @@ async fn a_node_that_is_told_its_group_joins_no_other() {
 async fn a_member_moves_to_another_address() {
     let group = Group::of(2, |_| {}).await;
     let moved = group.member(1).node();
-    let peer = Peer {
-        endpoint: "http://elsewhere:1".into(),
-    };
+    let peer = Peer::at("http://elsewhere:1");
     let move_to = async |node| {
         group
             .change(async |leader| leader.move_member(node, peer.clone()).await)

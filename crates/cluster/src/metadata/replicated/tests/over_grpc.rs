@@ -37,7 +37,7 @@ async fn node(is_founder: bool) -> Node {
 async fn node_at(address: &str, is_founder: bool) -> Node {
     let listener = TcpListener::bind(address).await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let peer = Peer { endpoint };
+    let peer = Peer::at(endpoint);
     let new = match is_founder {
         true => NewDirectory::Found(peer.clone()),
         false => NewDirectory::Join { cluster: None },
@@ -186,9 +186,7 @@ async fn refusals_and_silence_are_told_apart() {
         panic!("a message for another node was taken");
     };
     assert_eq!(refused.error.code(), Code::InvalidArgument);
-    let nobody = Peer {
-        endpoint: "http://127.0.0.1:1".into(),
-    };
+    let nobody = Peer::at("http://127.0.0.1:1");
     let silence = call(address, &nobody).await;
     assert!(matches!(silence, Err(CallError::NotSent(_))), "{silence:?}");
 }

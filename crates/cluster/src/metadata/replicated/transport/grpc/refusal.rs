@@ -46,7 +46,7 @@ pub(super) fn from_status(status: &Status) -> CallError {
         let node = info.metadata.get(LEADER_NODE_ID);
         let node = node.and_then(|id| id.parse().ok()).map(NodeId);
         let endpoint = info.metadata.get(LEADER_ENDPOINT).cloned();
-        let peer = endpoint.map(|endpoint| Peer { endpoint });
+        let peer = endpoint.map(Peer::at);
         return CallError::Refused(Refused {
             error: Error::new(code, status.message()),
             leader: node.zip(peer),
