@@ -1,4 +1,4 @@
-# Three metadata nodes and two workers on one host, with TLS and authentication. From the repository root:
+# Three metadata nodes and two compute nodes on one host, with TLS and authentication. From the repository root:
 #
 #   deploy/credentials deploy/docker/credentials meta-1 meta-2 meta-3 worker-1 worker-2
 #   docker build -f deploy/docker/Dockerfile -t tidegate:0.7.0 .
@@ -14,6 +14,19 @@ x-node: &node
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+
+x-compute-node: &compute-node
+  <<: *node
+  # An image of 0.7.0, as in a rollback, rejects these roles, and runs a plain worker.
+  entrypoint:
+    - sh
+    - -c
+    - |
+      export TIDEGATE_ROLES=coordinator,worker
+      tidegate config validate "$$@" > /dev/null 2>&1 || TIDEGATE_ROLES=worker
+      exec tidegate serve "$$@"
+    - sh
+  command: [--config, /etc/tidegate/tidegate.yaml]
 
 x-cluster: &cluster
   TIDEGATE_CLUSTER_PEERS: https://meta-1:7420,https://meta-2:7420,https://meta-3:7420
@@ -52,17 +65,15 @@ services:
     volumes: [*credentials, "lake:/mnt/lake", "meta-3:/var/lib/tidegate"]
     ports: ["127.0.0.1:7422:7420", "127.0.0.1:7482:7480"]
   worker-1:
-    <<: *node
+    <<: *compute-node
     environment:
       <<: *cluster
-      TIDEGATE_ROLES: worker
       TIDEGATE_ADVERTISE: https://worker-1:7420
     volumes: [*credentials, "lake:/mnt/lake", "worker-1:/var/lib/tidegate"]
   worker-2:
-    <<: *node
+    <<: *compute-node
     environment:
       <<: *cluster
-      TIDEGATE_ROLES: worker
       TIDEGATE_ADVERTISE: https://worker-2:7420
     volumes: [*credentials, "lake:/mnt/lake", "worker-2:/var/lib/tidegate"]
 

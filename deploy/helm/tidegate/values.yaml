@@ -49,15 +49,16 @@ meta:
   # Defaults to preferring one pod per host.
   affinity: {}
 
+# The compute nodes, which run large statements, views, pipelines and the parts of large batches.
 worker:
-  # With 0, the metadata nodes also do the workers' job. With 1, batches can fail while it restarts.
+  # With 0, the metadata nodes also do their job. With 1, batches can fail while it restarts.
   replicas: 2
   # Omits replicas from the StatefulSet, so that an upgrade does not override your autoscaler.
   autoscaled: false
   partition: 0
   # {whenScaled: Delete} deletes a worker's volume after a scale-down. An erasure cannot clean an unused volume.
   persistentVolumeClaimRetentionPolicy: {}
-  # Holds the node id, cached data files and spill files.
+  # Holds a copy of the Raft log, cached data files and spill files.
   storage: {size: 50Gi, storageClass: ""}
   resources:
     requests: {cpu: "2", memory: 4Gi}

@@ -1,6 +1,7 @@
 """Runs the nodes that a deployment template describes as local processes."""
 
 import http.client
+import os
 import re
 import shlex
 import ssl
@@ -21,6 +22,8 @@ class Machine:
     mounts: dict
     environment: dict = field(default_factory=dict)
     probes: tuple = ("/readyz",)
+    # What runs instead of the binary, and finds that on its PATH.
+    entrypoint: list | None = None
 
 
 def documented_credentials(repo, section, directory):
@@ -29,6 +32,10 @@ def documented_credentials(repo, section, directory):
     hosts = shlex.split(re.search(r'\$\(deploy/credentials (.*)\)"', text)[1])[1:]
     subprocess.run([repo / "deploy/credentials", directory, *hosts], check=True)
     return directory
+
+
+def compute_nodes(client):
+    return [node["roles"] for node in client.json("cluster", "status")["nodes"]].count(["coordinator", "worker"])
 
 
 class Rehearsal:
@@ -68,8 +75,10 @@ class Rehearsal:
         with ExitStack() as stack:
             processes = []
             for machine in self.machines:
-                command = [self.cli.binary, *(self.localize(machine, word) for word in machine.arguments)]
+                command = machine.entrypoint or [self.cli.binary]
+                command = [*command, *(self.localize(machine, word) for word in machine.arguments)]
                 env = {name: self.localize(machine, value) for name, value in machine.environment.items()}
+                env["PATH"] = f"{Path(self.cli.binary).parent}:{os.defpath}"
                 processes.append(stack.enter_context(subprocess.Popen(command, env=env, cwd=self.cli.cwd)))
                 stack.callback(processes[-1].kill)
             nodes = list(zip(self.machines, processes, strict=True))
@@ -91,6 +100,8 @@ class Rehearsal:
             assert "PERMISSION_DENIED" in client.fails("table", "list")
             client.env["TIDEGATE_TOKEN_FILE"] = token
             self.eventually(lambda: len(client.json("cluster", "status")["nodes"]) == len(self.machines))
+            compute = sum(machine.entrypoint is not None for machine in self.machines)
+            self.eventually(lambda: compute_nodes(client) == compute)
             lake.create_table({"name": "t", "keys": ["id"], "sequence_by": "seq"})
             assert lake.apply("t", [{"id": 1, "seq": 2}]).inserted == lake.read("t").num_rows == 1
         with self.running():
