@@ -106,7 +106,7 @@ impl TimeFormats {
                     .contains(&text.trim().trim_start_matches(['+', '-']));
                 cast::parse(text, to).filter(|_| !is_word || is_known)
             }
-            _ => typed(&Json::Text(text.to_owned()), to, self.reading(true)),
+            _ => typed(&Json::Text(text.into()), to, self.reading(true)),
         }
     }
 }
@@ -143,7 +143,7 @@ impl JsonColumns {
                 _ => true,
             });
             self.not_timestamps
-                .extend(others.map(|(name, _)| name.clone()));
+                .extend(others.map(|(name, _)| name.to_string()));
         }
         self.shape = std::mem::take(&mut self.shape).join(Shape::of(&Json::Object(members)));
     }
@@ -217,7 +217,7 @@ impl RowBuilder {
         for (name, member) in members {
             let Some((column, field)) = self.fields.find(&name) else {
                 if !matches!(member, Json::Null) {
-                    unread.unknown.push((name, member.to_json()));
+                    unread.unknown.push((name.into_owned(), member.to_json()));
                 }
                 continue;
             };
@@ -225,9 +225,11 @@ impl RowBuilder {
                 |fails_fast| typed(&member, field.data_type(), self.formats.reading(fails_fast));
             let exact = convert(true);
             if exact.is_none() {
-                unread.mismatched.push((name, member.to_json()));
+                unread
+                    .mismatched
+                    .push((name.into_owned(), member.to_json()));
             } else if let Some(unknown) = unknown_fields(&member, field.data_type()) {
-                unread.unknown.push((name, unknown.to_json()));
+                unread.unknown.push((name.into_owned(), unknown.to_json()));
             }
             self.current[column] = exact.or_else(|| convert(false)).unwrap_or_default();
         }

@@ -103,7 +103,10 @@ pub(super) const FUNCTIONS: &[Definition] = &[
     strict(
         "json_object_keys(string) array<string>",
         |a| match Json::parse(a[0].text()) {
-            Some(Json::Object(members)) => Ok(members.into_iter().map(|(name, _)| name).collect()),
+            Some(Json::Object(members)) => Ok(members
+                .into_iter()
+                .map(|(name, _)| name.into_owned())
+                .collect()),
             _ => Ok(Value::Null),
         },
     ),

@@ -71,12 +71,14 @@ pub(in crate::spark) fn typed(json: &Json<'_>, to: &DataType, how: Reading<'_>) 
             .checked_mul(SECOND)
             .map(Value::Timestamp),
         (Json::Number(digits), _) if to.is_numeric() => cast::parse(digits, to)?.fit(to).ok(),
-        (Json::Text(text), DataType::Binary) => STANDARD.decode(text).ok().map(Value::Bytes),
+        (Json::Text(text), DataType::Binary) => {
+            STANDARD.decode(text.as_bytes()).ok().map(Value::Bytes)
+        }
         (Json::Text(text), DataType::Decimal128(..)) => {
             cast::parse(&text.replace(',', ""), to)?.fit(to).ok()
         }
         (Json::Text(text), DataType::Float32 | DataType::Float64) => {
-            cast::parse(text, to).filter(|_| NON_FINITE.contains(&text.as_str()))
+            cast::parse(text, to).filter(|_| NON_FINITE.contains(&text.as_ref()))
         }
         (Json::Text(text), DataType::Date32) if !how.date_format.is_empty() => {
             let days = pattern::parse(text, how.date_format, false)
@@ -119,7 +121,7 @@ pub(in crate::spark) fn typed(json: &Json<'_>, to: &DataType, how: Reading<'_>) 
             let (_, values) = map_parts(to)?;
             let entries = members
                 .iter()
-                .map(|(name, member)| Some((name.as_str().into(), typed(member, values, how)?)));
+                .map(|(name, member)| Some((name.as_ref().into(), typed(member, values, how)?)));
             entries.collect::<Option<_>>().map(Value::Map)
         }
         _ => None,

@@ -20,7 +20,7 @@ pub(super) fn unwrapped(json: &Json<'_>, to: &DataType) -> Option<Result<Value>>
         return None;
     };
 
-    match (name.as_str(), inner) {
+    match (name.as_ref(), inner) {
         ("$numberDecimal" | "$numberDouble" | "$numberLong" | "$numberInt", Json::Text(digits))
             if to.is_numeric() =>
         {

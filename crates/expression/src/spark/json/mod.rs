@@ -7,6 +7,8 @@ pub(super) mod path;
 pub(super) mod schema;
 pub(super) mod variant;
 
+use std::borrow::Cow;
+
 use arrow::datatypes::DataType;
 
 use super::cast::text;
@@ -19,9 +21,9 @@ pub(super) enum Json<'a> {
     Null,
     Bool(bool),
     Number(&'a str),
-    Text(String),
+    Text(Cow<'a, str>),
     Array(Vec<Json<'a>>),
-    Object(Vec<(String, Json<'a>)>),
+    Object(Vec<(Cow<'a, str>, Json<'a>)>),
 }
 
 impl<'a> Json<'a> {
@@ -150,7 +152,7 @@ impl<'a> Reader<'a> {
             let start = self.rest;
             return Some(match self.value(depth, None)? {
                 plain @ (Json::Null | Json::Text(_)) => plain,
-                _ => Json::Text(start[..start.len() - self.rest.len()].trim().to_owned()),
+                _ => Json::Text(start[..start.len() - self.rest.len()].trim().into()),
             });
         }
         if self.take("[") {
@@ -206,7 +208,7 @@ impl<'a> Reader<'a> {
         Some(items)
     }
 
-    fn string(&mut self) -> Option<String> {
+    fn string(&mut self) -> Option<Cow<'a, str>> {
         let quote = if self.take("\"") {
             '"'
         } else {
@@ -215,12 +217,16 @@ impl<'a> Reader<'a> {
         let mut text = String::new();
         loop {
             let (plain, rest) = self.rest.split_at(self.rest.find([quote, '\\'])?);
-            text.push_str(plain);
-            self.rest = rest;
             if let Some(rest) = rest.strip_prefix(quote) {
                 self.rest = rest;
-                return Some(text);
+                return Some(if text.is_empty() {
+                    plain.into()
+                } else {
+                    (text + plain).into()
+                });
             }
+            text.push_str(plain);
+            self.rest = rest;
             let mut units = Vec::new();
             while let Some(rest) = self.rest.strip_prefix("\\u") {
                 units.push(u16::from_str_radix(rest.get(..4)?, 16).ok()?);

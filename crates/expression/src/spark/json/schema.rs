@@ -44,7 +44,7 @@ impl Shape {
             Json::Object(members) => Self::Struct(
                 members
                     .iter()
-                    .map(|(name, own)| (name.clone(), Self::of(own)))
+                    .map(|(name, own)| (name.to_string(), Self::of(own)))
                     .collect(),
             ),
         }

@@ -129,7 +129,7 @@ pub(super) fn convert(json: &Json<'_>, to: &DataType, mode: CastMode) -> Result<
             .map(Value::from)
             .ok_or_else(|| invalid_value("expected distinct keys and finite numbers".to_owned())),
         (Json::Null, _) => Ok(Value::Null),
-        (Json::Text(text), DataType::Utf8) => Ok(text.as_str().into()),
+        (Json::Text(text), DataType::Utf8) => Ok(text.as_ref().into()),
         (_, DataType::Utf8) => Ok(text_of(json).into()),
         (Json::Array(items), DataType::List(item)) => items
             .iter()
@@ -147,7 +147,7 @@ pub(super) fn convert(json: &Json<'_>, to: &DataType, mode: CastMode) -> Result<
         (Json::Object(members), _) if let Some((_, values)) = map_parts(to) => {
             let entries = members
                 .iter()
-                .map(|(name, own)| Ok((name.as_str().into(), convert(own, values, mode)?)));
+                .map(|(name, own)| Ok((name.as_ref().into(), convert(own, values, mode)?)));
             entries.collect::<Result<_>>().map(Value::Map)
         }
         _ if let Some(wrapped) = unwrapped(json, to) => wrapped,

@@ -164,6 +164,7 @@ fn power_of_ten(digits: i32) -> Option<i128> {
 }
 
 /// Two factors of 64 bits need no check, and one instruction.
+#[inline]
 fn product(left: i128, right: i128) -> Option<i128> {
     match (i64::try_from(left), i64::try_from(right)) {
         (Ok(left), Ok(right)) => Some(i128::from(left) * i128::from(right)),
@@ -202,6 +203,7 @@ impl DecimalFit {
         })
     }
 
+    #[inline]
     fn apply(self, value: i128) -> Option<i128> {
         let value = match (self.factor, self.divisor) {
             (1, 1) => value,
