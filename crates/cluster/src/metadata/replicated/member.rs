@@ -115,6 +115,7 @@ impl Member {
             leadership.clone(),
             Arc::clone(&store),
             Arc::clone(&cluster),
+            Arc::clone(&links.awaited),
         );
         Ok(Self {
             raft,

@@ -12,6 +12,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use serde::Serialize;
 use tidegate_change::{Code, Error, Random, Result};
 
+use super::pacing::AwaitedIndexes;
 use super::snapshot_stream::{SnapshotHeader, SnapshotReceiver};
 use super::wire::{AppendResponse, VoteMessage};
 use super::{Address, Refused, Request, Response, from_bytes, to_bytes};
@@ -27,6 +28,7 @@ pub struct Inbox {
     leadership: Leadership,
     store: Arc<Store>,
     cluster: Arc<OnceLock<ClusterId>>,
+    awaited: Arc<AwaitedIndexes>,
     /// Held while a new node learns to which group it belongs.
     joining: tokio::sync::Mutex<()>,
 }
@@ -37,12 +39,14 @@ impl Inbox {
         leadership: Leadership,
         store: Arc<Store>,
         cluster: Arc<OnceLock<ClusterId>>,
+        awaited: Arc<AwaitedIndexes>,
     ) -> Self {
         Self {
             raft,
             leadership,
             store,
             cluster,
+            awaited,
             joining: tokio::sync::Mutex::default(),
         }
     }
@@ -90,6 +94,7 @@ impl Inbox {
                     self.refuse_removed(address)?;
                     let entry: Entry = from_bytes("an entry", &payload)?;
                     let applied = self.leadership.propose_for_another(entry).await?;
+                    self.awaited.raise(address.from, applied.index);
                     let outcome = to_bytes("an outcome", &applied.outcome)?;
                     Ok(Response::Applied {
                         index: applied.index,
@@ -98,7 +103,9 @@ impl Inbox {
                 }
                 Request::ReadIndex => {
                     self.refuse_removed(address)?;
-                    Ok(Response::ReadIndex(self.leadership.read_index().await?))
+                    let index = self.leadership.read_index().await?;
+                    self.awaited.raise(address.from, index);
+                    Ok(Response::ReadIndex(index))
                 }
             }
         })

@@ -18,7 +18,9 @@ use openraft::{OptionalSend, RaftNetworkFactory};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidegate_change::Error;
+use tokio::sync::watch;
 
+use super::pacing::{AwaitedIndexes, pause};
 use super::snapshot_stream::{SnapshotHeader, chunks_of};
 use super::wire::{AppendResponse, VoteMessage};
 use super::{Address, CallError, Request, Response, Transport, from_bytes, to_bytes};
@@ -39,6 +41,7 @@ pub(crate) struct Links {
     /// Set before the first message goes out: a member without a group has nobody to talk to.
     cluster: Arc<OnceLock<ClusterId>>,
     published: Arc<Published>,
+    pub(crate) awaited: Arc<AwaitedIndexes>,
 }
 
 impl Links {
@@ -53,6 +56,7 @@ impl Links {
             me,
             cluster,
             published,
+            awaited: Arc::default(),
         }
     }
 
@@ -89,12 +93,14 @@ impl RaftNetworkFactory<Types> for Links {
             target,
             peer: node.clone(),
             is_for_heartbeats: false,
+            awaited: node.is_compute.then(|| self.awaited.watch(target)),
         }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &Peer) -> Link {
         Link {
             is_for_heartbeats: true,
+            awaited: None,
             ..self.new_client(target, node).await
         }
     }
@@ -108,6 +114,8 @@ pub(crate) struct Link {
     peer: Peer,
     /// openraft sends a heartbeat only after the previous one has returned, so a lost one must time out before an election.
     is_for_heartbeats: bool,
+    /// Set if the calls are paced.
+    awaited: Option<watch::Receiver<u64>>,
 }
 
 impl Link {
@@ -211,12 +219,20 @@ impl RaftNetworkV2<Types> for Link {
         let response: AppendResponse = self
             .exchange("log entries", &rpc, Request::AppendEntries, limit)
             .await?;
-        response
-            .into_result(rpc.prev_log_id, rpc.last_log_id())
-            .ok_or_else(|| {
-                let message = format!("node {} rejected the start of the log", self.target);
-                RPCError::Network(NetworkError::from_string(message))
-            })
+        let result = response.into_result(rpc.prev_log_id, rpc.last_log_id());
+        let result = result.ok_or_else(|| {
+            let message = format!("node {} rejected the start of the log", self.target);
+            RPCError::Network(NetworkError::from_string(message))
+        })?;
+
+        // A node that lacks committed entries is catching up.
+        if let (Some(awaited), Some(committed), Ok(stored)) =
+            (&mut self.awaited, rpc.leader_commit, &result)
+            && *stored >= Some(committed)
+        {
+            pause(awaited, committed.index).await;
+        }
+        Ok(result)
     }
 
     async fn vote(

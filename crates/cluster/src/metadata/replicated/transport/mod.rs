@@ -3,6 +3,7 @@
 //! - [`Transport`]: carries a message to a member and its answer back.
 //! - [`Inbox`]: takes messages that came for this member, whoever carried them.
 //! - `link`: openraft's network on a transport; `snapshot_stream`: a state as bounded chunks.
+//! - `pacing`: how often compute nodes get entries.
 //! - `wire`: the messages whose format does not follow openraft's.
 //! - [`memory`]: between members of one process, with faults; [`grpc`]: between processes.
 //!
@@ -13,6 +14,7 @@ pub mod grpc;
 mod inbox;
 pub(crate) mod link;
 pub mod memory;
+mod pacing;
 mod snapshot_stream;
 mod wire;
 
