@@ -36,6 +36,8 @@ use crate::workers::{JobKind, JobSize, with_range_pool};
 pub(crate) const OPERATION: &str = "OPTIMIZE";
 /// Commits of others that one job may find before its own.
 const TRIES_MAX: u32 = 32;
+/// An older attempt of another coordinator is taken for one that it has failed to close.
+const RIVAL_AGE_MAX_MS: i64 = 30 * 60_000;
 /// Input from which a job takes long enough for batches to starve it.
 const LARGE_JOB_BYTES: u64 = 8 << 20;
 
@@ -287,6 +289,9 @@ impl Compactor {
         let table = writer.refresh(id, || self.ready(id)).await?;
         let log = self.cluster.log(&table)?;
         let snapshot = self.cluster.head_snapshot(id, &table).await?;
+        if scope == CompactionScope::Due && self.has_rival(id, u64::MAX).await? {
+            return Ok(None);
+        }
         let branch = self.cluster.known_state().open_branch(id);
         let branch = branch.filter(|_| scope.is_automatic());
         let plan = turn.plan(&snapshot, scope, bounds, branch)?;
@@ -298,6 +303,15 @@ impl Compactor {
             .committer
             .open_plain(id, &table, CommitKind::Maintenance)
             .await?;
+        if scope == CompactionScope::Due && self.has_rival(id, index).await? {
+            let open = OpenTry {
+                id,
+                table: &table,
+                log: &log,
+                attempt: index,
+            };
+            return self.committer.give_up(&open).await.map(|()| None);
+        }
         let table = JobTable {
             root: log.root().clone(),
             location: table.location.clone(),
@@ -317,6 +331,26 @@ impl Compactor {
             limits: self.cluster.options.limits.clone(),
         };
         Ok(Some((self.writers.background.open(index), work)))
+    }
+
+    /// Whether another coordinator maintains the table, in an attempt below this number. It goes on until nothing is due.
+    ///
+    /// Each coordinator that writes a table also compacts it. If two rewrote the same files, each commit would make work for
+    /// the other.
+    async fn has_rival(&self, id: &TableId, before: u64) -> Result<bool> {
+        let own = self.cluster.epoch().await?;
+        let (state, now_ms) = (self.cluster.known_state(), self.cluster.clock.now_ms());
+        let mut attempts = state
+            .tables
+            .get(id)
+            .into_iter()
+            .flat_map(|table| table.attempts.range(..before));
+        Ok(attempts.any(|(_, attempt)| {
+            attempt.kind == CommitKind::Maintenance
+                && attempt.epoch.node != own.node
+                && state.is_current(&attempt.epoch)
+                && now_ms - attempt.opened_ms < RIVAL_AGE_MAX_MS
+        }))
     }
 
     /// The state of a table on which a commit may be built; the caller holds its lock.

@@ -165,3 +165,28 @@ async fn a_full_compaction_removes_duplicate_tombstones() {
     node.compactor.finish_compaction(job).await.unwrap();
     assert_eq!(counts(&lake).await, (2, 2, 0));
 }
+
+#[tokio::test]
+async fn only_one_node_compacts_a_table_by_itself() {
+    let (lake, [a, b]) = nodes().await;
+    let bounds = CompactionBounds {
+        files_due: 2,
+        ..CompactionBounds::of_memory(1 << 28)
+    };
+    let begin_due = async |node: &Coordinator| {
+        let job = node
+            .compactor
+            .begin_compaction(TABLE, CompactionScope::Due, bounds);
+        job.await.unwrap()
+    };
+    let job = begin_due(&a).await.unwrap();
+    assert!(begin_due(&b).await.is_none());
+    a.compactor.finish_compaction(job).await.unwrap().unwrap();
+
+    for key in [3, 4] {
+        insert_and_delete(&b, key).await;
+    }
+    let job = begin_due(&b).await.unwrap();
+    b.compactor.finish_compaction(job).await.unwrap().unwrap();
+    assert_eq!(counts(&lake).await, (4, 4, 0));
+}
