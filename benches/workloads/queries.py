@@ -120,8 +120,8 @@ def measure(binary: Path, scale: float, only: str) -> dict[str, CpuTimes]:
                 if not are_equal(rows, peer[name]["rows"]):
                     raise SystemExit(f"{name}: the results differ")
                 found = times[name] = CpuTimes(seconds, peer[name]["seconds"])
-                times = f"{found.own:.3f} s, DuckDB {found.peer:.3f} s"
-                print(f"scale {scale:g}, {name}: {times}, {found.ratio:.1f}", flush=True)
+                spent = f"{found.own:.3f} s, DuckDB {found.peer:.3f} s"
+                print(f"scale {scale:g}, {name}: {spent}, {found.ratio:.1f}", flush=True)
         return times
 
 
